@@ -17,9 +17,9 @@ from typing import cast
 import msgspec
 import uvloop
 
-from paxos.runtime import log_protocol as wire
+from paxos.engine import rpc as calls
+from paxos.runtime._net import log_protocol as wire
 from paxos.runtime.protocol import frame
-from paxos.state_machine import calls
 from paxos.state_machine.sessions import ClientRequest, OpenSession, SessionID, encode_request
 
 CLUSTER = "commits"

@@ -26,7 +26,7 @@ from report import against
 
 from paxos.errors import FaultError
 from paxos.runtime import Cluster, LogClient, log_status, read_cluster_file
-from paxos.runtime.recovering import Recovered, recover
+from paxos.runtime._data_dir.recover import Recovered, recover
 from paxos.state_machine.sessions import DEFAULT_LIMITS
 
 ENTRIES = 100_000

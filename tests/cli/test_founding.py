@@ -17,10 +17,10 @@ import pytest
 
 from paxos import Quorums, durable
 from paxos.cli import main
+from paxos.engine.bootstrap import Card, Founding
 from paxos.objects import connect, join
 from paxos.runtime import Cluster, read_cluster_file, write_cluster_file
-from paxos.runtime.founding import prepare
-from paxos.state_machine.founding import Card, Founding
+from paxos.runtime._bootstrap.first_start import prepare
 from runtime.event_loop import in_event_loop
 from runtime.loopback import free_addresses
 

@@ -10,7 +10,7 @@ import pytest
 from cli.test_cli import Capture, told
 from durable.stores import SECRET
 from paxos.cli import main
-from paxos.state_machine.peer_disks import ACCUSATION, PeerDisks
+from paxos.engine.rollback_detection import ACCUSATION, PeerDisks
 from paxos.store import create_log_store, open_log_store
 from store.stores import INITIAL, OWNER, append
 

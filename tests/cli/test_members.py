@@ -16,6 +16,7 @@ from paxos import MisuseError, Quorums
 from paxos.cli import main
 from paxos.cli.client import change_members, wanted_members
 from paxos.cli.demo.processes import free_addresses
+from paxos.engine.rpc import Declined, Done, LogCall, LogReply
 from paxos.log.entries import Member
 from paxos.runtime import (
     Address,
@@ -25,7 +26,6 @@ from paxos.runtime import (
     write_cluster_file,
 )
 from paxos.runtime.protocol import ConnectionClosedError
-from paxos.state_machine.calls import Declined, Done, LogCall, LogReply
 from runtime.event_loop import in_event_loop, until
 from runtime.log_loopback import log_loopback
 from runtime.test_log_client import cluster_at, node_that

@@ -14,7 +14,7 @@ from paxos import Quorums
 from paxos.cli import main
 from paxos.cli import status as command
 from paxos.runtime import Address, Cluster, UnreachableError, write_cluster_file
-from paxos.runtime.log_protocol import LogStatus
+from paxos.runtime._net.log_protocol import LogStatus
 from runtime.event_loop import in_event_loop, until
 from runtime.log_loopback import Ledger, log_loopback
 

@@ -10,7 +10,7 @@ import msgspec
 from docs.pages import ROOT, code_in, tables
 from paxos.proof.scenario import commands, opening, words
 from paxos.runtime import LogClient, LogServer, cluster_file
-from paxos.runtime.log_protocol import LogStatus
+from paxos.runtime._net.log_protocol import LogStatus
 
 SECTIONS = {
     "At the top": cluster_file._File,

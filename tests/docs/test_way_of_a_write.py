@@ -16,10 +16,10 @@ import paxos
 from docs.pages import ROOT
 from paxos import Timing
 from paxos.durable.write_ahead_log import WriteAheadLog
+from paxos.engine.readiness import LeaderReports
 from paxos.log import LogNode
 from paxos.runtime import LogServer
-from paxos.runtime.peers import Peers
-from paxos.state_machine.readiness import LeaderReports
+from paxos.runtime._net.outbound import Peers
 from runtime.event_loop import in_event_loop, until
 from runtime.log_loopback import Ledger, LogLoopback, log_loopback
 

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from itertools import accumulate
 
 from paxos.errors import ConflictError
-from paxos.lab.recording import Recording
+from paxos.lab._model.recording import Recording
 from paxos.messages import (
     NOTHING_ACCEPTED,
     Accept,

@@ -6,9 +6,9 @@ import re
 from random import Random
 
 from lab.claims import ANSWERS, B, Facts, names
-from paxos.lab import board
+from paxos.lab._html import board
+from paxos.lab._model.recording import Recording
 from paxos.lab.play import played
-from paxos.lab.recording import Recording
 from paxos.messages import Accept, Accepted, Nack, Prepare, Promise
 from paxos.proof.scenario.happenings import Arrived, Happening, Left, Lost
 

@@ -7,7 +7,7 @@ import re
 import pytest
 
 from lab.reader import Reader
-from paxos.lab.lessons import LESSONS, Exercise
+from paxos.lab._text.lessons import LESSONS, Exercise
 from paxos.lab.play import played
 from paxos.lab.state import unpack
 from paxos.proof.rules.table import BELIEFS

@@ -7,10 +7,10 @@ from typing import get_args
 import pytest
 
 from codec.samples import LOG_MESSAGES as SAMPLES
-from paxos.lab.log_captions import log_says
-from paxos.lab.log_words import say
+from paxos.engine.rpc import Offer, Part, Piece, Want
+from paxos.lab._text.log_captions import log_says
+from paxos.lab._text.log_words import say
 from paxos.log.messages import LOG_MESSAGES
-from paxos.state_machine.calls import Offer, Part, Piece, Want
 
 
 @pytest.mark.parametrize(

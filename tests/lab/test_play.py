@@ -13,11 +13,11 @@ import pytest
 
 from lab.reader import Reader
 from paxos.errors import MisuseError
-from paxos.lab.lessons import LESSONS, LOG
-from paxos.lab.log_board import log_card
-from paxos.lab.markup import join
+from paxos.lab._html.log_board import log_card
+from paxos.lab._html.markup import join
+from paxos.lab._model.recording import Recording
+from paxos.lab._text.lessons import LESSONS, LOG
 from paxos.lab.play import answer, played
-from paxos.lab.recording import Recording
 from paxos.lab.site import first_answers, write_site
 from paxos.lab.state import pack
 from paxos.proof.scenario.transcript import shipped

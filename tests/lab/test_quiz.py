@@ -10,9 +10,9 @@ import pytest
 
 from lab.claims import B, Facts, N, V, facts_of, is_true
 from lab.hint_claims import place, promised, random_run
+from paxos.lab._model.quiz import possible_answers
+from paxos.lab._text.reasons import reason
 from paxos.lab.play import played
-from paxos.lab.quiz import possible_answers
-from paxos.lab.reasons import reason
 from paxos.messages import Accept, Accepted, Message, Prepare, Promise
 from paxos.proof.scenario.commands import Deliver, parse
 from paxos.proof.scenario.happenings import Arrived, Left

@@ -7,9 +7,9 @@ from html import unescape
 import pytest
 
 from lab.reader import Reader
+from paxos.lab._model.quiz import OF_THE_ROLES, possible_answers
+from paxos.lab._text.glossary import plain
 from paxos.lab.play import played
-from paxos.lab.quiz import OF_THE_ROLES, possible_answers
-from paxos.lab.words import plain
 from paxos.proof.rules.table import RULES, rule_of
 
 SHOWN = [rule for rule in RULES if rule.scenario]

@@ -9,8 +9,8 @@ import pytest
 from lab.claims import facts_of, is_true
 from lab.log_claims import is_true_of_a_log
 from lab.reader import Reader
+from paxos.lab._model.recording import Recording
 from paxos.lab.play import played
-from paxos.lab.recording import Recording
 from paxos.proof.scenario.transcript import shipped
 
 

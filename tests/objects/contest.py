@@ -12,7 +12,7 @@ from heapq import heappop, heappush
 from itertools import count
 from typing import Any
 
-from paxos.objects.holder import MARGIN, Holder, Order, Wanted
+from paxos.objects.lease_client import MARGIN, Holder, Order, Wanted
 from paxos.objects.machine import Objects
 from paxos.objects.ticking import Ticker
 

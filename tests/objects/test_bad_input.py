@@ -14,7 +14,7 @@ from objects.local import on_local_nodes
 from paxos import FaultError, MisuseError
 from paxos.cli.key_values import KeyValues
 from paxos.objects import Counter, Dict, Election, Queue, connect, join, with_objects
-from paxos.objects.calling import Calling
+from paxos.objects.client import Calling
 from paxos.objects.machine import Objects
 from paxos.testing import AsyncLocalCluster, LocalCluster, run_in_virtual_time
 from runtime.event_loop import in_event_loop

@@ -14,7 +14,8 @@ import pytest
 from objects.local import on_local_nodes
 from paxos import FaultError, MisuseError
 from paxos.durable import LockedError
-from paxos.objects import Changed, Dict, ObjectCluster, calling, join
+from paxos.objects import Changed, Dict, ObjectCluster, join
+from paxos.objects import client as calling
 from paxos.runtime import RefusedError, UnreachableError, serve_log, write_cluster_file
 from paxos.state_machine import CommandError
 from paxos.testing import AsyncLocalCluster

@@ -12,7 +12,7 @@ import pytest
 from msgspec import Meta, Struct
 
 from paxos import MisuseError
-from paxos.objects.coder import Coder
+from paxos.objects.serializers import Coder
 
 
 class Job(Struct):

@@ -12,8 +12,8 @@ from paxos.objects.combined import MARK, with_objects
 from paxos.objects.machine import Objects
 from paxos.proof.sim.log.key_value import KeyValueMachine
 from paxos.state_machine import TypedStateMachine, UnknownCommandError, command
+from paxos.state_machine._typed.schemas import version_of
 from paxos.state_machine.replica import OutdatedError, Replica
-from paxos.state_machine.schemas import version_of
 from paxos.state_machine.sessions import ActivateVersion, encode_request
 from state_machine.machines import Inventory, apply_next, plain, restarted
 

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from objects.contest import LENGTH, Contest
-from paxos.objects.holder import Holder, Order
+from paxos.objects.lease_client import Holder, Order
 from paxos.objects.machine import Objects
 from paxos.state_machine import CommandError
 

@@ -7,9 +7,9 @@ import random
 import pytest
 
 from paxos.objects import machine
+from paxos.objects.base import applied
 from paxos.objects.machine import Objects
 from paxos.objects.records import RawChange, Watched
-from paxos.objects.shared import applied
 from paxos.state_machine import CommandError
 
 STOCK = "stock", "dict[str, int]"

@@ -11,7 +11,8 @@ from typing import Any
 import pytest
 
 from paxos import MisuseError
-from paxos.objects import Changed, ObjectCluster, machine, shared
+from paxos.objects import Changed, ObjectCluster, machine
+from paxos.objects import base as shared
 from paxos.objects.machine import Objects
 from paxos.state_machine import Call
 from runtime.event_loop import in_event_loop, turns

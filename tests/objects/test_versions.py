@@ -6,7 +6,7 @@ import pytest
 
 from objects.test_cluster import joined
 from paxos.objects import ObjectCluster, with_objects
-from paxos.objects.calling import OlderNodeError
+from paxos.objects.client import OlderNodeError
 from paxos.objects.machine import Objects
 from paxos.runtime import RefusedError
 from runtime.event_loop import in_event_loop, until

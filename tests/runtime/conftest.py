@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from paxos import Quorums
-from paxos.runtime import listening
+from paxos.runtime._net import listen as listening
 from runtime.log_loopback import LogLoopback, log_loopback
 from runtime.loopback import Loopback, loopback
 

@@ -13,19 +13,13 @@ from typing import Any, cast
 import pytest
 
 from paxos import Quorums, Timing
+from paxos.engine import rpc as calls
 from paxos.log.entries import Member
-from paxos.runtime import (
-    Cluster,
-    LogClient,
-    LogServer,
-    RefusedError,
-    create_store,
-    recovering,
-    serve_log,
-)
-from paxos.runtime import log_protocol as wire
+from paxos.runtime import Cluster, LogClient, LogServer, RefusedError, create_store, serve_log
+from paxos.runtime._data_dir import recover as recovering
+from paxos.runtime._net import log_protocol as wire
 from paxos.runtime.protocol import FRAME
-from paxos.state_machine import CommandError, TypedStateMachine, calls, command, query
+from paxos.state_machine import CommandError, TypedStateMachine, command, query
 from paxos.store.log_store import LogStore
 from runtime.event_loop import until
 from runtime.loopback import free_addresses

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from paxos.runtime import log_protocol as wire
+from paxos.engine import rpc as calls
+from paxos.runtime._net import log_protocol as wire
 from paxos.runtime.protocol import FRAME
-from paxos.state_machine import calls
 from paxos.state_machine.sessions import DEFAULT_LIMITS, Outcome, SessionID, Verdict
 
 MEMBER = ("A", "of A", "127.0.0.1:7001")

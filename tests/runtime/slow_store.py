@@ -11,7 +11,8 @@ from typing import Any
 import pytest
 
 from paxos import durable
-from paxos.runtime import server, store
+from paxos.runtime import server
+from paxos.runtime._data_dir import create as store
 
 DISK_FAILED = durable.DiskError(Path("/disk/A/state"), "sync failed (Input/output error)")
 

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from paxos.runtime import UnreachableError
-from paxos.runtime.backup import back_up, back_up_folder
-from paxos.runtime.backup_file import BackupChunks, read_backup
+from paxos.runtime._backup.create import back_up, back_up_folder
+from paxos.runtime._backup.format import BackupChunks, read_backup
 from paxos.state_machine.snapshots import machine_parts
 from runtime.event_loop import in_event_loop
 from runtime.log_loopback import Ledger, LogLoopback

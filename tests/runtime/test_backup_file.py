@@ -10,7 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from paxos.errors import MisuseError
-from paxos.runtime.backup_file import (
+from paxos.runtime._backup.format import (
     BackupChunks,
     BackupError,
     LogBackup,

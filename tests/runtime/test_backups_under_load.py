@@ -13,11 +13,11 @@ from tempfile import TemporaryDirectory
 import pytest
 
 from paxos.durable import Owner
+from paxos.engine.bootstrap import Founding
 from paxos.log.entries import Configuration, Member
 from paxos.runtime import BackupError, back_up_folder, read_backup
-from paxos.runtime.beginning import begin_restored
-from paxos.runtime.founding import FOUNDING
-from paxos.state_machine.founding import Founding
+from paxos.runtime._bootstrap.first_start import FOUNDING
+from paxos.runtime._bootstrap.from_backup import begin_restored
 from runtime.event_loop import in_event_loop
 from runtime.log_loopback import Ledger, LogLoopback, log_loopback
 from runtime.test_backup import counts_in

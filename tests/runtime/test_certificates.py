@@ -30,14 +30,14 @@ from paxos.runtime import (
     TLSFiles,
     UnreachableError,
     client,
-    connecting,
     log_status,
     read_cluster_file,
     tls,
-    world,
     write_cluster_file,
 )
-from paxos.runtime.peers import Peers
+from paxos.runtime._driver import loop as world
+from paxos.runtime._net import dial as connecting
+from paxos.runtime._net.outbound import Peers
 from paxos.runtime.tls import problem_of, warning_of_end
 from runtime.event_loop import in_event_loop, turns, until
 from runtime.log_loopback import Ledger, LogLoopback, leader_of, log_loopback

@@ -13,8 +13,8 @@ import pytest
 import uvloop
 
 from paxos.runtime import Address
-from paxos.runtime.connecting import connect, look_up, open_streams
-from paxos.runtime.listening import listen
+from paxos.runtime._net.dial import connect, look_up, open_streams
+from paxos.runtime._net.listen import listen
 from runtime.event_loop import TOO_LONG, in_event_loop, no_files_left_open, turns, until
 from runtime.loopback import HOST, Loopback
 

@@ -9,8 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from paxos.runtime import SyncHungError, disk_thread
-from paxos.runtime.disk_thread import DiskThread
+from paxos.runtime import SyncHungError
+from paxos.runtime._driver import disk_thread
+from paxos.runtime._driver.disk_thread import DiskThread
 from runtime.event_loop import (
     PATIENCE,
     disk_threads,

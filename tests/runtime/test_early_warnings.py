@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from paxos.runtime import early_warnings
-from paxos.runtime.disk_thread import DiskThread
-from paxos.runtime.early_warnings import ROOM, EarlyWarnings, longer_window, space_of
+from paxos.runtime._driver import alarms as early_warnings
+from paxos.runtime._driver.alarms import ROOM, EarlyWarnings, longer_window, space_of
+from paxos.runtime._driver.disk_thread import DiskThread
 from runtime.event_loop import in_event_loop, until
 from runtime.log_loopback import Ledger, LogLoopback
 

@@ -16,14 +16,14 @@ import pytest
 
 from paxos import durable
 from paxos.durable import LockedError
+from paxos.engine.bootstrap import Card, Founding
 from paxos.errors import MisuseError
 from paxos.log.entries import Member
 from paxos.proof.sim.disk_state import old
 from paxos.proof.sim.simulated_disk import SimulatedDisk
 from paxos.runtime import TLS, LogClient, LogServer, RefusedError, log_status, serve_log
-from paxos.runtime.founder_protocol import SilentError, ask
-from paxos.runtime.founding import inspect_founding, prepare, require_unknown
-from paxos.state_machine.founding import Card, Founding
+from paxos.runtime._bootstrap.first_start import inspect_founding, prepare, require_unknown
+from paxos.runtime._bootstrap.protocol import SilentError, ask
 from runtime.event_loop import in_event_loop, until
 from runtime.log_loopback import Ledger, LogLoopback, log_loopback
 from runtime.test_tls import ours, tls

@@ -10,13 +10,14 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
+from paxos.engine.bootstrap import Founding
 from paxos.log.entries import Member
 from paxos.proof.sim.disk_state import Drawn, old
 from paxos.proof.sim.simulated_disk import SimulatedDisk
-from paxos.runtime import Cluster, founding
+from paxos.runtime import Cluster
+from paxos.runtime._bootstrap import first_start as founding
+from paxos.runtime._data_dir.create import open_log_memory
 from paxos.runtime.protocol import decoded
-from paxos.runtime.store import open_log_memory
-from paxos.state_machine.founding import Founding
 from paxos.store import create_log_store
 from runtime.log_loopback import Ledger, LogLoopback
 

@@ -16,9 +16,10 @@ from prometheus_client.parser import text_string_to_metric_families
 from docs.pages import code_in, tables
 from paxos.durable import DiskError
 from paxos.errors import FaultError, MisuseError
-from paxos.runtime import AddressTakenError, LogServer, create_store, health, serve_log
+from paxos.runtime import AddressTakenError, LogServer, create_store, serve_log
+from paxos.runtime._http import health
+from paxos.runtime._http.metrics import Metrics
 from paxos.runtime.cluster_file import HTTP
-from paxos.runtime.metrics import Metrics
 from runtime.event_loop import connection, in_event_loop, until
 from runtime.log_loopback import Ledger, LogLoopback, leader_of, log_loopback, put_on_slow_disks
 
@@ -297,7 +298,7 @@ async def test_silent_connections_keep_nobody_out(
 async def test_without_the_library_the_error_says_what_to_install(
     one: LogLoopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setitem(sys.modules, "paxos.runtime.metrics", None)
+    monkeypatch.setitem(sys.modules, "paxos.runtime._http.metrics", None)
     with pytest.raises(MisuseError, match=r"install plain-paxos\[http\], or remove the section"):
         async with one.serve("A"):
             pass

@@ -11,8 +11,9 @@ from contextlib import asynccontextmanager, suppress
 import pytest
 import uvloop
 
-from paxos.runtime import Address, peers, protocol
-from paxos.runtime.peers import PIECE_BYTES, SMALL_BYTES, FrameQueue, Link
+from paxos.runtime import Address, protocol
+from paxos.runtime._net import outbound as peers
+from paxos.runtime._net.outbound import PIECE_BYTES, SMALL_BYTES, FrameQueue, Link
 from paxos.runtime.protocol import PeerGreeting, Refused
 from runtime.event_loop import TOO_LONG, in_event_loop, turns, until
 

@@ -12,6 +12,7 @@ import pytest
 from msgspec import structs
 
 from paxos import Quorums, Timing
+from paxos.engine import rpc as calls
 from paxos.errors import FaultError, MisuseError
 from paxos.log.entries import Member
 from paxos.runtime import (
@@ -24,8 +25,7 @@ from paxos.runtime import (
     log_client,
     protocol,
 )
-from paxos.runtime import log_protocol as wire
-from paxos.state_machine import calls
+from paxos.runtime._net import log_protocol as wire
 from paxos.state_machine.sessions import (
     ClientRequest,
     CloseSession,

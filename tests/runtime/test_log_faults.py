@@ -9,6 +9,10 @@ from pathlib import Path
 import pytest
 
 from paxos.durable.errors import FullError, LostError
+from paxos.engine import rpc as calls
+from paxos.engine.events import Called, PartReceived
+from paxos.engine.log_service import Service
+from paxos.engine.requests import Query
 from paxos.errors import FaultError, MisuseError
 from paxos.log.events import LeadershipLost
 from paxos.runtime import (
@@ -18,12 +22,9 @@ from paxos.runtime import (
     create_store,
     log_status,
     serve_log,
-    store,
 )
-from paxos.state_machine import CommandError, MachineError, TypedStateMachine, calls, command, query
-from paxos.state_machine.answering import Query
-from paxos.state_machine.outbox import Called, PartReceived
-from paxos.state_machine.service import Service
+from paxos.runtime._data_dir import create as store
+from paxos.state_machine import CommandError, MachineError, TypedStateMachine, command, query
 from paxos.state_machine.sessions import OpenSession, encode_request
 from paxos.store.archive import Archive
 from paxos.store.jobs import BeginSnapshot

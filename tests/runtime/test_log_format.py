@@ -16,7 +16,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from paxos.codec import MalformedError
-from paxos.runtime import log_protocol as wire
+from paxos.runtime._net import log_protocol as wire
 from runtime.log_samples import CALLS, GREETINGS, PARTS, REPLIES, body, written
 
 FROZEN: dict[str, str] = json.loads(

@@ -11,6 +11,9 @@ from shutil import rmtree
 
 import pytest
 
+from paxos.engine import rpc as calls
+from paxos.engine.events import Outbox
+from paxos.engine.membership import MemberChanges
 from paxos.log.entries import Configuration, Member
 from paxos.log.events import ChangeMembers
 from paxos.runtime import (
@@ -19,15 +22,12 @@ from paxos.runtime import (
     RefusedError,
     create_store,
     log_server,
-    peers,
     protocol,
     serve_log,
 )
-from paxos.runtime import log_protocol as wire
-from paxos.runtime.peers import Link
-from paxos.state_machine import calls
-from paxos.state_machine.member_changes import MemberChanges
-from paxos.state_machine.outbox import Outbox
+from paxos.runtime._net import log_protocol as wire
+from paxos.runtime._net import outbound as peers
+from paxos.runtime._net.outbound import Link
 from paxos.state_machine.sessions import DEFAULT_LIMITS, SessionLimits
 from runtime.event_loop import in_event_loop, until
 from runtime.log_loopback import (

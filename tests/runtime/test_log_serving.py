@@ -9,6 +9,9 @@ import pytest
 import uvloop
 
 from paxos import FaultError, MisuseError
+from paxos.engine import log_service as service
+from paxos.engine import rpc as calls
+from paxos.engine.events import Called
 from paxos.log.entries import Commands
 from paxos.log.events import EntryChosen
 from paxos.machine import MAX_QUEUED
@@ -22,9 +25,8 @@ from paxos.runtime import (
     protocol,
     serve_log,
 )
-from paxos.runtime import log_protocol as wire
-from paxos.state_machine import CommandError, calls, service
-from paxos.state_machine.outbox import Called
+from paxos.runtime._net import log_protocol as wire
+from paxos.state_machine import CommandError
 from paxos.state_machine.sessions import (
     ActivateVersion,
     ClientRequest,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from paxos.durable.write_ahead_log import WriteAheadLog
-from paxos.runtime.disk_thread import DiskThread
+from paxos.runtime._driver.disk_thread import DiskThread
 from paxos.service import Save
 from paxos.store.jobs import DropSnapshot
 from runtime.event_loop import in_event_loop, until

@@ -9,11 +9,14 @@ import pytest
 
 from paxos.codec import MalformedError
 from paxos.codec.log import Encoder
+from paxos.engine import rpc as calls
 from paxos.log.messages import Learn
 from paxos.messages import Envelope, Identity
-from paxos.runtime import RefusedError, client, connections, listening, protocol, serve_log
-from paxos.runtime import log_protocol as wire
-from paxos.state_machine import TypedStateMachine, calls, query
+from paxos.runtime import RefusedError, client, protocol, serve_log
+from paxos.runtime._net import inbound as connections
+from paxos.runtime._net import listen as listening
+from paxos.runtime._net import log_protocol as wire
+from paxos.state_machine import TypedStateMachine, query
 from paxos.state_machine.sessions import DEFAULT_LIMITS
 from runtime.event_loop import in_event_loop, until
 from runtime.log_loopback import Ledger, LogLoopback

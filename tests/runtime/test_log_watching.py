@@ -8,8 +8,9 @@ from typing import Any
 import pytest
 
 from paxos import MisuseError
+from paxos.engine import requests as answering
 from paxos.runtime import create_store, log_client, serve_log
-from paxos.state_machine import StateMachine, answering
+from paxos.state_machine import StateMachine
 from runtime.event_loop import in_event_loop
 from runtime.log_loopback import Ledger, LogLoopback, leader_of
 

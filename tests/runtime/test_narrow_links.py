@@ -19,7 +19,7 @@ from paxos import LeadershipLost
 from paxos.log.entries import ENTRY_WEIGHT, Limits
 from paxos.log.messages import AcceptIn, ChosenBelow, Decisions, PromiseFrom
 from paxos.proof.sim.server import Server
-from paxos.runtime.peers import FrameQueue
+from paxos.runtime._net.outbound import FrameQueue
 
 COMMAND_BYTES = 16 << 10
 LIMITS = Limits[str](weigh=lambda _: COMMAND_BYTES)

@@ -10,8 +10,8 @@ import pytest
 from paxos import Envelope, Heartbeat, Identity, ProposalID
 from paxos.log.messages import ChosenBelow
 from paxos.runtime import Address
-from paxos.runtime.kind import NodeKind
-from paxos.runtime.peers import LINGER, Peers
+from paxos.runtime._net.hooks import NodeKind
+from paxos.runtime._net.outbound import LINGER, Peers
 from runtime.event_loop import in_event_loop
 
 A, A1 = Identity("shop", "A", "first"), ProposalID(1, "A")

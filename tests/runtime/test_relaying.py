@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from paxos.runtime import Address, LogClient, LogServer, log_client
-from paxos.runtime.connecting import connect
+from paxos.runtime._net.dial import connect
 from runtime.event_loop import in_event_loop, until
 from runtime.log_loopback import Ledger, LogLoopback
 

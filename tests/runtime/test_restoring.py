@@ -21,7 +21,7 @@ from paxos.objects import connect
 from paxos.objects.combined import Combined, Nothing, with_objects
 from paxos.objects.machine import Objects
 from paxos.runtime import LogServer, UnreachableError, back_up, back_up_folder, serve_log
-from paxos.runtime.restoring import SLOTS_A_SECOND, restore
+from paxos.runtime._bootstrap.restore import SLOTS_A_SECOND, restore
 from paxos.state_machine import StateMachine
 from paxos.state_machine.replica import Make
 from runtime.event_loop import in_event_loop, until

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from paxos.runtime import standstill
-from paxos.runtime.disk_thread import DiskThread
+from paxos.runtime._driver import watchdog as standstill
+from paxos.runtime._driver.disk_thread import DiskThread
 from runtime.event_loop import PATIENCE, in_event_loop, turns
 
 

@@ -11,7 +11,8 @@ from typing import Any
 import pytest
 
 from paxos import FaultError, MisuseError, Quorums, durable
-from paxos.runtime import Address, AddressTakenError, serve, server, store
+from paxos.runtime import Address, AddressTakenError, serve, server
+from paxos.runtime._data_dir import create as store
 from runtime.event_loop import (
     TOO_LONG,
     in_event_loop,

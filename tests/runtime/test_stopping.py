@@ -16,7 +16,8 @@ import pytest
 from paxos import ConflictError, Envelope, Identity, Proposal, ProposalID, Stopped, durable
 from paxos.codec import encode_envelope
 from paxos.messages import Chosen
-from paxos.runtime import SyncHungError, client, protocol, server, world
+from paxos.runtime import SyncHungError, client, protocol, server
+from paxos.runtime._driver import loop as world
 from paxos.runtime.protocol import ClientGreeting, PeerGreeting
 from runtime.event_loop import (
     TOO_LONG,
@@ -329,7 +330,8 @@ def test_a_hung_sync_does_not_keep_a_process_from_ending(alone: Loopback) -> Non
         import asyncio, sys, threading
         from pathlib import Path
         from paxos import durable
-        from paxos.runtime import Address, Cluster, SyncHungError, serve, world
+        from paxos.runtime._driver import loop as world
+        from paxos.runtime import Address, Cluster, SyncHungError, serve
         from paxos import Quorums
 
         world.DISK_PATIENCE = 0.01

@@ -9,7 +9,7 @@ import pytest
 from paxos import NOTHING_ACCEPTED, DurableState, MisuseError, Proposal, ProposalID, durable
 from paxos.codec import STATE_OVERHEAD, encode_state
 from paxos.runtime import create_store, inspect_store
-from paxos.runtime.store import open_store
+from paxos.runtime._data_dir.create import open_store
 from runtime.log_loopback import LogLoopback
 from runtime.loopback import Loopback
 

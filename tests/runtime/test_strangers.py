@@ -30,15 +30,9 @@ from paxos import (
     ProposalID,
 )
 from paxos.codec import ENVELOPE_OVERHEAD, MAX_NUMBER, encode_envelope
-from paxos.runtime import (
-    NodeServer,
-    RefusedError,
-    client,
-    inspect_store,
-    listening,
-    log_protocol,
-    protocol,
-)
+from paxos.runtime import NodeServer, RefusedError, client, inspect_store, protocol
+from paxos.runtime._net import listen as listening
+from paxos.runtime._net import log_protocol
 from paxos.runtime.protocol import (
     ClientGreeting,
     ConnectionClosedError,

@@ -18,7 +18,8 @@ import pytest
 from cryptography import x509
 
 from paxos.cli.certs import make_certificate
-from paxos.runtime import TLS, UnreachableError, client, listening, protocol
+from paxos.runtime import TLS, UnreachableError, client, protocol
+from paxos.runtime._net import listen as listening
 from paxos.runtime.protocol import ClientGreeting, ConnectionClosedError
 from runtime.event_loop import (
     TOO_LONG,

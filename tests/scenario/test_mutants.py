@@ -15,6 +15,9 @@ from pathlib import Path
 
 import pytest
 
+from paxos.engine.bootstrap import Founder
+from paxos.engine.client import Caller
+from paxos.engine.rollback_detection import PeerDisks
 from paxos.heartbeat import HeartbeatNode, Heartbeats, Timing
 from paxos.log.log import Log
 from paxos.log.log_node import LogNode
@@ -22,7 +25,7 @@ from paxos.log.proposer import LogProposer
 from paxos.log.reads import Leases, Reads
 from paxos.machine import Machine
 from paxos.node import Acceptor, Learner, Node, Proposer
-from paxos.objects.holder import Holder
+from paxos.objects.lease_client import Holder
 from paxos.objects.machine import Objects
 from paxos.objects.ticking import Ticker
 from paxos.proof.rules import (
@@ -43,10 +46,7 @@ from paxos.proof.rules.table import RULES
 from paxos.proof.scenario.cluster import ClusterModel, Kind
 from paxos.proof.sim.log.key_value import KeyValueMachine, RecordMachine
 from paxos.quorum import Quorums
-from paxos.state_machine.changes import Changes
-from paxos.state_machine.client import Caller
-from paxos.state_machine.founding import Founder
-from paxos.state_machine.peer_disks import PeerDisks
+from paxos.state_machine._typed.undo import Changes
 from paxos.state_machine.replica import Replica
 from scenario import without_rule
 

@@ -22,6 +22,9 @@ from typing import Any, ClassVar
 import pytest
 
 from paxos.durable.disk import Folder
+from paxos.engine.bootstrap import Founder
+from paxos.engine.client import Caller
+from paxos.engine.rollback_detection import PeerDisks
 from paxos.heartbeat import HeartbeatNode, Heartbeats, Timing
 from paxos.immutable import Immutable
 from paxos.log.log import Log
@@ -30,7 +33,7 @@ from paxos.log.proposer import LogProposer
 from paxos.log.reads import Leases, Reads
 from paxos.machine import Machine
 from paxos.node import Acceptor, Learner, Node, Proposer
-from paxos.objects.holder import Holder
+from paxos.objects.lease_client import Holder
 from paxos.objects.machine import Objects
 from paxos.objects.ticking import Ticker
 from paxos.proof.rules.breakage import UNBROKEN, Breakage
@@ -39,10 +42,7 @@ from paxos.proof.rules.rule import Rule
 from paxos.proof.rules.table import RULES, rule_of
 from paxos.proof.sim.log.key_value import KeyValueMachine
 from paxos.quorum import Quorums
-from paxos.state_machine.changes import Changes
-from paxos.state_machine.client import Caller
-from paxos.state_machine.founding import Founder
-from paxos.state_machine.peer_disks import PeerDisks
+from paxos.state_machine._typed.undo import Changes
 from paxos.state_machine.replica import Replica
 
 REAL: tuple[type[Any], ...] = (

@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import pytest
 
+from paxos.engine.rpc import AskForMembers
 from paxos.proof.rules.breakage import UNBROKEN, Breakage
 from paxos.proof.scenario.commands import Fail, Finish
 from paxos.proof.sim.faults import Fault
@@ -16,7 +17,6 @@ from paxos.proof.sim.outcome import RunOutcome, simulate
 from paxos.proof.sim.player import play
 from paxos.proof.sim.run import Run
 from paxos.proof.sim.swarm import Strike
-from paxos.state_machine.calls import AskForMembers
 
 
 def drawn_with(fault: Fault, mutants: Breakage = UNBROKEN) -> RunOutcome:

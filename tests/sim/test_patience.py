@@ -6,11 +6,11 @@ from dataclasses import replace
 
 import pytest
 
+from paxos.engine.rpc import AskForMembers
 from paxos.proof.sim.log.life import LogLife
 from paxos.proof.sim.log.plan import LogWish, draw_log_plan
 from paxos.proof.sim.player import play
 from paxos.proof.sim.run import Run
-from paxos.state_machine.calls import AskForMembers
 
 BEHIND_A_JOB = """
 timeout A

@@ -21,16 +21,16 @@ from typing import Any
 
 import pytest
 
+from paxos.engine.events import Client
+from paxos.engine.log_service import Service
+from paxos.engine.requests import Query
+from paxos.engine.rpc import AskForTransfer, Done
 from paxos.log.events import LogEvent, Transfer
 from paxos.messages import LeadershipLost
 from paxos.proof.rules.breakage import Breakage
 from paxos.proof.rules.members import HeedsOlderCopies
 from paxos.proof.sim.log.plan import LogWish
 from paxos.proof.sim.outcome import simulate
-from paxos.state_machine.answering import Query
-from paxos.state_machine.calls import AskForTransfer, Done
-from paxos.state_machine.outbox import Client
-from paxos.state_machine.service import Service
 from paxos.store.archive import Archive
 
 pytestmark = pytest.mark.long

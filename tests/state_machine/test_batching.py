@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from paxos.engine.requests import LONGEST_WAIT, Batching
 from paxos.heartbeat import NEVER
-from paxos.state_machine.answering import LONGEST_WAIT, Batching
 
 
 def batching(*, answered: int, took: float) -> Batching[bytes]:

@@ -5,8 +5,9 @@ from __future__ import annotations
 import pytest
 
 from paxos import Envelope, ProposalID
-from paxos.messages import Heartbeat, Identity, Nack
-from paxos.state_machine.calls import (
+from paxos.engine.events import Called, PeerConnected, PeerLost
+from paxos.engine.log_service import read_numbers
+from paxos.engine.rpc import (
     Answered,
     Ask,
     AskForMembers,
@@ -19,8 +20,7 @@ from paxos.state_machine.calls import (
     Submit,
     Unclear,
 )
-from paxos.state_machine.outbox import Called, PeerConnected, PeerLost
-from paxos.state_machine.service import read_numbers
+from paxos.messages import Heartbeat, Identity, Nack
 from paxos.state_machine.sessions import ActivateVersion, OpenSession, encode_request
 from state_machine.test_service import Ledger, Node, replace_number
 

@@ -3,7 +3,8 @@
 import pytest
 from msgspec.structs import replace
 
-from paxos.state_machine.calls import (
+from paxos.engine.client import Caller, PendingOperation, Problem
+from paxos.engine.rpc import (
     Answered,
     Ask,
     AskLogStatus,
@@ -13,7 +14,6 @@ from paxos.state_machine.calls import (
     Submit,
     Unclear,
 )
-from paxos.state_machine.client import Caller, PendingOperation, Problem
 from paxos.state_machine.sessions import (
     ClientRequest,
     OpenSession,

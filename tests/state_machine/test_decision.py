@@ -19,9 +19,7 @@ from paxos import (
     Tick,
     Timing,
 )
-from paxos.messages import Stopped
-from paxos.service import Save, World, perform
-from paxos.state_machine.decision import (
+from paxos.engine.decision_service import (
     AskStatus,
     Call,
     ChosenOutcome,
@@ -31,7 +29,9 @@ from paxos.state_machine.decision import (
     Happened,
     Watch,
 )
-from paxos.state_machine.outbox import Called
+from paxos.engine.events import Called
+from paxos.messages import Stopped
+from paxos.service import Save, World, perform
 
 
 class Alone(World[Any]):

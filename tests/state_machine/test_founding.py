@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from paxos.engine.bootstrap import Card, Founder, Voter
 from paxos.errors import MisuseError
 from paxos.immutable import replace
 from paxos.log.entries import Configuration, Member
-from paxos.state_machine.founding import Card, Founder, Voter
 
 ABC = ("A", "B", "C")
 FILE = Configuration(tuple(Member(name, "", f"{name.lower()}:7000") for name in ABC))

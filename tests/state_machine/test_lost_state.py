@@ -9,7 +9,7 @@ import pytest
 
 from paxos.errors import MisuseError
 from paxos.state_machine import Since, TypedStateMachine, command, query
-from paxos.state_machine.lost_state import warnings_of
+from paxos.state_machine._typed.lint import warnings_of
 from paxos.state_machine.replica import Replica
 from paxos.state_machine.sessions import Verdict
 from state_machine.machines import apply_next, plain

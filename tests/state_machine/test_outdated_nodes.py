@@ -1,11 +1,11 @@
 """A node whose folder is an older copy: it answers, and does nothing else."""
 
+from paxos.engine.events import Called, RefusedByNode, Stop
+from paxos.engine.rollback_detection import ACCUSATION
+from paxos.engine.rpc import Answered, Ask, AskForMembers, AskLogStatus, NotLeader, Unclear
 from paxos.heartbeat import NEVER
 from paxos.log.events import LogEvent
 from paxos.messages import Stopped
-from paxos.state_machine.calls import Answered, Ask, AskForMembers, AskLogStatus, NotLeader, Unclear
-from paxos.state_machine.outbox import Called, RefusedByNode, Stop
-from paxos.state_machine.peer_disks import ACCUSATION
 from paxos.store.jobs import KeepNote
 from state_machine.test_service import Ledger, Node
 

@@ -8,7 +8,7 @@ import pytest
 
 from paxos.codec.decision import MalformedError
 from paxos.codec.log import MAX_MEMBERS
-from paxos.state_machine.peer_disks import PeerDisks, encode_position
+from paxos.engine.rollback_detection import PeerDisks, encode_position
 from paxos.store.jobs import KeepNote
 
 

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from paxos.engine.readiness import LeaderReports
+from paxos.engine.stats import Durations, Measures
 from paxos.log.entries import Commands, NoOp
-from paxos.state_machine.measures import Durations, Measures
-from paxos.state_machine.readiness import LeaderReports
 
 # How far the leader says the log is.
 

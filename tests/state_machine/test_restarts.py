@@ -18,7 +18,7 @@ from msgspec import Meta, Struct
 from paxos.errors import MisuseError
 from paxos.proof.sim.log.key_value import KeyValueAsk, KeyValueMachine, encode_ask
 from paxos.state_machine import TypedStateMachine, command
-from paxos.state_machine.lost_state import computed_by
+from paxos.state_machine._typed.lint import computed_by
 from paxos.state_machine.replica import Replica
 from state_machine.machines import apply_next, plain, restarted
 

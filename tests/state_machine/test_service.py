@@ -11,20 +11,12 @@ from msgspec import Struct
 from durable.stores import SECRET
 from paxos import Envelope, FaultError, Identity, Nack, ProposalID, Tick, Timing
 from paxos.durable import Owner
-from paxos.log import Configuration, Configurations, Limits, LogMachine, LogNode, Member
-from paxos.log.messages import Decisions, Learn
-from paxos.messages import Stopped
-from paxos.proof.sim.simulated_disk import SimulatedDisk
-from paxos.state_machine import (
-    CommandError,
-    TypedStateMachine,
-    catching_up,
-    command,
-    query,
-    snapshots,
-)
-from paxos.state_machine.answering import Answering
-from paxos.state_machine.calls import (
+from paxos.engine import catch_up as catching_up
+from paxos.engine.catch_up import CatchingUp
+from paxos.engine.events import Called, JobDone, Outbox, PartReceived, Stop
+from paxos.engine.log_service import Service
+from paxos.engine.requests import Answering
+from paxos.engine.rpc import (
     Answered,
     Ask,
     AskForTransfer,
@@ -34,10 +26,12 @@ from paxos.state_machine.calls import (
     Submit,
     Want,
 )
-from paxos.state_machine.catching_up import CatchingUp
-from paxos.state_machine.outbox import Called, JobDone, Outbox, PartReceived, Stop
+from paxos.log import Configuration, Configurations, Limits, LogMachine, LogNode, Member
+from paxos.log.messages import Decisions, Learn
+from paxos.messages import Stopped
+from paxos.proof.sim.simulated_disk import SimulatedDisk
+from paxos.state_machine import CommandError, TypedStateMachine, command, query, snapshots
 from paxos.state_machine.replica import Replica
-from paxos.state_machine.service import Service
 from paxos.state_machine.sessions import (
     DEFAULT_LIMITS,
     ClientRequest,

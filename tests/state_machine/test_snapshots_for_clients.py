@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from paxos.state_machine.calls import AskForSnapshot, Declined, Overloaded, SnapshotPart
+from paxos.engine.rpc import AskForSnapshot, Declined, Overloaded, SnapshotPart
 from paxos.state_machine.snapshots import decode_description
 from state_machine.test_service import Ledger, Node
 

@@ -14,7 +14,7 @@ from paxos.state_machine import (
     UnknownCommandError,
     command,
 )
-from paxos.state_machine.parts import ITEMS_A_PART
+from paxos.state_machine._typed.chunking import ITEMS_A_PART
 from state_machine.machines import Inventory
 
 

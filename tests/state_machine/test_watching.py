@@ -7,10 +7,11 @@ from typing import Any
 import pytest
 
 from paxos import Timing
-from paxos.state_machine import command, query, watching
-from paxos.state_machine.calls import Answered, Ask, Declined, NotLeader, Overloaded
-from paxos.state_machine.outbox import Called
-from paxos.state_machine.watching import CHANGED, UNCHANGED, when_changed
+from paxos.engine import long_poll as watching
+from paxos.engine.events import Called
+from paxos.engine.long_poll import CHANGED, UNCHANGED, when_changed
+from paxos.engine.rpc import Answered, Ask, Declined, NotLeader, Overloaded
+from paxos.state_machine import command, query
 from state_machine.test_service import Ledger, Node
 
 TEA = Ledger.count.call("tea")

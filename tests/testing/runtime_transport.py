@@ -9,11 +9,11 @@ from pathlib import Path
 from typing import Any
 
 from paxos import Envelope, HeartbeatNode, Identity, Quorums, Timing
+from paxos.engine.decision_service import DecisionService
 from paxos.machine import Machine, Ready
 from paxos.runtime import TLS, Address, Cluster, NodeServer
-from paxos.runtime.disk_thread import DiskThread
-from paxos.runtime.world import running
-from paxos.state_machine.decision import DecisionService
+from paxos.runtime._driver.disk_thread import DiskThread
+from paxos.runtime._driver.loop import running
 
 
 class Ear(DecisionService):

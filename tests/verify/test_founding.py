@@ -6,6 +6,7 @@ from collections.abc import Iterable
 
 import pytest
 
+from paxos.engine.bootstrap import Founder
 from paxos.errors import MisuseError
 from paxos.immutable import replace
 from paxos.proof.rules.founding import VotesUnjoined
@@ -21,7 +22,6 @@ from paxos.proof.verify.founding import (
     places,
     way_to,
 )
-from paxos.state_machine.founding import Founder
 
 ABC, BC, ABCD = ("A", "B", "C"), ("B", "C"), ("A", "B", "C", "D")
 

@@ -20,10 +20,11 @@ from pathlib import Path
 from typing import Generic, TypeVar, overload
 
 from paxos.blocking.loop_thread import Blocking, ClosedError, Connected, Making, ThreadBlock
-from paxos.objects import calling, containers, joining, locks, shared
+from paxos.objects import base, client, containers, locks
+from paxos.objects import cluster as async_cluster
 from paxos.objects.combined import Nothing
 from paxos.objects.containers import Changed
-from paxos.objects.held import HeldLock
+from paxos.objects.lock_handle import HeldLock
 from paxos.objects.records import Claim
 from paxos.runtime.cluster_file import Cluster
 from paxos.runtime.log_client import PATIENCE
@@ -56,7 +57,7 @@ D = TypeVar("D")
 class Calling(Blocking):
     """A client of a log that has objects, perhaps with a node of the log beside it."""
 
-    asynchronous = calling.Calling
+    asynchronous = client.Calling
 
     def call(self, call: Call[R], *, within: float | None = None) -> R:
         """Have your own state machine carry out a command. See `LogClient.call`.
@@ -84,7 +85,7 @@ class Calling(Blocking):
 class ObjectCluster(Calling, Connected):
     """The objects of a cluster, by name, and your own state machine beside them."""
 
-    asynchronous = joining.ObjectCluster
+    asynchronous = async_cluster.ObjectCluster
 
     @cached_property
     def dict(self) -> DictMaker:
@@ -137,7 +138,7 @@ class ObjectCluster(Calling, Connected):
 class Shared(Blocking):
     """An object that all programs of a cluster share."""
 
-    asynchronous = shared.Shared
+    asynchronous = base.Shared
 
     def __init__(self, cluster: Calling, name: str) -> None:
         """Use the object of this name. It begins with its first write."""
@@ -215,7 +216,7 @@ class Election(Blocking):
 class DictMaker(Making):
     """See `Maker`."""
 
-    asynchronous = joining.DictMaker
+    asynchronous = async_cluster.DictMaker
 
     def __getitem__(self, types: tuple[type[K], type[V]]) -> Callable[[str], Dict[K, V]]:
         """Return a function that takes a name."""
@@ -282,7 +283,7 @@ class Dict(Shared, Generic[K, V]):
 class SetMaker(Making):
     """See `Maker`."""
 
-    asynchronous = joining.SetMaker
+    asynchronous = async_cluster.SetMaker
 
     def __getitem__(self, item: type[V]) -> Callable[[str], Set[V]]:
         """Return a function that takes a name."""
@@ -321,7 +322,7 @@ class Set(Shared, Generic[V]):
 class QueueMaker(Making):
     """See `Maker`."""
 
-    asynchronous = joining.QueueMaker
+    asynchronous = async_cluster.QueueMaker
 
     def __getitem__(self, item: type[V]) -> Callable[[str], Queue[V]]:
         """Return a function that takes a name."""
@@ -371,7 +372,7 @@ def connect(
 
     Use it in a `with` block, or call its `close` at the end.
     """
-    return ObjectCluster.opened(joining.connect(cluster, within=within, draw=draw))
+    return ObjectCluster.opened(async_cluster.connect(cluster, within=within, draw=draw))
 
 
 def join(
@@ -398,5 +399,5 @@ def join(
     Use it in a `with` block, or call its `close` at the end.
     """
     return ObjectCluster.opened(
-        joining.join(cluster, node, machine=machine, folder=folder, within=within)
+        async_cluster.join(cluster, node, machine=machine, folder=folder, within=within)
     )

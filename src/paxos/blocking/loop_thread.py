@@ -18,8 +18,8 @@ from typing import TYPE_CHECKING, Any, Generic, Never, Self, TypeVar, get_args
 
 from paxos.blocking.task_block import TaskBlock
 from paxos.errors import MisuseError
+from paxos.objects.contexts import Entered
 from paxos.objects.locks import ASKING
-from paxos.objects.repeatable import Entered
 
 T = TypeVar("T")
 B = TypeVar("B", bound="Blocking")

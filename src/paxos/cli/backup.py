@@ -14,13 +14,13 @@ from paxos.cli.output import OK, Answer, Output
 from paxos.cli.status import cluster_of
 from paxos.errors import MisuseError
 from paxos.proof.rules.own_code import imported
-from paxos.runtime.backup import back_up, back_up_folder, machine_in
-from paxos.runtime.backup_file import LogBackup, read_backup
+from paxos.runtime._backup.create import back_up, back_up_folder, machine_in
+from paxos.runtime._backup.format import LogBackup, read_backup
+from paxos.runtime._bootstrap.restore import restore
 from paxos.runtime.cluster_file import read_cluster_file
-from paxos.runtime.restoring import restore
+from paxos.state_machine._typed.schemas import version_text
 from paxos.state_machine.application import StateMachine, TypedStateMachine, name_of
 from paxos.state_machine.replica import Make
-from paxos.state_machine.schemas import version_text
 
 
 def backup(options: argparse.Namespace, out: Output) -> Answer:

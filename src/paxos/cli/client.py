@@ -37,8 +37,8 @@ from paxos.runtime import (
     log_status,
     protocol,
 )
+from paxos.runtime._net.dial import CONNECT_PATIENCE
 from paxos.runtime.cluster_file import warn_of_unreachable
-from paxos.runtime.connecting import CONNECT_PATIENCE
 from paxos.runtime.protocol import text
 from paxos.state_machine.application import MalformedCommandError, UnknownCommandError
 

@@ -16,6 +16,7 @@ from paxos.cli.output import FAILED, OK, Answer, Output, json_value, plural
 from paxos.cli.status import status_as_json
 from paxos.durable import write_ahead_log
 from paxos.durable.errors import LostError, StorageError
+from paxos.engine.bootstrap import Card
 from paxos.errors import MisuseError
 from paxos.messages import NOTHING_ACCEPTED
 from paxos.runtime import (
@@ -28,18 +29,17 @@ from paxos.runtime import (
     serve,
     serve_log,
 )
-from paxos.runtime.founding import (
+from paxos.runtime._bootstrap.first_start import (
     folder_of,
     forget_unjoined,
     inspect_founding,
     is_unused,
     require_unknown,
 )
-from paxos.runtime.log_inspection import LogInspection, inspect_log
-from paxos.runtime.log_protocol import LogStatus
+from paxos.runtime._data_dir.inspect import LogInspection, inspect_log
+from paxos.runtime._data_dir.recover import OtherMachineError
+from paxos.runtime._net.log_protocol import LogStatus
 from paxos.runtime.protocol import text
-from paxos.runtime.recovering import OtherMachineError
-from paxos.state_machine.founding import Card
 
 
 def init(options: argparse.Namespace, out: Output) -> Answer:

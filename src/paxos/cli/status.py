@@ -24,10 +24,10 @@ from paxos.runtime import (
     protocol,
     read_cluster_file,
 )
-from paxos.runtime.connecting import CONNECT_PATIENCE
-from paxos.runtime.log_protocol import LogStatus
+from paxos.runtime._net.dial import CONNECT_PATIENCE
+from paxos.runtime._net.log_protocol import LogStatus
 from paxos.runtime.protocol import text
-from paxos.state_machine.schemas import parts_of, version_text
+from paxos.state_machine._typed.schemas import parts_of, version_text
 from paxos.state_machine.snapshots import STATE_DIGESTS, differing
 
 

@@ -24,10 +24,10 @@ from paxos.cli.status import (
     status_as_json,
     unreachable,
 )
+from paxos.engine.stats import NODE_FIGURES
 from paxos.errors import FaultError, MisuseError
 from paxos.runtime import Cluster, LogClient, RefusedError
-from paxos.runtime.log_protocol import LogStatus
-from paxos.state_machine.measures import NODE_FIGURES
+from paxos.runtime._net.log_protocol import LogStatus
 
 EVERY = 2.0
 """Seconds between two looks."""

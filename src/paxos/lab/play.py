@@ -15,15 +15,15 @@ from functools import partial
 import msgspec
 
 from paxos.errors import MisuseError
-from paxos.lab import page
-from paxos.lab.beside import with_all_rules
-from paxos.lab.captions import text_of_broken
-from paxos.lab.finding import search_at
-from paxos.lab.lessons import AGREEMENT, LECTURE, LESSONS, LOG
-from paxos.lab.quiz import ELSEWHERE, possible_answers, text_without
-from paxos.lab.recording import OwnCodeError, Recording
+from paxos.lab._html import page
+from paxos.lab._html.comparison import with_all_rules
+from paxos.lab._model.quiz import ELSEWHERE, possible_answers, text_without
+from paxos.lab._model.recording import OwnCodeError, Recording
+from paxos.lab._model.search import search_at
+from paxos.lab._text.captions import text_of_broken
+from paxos.lab._text.lessons import AGREEMENT, LECTURE, LESSONS, LOG
+from paxos.lab._text.stories import parts
 from paxos.lab.state import FRESH, PageState, pack, unpack
-from paxos.lab.stories import parts
 from paxos.proof.rules.table import rule_of
 from paxos.proof.scenario.diagram.chart import ballot_of
 from paxos.proof.scenario.happenings import Broke

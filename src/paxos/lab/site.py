@@ -22,7 +22,7 @@ from tempfile import TemporaryDirectory
 from zipfile import ZIP_DEFLATED, ZipFile
 
 from paxos.errors import FaultError, MisuseError
-from paxos.lab.page import NARROW
+from paxos.lab._html.page import NARROW
 from paxos.lab.play import answer
 from paxos.lab.server import KINDS
 

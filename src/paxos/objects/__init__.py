@@ -7,12 +7,12 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 from paxos.objects.combined import with_objects
-from paxos.objects.held import HeldLock, LockLostError
+from paxos.objects.lock_handle import HeldLock, LockLostError
 from paxos.objects.ticking import ticking
 
 if TYPE_CHECKING:
+    from paxos.objects.cluster import ObjectCluster, connect, join
     from paxos.objects.containers import Changed, Counter, Dict, Queue, Set
-    from paxos.objects.joining import ObjectCluster, connect, join
     from paxos.objects.locks import Election
 
 __all__ = [
@@ -41,4 +41,4 @@ def __getattr__(name: str) -> Any:
     raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
 
 
-_ON_FIRST_USE = ("containers", "joining", "locks")
+_ON_FIRST_USE = ("containers", "cluster", "locks")

@@ -13,13 +13,13 @@ from typing import ClassVar, Final
 
 from paxos.errors import MisuseError
 from paxos.objects.machine import Objects
+from paxos.state_machine._typed.schemas import parts_of, version_of
 from paxos.state_machine.application import (
     StateMachine,
     TypedStateMachine,
     UnknownCommandError,
     name_of,
 )
-from paxos.state_machine.schemas import parts_of, version_of
 
 MARK: Final = b"\xc1"
 """The only byte that msgpack never uses."""

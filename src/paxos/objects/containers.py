@@ -18,11 +18,11 @@ from functools import cached_property, partial
 from typing import ClassVar, Final, Generic, TypeVar, overload
 
 from paxos.errors import MisuseError
-from paxos.objects.coder import Coder
-from paxos.objects.held import HeldLock
+from paxos.objects.base import Shared
+from paxos.objects.contexts import Repeatable
+from paxos.objects.lock_handle import HeldLock
 from paxos.objects.machine import LARGEST, ONLY, Objects
-from paxos.objects.repeatable import Repeatable
-from paxos.objects.shared import Shared
+from paxos.objects.serializers import Coder
 
 K = TypeVar("K")
 V = TypeVar("V")

@@ -16,17 +16,17 @@ from typing import TYPE_CHECKING, Any, Final
 
 from paxos.errors import FaultError, MisuseError, PaxosError
 from paxos.heartbeat import NEVER
-from paxos.objects.coder import demand_seconds, demand_text
-from paxos.objects.held import HeldLock
-from paxos.objects.holder import PAUSE, Ephemeral, Holder, Order, Wanted
+from paxos.objects.contexts import Repeatable
+from paxos.objects.lease_client import PAUSE, Ephemeral, Holder, Order, Wanted
+from paxos.objects.lock_handle import HeldLock
 from paxos.objects.machine import LARGEST, Objects
 from paxos.objects.records import Claim
-from paxos.objects.repeatable import Repeatable
+from paxos.objects.serializers import demand_seconds, demand_text
 from paxos.runtime.log_client import answers
 from paxos.state_machine.application import Call
 
 if TYPE_CHECKING:
-    from paxos.objects.calling import Calling
+    from paxos.objects.client import Calling
 
 LENGTH: Final = 10.0
 """After how many seconds without a sign of life a program loses its locks."""

@@ -4,7 +4,7 @@ from typing import Annotated  # no future annotations: their texts take longer t
 
 from msgspec import Struct
 
-from paxos.state_machine.schemas import Since
+from paxos.state_machine._typed.schemas import Since
 
 
 class Stored(Struct, forbid_unknown_fields=True):

@@ -12,14 +12,14 @@ from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager, suppress
 from typing import TYPE_CHECKING, Final
 
+from paxos.engine.events import Called
+from paxos.engine.rpc import AskToActivate, LogReply, Submit
 from paxos.errors import MisuseError, PaxosError
 from paxos.heartbeat import NEVER
 from paxos.objects.combined import MARK, Combined
 from paxos.objects.machine import Objects
+from paxos.state_machine._typed.schemas import version_of
 from paxos.state_machine.application import Call
-from paxos.state_machine.calls import AskToActivate, LogReply, Submit
-from paxos.state_machine.outbox import Called
-from paxos.state_machine.schemas import version_of
 from paxos.state_machine.sessions import ClientRequest, encode_request
 
 if TYPE_CHECKING:

@@ -4,17 +4,17 @@
 """
 
 from paxos.runtime import client, protocol
-from paxos.runtime.backup import back_up, back_up_folder
-from paxos.runtime.backup_file import BackupError, read_backup
+from paxos.runtime._backup.create import back_up, back_up_folder
+from paxos.runtime._backup.format import BackupError, read_backup
+from paxos.runtime._bootstrap.restore import restore
+from paxos.runtime._data_dir.create import create_store, inspect_store
+from paxos.runtime._driver.disk_thread import SyncHungError
+from paxos.runtime._net.listen import AddressTakenError
 from paxos.runtime.client import RefusedError, UnreachableError, decide, status, watch
 from paxos.runtime.cluster_file import Address, Cluster, read_cluster_file, write_cluster_file
-from paxos.runtime.disk_thread import SyncHungError
-from paxos.runtime.listening import AddressTakenError
 from paxos.runtime.log_client import LogClient, OverloadedError, UnknownOutcomeError, log_status
 from paxos.runtime.log_server import LogServer, serve_log
-from paxos.runtime.restoring import restore
 from paxos.runtime.server import NodeServer, StoppedError, serve
-from paxos.runtime.store import create_store, inspect_store
 from paxos.runtime.tls import TLS, TLSFiles
 
 __all__ = [

@@ -12,8 +12,8 @@ from contextlib import asynccontextmanager
 
 from paxos.errors import FaultError, MisuseError
 from paxos.runtime import protocol
+from paxos.runtime._net.dial import close, open_streams, reason_of
 from paxos.runtime.cluster_file import Cluster
-from paxos.runtime.connecting import close, open_streams, reason_of
 
 
 class UnreachableError(FaultError):

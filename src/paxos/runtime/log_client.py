@@ -28,19 +28,19 @@ from typing import Self, TypeVar, cast
 
 from paxos.codec.decision import MAX_NUMBER, MalformedError
 from paxos.codec.log import MAX_ENTRY_BYTES
+from paxos.engine import rpc as calls
+from paxos.engine.client import Caller, PendingOperation, Problem
+from paxos.engine.long_poll import CHANGED, UNCHANGED, when_changed
 from paxos.errors import FaultError, MisuseError
 from paxos.heartbeat import NEVER
 from paxos.log.entries import Member
-from paxos.runtime import log_protocol as wire
 from paxos.runtime import protocol
+from paxos.runtime._net import log_protocol as wire
+from paxos.runtime._net.dial import CONNECT_PATIENCE, connect, reason_of
 from paxos.runtime.client import RefusedError, UnreachableError
 from paxos.runtime.cluster_file import Address, Cluster
-from paxos.runtime.connecting import CONNECT_PATIENCE, connect, reason_of
-from paxos.state_machine import calls
 from paxos.state_machine.application import Call
-from paxos.state_machine.client import Caller, PendingOperation, Problem
 from paxos.state_machine.sessions import Outcome
-from paxos.state_machine.watching import CHANGED, UNCHANGED, when_changed
 
 PATIENCE = 10.0
 """How many seconds a call may take by default."""

@@ -23,28 +23,8 @@ from msgspec.structs import astuple, replace
 from paxos import durable
 from paxos.codec.decision import MalformedError
 from paxos.codec.log import decode_envelope, encode_unchecked
-from paxos.errors import MisuseError
-from paxos.log.events import LogEvent, MembersChanged, Removed
-from paxos.log.log_node import LogMachine, LogNode
-from paxos.log.slots import LogState
-from paxos.messages import Identity
-from paxos.runtime import log_protocol as wire
-from paxos.runtime import protocol
-from paxos.runtime.cluster_file import Address, Cluster
-from paxos.runtime.connections import Connection, require_own
-from paxos.runtime.disk_thread import DiskThread
-from paxos.runtime.founding import found_log, founder_in
-from paxos.runtime.health import answering
-from paxos.runtime.kind import NodeKind, PeerGreeting
-from paxos.runtime.peers import JITTER
-from paxos.runtime.recovering import Recovered, recover
-from paxos.runtime.tls import TLS, first_end
-from paxos.runtime.world import AsyncioWorld, StoppedError, running
-from paxos.state_machine import calls
-from paxos.state_machine.application import StateMachine
-from paxos.state_machine.calls import LogStatus
-from paxos.state_machine.measures import NODE_FIGURES, Measures
-from paxos.state_machine.outbox import (
+from paxos.engine import rpc as calls
+from paxos.engine.events import (
     Called,
     GiveWay,
     PartReceived,
@@ -53,9 +33,29 @@ from paxos.state_machine.outbox import (
     RefusedByNode,
     ServiceInput,
 )
-from paxos.state_machine.peer_disks import encode_position
+from paxos.engine.log_service import LogService
+from paxos.engine.rollback_detection import encode_position
+from paxos.engine.rpc import LogStatus
+from paxos.engine.stats import NODE_FIGURES, Measures
+from paxos.errors import MisuseError
+from paxos.log.events import LogEvent, MembersChanged, Removed
+from paxos.log.log_node import LogMachine, LogNode
+from paxos.log.slots import LogState
+from paxos.messages import Identity
+from paxos.runtime import protocol
+from paxos.runtime._bootstrap.first_start import found_log, founder_in
+from paxos.runtime._data_dir.recover import Recovered, recover
+from paxos.runtime._driver.disk_thread import DiskThread
+from paxos.runtime._driver.loop import AsyncioWorld, StoppedError, running
+from paxos.runtime._http.health import answering
+from paxos.runtime._net import log_protocol as wire
+from paxos.runtime._net.hooks import NodeKind, PeerGreeting
+from paxos.runtime._net.inbound import Connection, require_own
+from paxos.runtime._net.outbound import JITTER
+from paxos.runtime.cluster_file import Address, Cluster
+from paxos.runtime.tls import TLS, first_end
+from paxos.state_machine.application import StateMachine
 from paxos.state_machine.replica import Make, Replica
-from paxos.state_machine.service import LogService
 from paxos.state_machine.sessions import DEFAULT_LIMITS, Outcome, SessionLimits, Verdict
 from paxos.store.jobs import CloseStore, KeepNote
 

@@ -21,8 +21,8 @@ from msgspec import Meta, Struct
 from msgspec.msgpack import Decoder, Encoder
 
 from paxos.codec.decision import ENVELOPE_OVERHEAD, UNREADABLE, MalformedError, Name, Wire
+from paxos.engine import decision_service as decision
 from paxos.errors import FaultError
-from paxos.state_machine import decision
 
 PROTOCOL_VERSION = 1
 

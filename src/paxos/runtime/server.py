@@ -19,23 +19,24 @@ from msgspec.structs import astuple, replace
 from paxos import durable
 from paxos.codec.decision import MalformedError, decode_envelope, encode_envelope, encode_state
 from paxos.codec.recovery import NodeMachine, recover_machine
+from paxos.engine.decision_service import ClientLost, Decide, DecisionService, Status, Watch
+from paxos.engine.events import Called
 from paxos.errors import FaultError
 from paxos.heartbeat import HeartbeatNode
 from paxos.machine import Propose
 from paxos.messages import NO_PROPOSAL, Event, Identity, Proposal, ValueChosen
 from paxos.node import DurableState
-from paxos.runtime import listening, protocol
-from paxos.runtime import world as runtime_world
+from paxos.runtime import protocol
+from paxos.runtime._data_dir.create import open_store
+from paxos.runtime._driver import loop as runtime_world
+from paxos.runtime._driver.disk_thread import DiskThread, off_the_loop
+from paxos.runtime._driver.loop import AsyncioWorld, running
+from paxos.runtime._net import listen as listening
+from paxos.runtime._net.hooks import NodeKind, PeerGreeting
+from paxos.runtime._net.inbound import Connection, require_own
+from paxos.runtime._net.outbound import JITTER
 from paxos.runtime.cluster_file import Cluster
-from paxos.runtime.connections import Connection, require_own
-from paxos.runtime.disk_thread import DiskThread, off_the_loop
-from paxos.runtime.kind import NodeKind, PeerGreeting
-from paxos.runtime.peers import JITTER
-from paxos.runtime.store import open_store
 from paxos.runtime.tls import TLS
-from paxos.runtime.world import AsyncioWorld, running
-from paxos.state_machine.decision import ClientLost, Decide, DecisionService, Status, Watch
-from paxos.state_machine.outbox import Called
 
 MAX_UNSEEN_EVENTS = 1024
 """How many events are kept for one watcher: those of hours. If it does not read them, it misses the

@@ -38,23 +38,23 @@ from msgspec.structs import astuple
 
 from paxos.codec.decision import MAX_NAME_LENGTH, UNREADABLE, MalformedError
 from paxos.errors import MisuseError
-from paxos.state_machine.changes import Changes, Shape, State
-from paxos.state_machine.errors import (
-    MAX_REASON_LENGTH,
-    CommandError,
-    MachineError,
-    MalformedCommandError,
-    UnknownCommandError,
-)
-from paxos.state_machine.lost_state import refuse_lost_state
-from paxos.state_machine.parts import Value, join_parts
-from paxos.state_machine.schemas import (
+from paxos.state_machine._typed.chunking import Value, join_parts
+from paxos.state_machine._typed.lint import refuse_lost_state
+from paxos.state_machine._typed.schemas import (
     Since,
     VersionedCodec,
     arguments_of,
     attributes_of,
     decoder_of,
     loses,
+)
+from paxos.state_machine._typed.undo import Changes, Shape, State
+from paxos.state_machine.errors import (
+    MAX_REASON_LENGTH,
+    CommandError,
+    MachineError,
+    MalformedCommandError,
+    UnknownCommandError,
 )
 
 __all__ = [

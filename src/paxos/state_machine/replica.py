@@ -28,6 +28,7 @@ import msgspec
 from paxos.codec.decision import MAX_VALUE_BYTES, UNREADABLE, MalformedError
 from paxos.errors import FaultError, MisuseError
 from paxos.log.entries import NO_CONFIGURATIONS, Change, Commands, Configurations, Entry
+from paxos.state_machine._typed.schemas import joined, knows, version_text
 from paxos.state_machine.application import CommandError, MachineError, StateMachine
 from paxos.state_machine.errors import (
     Reach,
@@ -39,7 +40,6 @@ from paxos.state_machine.errors import (
     reach_of,
     words,
 )
-from paxos.state_machine.schemas import joined, knows, version_text
 from paxos.state_machine.sessions import (
     DEFAULT_LIMITS,
     ActivateVersion,

@@ -27,9 +27,9 @@ from paxos.errors import FaultError, MisuseError
 from paxos.heartbeat import Timing
 from paxos.log.entries import Configurations
 from paxos.objects import ObjectCluster, connect
+from paxos.objects.cluster import running_node
 from paxos.objects.combined import Nothing
-from paxos.objects.joining import running_node
-from paxos.objects.repeatable import block
+from paxos.objects.contexts import block
 from paxos.proof.sim.disk_state import Drawn
 from paxos.proof.sim.simulated_disk import SimulatedDisk
 from paxos.quorum import Quorums

@@ -12,7 +12,7 @@ from typing import Any, Final, TypeVar
 
 from paxos.blocking.loop_thread import LoopThread
 from paxos.errors import FaultError
-from paxos.runtime.disk_thread import DiskThread, WhenDone
+from paxos.runtime._driver.disk_thread import DiskThread, WhenDone
 from paxos.testing.virtual_loop import Pace, VirtualLoop
 
 T = TypeVar("T")

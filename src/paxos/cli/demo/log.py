@@ -21,7 +21,7 @@ from paxos.cli.output import Output
 from paxos.errors import FaultError, MisuseError
 from paxos.quorum import Quorums
 from paxos.runtime import Cluster, LogClient, UnknownOutcomeError, create_store
-from paxos.runtime.log_protocol import LogStatus
+from paxos.runtime._net.log_protocol import LogStatus
 
 FOUNDERS = ("A", "B", "C")
 NEWCOMER = "D"

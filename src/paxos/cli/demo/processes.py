@@ -28,7 +28,7 @@ from paxos.runtime import (
     create_store,
     write_cluster_file,
 )
-from paxos.runtime.log_protocol import LogStatus
+from paxos.runtime._net.log_protocol import LogStatus
 from paxos.runtime.protocol import Status
 
 PATIENCE = 200.0

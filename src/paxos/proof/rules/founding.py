@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from paxos.state_machine.founding import Founder, Founding
+from paxos.engine.bootstrap import Founder, Founding
 
 
 class VotesUnjoined(Founder):

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Any
 
 from paxos.heartbeat import NEVER
-from paxos.objects.holder import Holder, Order
+from paxos.objects.lease_client import Holder, Order
 from paxos.objects.machine import Objects
 from paxos.objects.records import Taken
 from paxos.objects.ticking import Ticker

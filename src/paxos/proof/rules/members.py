@@ -11,6 +11,7 @@ from dataclasses import replace
 from typing import Self
 
 from paxos.codec.decision import MalformedError
+from paxos.engine.rollback_detection import GONE, PeerDisks
 from paxos.log.entries import Change, Configuration
 from paxos.log.events import LogStep, MembersChanged, Removed
 from paxos.log.log_node import LogNode
@@ -20,7 +21,6 @@ from paxos.log.slots import Promises
 from paxos.messages import Identity, Nack
 from paxos.node import Phase
 from paxos.proof.rules.log import AnyLog, AnyProposer, AnySlots, State, Step
-from paxos.state_machine.peer_disks import GONE, PeerDisks
 from paxos.store.jobs import KeepNote
 
 

@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 from functools import partial
 
+from paxos.engine.client import Caller
+from paxos.engine.rpc import LogStatus
 from paxos.proof.sim.log.key_value import KeyValueMachine, RecordMachine
-from paxos.state_machine.calls import LogStatus
-from paxos.state_machine.changes import Changes, State
-from paxos.state_machine.client import Caller
+from paxos.state_machine._typed.undo import Changes, State
 from paxos.state_machine.replica import Replica
 from paxos.state_machine.sessions import ClientRequest, Outcome, SessionID, answered, decode_request
 

@@ -8,12 +8,12 @@ from __future__ import annotations
 
 from typing import Any, Generic, TypeAlias, TypeVar
 
+from paxos.engine.events import AnyJob, JobDone
 from paxos.errors import FaultError
 from paxos.immutable import Immutable
 from paxos.messages import Envelope, Event, Heartbeat, HeartbeatAnswer, Message
 from paxos.node import DurableState
 from paxos.proof.scenario.words import text_of_durable, text_of_envelope
-from paxos.state_machine.outbox import AnyJob, JobDone
 
 AnyEnvelope: TypeAlias = Envelope[Any]
 AnyState: TypeAlias = Any

@@ -198,20 +198,20 @@ INSTALLED = Invariant(
 CALLS_ARE_ANSWERED = Invariant(
     "calls-are-answered",
     "Every call gets one reply, unless its node ends.",
-    "paxos.state_machine.calls: a node that does not know the outcome of a call reports that",
+    "paxos.engine.rpc: a node that does not know the outcome of a call reports that",
     "A node reports that the outcome of a call is unknown.",
 )
 CLIENTS_GO_ON = Invariant(
     "clients-go-on",
     "A client is answered within a bound, once a member is well of which a node has told it.",
-    "paxos.state_machine.client: in time, all nodes known before may be replaced",
+    "paxos.engine.client: in time, all nodes known before may be replaced",
     "Every node that a client began with has been replaced.",
 )
 OLDER_IS_REFUSED = Invariant(
     "older-is-refused",
     "No member listens to a node with an older copy of its folder, once all have saved how far that"
     " node's disk had come.",
-    "paxos.state_machine.peer_disks",
+    "paxos.engine.rollback_detection",
     "A node with an older copy is refused.",
 )
 REMOVED_IS_FREE = Invariant(
@@ -230,7 +230,7 @@ HANDED_OVER = Invariant(
 LOCKS_EXCLUDE = Invariant(
     "locks-exclude",
     "No two programs believe that they have one lock, while no node's clock is faster than theirs.",
-    "paxos.objects.holder: nobody else has a lock as long as this program believes in it",
+    "paxos.objects.lease_client: nobody else has a lock as long as this program believes in it",
     "A lock goes to another program.",
 )
 TOKENS_RISE = Invariant(

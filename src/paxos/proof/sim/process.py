@@ -7,11 +7,11 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, Protocol, TypeAlias
 
+from paxos.engine.events import AnyJob
 from paxos.log.slots import LogState
 from paxos.node import DurableState
 from paxos.proof.scenario.happenings import Happening
 from paxos.service import ClientService, Save
-from paxos.state_machine.outbox import AnyJob
 
 State: TypeAlias = DurableState[str] | LogState[bytes]
 Work: TypeAlias = Save[State] | AnyJob

@@ -15,6 +15,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Protocol
 
 from paxos.durable.errors import CorruptError
+from paxos.engine.events import Restore
 from paxos.errors import MisuseError
 from paxos.proof.scenario import commands, happenings
 from paxos.proof.scenario.commands import Instruction
@@ -30,7 +31,6 @@ from paxos.proof.sim.subject import subject_of
 from paxos.proof.sim.swarm import Plan, Strike, Unwell, between, dice
 from paxos.proof.sim.timeline import Timeline, What
 from paxos.proof.sim.watchers import Handlers
-from paxos.state_machine.outbox import Restore
 from paxos.store.jobs import FinishSnapshot, InstallFetched
 
 

@@ -15,6 +15,7 @@ from random import Random
 from typing import Any, NamedTuple, Protocol
 
 from paxos.durable.errors import StorageError
+from paxos.engine.events import JobDone, Restore
 from paxos.errors import FaultError
 from paxos.machine import Tick
 from paxos.messages import Envelope, Identity
@@ -38,7 +39,6 @@ from paxos.proof.sim.log.cluster import LogCluster
 from paxos.proof.sim.process import Finished, Memory, Process, Serving, State, Work
 from paxos.proof.sim.simulated_disk import SimulatedDisk, nth_call_fails
 from paxos.service import Save, World
-from paxos.state_machine.outbox import JobDone, Restore
 from paxos.store.jobs import CloseStore
 
 

@@ -14,6 +14,7 @@ from contextlib import suppress
 from typing import Any, get_args
 
 from paxos import machine, service
+from paxos.engine import events as outbox
 from paxos.errors import FaultError, MisuseError
 from paxos.proof.scenario import abstract_time, commands, happenings
 from paxos.proof.scenario.commands import Ending, Instruction, OfNode
@@ -21,7 +22,6 @@ from paxos.proof.scenario.happenings import Happening
 from paxos.proof.sim.log import commands as of_a_log
 from paxos.proof.sim.process import Process
 from paxos.proof.sim.server import Nodes, Server, Surroundings
-from paxos.state_machine import outbox
 
 KINDS: tuple[type[Instruction], ...] = (*get_args(commands.Command), *get_args(of_a_log.OfALog))
 

@@ -20,10 +20,10 @@ from functools import cache
 from itertools import product
 from typing import Final, NamedTuple, TypeAlias
 
+from paxos.engine.bootstrap import Answer, Card, Founder, Founding, Voter
 from paxos.errors import MisuseError
 from paxos.immutable import Immutable, replace
 from paxos.log.entries import Configuration, Member
-from paxos.state_machine.founding import Answer, Card, Founder, Founding, Voter
 
 BROKEN: Final = "a second log decides something, while {} still has a disk of the first one"
 

@@ -6,11 +6,11 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
+from paxos.engine.rpc import LogCall, LogReply, LogStatus, NotLeader
 from paxos.proof.scenario.happenings import Heard, Question, Replied
 from paxos.proof.sim.log.commands import CallNode
 from paxos.proof.sim.run import Run
 from paxos.proof.sim.watchers import Handlers
-from paxos.state_machine.calls import LogCall, LogReply, LogStatus, NotLeader
 
 
 def ignore(_: LogReply) -> None:

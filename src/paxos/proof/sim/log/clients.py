@@ -9,13 +9,13 @@ from __future__ import annotations
 import random
 from collections.abc import Mapping
 
+from paxos.engine.client import PendingOperation, Problem
+from paxos.engine.rpc import Answered
 from paxos.proof.histories.history import Event
 from paxos.proof.sim.log.calls import Calls
 from paxos.proof.sim.log.line import ClientLine
 from paxos.proof.sim.log.plan import LogPlan
 from paxos.proof.sim.log.workloads import Task, Workload
-from paxos.state_machine.calls import Answered
-from paxos.state_machine.client import PendingOperation, Problem
 
 
 class SimulatedClient:

@@ -11,6 +11,9 @@ from typing import Any, TypeAlias, get_args
 
 from msgspec import msgpack
 
+from paxos.engine import rpc as calls
+from paxos.engine.long_poll import MARK as WATCHED
+from paxos.engine.rpc import LogCall
 from paxos.log.entries import Entry
 from paxos.objects.combined import MARK
 from paxos.proof.scenario import commands
@@ -18,9 +21,7 @@ from paxos.proof.scenario.commands import OfLink, OfNode
 from paxos.proof.scenario.happenings import AtNode
 from paxos.proof.scenario.words import parse_node_id, parse_value, text_of_value
 from paxos.proof.sim.log.key_value import KeyValueAsk, decode_ask, encode_ask
-from paxos.state_machine import calls, sessions
-from paxos.state_machine.calls import LogCall
-from paxos.state_machine.watching import MARK as WATCHED
+from paxos.state_machine import sessions
 
 
 class Arrive(OfLink):

@@ -11,6 +11,8 @@ from collections.abc import Iterator, Sequence
 from typing import cast
 
 from paxos.durable.errors import StorageError
+from paxos.engine import rpc as calls
+from paxos.engine.long_poll import MARK as WATCHED
 from paxos.log.entries import Commands
 from paxos.log.events import EntryChosen, LogEvent, Removed
 from paxos.log.messages import TakeOver
@@ -28,9 +30,7 @@ from paxos.proof.sim.process import Work
 from paxos.proof.sim.stage import Stage
 from paxos.proof.sim.watchers import Handlers, Leaders
 from paxos.service import Save
-from paxos.state_machine import calls
 from paxos.state_machine.sessions import Outcome, SessionID, Verdict
-from paxos.state_machine.watching import MARK as WATCHED
 from paxos.store.jobs import CloseStore, FinishSnapshot, InstallFetched, Job
 
 

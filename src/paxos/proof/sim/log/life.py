@@ -6,6 +6,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
+from paxos.engine import rpc as calls
+from paxos.engine.rpc import Answered, LogCall, LogReply
 from paxos.errors import MisuseError
 from paxos.log.events import EntryChosen, Removed
 from paxos.log.reads import WINDOWS_TO_READ
@@ -27,8 +29,6 @@ from paxos.proof.sim.run import Run
 from paxos.proof.sim.swarm import CALM, Unwell, dice
 from paxos.proof.sim.timeline import What
 from paxos.proof.sim.watchers import Handlers
-from paxos.state_machine import calls
-from paxos.state_machine.calls import Answered, LogCall, LogReply
 from paxos.state_machine.sessions import ClientRequest, encode_request
 
 WINDOWS_TO_WRITE = 40.0

@@ -11,12 +11,12 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any, Literal
 
+from paxos.engine import rpc as calls
+from paxos.engine.client import Caller, PendingOperation
+from paxos.engine.rpc import Answered, LogCall, LogReply, LogStatus
 from paxos.proof.sim.log.calls import Calls
 from paxos.proof.sim.log.plan import LogPlan
 from paxos.proof.sim.timeline import What
-from paxos.state_machine import calls
-from paxos.state_machine.calls import Answered, LogCall, LogReply, LogStatus
-from paxos.state_machine.client import Caller, PendingOperation
 
 LATENCY = 0.002
 """The longest time from a client to a node, and back, in seconds."""

@@ -16,6 +16,8 @@ from itertools import chain, permutations
 from typing import cast
 
 from paxos.codec.decision import MalformedError
+from paxos.engine import rpc as calls
+from paxos.engine.rollback_detection import PeerDisks
 from paxos.errors import MisuseError
 from paxos.log.entries import Configuration, Member
 from paxos.log.log import Log
@@ -31,8 +33,6 @@ from paxos.proof.sim.log.plan import PUT_BACK, LogPlan
 from paxos.proof.sim.run import Run
 from paxos.proof.sim.server import Backup
 from paxos.proof.sim.swarm import dice
-from paxos.state_machine import calls
-from paxos.state_machine.peer_disks import PeerDisks
 from paxos.state_machine.sessions import ActivateVersion, encode_request
 from paxos.store.jobs import KeepNote
 

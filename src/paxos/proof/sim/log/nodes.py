@@ -17,6 +17,11 @@ from msgspec.structs import replace
 from paxos.codec.decision import MalformedError
 from paxos.durable import Owner
 from paxos.durable.segments import SECRET_BYTES
+from paxos.engine import events as outbox
+from paxos.engine import rpc as calls
+from paxos.engine.catch_up import catch_up
+from paxos.engine.log_service import LogService
+from paxos.engine.rollback_detection import PeerDisks, encode_position
 from paxos.errors import MisuseError
 from paxos.immutable import Immutable
 from paxos.log.entries import Configurations, Entry, Limits
@@ -35,11 +40,7 @@ from paxos.proof.sim.log.key_value import KeyValueMachine, machine_of
 from paxos.proof.sim.process import Process
 from paxos.proof.sim.server import Nodes, Server
 from paxos.proof.sim.simulated_disk import SimulatedDisk
-from paxos.state_machine import calls, outbox
-from paxos.state_machine.catching_up import catch_up
-from paxos.state_machine.peer_disks import PeerDisks, encode_position
 from paxos.state_machine.replica import Replica, Restored
-from paxos.state_machine.service import LogService
 from paxos.state_machine.sessions import Outcome, SessionLimits
 from paxos.state_machine.snapshots import CHUNK_BYTES
 from paxos.store import create_log_store, open_log_store

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Any
 
+from paxos.engine.rpc import LogReply, Submit
 from paxos.heartbeat import NEVER
 from paxos.objects.combined import MARK
 from paxos.objects.machine import Objects
@@ -12,7 +13,6 @@ from paxos.objects.ticking import PATIENCE, TICK, Ticker
 from paxos.proof.sim.log.calls import Calls
 from paxos.proof.sim.log.nodes import service_of
 from paxos.proof.sim.run import Run
-from paxos.state_machine.calls import LogReply, Submit
 from paxos.state_machine.sessions import ClientRequest, encode_request
 
 

@@ -13,6 +13,7 @@ import string
 from dataclasses import dataclass, replace
 from typing import get_args
 
+from paxos.engine.rpc import Part
 from paxos.log.messages import LOG_MESSAGES
 from paxos.proof.rules.breakage import UNBROKEN, Breakage
 from paxos.proof.sim import swarm
@@ -20,7 +21,6 @@ from paxos.proof.sim.faults import CRASHES, FAILURES, LOG_FAULTS, Fault
 from paxos.proof.sim.log.cluster import LogCluster, mutants_of_a_log
 from paxos.proof.sim.log.key_value import WITH_OBJECTS
 from paxos.proof.sim.swarm import WINDOW
-from paxos.state_machine.calls import Part
 
 WORDS: tuple[type, ...] = (*LOG_MESSAGES, *get_args(Part))
 """The kinds of messages, each of which may have its own share of losses."""

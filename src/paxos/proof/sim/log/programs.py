@@ -12,9 +12,12 @@ from typing import Any
 
 from msgspec import msgpack
 
+from paxos.engine.client import PendingOperation
+from paxos.engine.long_poll import CHANGED, when_changed
+from paxos.engine.rpc import Answered, Ask
 from paxos.heartbeat import NEVER
 from paxos.objects.combined import MARK
-from paxos.objects.holder import PAUSE, Holder, Order, Wanted
+from paxos.objects.lease_client import PAUSE, Holder, Order, Wanted
 from paxos.objects.machine import Objects
 from paxos.proof.sim.clock import Clock
 from paxos.proof.sim.log.calls import Calls
@@ -23,10 +26,7 @@ from paxos.proof.sim.log.locks import LockJudge
 from paxos.proof.sim.log.plan import LogPlan, Sharing
 from paxos.proof.sim.log.tasks import TASKS, TaskJudge
 from paxos.proof.sim.log.workloads import DICT, operation_of
-from paxos.state_machine.calls import Answered, Ask
-from paxos.state_machine.client import PendingOperation
 from paxos.state_machine.sessions import Outcome, Verdict
-from paxos.state_machine.watching import CHANGED, when_changed
 
 LONGEST_PAUSE = 4.0
 """Of a program, in seconds. The log ends a lease of a second after two to three."""

@@ -8,6 +8,7 @@ from typing import Any, cast
 from msgspec import msgpack
 
 from paxos.codec.decision import MalformedError
+from paxos.engine import rpc as calls
 from paxos.log.entries import Change, NoOp
 from paxos.log.events import EntriesWanted, EntryChosen, ReadReady
 from paxos.log.messages import AcceptedIn, AcceptIn, Decisions, PrepareFrom, PromiseFrom
@@ -18,7 +19,6 @@ from paxos.proof.sim.log.commands import CopyRefused, TookOn, words_of_call, wor
 from paxos.proof.sim.log.key_value import decode_answer
 from paxos.proof.sim.log.nodes import service_of
 from paxos.proof.sim.server import Server
-from paxos.state_machine import calls
 from paxos.state_machine.sessions import Verdict
 
 LONGEST_WORD = 24

@@ -13,6 +13,8 @@ from typing import Any, Literal, Protocol, TypeAlias
 
 from msgspec import UNSET, UnsetType, msgpack
 
+from paxos.engine.client import PendingOperation
+from paxos.engine.rpc import Ask, Submit
 from paxos.objects.combined import MARK
 from paxos.objects.machine import ONLY, Objects
 from paxos.proof.histories.history import Json
@@ -20,8 +22,6 @@ from paxos.proof.sim.faults import Fault
 from paxos.proof.sim.log.key_value import KeyValueAsk, decode_answer, encode_ask
 from paxos.proof.sim.log.plan import Habits
 from paxos.state_machine.application import Call
-from paxos.state_machine.calls import Ask, Submit
-from paxos.state_machine.client import PendingOperation
 from paxos.state_machine.sessions import Outcome, Verdict
 
 ASKS = ("put", "put", "get", "get", "get", "get", "append", "cas", "cas", "delete")

@@ -1,0 +1,1 @@
+"""Rendering the lab's page."""

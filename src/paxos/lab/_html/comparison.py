@@ -1,0 +1,74 @@
+"""Two runs side by side: the same steps without a rule and with it, and where they part."""
+
+from __future__ import annotations
+
+import re
+
+from paxos.lab._html.diagram import diagram
+from paxos.lab._html.markup import Child, Html, el
+from paxos.lab._model.recording import Recording
+
+ROOM = 400
+"""The height of both pictures together (pixels)."""
+
+
+def with_all_rules(run: Recording) -> Recording:
+    """Play the steps of a run with all rules, beat by beat, as far as they are possible."""
+    opening, *steps = run.steps_until(0)
+    right = Recording(re.sub(r" breaks=\S+", "", opening))
+    right.keep_pace(steps, is_first=True)
+    for at in range(1, run.last + 1):
+        right.keep_pace(run.steps_of(at))
+    return right
+
+
+def parting(run: Recording, right: Recording) -> int | None:
+    """Return the first beat in which nodes remember or say something else, or break an invariant.
+
+    None if there is none.
+    """
+    differ = (
+        at
+        for at, (one, other) in enumerate(zip(run.beats, right.beats, strict=True))
+        if one.nodes != other.nodes or run.sent_in(at) != right.sent_in(at)
+    )
+    return min([*differ, *(at for at, _ in run.broken.values())], default=None)
+
+
+def side_by_side(run: Recording, at: int, width: int) -> Html:
+    """Draw both runs until this beat, one above the other."""
+    right = with_all_rules(run)
+    parts_at, rule = parting(run, right), "our code" if run.own_code else "the rule"
+    row = max(34, min(64, ROOM // (2 * len(run.cluster.node_ids))))
+    return el(
+        "main",
+        diagram(run, at, width, row, {}, parts_at),
+        el(
+            "p",
+            el("b", f"With {rule}: "),
+            right.beats[at].caption.text or "Nothing has happened yet.",
+            cls="other",
+            aria_live="polite",
+        ),
+        diagram(right, at, width, row, {}, parts_at, is_live=False),
+        el("p", _comparison(run, right, at, parts_at), cls="hint"),
+        cls="beside",
+        data_key="beside",
+    )
+
+
+def _comparison(run: Recording, right: Recording, at: int, parts_at: int | None) -> Child:
+    """Say what differs by now."""
+    if parts_at is None:
+        return "Here, both do the same in all steps. Another run needs the rule."
+    if at < parts_at:
+        go = el("button", f"Go to step {parts_at}", data_do=f"go {parts_at}")
+        return ["So far, both are the same. ", go]
+    if at == parts_at:
+        return "Here they part."
+    ends = [
+        " and ".join(dict.fromkeys(c.value for c, when in each.tally.chosen.items() if when <= at))
+        for each in (run, right)
+    ]
+    go_on = el("button", "Go on with all rules", data_do="mend")
+    return f"Chosen above: {ends[0] or 'nothing'}. Chosen below: {ends[1] or 'nothing'}. ", go_on

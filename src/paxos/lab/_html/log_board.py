@@ -1,0 +1,115 @@
+"""The log of each node, and a table of the votes in each slot."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+
+from paxos.lab._html.colors import LEGEND, colour
+from paxos.lab._html.markup import Child, Html, el
+from paxos.lab._model.recording import Recording
+from paxos.lab._model.tally import Candidate
+from paxos.lab._model.view import LogView, SlotView
+
+MOST_SLOTS = 6
+MOST_BALLOTS = 3
+
+
+def slots_at(run: Recording, at: int) -> range:
+    """Return the slots that the page shows: the newest that anybody knows of."""
+    nodes = run.beats[at].nodes.values()
+    ends = [cell.slot + 1 for view in nodes for cell in view.cells]
+    end = max([MOST_SLOTS, *ends, *(view.below for view in nodes)])
+    return range(end - MOST_SLOTS, end)
+
+
+def log_card(run: Recording, at: int, view: LogView, name: str) -> list[Child]:
+    """Return the log of a node, a box for each slot, and a field for its client."""
+    known = {candidate.slot: candidate.value for candidate in run.tally.chosen}
+    top = max(each.below for each in run.beats[at].nodes.values())
+    cells = {cell.slot: cell for cell in view.cells}
+    boxes = [
+        _box(run, view, slot, cells.get(slot) or _forgotten(run, view, name, slot, known), top)
+        for slot in slots_at(run, at)
+    ]
+    if view.is_up and view.leads:
+        written = [each.value for each, first in run.tally.proposed.items() if first <= at]
+        wish = "tea = cold" if written[-1:] == ["tea = hot"] else "tea = hot"
+        field = el("input", value=wish, size=12, maxlength=200, aria_label=f"Write at {name}")
+        do = f"act ask {name} put KEY"
+        last = el("form", field, el("button", "Write"), data_do=do, cls="wish")
+    else:
+        data = f"data: {view.holds or 'none'}" if view.is_up else "\u00a0"
+        last = el("p", data, cls="holds", title="what its log has made")
+    return [el("p", _leadership(view), cls="stance"), el("ol", boxes, cls="log"), last]
+
+
+def _leadership(view: LogView) -> str:
+    if not view.is_up:
+        return "is down"
+    if view.leads:
+        return f"leads with {view.ballot}"
+    return f"has promised {view.promised}" if view.promised.number else "waits for a leader"
+
+
+def _forgotten(
+    run: Recording, view: LogView, name: str, slot: int, known: Mapping[int, str]
+) -> SlotView | None:
+    """Return a slot that a node has applied, and whose votes it no longer needs."""
+    id = run.learned.get((name, slot))
+    if id is None or slot >= view.below or slot not in known:
+        return None
+    return SlotView(slot, known[slot], id, is_known=True)
+
+
+def _box(run: Recording, view: LogView, slot: int, cell: SlotView | None, top: int) -> Html:
+    """Return a slot as one node sees it."""
+    if cell is not None:
+        classes = f"{colour(run, cell.id)} {'known' if cell.is_known else 'voted'}"
+        said = f"slot {slot}: {cell.value}, {'chosen' if cell.is_known else 'a vote'} in {cell.id}"
+        return el("li", _short(cell.value), cls=classes, title=said)
+    if slot < view.below:
+        return el("li", "snapshot", cls="kept", title=f"slot {slot} came in a snapshot")
+    if slot < top:
+        return el("li", "missing", cls="hole", title=f"others know slot {slot}")
+    return el("li", slot, cls="free", title=f"slot {slot} is empty")
+
+
+def _short(value: str) -> str:
+    """Leave out what nearly all commands have."""
+    text = re.sub(r" \(no\. \d+\)", "", value.replace(" = ", " ", 1).removeprefix("a "))
+    return text if len(text) <= 15 else f"{text[:14]}\u2026"
+
+
+def slots_table(run: Recording, at: int) -> Html:
+    """Return who voted in which slot: a row for each ballot, and below them what is chosen."""
+    slots, tally = slots_at(run, at), run.tally
+    shown = [each for each, first in tally.proposed.items() if first <= at and each.slot in slots]
+    ballots = list(dict.fromkeys(each.id for each in sorted(shown)))[-MOST_BALLOTS:]
+    heads = [el("th", f"slot {slot}") for slot in slots]
+    rows: list[Html] = []
+    for ballot in ballots:
+        of_it = [each for each in shown if each.id == ballot]
+        cells = [_votes(run, at, [each for each in of_it if each.slot == slot]) for slot in slots]
+        rows.append(el("tr", el("th", str(ballot), cls=colour(run, ballot)), cells))
+    chosen = {each.slot: each.value for each, when in tally.chosen.items() if when <= at}
+    last = [el("td", _short(chosen[slot]) if slot in chosen else "", cls="won") for slot in slots]
+    rows.append(el("tr", el("th", "chosen"), last))
+    heading = el("h3", "The log ", el("small", "who voted where: no computer sees this"))
+    table = el("table", el("tr", el("th", "ballot"), heads), rows)
+    boxes = "Boxes: a frame is a vote, and a full one is known to be chosen."
+    return el("section", heading, table, LEGEND, el("p", boxes, cls="legend"), cls="slots")
+
+
+def _votes(run: Recording, at: int, candidates: list[Candidate]) -> Html:
+    """Return who has voted in one ballot, in one slot."""
+    marks: list[Html] = []
+    for candidate in candidates:
+        quorums = run.tally.quorums.get(candidate.slot)
+        voters = run.tally.voters_of(candidate, at)
+        for name in quorums.members if quorums else voters:
+            promised = run.beats[at].nodes[name].promised
+            may = "may" if promised <= candidate.id else "never"
+            marks.append(el("i", name, cls="voted" if name in voters else may))
+    classes = colour(run, candidates[0].id) if candidates else ""
+    return el("td", marks, cls=classes, title=", ".join(each.value for each in candidates))

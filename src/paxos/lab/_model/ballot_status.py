@@ -1,0 +1,174 @@
+"""The state of a ballot, its missing answers, and the way on after messages were lost."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from paxos.lab._html.markup import Child, Html, el
+from paxos.lab._model.outlook import may_vote, why_lost_by
+from paxos.lab._model.recording import Letter, Recording
+from paxos.lab._text.captions import names
+from paxos.messages import Accept, Accepted, Nack, Prepare, Promise, ProposalID
+from paxos.node import Phase
+from paxos.proof.scenario.diagram.chart import ballot_of
+from paxos.proof.scenario.words import text_of_value
+
+
+class Needs(NamedTuple):
+    """The needs of a ballot, as one sees them from above."""
+
+    ballot: ProposalID
+    what: str
+    """Its node waits for this: a yes or a vote."""
+
+    has: set[str]
+    """The nodes from which it has one. Its own counts from when it is asked for."""
+
+    needed: int
+    members: int
+    answers: list[Letter]
+    """The answers on their way to it."""
+
+    questions: list[Letter]
+    """Its messages that ask for more, and may get it."""
+
+    why_lost: str
+    """The reason why it cannot win any more. Empty if it can."""
+
+    @property
+    def node_id(self) -> str:
+        """The node that began it."""
+        return self.ballot.node_id
+
+    @property
+    def senders(self) -> list[str]:
+        """The nodes whose answers are on their way."""
+        return sorted({each.ends[0] for each in self.answers})
+
+    @property
+    def is_stuck(self) -> bool:
+        """Whether it needs more, and nothing on its way can help."""
+        return len(self.has) < self.needed and not self.questions and not self.answers
+
+
+def needs(run: Recording) -> Needs | None:
+    """Return what a ballot needs: that of the last step, or the highest one under way.
+
+    A ballot that cannot win any more comes last.
+    """
+    if run.is_log or not run.tally.ballots:
+        return None
+    ballots = dict.fromkeys([current(run), *sorted(run.tally.ballots, reverse=True)])
+    found = [*filter(None, (needs_of(run, run.last, ballot) for ballot in ballots))]
+    return min(found, key=lambda each: bool(each.why_lost), default=None)
+
+
+def needs_of(run: Recording, at: int, ballot: ProposalID) -> Needs | None:
+    """Return what a ballot needs after this beat. None if nobody works on it any more."""
+    name, quorums = ballot.node_id, run.cluster.real_quorums
+    view = run.beats[at].nodes[name]
+    if not view.is_up or view.knows or view.ballot != ballot or view.phase is Phase.IDLE:
+        return None
+    is_asking = view.phase is Phase.PREPARING
+    needed, what = (quorums.phase1, "yes") if is_asking else (quorums.phase2, "vote")
+    question, answer = (Prepare, Promise) if is_asking else (Accept, Accepted)
+    why_lost, may = why_lost_by(run, at, ballot), may_vote(run, at, ballot)
+    has = {*view.supporters}
+    if name in may and _answers_itself(run, at, ballot):
+        has.add(name)
+    letters = [each for each in run.deliverable(at) if ballot_of(each.envelope.message) == ballot]
+    missing = [each for each in letters if {*each.ends} - {name} - has]
+    wanted = Nack if why_lost else answer  # only a no lets its node begin a higher ballot
+    answers = [each for each in missing if isinstance(each.envelope.message, wanted)]
+    questions = [
+        each
+        for each in missing
+        if isinstance(each.envelope.message, question) and (why_lost or each.ends[1] in may)
+    ]
+    members = quorums.weight(quorums.members)
+    return Needs(ballot, what, has, needed, members, answers, questions, why_lost)
+
+
+def _answers_itself(run: Recording, at: int, ballot: ProposalID) -> bool:
+    """Whether what the node of a ballot says to itself is still to arrive."""
+    return any(
+        each.is_own and each.is_on_its_way(at) and ballot_of(each.envelope.message) == ballot
+        for each in run.letters
+    )
+
+
+def current(run: Recording) -> ProposalID:
+    """Return the ballot of the last step's newest message; otherwise the highest one."""
+    touched = [each for each in run.letters if run.last in (each.sent, *each.arrived)]
+    ballots = [ballot_of(each.envelope.message) for each in touched]
+    known = [ballot for ballot in ballots if ballot in run.tally.ballots]
+    return known[-1] if known else max(run.tally.ballots)
+
+
+def words_of(found: Needs) -> str:
+    """Say what a ballot has, and what it still needs."""
+    name, what, senders = found.node_id, found.what, found.senders
+    missing = found.needed - len(found.has)
+    if len(senders) >= missing:
+        whose = names([f"{sender}'s" for sender in senders])
+        are = "is" if len(senders) == 1 else "are"
+        return f"{name} can go on: {whose} {what} {are} on the way." if senders else ""
+    own = f"Besides its own {what}, " * (name in found.has)
+    more = f"{own}{name} still needs {_number(missing)} more"
+    enough = f"{found.needed} of {found.members} are enough"
+    return f"{more}, but none is coming." if found.is_stuck else f"{more}: {enough}."
+
+
+def _number(many: int) -> str:
+    return {1: "one", 2: "two", 3: "three"}.get(many, str(many))
+
+
+def asks_again(run: Recording, at: int, name: str) -> str:
+    """Return the command with which a node asks again.
+
+    Its timer would repeat the question. After a no, only a higher ballot can help.
+    """
+    view = run.beats[at].nodes[name]
+    return f"propose {name} {text_of_value(view.wants)}" if view.is_refused else f"tick {name}"
+
+
+def advice(run: Recording, found: Needs) -> Child:
+    """Say what a ballot needs after the last beat. If it is stuck, offer a way on.
+
+    If the ballot of the last step is another one, which cannot win any more, say so first.
+    """
+    last, told = needs_of(run, run.last, current(run)), found.why_lost or words_of(found)
+    if last and last.why_lost and not found.why_lost:
+        told = f"{_refusal(run, last)} {told}"
+    return [told, " ", _way_on(run, found)] if found.is_stuck else told
+
+
+def _refusal(run: Recording, lost: Needs) -> str:
+    """Say who has said no to a ballot that cannot win. If too few have, say why it cannot."""
+    said_no = {
+        each.ends[0]
+        for each in run.letters
+        if isinstance(each.envelope.message, Nack) and each.envelope.message.id == lost.ballot
+    }
+    if run.cluster.real_quorums.blocks_phase2(said_no):
+        return f"{names(sorted(said_no))} said no to {lost.node_id}."
+    return lost.why_lost
+
+
+def _way_on(run: Recording, found: Needs) -> Child:
+    """Let the node of a stuck ballot ask again, unless too few others can answer."""
+    name, nodes, quorums = found.node_id, run.beats[-1].nodes, run.cluster.real_quorums
+    near = found.has | {
+        other
+        for other, view in nodes.items()
+        if view.is_up and view.is_first_disk and not {(name, other), (other, name)} & run.player.cut
+    }
+    is_enough = quorums.has_phase1 if found.what == "yes" else quorums.has_phase2
+    if is_enough(near):
+        return _button(f"Let {name} ask again", asks_again(run, run.last, name))
+    down = [other for other, view in nodes.items() if not view.is_up]
+    return _button(f"Restart {down[0]}", f"restart {down[0]}") if down else "Mend a cable."
+
+
+def _button(text: str, command: str) -> Html:
+    return el("button", text, data_do=f"act {command}")

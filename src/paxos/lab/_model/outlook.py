@@ -1,0 +1,39 @@
+"""The chances of a ballot: who may still vote in it, and why it cannot win any more."""
+
+from __future__ import annotations
+
+from paxos.lab._model.recording import Recording
+from paxos.lab._text.captions import names
+from paxos.messages import ProposalID
+
+
+def may_vote(run: Recording, at: int, ballot: ProposalID) -> list[str]:
+    """Return the members that have promised nothing higher than a ballot, nor lost their disks."""
+    nodes = run.beats[at].nodes
+    return [
+        name
+        for name in run.cluster.real_quorums.members
+        if nodes[name].is_first_disk and nodes[name].disk.promised <= ballot
+    ]
+
+
+def why_lost_by(run: Recording, at: int, ballot: ProposalID) -> str:
+    """Say which promises keep a ballot from winning. Empty if it can win, or a rule is missing."""
+    quorums, nodes = run.cluster.real_quorums, run.beats[at].nodes
+    proposed = [
+        each for each, since in run.tally.proposed.items() if each.id == ballot and since <= at
+    ]
+    voters = {voter for each in proposed for voter in run.tally.voters_of(each, at)}
+    able = {*may_vote(run, at, ballot), *voters}
+    refuse = [name for name in sorted(quorums.members) if name not in able]
+    has_lost_disks = not all(nodes[name].is_first_disk for name in refuse)
+    if run.cluster.breaks or quorums.has_phase2(able) or has_lost_disks:
+        return ""
+    what = f"Ballot {ballot} cannot win"
+    if proposed:
+        value = proposed[0].value
+        what = f"{value[:1].upper()}{value[1:]} cannot be chosen in {ballot}"
+    higher = {nodes[name].disk.promised for name in refuse}
+    promised = higher.pop() if len(higher) == 1 else "higher ballots"
+    have = "has" if len(refuse) == 1 else "have"
+    return f"{what} any more: {names(refuse)} {have} promised {promised}."

@@ -1,0 +1,101 @@
+"""Questions about the next message of a node: its true answer, and those without some rule.
+
+So a wrong answer is that of somebody who forgets a rule, and the page can name it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from msgspec.structs import replace
+
+from paxos.errors import ConflictError, MisuseError
+from paxos.lab._model.recording import Recording
+from paxos.messages import NO_VALUE, Accept, Accepted, Chosen, Envelope, Message, Promise, Proposal
+from paxos.node import Acceptor, Learner, Node, Proposer
+from paxos.proof.rules.breakage import Breakage
+from paxos.proof.rules.mutants import MUTANTS
+from paxos.proof.rules.table import CHAPTERS, rule_of
+from paxos.proof.scenario.commands import Deliver, parse
+from paxos.proof.scenario.words import says
+
+OF_THE_ROLES = [rule.id for _, rules in CHAPTERS[:3] for rule in rules if rule.classes]
+"""The rules of acceptors, proposers and learners."""
+
+SILENCE = "(nothing)"
+
+ELSEWHERE = "The quiz is about one decision with all rules."
+"""The answer to somebody who wants it in another run."""
+
+
+def possible_answers(run: Recording, line: str) -> dict[str, str]:
+    """Return what the recipient may say when this message arrives, each with the forgotten rule.
+
+    The true answer forgets none. Empty if there is nothing to guess.
+    """
+    command = parse(line)
+    if not isinstance(command, Deliver) or run.has_time or run.cluster.breaks:
+        return {}
+    envelope = command.envelope
+    process = run.player.servers[envelope.recipient].process
+    if process is None or envelope.recipient == envelope.sender.node_id:
+        return {}
+    node: Node[str] = process.machine.node
+    answers = {_answer(node, envelope): ""}
+    for rule in OF_THE_ROLES:
+        try:
+            answers.setdefault(_answer(_without(MUTANTS[rule], node), envelope), rule)
+        except ConflictError:  # this mutant would stop
+            continue
+    sent = next((each.message for each in node.receive(envelope).messages), None)
+    if isinstance(sent, Accept):
+        for wrong, rule in _instead_of(sent.proposal, node):
+            answers.setdefault(wrong, rule)
+    wanted = run.beats[-1].nodes[envelope.sender.node_id].wants
+    if isinstance(sent, Promise) and wanted and "promises" not in run.words:  # the first question
+        answers.setdefault(says(Accepted(Proposal(sent.id, wanted))), "quorum-of-promises")
+    return dict(sorted(answers.items())) if len(answers) > 1 else {}
+
+
+def text_without(run: Recording, at: int, rule: str) -> str:
+    """Return the same steps until this beat as a scenario in which no node follows a rule."""
+    opening, *lines = run.steps_until(at)
+    return "\n".join([f"{opening} breaks={rule_of(rule).id}", *lines])
+
+
+def is_said_without(run: Recording, line: str, answer: str, rule: str) -> bool:
+    """Whether a node gives this answer if nobody follows the rule, after the same steps."""
+    opening, *lines = text_without(run, run.last, rule).split("\n")
+    other = Recording(opening)
+    try:
+        for each in (*lines, line):
+            other.perform(each)
+    except MisuseError:  # the steps before are impossible then
+        return False
+    command = parse(line)
+    who = command.envelope.recipient if isinstance(command, Deliver) else ""
+    sent = [each for each in other.sent_in(other.last) if each.sender.node_id == who]
+    return answer in {says(each.message) for each in sent}
+
+
+def _instead_of(proposal: Proposal[str], node: Node[str]) -> Iterator[tuple[str, str]]:
+    """Yield what people expect who forget votes heard before, or take promises for votes."""
+    if node.proposer.value is not NO_VALUE:
+        yield says(Accept(Proposal(proposal.id, node.proposer.value))), "adopts-a-vote"
+    yield says(Chosen(proposal)), "quorum-of-votes"
+
+
+def _answer(node: Node[str], envelope: Envelope[Message[str]]) -> str:
+    messages = node.receive(envelope).messages
+    return says(messages[0].message) if messages else SILENCE
+
+
+def _without(breakage: Breakage, node: Node[str]) -> Node[str]:
+    """Return the same node, made of the mutant's classes."""
+    made = replace(
+        node,
+        acceptor=breakage.made_part(Acceptor[str], node.acceptor),
+        proposer=breakage.made_part(Proposer[str], node.proposer),
+        learner=breakage.made_part(Learner[str], node.learner),
+    )
+    return breakage.made_part(Node[str], made)

@@ -1,0 +1,580 @@
+"""Records a run for the page: plays the lines of a scenario, and keeps a caption for each step.
+
+There is no Paxos here. Each name and number comes from a node, a disk, a message or the judges.
+
+A *beat* is what one click shows: usually one step. Steps that show little join the beat before.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from copy import copy, deepcopy
+from dataclasses import dataclass, field, replace
+from operator import attrgetter
+from typing import Any, NamedTuple
+
+from paxos.engine.rpc import LogCall
+from paxos.errors import MisuseError
+from paxos.lab._model.tally import Choice, VoteCount
+from paxos.lab._model.view import view_of, view_of_log_node
+from paxos.lab._text.captions import (
+    Caption,
+    StepFacts,
+    caption,
+    caption_of_links,
+    caption_of_losses,
+    text_of_broken,
+)
+from paxos.lab._text.log_captions import log_caption, log_says
+from paxos.log.events import EntryChosen
+from paxos.log.messages import Confirm, Confirmed
+from paxos.messages import Envelope, Heartbeat, HeartbeatAnswer, LeaderChanged, ProposalID
+from paxos.proof.rules.own_code import text_of_error
+from paxos.proof.rules.table import RULES
+from paxos.proof.scenario import commands
+from paxos.proof.scenario.cluster import Kind
+from paxos.proof.scenario.commands import Link
+from paxos.proof.scenario.happenings import (
+    Arrived,
+    Broke,
+    Commanded,
+    Crashed,
+    Happening,
+    Heard,
+    Left,
+    Lost,
+    Question,
+    Replied,
+    Told,
+)
+from paxos.proof.scenario.opening import parse_opening
+from paxos.proof.scenario.words import says, text_of_envelope
+from paxos.proof.sim.log.cluster import LogCluster
+from paxos.proof.sim.log.commands import Arrive
+from paxos.proof.sim.player import PlayedStep, Player
+from paxos.quorum import Quorums
+
+
+@dataclass(eq=False, slots=True, frozen=True)
+class Letter:
+    """One copy of a message between two nodes, or from a node to itself."""
+
+    id: int
+    envelope: Envelope[Any]
+    sent: int
+    """The beat in which it left."""
+
+    arrived: tuple[int, ...] = ()
+    """The beats in which it arrived: a message may arrive more than once."""
+
+    lost: int | None = None
+
+    @property
+    def ends(self) -> tuple[str, str]:
+        """Its sender and its recipient."""
+        return self.envelope.sender.node_id, self.envelope.recipient
+
+    @property
+    def is_own(self) -> bool:
+        """Whether a node sent it to itself."""
+        return self.ends[0] == self.ends[1]
+
+    def is_on_its_way(self, at: int) -> bool:
+        """Whether it has neither arrived nor been lost at the end of this beat."""
+        gone = min([*self.arrived, at + 1 if self.lost is None else self.lost])
+        return self.sent <= at < gone
+
+
+@dataclass(eq=False, slots=True)
+class Beat:
+    """The changes that one click shows."""
+
+    caption: Caption
+    nodes: Mapping[str, Any]
+    cut: frozenset[Link]
+    story: str | None = None
+    """The comment above its command. Empty where a part without one begins."""
+
+    steps: int = 0
+    marks: dict[str, str] = field(default_factory=dict[str, str])
+    """A word for what each node did."""
+
+    lost: int = 0
+    """The number of lost messages, if it shows nothing else."""
+
+    is_quiet: bool = False
+    """Whether it only shows messages that change nothing."""
+
+
+class OwnCodeError(MisuseError):
+    """A class of the reader's own has raised an error, in the middle of a step."""
+
+
+class Typed(NamedTuple):
+    """A line of the scenario, its comment, and the range of its steps."""
+
+    story: str | None
+    line: str
+    first: int
+    end: int
+
+
+class Recording:
+    """A run that grows line by line."""
+
+    def __init__(self, opening: str, story: str = "") -> None:
+        """Start a cluster. `opening` is the first line of a scenario."""
+        self.letters: list[Letter] = []
+        self.words: dict[str, int] = {}
+        """The first words of all marks, each with its first beat."""
+
+        self.broken: dict[str, tuple[int, str]] = {}
+        """The broken invariants, each with the first beat and a sentence."""
+
+        self.unanswered: dict[Question[Any], int | None] = {}
+        """The clients that have no answer, each with the beat in which its node crashed, if any."""
+
+        self.learned: dict[tuple[str, int], ProposalID] = {}
+        """The ballot in which each node knows a slot to be chosen, unless it came in a snapshot."""
+
+        self._travelling: dict[Envelope[Any], tuple[int, ...]] = {}
+        """The IDs of the copies of each message that have neither arrived nor been lost."""
+
+        self._newest: dict[Envelope[Any], int] = {}
+        """The ID of the newest copy."""
+
+        self._followers: dict[str, bool] = {}
+        """Whether each node hears a leader."""
+
+        self._copies: list[Recording] = []
+        """This run as it was earlier, so that one can act there without playing it again."""
+
+        self._copied_at = 0
+        self._steps = [opening]
+        self._typed = [Typed(story, opening, 0, 1)]
+        self._story: str | None = None
+        self._keeps_pace = False
+        self._prepares = False
+        """Whether this part of the scenario only prepares the story."""
+
+        self._begins_part = False
+        cluster = parse_opening(opening)
+        self.is_log = isinstance(cluster, LogCluster)
+        self.cluster: Any = cluster
+        self.tally = VoteCount(self._quorums_at)
+        self.player = Player(cluster, self._listen)
+        self.beats = [Beat(Caption(""), self._look(), frozenset(), story, steps=1)]
+        self._track_messages(self.player.happenings, 0)
+
+    @property
+    def last(self) -> int:
+        """The index of the last beat."""
+        return len(self.beats) - 1
+
+    @property
+    def has_time(self) -> bool:
+        """Whether its nodes have timers."""
+        return self.is_log or self.cluster.kind is not Kind.NODE
+
+    @property
+    def own_code(self) -> str:
+        """The reader's own classes that the nodes run, or nothing."""
+        breaks: str | None = self.cluster.breaks
+        return "" if breaks is None or breaks in {rule.id for rule in RULES} else breaks
+
+    def perform(self, line: str, story: str | None = None) -> None:
+        """Play a line. Raises `MisuseError`, and nothing has happened, if it is impossible now.
+
+        With a `story`, a new part of the scenario begins, and this comment tells of it.
+        """
+        first, cut = len(self._steps), self.player.cut
+        if story is None and self._begins_part:
+            story = ""
+        if story is not None:
+            self._prepares = self.last == 0 and story.startswith(PREPARATION)
+            self._story = None if self._prepares else story
+        self._begins_part = False
+        try:
+            self.player.perform(line)
+        except MisuseError:
+            raise
+        except Exception as error:
+            if not self.own_code:
+                raise
+            raise OwnCodeError(f"{line} fails: {text_of_error(error)}") from error
+        if self.player.cut != cut:
+            self._add(line, caption_of_links(cut, self.player.cut), self.beats[-1].nodes, 0)
+        if len(self._steps) == first and story:  # it tells of what is shown already
+            self.beats[-1].story, self._story = self.beats[-1].story or story, None
+        if len(self._steps) > first:
+            self._typed.append(Typed(story, line, first, len(self._steps)))
+
+    def end_preparation(self) -> None:
+        """Let the next line begin a part of its own, if the last one only prepared the story."""
+        self._begins_part = self._prepares
+
+    def settle(self) -> None:
+        """Deliver what nodes say to themselves: that needs no network."""
+        while line := next(self._own_deliveries(), ""):
+            self.perform(line)
+
+    def keep_pace(self, steps: Iterable[str], *, is_first: bool = False) -> None:
+        """Play the steps of another run's beat as one beat. Leave out what is impossible here."""
+        if not is_first:
+            self.beats.append(Beat(Caption("", -2), self.beats[-1].nodes, self.player.cut))
+        self._keeps_pace = True
+        for line in steps:
+            try:
+                self.perform(line)
+            except MisuseError as error:
+                told = Caption(f"That is impossible here: {_why_impossible(line, error)}.", -1)
+                self.beats[-1].caption = max(self.beats[-1].caption, told, key=_rank)
+        self._keeps_pace = False
+        self.beats[-1].cut = self.player.cut
+        if not self.beats[-1].caption.text:
+            self.beats[-1].caption = NOTHING_NEW
+
+    def _own_deliveries(self) -> Iterator[str]:
+        for envelope in self.player.undelivered:
+            node_id = envelope.recipient
+            if envelope.sender.node_id == node_id and self.player.servers[node_id].is_up:
+                yield str(self.player.delivery_of(envelope))
+
+    def on_their_way(self, at: int) -> list[Letter]:
+        """Return the messages between nodes that are on their way after this beat."""
+        sent = self.letters[: bisect_right(self.letters, at, key=_sent)]
+        return [each for each in sent if not each.is_own and each.is_on_its_way(at)]
+
+    def deliverable(self, at: int | None = None) -> list[Letter]:
+        """Return the messages that can arrive after this beat. Others wait for a node or a cable.
+
+        Without `at`, it is the last one.
+        """
+        at = self.last if at is None else at
+        cut, nodes = self.beats[at].cut, self.beats[at].nodes
+        return [
+            letter
+            for letter in self.on_their_way(at)
+            if letter.ends not in cut and nodes[letter.ends[1]].is_up
+        ]
+
+    def sent_in(self, at: int) -> set[Envelope[Any]]:
+        """Return the messages that left in a beat."""
+        first, end = (side(self.letters, at, key=_sent) for side in (bisect_left, bisect_right))
+        return {each.envelope for each in self.letters[first:end]}
+
+    @property
+    def says(self) -> Callable[[Any], str]:
+        """Return the function that gives a message in words."""
+        return log_says if self.is_log else says
+
+    def line_of(self, letter: Letter, at: int) -> str:
+        """Return the command that delivers a message at the end of this beat."""
+        if not self.is_log:
+            return f"deliver {text_of_envelope(letter.envelope)}"
+        kind = type(letter.envelope.message).__name__
+        sent = self.letters[letter.id + 1 : bisect_right(self.letters, at, key=_sent)]
+        newer = [  # a log counts the messages of a kind from the newest on
+            each
+            for each in sent
+            if each.ends == letter.ends and type(each.envelope.message).__name__ == kind
+        ]
+        return f"arrive {'>'.join(letter.ends)} {kind} {len(newer)}"
+
+    def steps_until(self, at: int) -> list[str]:
+        """Return all commands up to this beat. The first one makes the cluster."""
+        return self._steps[: sum(beat.steps for beat in self.beats[: at + 1])]
+
+    def steps_of(self, at: int) -> list[str]:
+        """Return the commands of a beat."""
+        steps = self.steps_until(at)
+        return steps[len(steps) - self.beats[at].steps :]
+
+    def text_until(self, at: int) -> str:
+        """Return the scenario up to this beat. A macro stays one line, unless the beat is in it."""
+        end = len(self.steps_until(at))
+        lines: list[str] = []
+        for story, line, first, last in self._typed:
+            if first >= end:
+                break
+            if story is not None:
+                lines += ["", *(f"# {each}".rstrip() for each in story.split("\n") if story)]
+            lines += [line] if last <= end else self._steps[first:end]
+        return "\n".join(lines).strip() + "\n"
+
+    def until(self, at: int) -> Recording:
+        """Return the same run up to this beat. It grows on its own."""
+        end = len(self.steps_until(at))
+        if end == len(self._steps):
+            return copy(self)
+        earlier = [each for each in self._copies if len(each._steps) <= end]
+        run = copy(earlier[-1]) if earlier else Recording(self._steps[0], self.beats[0].story or "")
+        stories = {typed.first: typed.story for typed in self._typed}
+        for place in range(len(run._steps), end):
+            run.perform(self._steps[place], stories.get(place))
+        run._typed = [each for each in self._typed if each.end <= end]
+        for typed in self._typed:
+            if typed.first < end < typed.end:  # a macro, which ends early
+                run._typed += [
+                    Typed(stories.get(place), self._steps[place], place, place + 1)
+                    for place in range(typed.first, end)
+                ]
+        run._copies = earlier
+        return run
+
+    def __copy__(self) -> Recording:
+        """Return the same run. It shares all values, and grows on its own."""
+        copied = object.__new__(Recording)
+        for name, value in vars(self).items():
+            is_mutable = isinstance(value, list | dict)
+            setattr(copied, name, value.copy() if is_mutable else value)
+        copied.beats[-1] = replace(self.beats[-1], marks=dict(self.beats[-1].marks))
+        copied.tally = self.tally.copied(copied._quorums_at)
+        copied.player = deepcopy(self.player)
+        copied.player.listen = copied._listen
+        return copied
+
+    # Reports of the player.
+
+    def _listen(self, step: PlayedStep) -> None:
+        happenings = step.happenings
+        if not happenings:  # a command for later
+            self._add(step.line, Caption(""), self.beats[-1].nodes, 0)
+        elif isinstance(happenings[0], Lost):
+            self._lose(step.line, happenings[0].envelope)
+        else:
+            nodes = self._look()
+            votes = self.tally.new_votes(happenings, self._disks(nodes))
+            chosen = next(filter(None, map(self.tally.count, votes)), None)
+            facts = self._facts(happenings, nodes, chosen)
+            told = log_caption(facts) if self.is_log else caption(facts)
+            is_new = nodes != facts.before or facts.broke or self._is_news(happenings)
+            if told.rank > 1 and not is_new:
+                told = told._replace(rank=1, mark="")
+            is_quiet = told.rank == 1 and nodes == facts.before
+            is_quiet &= (not self.is_log and facts.is_over) or not _left(happenings)
+            at = self._add(step.line, told, nodes, self._joins(happenings), is_quiet=is_quiet)
+            self.tally.note(happenings, votes, at)
+            self.tally.is_known |= any(view.knows for view in nodes.values())
+            self._track_clients(happenings, at)
+        self._track_messages(happenings, self.last)
+        many = len(self._steps)
+        if many - self._copied_at >= max(BETWEEN_COPIES, many // 20):
+            self._copied_at = many
+            self._copies.append(copy(self))
+
+    def _track_clients(self, happenings: Iterable[Happening], at: int) -> None:
+        """Note which clients have no answer, and what is broken."""
+        for each in happenings:
+            if isinstance(each, Told):
+                self._track_event(each.node_id, each.event)
+            elif isinstance(each, Broke):
+                told = text_of_broken(each, is_log=self.is_log)
+                self.broken.setdefault(each.invariant, (at, told))
+            elif (question := getattr(each, "question", None)) is not None:
+                again = [
+                    asked
+                    for asked, since in self.unanswered.items()
+                    if asked is question or (since is not None and asked.call == question.call)
+                ]
+                for asked in again:
+                    del self.unanswered[asked]
+                if isinstance(each, Heard):
+                    self.unanswered[question] = None
+            elif isinstance(each, Crashed):
+                self._followers[each.node_id] = False
+                for asked, since in self.unanswered.items():
+                    if asked.node_id == each.node_id and since is None:
+                        self.unanswered[asked] = at
+
+    def _track_event(self, node_id: str, event: Any) -> None:
+        """Note whom a node follows, and what it learns."""
+        whole = event  # checkers do not know the type of an entry
+        if isinstance(event, LeaderChanged):
+            self._followers[node_id] = event.leader.number > 0
+        elif isinstance(event, EntryChosen):
+            self.learned[node_id, whole.slot] = whole.proposal.id
+
+    def asked_of(self, node_id: str) -> tuple[LogCall, ...]:
+        """Return what the clients have asked that still wait for this node."""
+        return tuple(
+            question.call
+            for question, since in self.unanswered.items()
+            if question.node_id == node_id and since is None
+        )
+
+    def _look(self) -> dict[str, Any]:
+        look = view_of_log_node if self.is_log else view_of
+        return {name: look(server) for name, server in self.player.servers.items()}
+
+    def _disks(self, nodes: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the disks on which votes may be found that nobody has sent.
+
+        A log's node also saves what it has learned, and without some rule a disk forgets votes.
+        """
+        if self.is_log or self.cluster.breaks:
+            return {}
+        return {name: view.disk for name, view in nodes.items() if view.is_first_disk}
+
+    def _quorums_at(self, slot: int) -> Quorums:
+        """Return the quorums that decide in a slot, as the most advanced node knows them."""
+        if not self.is_log:
+            own: Quorums = self.cluster.real_quorums
+            return own
+        up = [server.process for server in self.player.servers.values() if server.process]
+        logs = [process.machine.node.log for process in up]
+        newest = max(logs, key=lambda log: log.chosen_below, default=None)
+        known = newest.configurations if newest else self.cluster.initial
+        quorums: Quorums = known.at(slot).quorums
+        return quorums
+
+    def _facts(
+        self, happenings: Sequence[Happening], nodes: Mapping[str, Any], chosen: Choice | None
+    ) -> StepFacts:
+        """Gather what the caption of a step needs to know."""
+        before = self.beats[-1].nodes
+        broken = (each for each in happenings if isinstance(each, Broke))
+        broke = next((each for each in broken if each.invariant not in self.broken), None)
+        has_said = frozenset(_left(happenings) & self._newest.keys())
+        facts = StepFacts(happenings, before, nodes, self.cluster, chosen, broke)
+        return replace(
+            facts,
+            has_said=has_said,
+            has_voted=facts.node_id in self.tally.voters,
+            has_leader=self._followers.get(facts.node_id, False),
+            unanswered=self.asked_of(facts.node_id),
+        )
+
+    def _joins(self, happenings: Sequence[Happening]) -> int:
+        """Return the highest rank with which this step joins the beat before.
+
+        What a node says to itself needs no click, unless it decides something.
+        """
+        arrived = next((each for each in happenings if isinstance(each, Arrived)), None)
+        id = self._newest.get(arrived.envelope) if arrived else None
+        letter = None if id is None else self.letters[id]
+        if letter is not None and letter.is_own and not self.is_log:
+            return 2 if letter.sent == self.last else 1
+        return int(self.has_time)
+
+    def _lose(self, line: str, envelope: Envelope[Any]) -> None:
+        nodes = self.beats[-1].nodes
+        if isinstance(envelope.message, CHATTER):
+            self._add(line, Caption(""), nodes, 0)
+            return
+        lost = 0 if self._story else self.beats[-1].lost
+        told = caption_of_losses(lost + 1, envelope)
+        # While time passes, messages to a node that is down are lost again and again.
+        ends = envelope.sender.node_id, envelope.recipient
+        is_usual = ends in self.player.cut or not self.player.servers[ends[1]].is_up
+        if self.has_time:  # then heartbeats, which nobody sees, may be lost too
+            told = Caption("Messages are lost.", 2)
+        at = self._add(line, told, nodes, 2 if lost or (self.has_time and is_usual) else 0)
+        if lost or self.beats[at].caption is told:
+            self.beats[at].lost, self.beats[at].caption = lost + 1, told
+
+    def _add(
+        self,
+        line: str,
+        told: Caption,
+        nodes: Mapping[str, Any],
+        joins: int,
+        *,
+        is_quiet: bool = False,
+    ) -> int:
+        """Add a step, and return its beat: the last one, if its rank is not above `joins`.
+
+        Messages that change nothing share a beat.
+        """
+        self._steps.append(line)
+        beat, story = self.beats[-1], self._story
+        is_empty = self.last > 0 and beat.caption is NOTHING_NEW
+        shares = is_quiet and beat.is_quiet
+        begins = story or (told.rank > joins and not is_empty and not shares)
+        if self._prepares:
+            told = beat.caption
+        elif begins and not self._keeps_pace:
+            beat = Beat(told if told.text else NOTHING_NEW, nodes, self.player.cut, story)
+            beat.is_quiet = is_quiet
+            self.beats.append(beat)
+            self._story = None
+        else:
+            beat.is_quiet = shares
+            if shares or told.rank + self._keeps_pace > beat.caption.rank:
+                beat.caption = told
+        beat.steps += 1
+        beat.nodes, beat.cut = nodes, self.player.cut
+        if told.mark:
+            beat.marks[told.node_id] = told.mark
+            self.words.setdefault(told.mark.partition(" ")[0], self.last)
+        return self.last
+
+    def _is_news(self, happenings: Sequence[Happening]) -> bool:
+        """Whether this step is more than a repetition. Without timers, nothing is repeated."""
+        first = happenings[0]
+        is_by_itself = isinstance(first, Commanded) and isinstance(first.command, BY_ITSELF)
+        if not self.has_time or not is_by_itself:
+            return True
+        new = _left(happenings) - self._newest.keys()
+        is_answered = any(isinstance(each, Replied) for each in happenings)
+        return is_answered or not all(isinstance(each.message, CHATTER) for each in new)
+
+    def _track_messages(self, happenings: Iterable[Happening], at: int) -> None:
+        """Follow the messages."""
+        for each in happenings:
+            if not isinstance(each, Left | Arrived | Lost):
+                continue
+            envelope = each.envelope
+            if isinstance(envelope.message, CHATTER):
+                continue
+            copies = self._travelling.get(envelope, ())
+            if isinstance(each, Left):
+                id = len(self.letters)
+                self.letters.append(Letter(id, envelope, at))
+                self._travelling[envelope] = (*copies, id)
+                self._newest[envelope] = id
+                continue
+            id = copies[0] if copies else self._newest[envelope]
+            self._travelling[envelope] = copies[1:]
+            letter = self.letters[id]
+            self.letters[id] = (
+                replace(letter, arrived=(*letter.arrived, at))
+                if isinstance(each, Arrived)
+                else replace(letter, lost=at)
+            )
+
+
+PREPARATION = "Before the story"
+"""The first words above commands that only prepare a story. The page shows them with the cluster.
+"""
+
+NOTHING_NEW = Caption("Time passes, and nothing new happens.")
+
+_sent = attrgetter("sent")
+_rank = attrgetter("rank")
+
+BETWEEN_COPIES = 100
+"""How many steps are played between two copies of a run: some more if it is long."""
+
+CHATTER = (Heartbeat, HeartbeatAnswer, Confirm, Confirmed)
+"""Messages that the page does not show: there are very many."""
+
+BY_ITSELF = (commands.Deliver, Arrive, commands.TickNode, commands.Timer, commands.At)
+"""The commands that are repeated while time passes."""
+
+
+def _why_impossible(line: str, error: MisuseError) -> str:
+    """Say why a command of another run is impossible in this one."""
+    why, ends = str(error).partition(". ")[0], line.split()[1:2]
+    if " was never sent" in why or why.startswith("no such "):
+        command = commands.parse(line) if line.startswith("deliver") else None
+        said = isinstance(command, commands.Deliver) and says(command.envelope.message)
+        what = f"said: \u201c{said.rstrip('.')}\u201d" if said else "sent that message"
+        return f"{ends[0].partition('>')[0]} never {what}"
+    return why
+
+
+def _left(happenings: Iterable[Happening]) -> set[Envelope[Any]]:
+    """Return the messages that left in a step."""
+    return {each.envelope for each in happenings if isinstance(each, Left)}

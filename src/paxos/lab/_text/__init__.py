@@ -1,0 +1,1 @@
+"""The lab's captions, hints, lessons and stories."""

@@ -1,0 +1,283 @@
+"""Says what a new word means, and what to click next."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from paxos.lab._html import board
+from paxos.lab._html.markup import Child, Html, el
+from paxos.lab._model.ballot_status import advice, current, needs, needs_of
+from paxos.lab._model.outlook import why_lost_by
+from paxos.lab._model.recording import Recording
+from paxos.lab._model.tally import proposal_in
+from paxos.lab._text.captions import names
+from paxos.lab._text.log_words import say_call
+from paxos.messages import NOTHING_ACCEPTED, Accept
+from paxos.proof.rules.table import rule_of
+from paxos.proof.sim.log.commands import words_of_call
+
+WORDS = {
+    "asks": "A ballot is one attempt to agree.",
+    "promises": "A promise is no vote yet. It says: no more votes in older ballots.",
+    "votes": "One vote decides nothing. Votes count together if they are in the same ballot.",
+    "must": "Otherwise, two drinks could be chosen. This rule is the heart of Paxos.",
+    "knows": "A drink may be chosen long before anybody knows it.",
+    "leads": "A leader proposes for everybody.",
+}
+"""Explanations of the words in the picture. Each is shown where its word appears first."""
+
+WORDS_OF_A_LOG = {
+    "asks": "Each place in the log is a slot. A ballot is one attempt to agree, on all slots.",
+    "knows": "A slot may be chosen long before anybody knows it.",
+}
+
+HARM = "log-one-tea-is-paid-twice"
+"""The story of a command that does harm when it is done twice."""
+
+
+def new_word(run: Recording, at: int) -> str:
+    """Explain the word that appears here for the first time, or the order of ballots."""
+    ballots = [*run.tally.ballots]
+    if at and [*run.tally.ballots.values()][1:2] == [at]:
+        lower, higher = sorted(ballots[:2])
+        return f"{higher} is higher than {lower}: the number counts first, then the name."
+    words = WORDS | (WORDS_OF_A_LOG if run.is_log else {})
+    if ballots:
+        ballot = ballots[0]
+        begun = f"{ballot} is attempt {ballot.number}, begun by {ballot.node_id}."
+        words["asks"] = f"{words['asks']} {begun}"
+    new = [words[word] for word, first in run.words.items() if first == at and word in words]
+    if new or not at:
+        return new[0] if new else ""
+    if run.is_log:
+        return _promised_before(run, at)
+    tell = (_second_promise, _old_ballot, _vote_without_promise, _other_drink, _late_own_vote)
+    return next(filter(None, (each(run, at) for each in tell)), "")
+
+
+def _promised_before(run: Recording, at: int) -> str:
+    """Say why a leader may ask for its first votes at once."""
+    nodes = run.beats[at].nodes
+    leader = next((name for name, view in nodes.items() if view.leads), None)
+    if leader is None or run.words.get("proposes") != at:
+        return ""
+    ballot = nodes[leader].ballot
+    others = [name for name, view in nodes.items() if view.promised == ballot and name != leader]
+    return f"{names(others)} promised {ballot} before, once for all slots." if others else ""
+
+
+def _second_promise(run: Recording, at: int) -> str:
+    """Say why a node may promise another ballot, where one does so for the first time."""
+    name = _promises_more(run, at)
+    if not name or any(_promises_more(run, earlier) for earlier in range(1, at)):
+        return ""
+    return f"{run.beats[at].nodes[name].promised} is higher, so {name} may promise it, too."
+
+
+def _promises_more(run: Recording, at: int) -> str:
+    """Return the node that has promised another one's ballot here, and a lower one before."""
+    before, beat = run.beats[at - 1].nodes, run.beats[at]
+    more = (
+        name
+        for name, mark in beat.marks.items()
+        if mark == "promises" and before[name].promised.number > 0
+        if before[name].promised < beat.nodes[name].promised
+    )
+    return next(more, "")
+
+
+def _old_ballot(run: Recording, at: int) -> str:
+    """Say that a no is about a ballot if its node has voted for the same drink."""
+    for name, mark in run.beats[at].marks.items():
+        vote = run.beats[at].nodes[name].vote
+        asked = [proposal_in(each.envelope.message) for each in run.letters if at in each.arrived]
+        if mark == "says no" and vote and vote.value in {each.value for each in asked if each}:
+            return f"It says no to the old ballot, not to {vote.value}."
+    return ""
+
+
+def _vote_without_promise(run: Recording, at: int) -> str:
+    """Say why a node may vote in a ballot that it has not promised."""
+    if run.has_time or run.cluster.breaks:
+        return ""
+    for name, view in run.beats[at].nodes.items():
+        before = run.beats[at - 1].nodes[name]
+        ballot = view.vote.id if view.vote and view.vote != before.vote else before.promised
+        if before.promised < ballot and ballot.node_id != name and view.is_first_disk:
+            why = f"{name} had promised nothing higher than {ballot}, so it may vote."
+            return f"{why} Its vote is a promise, too."
+    return ""
+
+
+def _other_drink(run: Recording, at: int) -> str:
+    """Say why a proposer need not care for a vote that a yes reports here."""
+    for each in run.letters:
+        vote: Any = getattr(each.envelope.message, "accepted", NOTHING_ACCEPTED)
+        proposed = run.beats[at].nodes[each.ends[1]].proposes
+        if at in each.arrived and proposed and vote is not NOTHING_ACCEPTED:
+            return why_lost_by(run, at, vote.id) if vote.value != proposed.value else ""
+    return ""
+
+
+def _late_own_vote(run: Recording, at: int) -> str:
+    """Say why the first node that asks for votes has not voted itself."""
+    for each in run.letters if run.words.get("proposes") == at else ():
+        if each.is_own and each.is_on_its_way(at) and isinstance(each.envelope.message, Accept):
+            return f"{each.ends[0]} has not voted yet: its message to itself is on the way, too."
+    return ""
+
+
+def next_letters(run: Recording) -> frozenset[int]:
+    """Return the messages that bring the newest ballot on, or a log its newest entry."""
+    if run.is_log:
+        return frozenset(each.id for each in run.deliverable() if each.sent == run.last)
+    found = needs(run)
+    if found is None or _is_chosen(run):
+        return frozenset()
+    return frozenset(each.id for each in found.answers or found.questions)
+
+
+def _is_chosen(run: Recording) -> bool:
+    """Whether the newest ballot has chosen something."""
+    newest = max(run.tally.ballots, default=None)
+    return newest in {candidate.id for candidate in run.tally.chosen}
+
+
+def what_to_try(run: Recording, at: int) -> Child:
+    """Suggest the next click."""
+    if at == run.last and run.is_log and not run.cluster.breaks:
+        return _in_a_log(run)
+    if at < run.last:
+        return None
+    if at == 1 and run.deliverable():
+        return [el("b", "Click a message"), " to let it arrive, or ✕ to lose it."]
+    if run.cluster.breaks and (run.broken or not run.own_code):
+        return _without_a_rule(run)
+    if run.has_time or run.own_code or not run.tally.ballots:
+        return None
+    up = [view for view in run.beats[at].nodes.values() if view.is_up]
+    if up and all(view.knows for view in up):
+        lessons = el("button", "Take lesson 2", data_do="lesson 1")
+        rules = el("button", "Break a rule", data_do="open rules", cls="danger")
+        return ["Nothing can change it any more. That was lesson 1. ", lessons, " ", rules]
+    if not _is_chosen(run) and (found := needs(run)) is not None:
+        if "knows" in run.beats[at].marks.values() and not (found.is_stuck or found.why_lost):
+            return f"{found.node_id} does not know it yet, and goes on with its ballot."
+        return advice(run, found)
+    return _another_wish(run)
+
+
+def after_a_loss(run: Recording) -> Child:
+    """Say so if the ballot of the last step waits for answers that cannot come."""
+    if run.has_time or not run.tally.ballots:
+        return None
+    found = needs_of(run, run.last, current(run))
+    return advice(run, found) if found and found.is_stuck else None
+
+
+def _another_wish(run: Recording) -> Child:
+    """Let somebody else begin a ballot. Once that has changed nothing, let all know."""
+    others = [name for name in run.cluster.node_ids if _may_ask(run, name)]
+    if not _is_chosen(run):
+        newest = max(run.tally.ballots)
+        over = f"{newest.node_id} has left ballot {newest}, but others can begin one. "
+        return [over, _wish(run, others[-1])] if others else None
+    if others and len(run.tally.ballots) == 1:
+        quorums = run.cluster.real_quorums
+        enough = f"{quorums.phase2} of {quorums.weight(quorums.members)} votes in one ballot decide"
+        return [f"{enough}. Can that still change? ", _wish(run, others[-1])]
+    if run.deliverable():
+        return ["Let them find out. ", el("button", "Deliver everything", data_do="play")]
+    if stuck := after_a_loss(run):
+        return stuck
+    if not others:
+        return None
+    told = f"{others[-1]} does not know it, and finds out if it asks for a drink. "
+    return [told, _wish(run, others[-1])]
+
+
+def _may_ask(run: Recording, name: str) -> bool:
+    """Whether a node has begun no ballot yet, and could."""
+    view = run.beats[-1].nodes[name]
+    return view.is_up and not view.knows and name not in {id.node_id for id in run.tally.ballots}
+
+
+def _wish(run: Recording, name: str) -> Html:
+    """Let a node ask for its drink."""
+    drink = board.drink(run, name)
+    return el("button", f"Let {name} ask for {drink}", data_do=f"act propose {name} {drink}")
+
+
+def _without_a_rule(run: Recording) -> Child:
+    """Lead from a missing rule to two chosen drinks, and back to the rule."""
+    what = "our code" if run.own_code else "the rule"
+    again = el("button", f"See the same steps with {what}", data_do="beside")
+    if run.own_code:
+        return again
+    if rule_of(run.cluster.breaks).breaks == "agreement" and "agreement" not in run.broken:
+        if run.broken:
+            return "That is not allowed. Now get two drinks chosen."
+        others = [name for name in run.cluster.node_ids if not run.has_time and _may_ask(run, name)]
+        wish = _wish(run, others[-1]) if others and _is_chosen(run) else None
+        if not run.has_time and all(view.knows for view in run.beats[-1].nodes.values()):
+            return "Too late for another drink: all know this one. Go back, and ask earlier."
+        return ["Now get another drink chosen, too. ", wish] if run.tally.chosen else None
+    done = "" if run.beats[0].story else "You did it. "
+    return [done, again] if run.broken else None
+
+
+def _in_a_log(run: Recording) -> Child:
+    """Lead from the first entry to a dead leader, and to a client that asks again."""
+    lost = [question for question, since in run.unanswered.items() if since is not None]
+    led = [name for name, view in run.beats[-1].nodes.items() if view.is_up and view.leads]
+    if lost and led:
+        asked = " ".join(words_of_call(lost[-1].call))
+        again = el("button", f"Let it ask {led[0]}", data_do=f"act ask {led[0]} {asked}")
+        client = f"The client of \u201c{say_call(lost[-1].call)}\u201d"
+        return [f"{client} still has no answer, so it asks again. ", again]
+    if twice := _written_twice(run):
+        return _about_a_command_that_stands_twice(run, *twice)
+    up = {name for name, view in run.beats[-1].nodes.items() if view.is_up}
+    down = sorted(run.beats[-1].nodes.keys() - up)
+    back = el("button", f"Restart {down[0]}", data_do=f"act restart {down[0]}") if down else None
+    if not _can_decide(run, up):
+        return ["Too few computers run, so nothing can be chosen. ", back]
+    if not led:
+        return "Nobody leads. Let time pass: soon another one takes over."
+    if run.deliverable():
+        return "Click a message to let it arrive, or let time pass."
+    if not _can_decide(run, up - {led[0]}):
+        return ["Write more. If another one crashes, nothing can be chosen. ", back]
+    if run.tally.proposed:
+        return f"Write more, or crash {led[0]} and let time pass."
+    return f"Each place in the log is a slot. You are the client: write something at {led[0]}."
+
+
+def _can_decide(run: Recording, names: set[str]) -> bool:
+    """Whether these nodes are enough for the newest slot."""
+    known = run.tally.quorums
+    quorums = known[max(known)] if known else run.cluster.initial.at(0).quorums
+    return bool(quorums.has_phase1(names) and quorums.has_phase2(names))
+
+
+def _written_twice(run: Recording) -> tuple[str, Sequence[int]] | None:
+    """Return the newest command and its slots, if it only repeats the one before."""
+    entries = {each.slot: each.value for each in sorted(run.tally.proposed)}
+    slots = [slot for slot in sorted(entries) if entries[slot] != "a no-op"]
+    if len(slots) < 2 or entries[slots[-1]] != entries[slots[-2]]:
+        return None
+    newest = entries[slots[-1]]
+    is_whole = " = " in newest and not newest.endswith(("\u2026", ")"))
+    return (newest, slots[-2:]) if is_whole else None
+
+
+def _about_a_command_that_stands_twice(run: Recording, command: str, slots: Sequence[int]) -> Child:
+    """Say why it does no harm, and what becomes of the client."""
+    waits = any(say_call(each.call) == command for each in run.unanswered)
+    client = "The client waits for slot" if waits else "The client has its answer, from slot"
+    same = f"Slots {slots[0]} and {slots[1]} hold the same command."
+    key, _, value = command.partition(" = ")
+    harmless = f"That does no harm: written twice, {key} is still {value}."
+    how = el("button", "What if it did harm?", data_do=f"start {HARM}")
+    return [f"{client} {slots[1]}. {same} {harmless} ", how]

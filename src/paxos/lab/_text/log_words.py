@@ -1,0 +1,85 @@
+"""The commands of a log, as people would say them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import lru_cache
+from typing import Any
+
+from paxos.codec.decision import MalformedError
+from paxos.engine.rpc import LogCall
+from paxos.proof.sim.log.commands import words_of_call, words_of_request
+from paxos.proof.sim.log.sentences import text_of_entry
+
+LONGEST = 30
+"""How many letters of an entry a sentence has room for."""
+
+OF_OBJECTS = {
+    "tick": "some time has passed",
+    "open_lease": "begin a lease",
+    "claim": "ask for a lock",
+    "release": "give a lock back",
+    "guarded": "write under a lock",
+    "take": "take from a queue",
+    "finish": "this item is done",
+    "pop_first": "take the first item",
+}
+"""Says the calls of shared objects whose names say little."""
+
+PLAIN = {
+    "get": "what is {}?",
+    "put": "{} = {}",
+    "append": "add {1} to {0}",
+    "cas": "{} = {}, if it is {}",
+    "open": "open a session",
+    "close": "close a session",
+    "transfer": "let {} lead",
+    "activate": "activate version {}",
+    "submit": "activate version {}",
+}
+"""Says a command, by its first word. Other commands are plain as they are."""
+
+
+def say(words: Sequence[str]) -> str:
+    """Say a command that is given as the words of a scenario. Its number in a session follows."""
+    number = ""
+    if len(words) > 4 and words[-4] == "in":
+        of, sequence = words[-3:-1]
+        words, number = words[:-4], f" (no. {sequence})" * (of != "()")
+    verb, *rest = words
+    if verb in ("object", "look"):
+        text = OF_OBJECTS.get(rest[0], rest[0].replace("_", " "))
+    else:
+        text = PLAIN[verb].format(*rest) if verb in PLAIN else " ".join(words)
+    return text + number
+
+
+def say_call(call: LogCall) -> str:
+    """Say what a client asks."""
+    return say(words_of_call(call))
+
+
+def say_wish(call: LogCall) -> str:
+    """Say it as a request, which is a sentence or ends one."""
+    verb = words_of_call(call)[0]
+    wish = {"put": "write ", "cas": "write "}.get(verb, "") + _cut(say_call(call))
+    return wish if wish.endswith("?") else f"{wish}."
+
+
+@lru_cache(maxsize=4096)
+def say_entry(entry: Any) -> str:
+    """Say what a slot holds, in a few words."""
+    commands = getattr(entry, "commands", None)
+    text = text_of_entry(entry) if commands is None else " + ".join(map(_say_request, commands))
+    return _cut(text)
+
+
+def _cut(text: str) -> str:
+    return text if len(text) <= LONGEST else f"{text[: LONGEST - 1].rstrip('.')}\u2026"
+
+
+def _say_request(data: bytes) -> str:
+    try:
+        return say(words_of_request(data))
+    except MalformedError:
+        return "nonsense"

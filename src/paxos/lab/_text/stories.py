@@ -1,0 +1,128 @@
+"""The words of a scenario: its title, the comments of its parts, and the order to watch them in."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from functools import cache
+
+from paxos.lab._model.recording import Recording
+from paxos.proof.rules.rule import OUTCOMES
+from paxos.proof.rules.table import rule_of
+from paxos.proof.scenario.transcript import Line, parse, shipped
+
+FIRST = (
+    "01-three-nodes-agree",
+    "02-accepted-is-not-chosen",
+    "03-a-dead-proposers-value-lives",
+    "06-a-late-accept-changes-nothing",
+    "09-two-proposers-duel",
+    "10-one-node-comes-to-lead",
+    "log-two-writes-and-a-read",
+    "log-a-hole-is-filled",
+    "log-one-tea-is-paid-twice",
+    "log-a-numbered-order-is-paid-once",
+)
+"""The stories to begin with, in this order."""
+
+SOURCES = re.compile(r"\s*\((?:PMS|Ongaro|Lamport|Gray|Howard|CASSANDRA|see |https?:)[^()]*\)")
+"""References to papers."""
+
+DROPPED = "Dropped:"
+"""The first word of a scenario in which a rule is missing."""
+
+NUMBERS = {1: "One", 2: "Two", 3: "Three", 4: "Four", 5: "Five", 6: "Six", 7: "Seven"}
+
+
+@cache
+def titles() -> dict[str, str]:
+    """Return the first sentence of each shipped scenario, without its full stop."""
+    return {
+        name: text.partition("\n")[0].strip("# .").partition(". ")[0]
+        for name, text in shipped().items()
+    }
+
+
+def is_story(name: str) -> bool:
+    """Whether a run with this name tells a story, which nobody has changed yet."""
+    return name in titles() or name == "agreement"
+
+
+def following(name: str) -> str | None:
+    """Return the next of the first stories; None after the last one and after all others."""
+    place = FIRST.index(name) + 1 if name in FIRST else len(FIRST)
+    return FIRST[place] if place < len(FIRST) else None
+
+
+def headline_of(run: Recording, at: int) -> str:
+    """Say in one sentence what this beat did. At the beginning, that is the title."""
+    if at:
+        return run.beats[at].caption.text
+    story = run.beats[0].story or ""
+    if run.cluster.breaks and not run.own_code:
+        outcome = _outcome_without(run.cluster.breaks, is_log=run.is_log)
+        if story.startswith(DROPPED):
+            return f"Watch how it happens that {outcome}." if outcome else "Watch what happens."
+        return f"Can you make it happen that {outcome or 'anything goes wrong'}?"
+    if title := sentences(story)[:1]:
+        return title[0]
+    many = len(run.cluster.node_ids)
+    what = "write one log" if run.is_log else "must agree on one drink"
+    return f"{NUMBERS.get(many, many)} computers {what}."
+
+
+def _outcome_without(rule_id: str, *, is_log: bool) -> str:
+    """Say what goes wrong without a rule. Empty if a run cannot show it."""
+    breaks = rule_of(rule_id).breaks
+    outcome = next(words for words, outcome_id in OUTCOMES.items() if outcome_id == breaks)
+    if breaks == "nothing":
+        return ""
+    return (
+        outcome
+        if is_log
+        else outcome.replace("value", "drink").replace("under one ID", "in one ballot")
+    )
+
+
+def sentences(story: str) -> list[str]:
+    """Return the sentences of a comment, without references, and without the dropped rule.
+
+    Later paragraphs are for readers of the file.
+    """
+    paragraphs = story.split("\n\n")[story.startswith(DROPPED) : 2]
+    text = re.sub(r"\s+", " ", SOURCES.sub("", " ".join(paragraphs))).strip()
+    return [each for each in re.split(r"(?<=[.?!])\s", text) if each]
+
+
+def parts(text: str) -> Iterator[tuple[Line, str | None]]:
+    """Yield the commands of a scenario, the first of each part with the comment above it."""
+    comment: list[str] = []
+    for block in parse(text):
+        lines = [line.text[1:].strip() for line in block.lines if line.text.startswith("#")]
+        comment += ["", *lines] if lines else []
+        for place, command in enumerate(block.commands):
+            yield command, None if place else "\n".join(comment).strip()
+            comment = []
+
+
+@cache
+def told_in(name: str) -> str:
+    """Return all that the comments of a shipped scenario tell, in their order."""
+    told = (sentences(about) for _, about in parts(shipped()[name]) if about)
+    return " ".join(sentence for part in told for sentence in part)
+
+
+def story_of(run: Recording, at: int) -> str:
+    """Return the comment of the part that begins with this beat.
+
+    The first one stands below the title. Without a rule, it tells of the first steps.
+    """
+    first, here = run.beats[0].story or "", run.beats[at].story or ""
+    if first.startswith(DROPPED) and at < 2:
+        return " ".join(sentences(first)) if at else ""
+    return " ".join(sentences(here)[0 if at else 1 :])
+
+
+def goes_on(run: Recording, at: int) -> bool:
+    """Whether the comment of this beat tells of the next ones, too."""
+    return 0 < at < run.last and run.beats[at + 1].story is None

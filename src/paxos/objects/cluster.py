@@ -1,0 +1,230 @@
+"""Join a cluster, or connect to one, and use its objects.
+
+async with join("cluster.toml", "A") as cluster:
+    stock = cluster.dict[str, int]("stock")
+    await stock.set("bolt", 3)
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import AsyncGenerator, Callable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from functools import cached_property, partial
+from pathlib import Path
+from typing import Any, Never, TypeVar
+
+from paxos.errors import MisuseError
+from paxos.objects.base import Shared
+from paxos.objects.client import Calling
+from paxos.objects.combined import Nothing, with_objects
+from paxos.objects.containers import Counter, Dict, Queue, Set
+from paxos.objects.contexts import Repeatable, block
+from paxos.objects.lock_handle import HeldLock
+from paxos.objects.locks import Election
+from paxos.objects.machine import Objects
+from paxos.objects.records import Claim
+from paxos.objects.serializers import demand_seconds
+from paxos.objects.signals import ending_by_sigterm
+from paxos.objects.ticking import ticking
+from paxos.runtime._bootstrap.first_start import folder_of
+from paxos.runtime.cluster_file import Cluster, read_cluster_file
+from paxos.runtime.log_client import PATIENCE, LogClient
+from paxos.runtime.log_server import serve_log
+from paxos.state_machine.application import TypedStateMachine
+
+K = TypeVar("K")
+V = TypeVar("V")
+
+
+class Maker:
+    """Makes objects of one kind, as in `cluster.set[str]("seen")`."""
+
+    kind: type[Shared]
+
+    def __init__(self, cluster: Calling) -> None:
+        self._cluster = cluster
+
+    def __call__(self, name: Never) -> Never:
+        """Tell who forgets the types how to write them. Type checkers refuse it, too."""
+        word = self.kind.word
+        types = "str, int" if word == "dict" else "str"
+        raise MisuseError(f"say what is in it, as in cluster.{word}[{types}]({name!r})")
+
+    def _make(self, types: object) -> Callable[[str], Any]:
+        typed: Any = self.kind
+        typed = typed[types]
+
+        def make(name: str) -> Shared:
+            made: Shared = typed(self._cluster, name)
+            _ = made.kind  # refuse unsuitable types here
+            return made
+
+        return make
+
+
+class DictMaker(Maker):
+    """See `Maker`."""
+
+    kind = Dict
+
+    def __getitem__(self, types: tuple[type[K], type[V]]) -> Callable[[str], Dict[K, V]]:
+        """Return a function that takes a name."""
+        return self._make(types)
+
+
+class SetMaker(Maker):
+    """See `Maker`."""
+
+    kind = Set
+
+    def __getitem__(self, item: type[V]) -> Callable[[str], Set[V]]:
+        """Return a function that takes a name."""
+        return self._make(item)
+
+
+class QueueMaker(Maker):
+    """See `Maker`."""
+
+    kind = Queue
+
+    def __getitem__(self, item: type[V]) -> Callable[[str], Queue[V]]:
+        """Return a function that takes a name."""
+        return self._make(item)
+
+
+class ObjectCluster(Calling):
+    """The objects of a cluster, by name, and your own state machine beside them."""
+
+    dict = cached_property(DictMaker)
+    set = cached_property(SetMaker)
+    queue = cached_property(QueueMaker)
+
+    def counter(self, name: str) -> Counter:
+        """Return the counter of this name."""
+        return Counter(self, name)
+
+    def lock(
+        self, name: str, *, note: str | None = None, within: float | None = None
+    ) -> AbstractAsyncContextManager[HeldLock]:
+        """Wait for a lock, and hold it as long as the block lasts.
+
+        Raises `TimeoutError` if that takes longer than `within` seconds. If the lock is lost, the
+        block is cancelled, and `LockLostError` raised. Others see the `note` in `line`. By default,
+        it is the name of this program's node, if it runs one.
+        """
+        return Repeatable(partial(self.locks.hold, name, note, within), "cluster.lock(...) as held")
+
+    def election(self, name: str) -> Election:
+        """Return the election of this name. It uses the lock of the same name."""
+        return Election(self, name)
+
+    async def line(self, lock: str) -> list[Claim]:
+        """Return who holds a lock, and then who waits for it. Empty if it is free."""
+        return await self.read(Objects.line.call(lock))
+
+    async def free(self, claim: Claim) -> bool:
+        """Take a lock away from a program that `line` has returned. Return whether it was there.
+
+        That program is told within some seconds. Until then, it believes that it holds the lock.
+        """
+        try:
+            call = Objects.release.call(claim.lease, claim.number)
+        except AttributeError:
+            raise MisuseError(
+                f"`free` takes a claim that `line` has returned, not {claim!r:.100}"
+            ) from None
+        return await self.change(call)
+
+    async def close(self) -> None:
+        """Free all locks, and end all watches. `join` and `connect` call this."""
+        await self.locks.close()
+        await self.news.close()
+
+
+@block
+async def connect(
+    cluster: Cluster | Path | str, *, within: float = PATIENCE, draw: random.Random | None = None
+) -> AsyncGenerator[ObjectCluster]:
+    """Use the objects of a cluster, without a node of your own.
+
+    `cluster` is a cluster file, or what `read_cluster_file` returns. Each call of an object may
+    take `within` seconds, and then raises the errors of `LogClient`. `draw` provides its random
+    numbers.
+    """
+    demand_seconds(within)
+    settings = _settings(cluster)
+    with ending_by_sigterm():
+        async with (
+            LogClient(settings, draw=draw) as client,
+            _closing(ObjectCluster(settings, client, None, within)) as made,
+        ):
+            yield made
+
+
+@block
+async def join(
+    cluster: Cluster | Path | str,
+    node: str,
+    *,
+    machine: type[TypedStateMachine] = Nothing,
+    folder: Path | str | None = None,
+    within: float | None = None,
+) -> AsyncGenerator[ObjectCluster]:
+    """Run this node as long as the block lasts, and use the objects of the cluster.
+
+    On their first start, the founders wait for each other, and begin the log together. After a
+    later start, calls wait until enough nodes run. From then on, each may take 10 seconds. If you
+    give `within`, each call of an object may always take that many seconds.
+
+    By default, the node's folder stands beside the cluster file, under the names of the cluster and
+    the node: `shop-A`. All nodes must have the same `machine`, if any: your own state machine, for
+    `call` and `ask`. Raises the errors of `serve_log`.
+
+    In a program with asyncio, SIGTERM cancels the task of the block, and then ends the process. If
+    the program handles the signal itself, that stays as it is.
+    """
+    demand_seconds(within)
+    settings = _settings(cluster)
+    beside = Path() if isinstance(cluster, Cluster) else Path(cluster).parent
+    place = folder_of(settings, node, beside) if folder is None else Path(folder)
+    with ending_by_sigterm():
+        async with running_node(settings, node, place, machine=machine, within=within) as made:
+            yield made
+
+
+@asynccontextmanager
+async def running_node(
+    settings: Cluster,
+    node: str,
+    place: Path,
+    *,
+    machine: type[TypedStateMachine] = Nothing,
+    within: float | None = None,
+    draw: random.Random | None = None,
+    **serving: Any,
+) -> AsyncGenerator[ObjectCluster]:
+    """Do what `join` does once it knows the folder.
+
+    `draw` provides the random numbers of the client. `serving` goes to `serve_log`.
+    """
+    machine_of_all = with_objects(machine)
+    async with serve_log(settings, place, machine_of_all, node_id=node, **serving) as server:
+        tls = settings.load_tls(node)  # there may be no certificate of a client here
+        connecting = None if tls is None else tls.connecting
+        async with LogClient(settings, node_id=node, tls=connecting, draw=draw) as client:
+            made = ObjectCluster(settings, client, server, within)
+            async with _closing(made), ticking(server):
+                yield made
+
+
+@asynccontextmanager
+async def _closing(cluster: ObjectCluster) -> AsyncGenerator[ObjectCluster]:
+    try:
+        yield cluster
+    finally:
+        await cluster.close()
+
+
+def _settings(cluster: Cluster | Path | str) -> Cluster:
+    return cluster if isinstance(cluster, Cluster) else read_cluster_file(Path(cluster))

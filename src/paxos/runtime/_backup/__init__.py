@@ -1,0 +1,1 @@
+"""Creating backups, and their file format."""

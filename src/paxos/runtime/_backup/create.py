@@ -1,0 +1,241 @@
+"""Backups: the state of a log in a file, from a running cluster or from the folder of one node."""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+import ssl
+import time
+from collections.abc import Generator, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final, TypeVar
+
+from paxos.durable.errors import CorruptError, StorageError
+from paxos.durable.segment_files import Manifest, is_of_a_log
+from paxos.durable.store import STATE_FILE, inspect
+from paxos.engine.catch_up import catch_up
+from paxos.engine.rpc import SnapshotPart
+from paxos.errors import FaultError, MisuseError
+from paxos.log.slots import LogState
+from paxos.messages import NOTHING_ACCEPTED
+from paxos.runtime._backup.format import (
+    BackupError,
+    LogBackup,
+    without_sessions,
+    write_backup,
+    write_stream,
+)
+from paxos.runtime.client import UnreachableError
+from paxos.runtime.cluster_file import Cluster
+from paxos.runtime.log_client import PATIENCE, LogClient
+from paxos.state_machine.application import StateMachine, UnknownCommandError, name_of
+from paxos.state_machine.replica import Make, Replica
+from paxos.state_machine.sessions import DEFAULT_LIMITS, SessionLimits
+from paxos.state_machine.snapshots import (
+    APPLIED_BELOW,
+    CHUNK_BYTES,
+    Digest,
+    decode_description,
+)
+from paxos.store import LogStore, open_log_store
+from paxos.store.anchor import decode_anchor
+from paxos.store.archive import Archive
+
+SNAPSHOT_PATIENCE: Final = 300.0
+"""How many seconds a node may take for a snapshot by default."""
+
+MOST_COPIES: Final = 10
+"""How often a folder is copied until a copy is whole."""
+
+PIECE_BYTES: Final = 64 << 10
+
+M = TypeVar("M", bound=StateMachine)
+
+
+class _ReplacedError(FaultError):
+    """The node sends another snapshot than before."""
+
+
+async def back_up(
+    cluster: Cluster,
+    file: Path,
+    *,
+    node_id: str | None = None,
+    tls: ssl.SSLContext | None = None,
+    within: float = SNAPSHOT_PATIENCE,
+) -> LogBackup:
+    """Write a backup of a running cluster, which goes on meanwhile.
+
+    It holds the effects of all commands that were acknowledged before this call. The state comes
+    from `node_id`, or else from any node. That node takes a snapshot, which may last `within`
+    seconds. Raises the errors of `LogClient` and `write_stream`.
+    """
+    if not cluster.is_log:
+        raise MisuseError("this cluster makes one decision: only a log has backups")
+    async with LogClient(cluster, tls=tls) as client:
+        try:
+            below = await client.ask(APPLIED_BELOW, within=min(within, PATIENCE))
+        except UnknownCommandError as error:
+            raise MisuseError(
+                "this cluster runs an older version of the library, which gives no backups: "
+                "back up the folder of one node"
+            ) from error
+        except UnreachableError as error:
+            raise UnreachableError(
+                f"{error}. Start the missing nodes. If too many disks are lost, back up each "
+                "folder that is left: `paxos backup --folder DIR FILE`"
+            ) from error
+        if node_id is None:
+            return await _fetch(client, cluster, file, below, within)
+    async with LogClient(cluster, node_id=node_id, stays=True, tls=tls) as client:
+        return await _fetch(client, cluster, file, below, within)
+
+
+async def _fetch(
+    client: LogClient, cluster: Cluster, file: Path, below: int, within: float
+) -> LogBackup:
+    """Have a node send its snapshot, and write it as it comes."""
+    reader = secrets.randbits(62)
+    while True:
+        first = await client.snapshot_part(reader, below, 0, within=within)
+        found = decode_description(first.description)
+        about = LogBackup(
+            cluster=cluster.name,
+            node_id=(await client.status()).node_id,
+            machine=first.machine,
+            taken_at=int(time.time()),
+            chosen_below=found.chosen_below,
+            undecided=0,
+            active_version=found.active_version,
+            limits=found.limits,
+        )
+        stream = without_sessions(_chunks(client, first, reader, below))
+        try:
+            return await asyncio.to_thread(write_stream, file, about, stream)
+        except _ReplacedError:  # the connection was lost, or too slow: begin again
+            continue
+
+
+def _chunks(client: LogClient, first: SnapshotPart, reader: int, below: int) -> Iterator[bytes]:
+    """Yield a snapshot on another thread than that of the client's event loop."""
+    loop, wanted, digest = (
+        asyncio.get_running_loop(),
+        decode_description(first.description),
+        Digest(),
+    )
+
+    def chunks() -> Iterator[bytes]:
+        part = first
+        while True:
+            digest.add(part.data)
+            yield part.data
+            if digest.size >= wanted.size or not part.data:
+                break
+            asking = client.snapshot_part(reader, below, digest.size)
+            part = asyncio.run_coroutine_threadsafe(asking, loop).result()
+            if part.description != first.description:
+                raise _ReplacedError("the node has a newer snapshot")
+        if (digest.size, digest.value()) != (wanted.size, wanted.state_digest):
+            raise BackupError("the node sent another state than it announced: back up again")
+
+    return chunks()
+
+
+def machine_in(folder: Path) -> str:
+    """Return the name of the state machine whose log is in this folder, or "" before it has run.
+
+    Raises `MisuseError` if it is not the folder of a node of a log.
+    """
+    state = inspect(folder).state
+    if state is None or not is_of_a_log(state):
+        raise MisuseError(f"{folder} is not the folder of a node of a log: name one")
+    return decode_anchor(folder, Manifest.decode(folder, state).label).machine
+
+
+def back_up_folder(
+    folder: Path, file: Path, make: Make[M], *, sessions: SessionLimits = DEFAULT_LIMITS
+) -> LogBackup:
+    """Write a backup of what is in a node's folder, whether the node runs or not. Blocks.
+
+    `make` makes the state machine, as for `serve_log`. The folder stays as it is: a copy beside
+    `file` is read, and then removed.
+
+    The last entries for which the node has voted are included, though nobody may know whether they
+    were decided. Without them, acknowledged commands could be lost. `undecided` counts them.
+    Commands that were acknowledged by other nodes alone are missing.
+
+    Raises the errors of `open_log_store`, `Replica.apply` and `write_stream`.
+    """
+    with _copied(folder, file.parent) as store:
+        replica = Replica(make, limits=_limits_of(store) or sessions, window=store.window)
+        machine = name_of(replica.machine)
+        if store.machine not in {machine, ""}:
+            raise MisuseError(f"{folder} holds the state of {store.machine}, not of {machine}")
+        catch_up(replica, store, Archive(store).stored_chunks(CHUNK_BYTES))
+        undecided = _apply_votes(replica, store.state)
+        about = LogBackup(
+            cluster=store.owner.cluster,
+            node_id=store.owner.node_id,
+            machine=machine,
+            taken_at=int(time.time()),
+            chosen_below=replica.applied_below,
+            undecided=undecided,
+            active_version=replica.machine.active_version,
+            limits=replica.limits,
+        )
+        return write_backup(file, about, replica.machine.snapshot())
+
+
+def _limits_of(store: LogStore) -> SessionLimits | None:
+    snapshot = store.snapshot
+    return None if snapshot is None else decode_description(snapshot.description).limits
+
+
+def _apply_votes(replica: Replica[M], state: LogState[bytes]) -> int:
+    """Apply the entries after the last one that is known to be decided. Return how many."""
+    known_below = replica.applied_below
+    while (vote := state.vote(replica.applied_below)) is not NOTHING_ACCEPTED:
+        replica.apply(replica.applied_below, vote.value)
+    return replica.applied_below - known_below
+
+
+@contextmanager
+def _copied(folder: Path, beside: Path) -> Generator[LogStore]:
+    """Open a copy of a node's folder.
+
+    If its node runs, it may replace its snapshot while the copy is made. Then another copy is made.
+    """
+    from tempfile import TemporaryDirectory  # noqa: PLC0415 - it is slow to import
+
+    if not (folder / STATE_FILE).is_file():
+        raise MisuseError(f"{folder} is not the folder of a node: name one")
+    for attempt in range(1, MOST_COPIES + 1):
+        with TemporaryDirectory(dir=beside, prefix=f"{folder.name}.", suffix=".copy") as place:
+            try:
+                _copy(folder, Path(place))
+                store = open_log_store(place)
+            except (StorageError, FileNotFoundError) as error:
+                if attempt < MOST_COPIES and isinstance(error, (CorruptError, FileNotFoundError)):
+                    continue
+                reason = str(error).replace(place, str(folder))
+                raise BackupError(f"nothing was written, because {reason}") from error
+            with store:
+                yield store
+                return
+
+
+def _copy(folder: Path, to: Path) -> None:
+    """Copy a node's folder while the node may write.
+
+    The node appends to its log. So the newest bytes are copied first: whatever the copy lacks is at
+    its end. The state file comes before all others, because it names them.
+    """
+    names = sorted((each.name for each in folder.iterdir() if each.is_file()), reverse=True)
+    for name in sorted(names, key=STATE_FILE.__ne__):
+        with (folder / name).open("rb") as old, (to / name).open("wb") as new:
+            size = old.seek(0, 2)
+            for start in reversed(range(0, size, PIECE_BYTES)):
+                old.seek(start)
+                new.seek(start)
+                new.write(old.read(min(PIECE_BYTES, size - start)))

@@ -1,0 +1,1 @@
+"""Bootstrapping a new cluster, empty or from a backup."""

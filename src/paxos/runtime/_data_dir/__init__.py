@@ -1,0 +1,1 @@
+"""Creating, recovering and inspecting a node's data directory."""

@@ -1,0 +1,95 @@
+"""Inspects the folder of a node of a log, without changing a byte of it."""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from dataclasses import dataclass
+from pathlib import Path
+
+from paxos import durable
+from paxos.codec.decision import MalformedError
+from paxos.codec.log import CHOSEN, PROMISE, RECORD_HEADER_BYTES, record_headers
+from paxos.durable import write_ahead_log
+from paxos.durable.errors import CorruptError, ForeignError
+from paxos.durable.segment_files import Manifest, is_of_a_log
+from paxos.durable.segments import place_of
+from paxos.engine.rollback_detection import OlderCopyError, PeerDisks
+from paxos.log.slots import LogState
+from paxos.store.anchor import Anchor, decode_anchor
+from paxos.store.recovery import Records, recovered
+
+_KINDS = {PROMISE: "a promise, ballot", CHOSEN: "a mark, chosen below"}
+
+
+@dataclass(frozen=True, slots=True)
+class LogInspection:
+    """The result of `inspect_log`."""
+
+    report: write_ahead_log.LogReport
+    anchor: Anchor | None
+    """The anchor on which the log is based, if it could be read."""
+
+    state: LogState[bytes] | None
+    """The state with which its node would start, if it could."""
+
+    problem: str | None
+    """Why the node could not start, with file and byte; or None."""
+
+    records: int
+    """How many records could be read, in `report.batches` writes."""
+
+    last: str
+    """The last record that could be read, and its position."""
+
+
+class _Reading(Records):
+    """Records that keep their batches, so that they can be read again."""
+
+    def __init__(self, folder: Path) -> None:
+        super().__init__(folder)
+        self.begins: list[int] = []
+        self.batches: list[bytes] = []
+        self.records = 0
+        self.last = "none"
+
+    def replay(self, position: int, batch: bytes) -> None:
+        """Take the next batch, and count its records."""
+        super().replay(position, batch)
+        self.begins.append(position)
+        self.batches.append(batch)
+        for kind, number, start, _ in record_headers(batch):
+            self.records += 1
+            name, offset = place_of(position + start - RECORD_HEADER_BYTES)
+            self.last = f"{_KINDS.get(kind, 'a vote in slot')} {number}, at byte {offset} of {name}"
+
+    def read(self, position: int, length: int) -> bytes:
+        """Return a part of a batch."""
+        index = bisect_right(self.begins, position) - 1
+        start = position - self.begins[index]
+        return self.batches[index][start : start + length]
+
+
+def inspect_log(folder: Path) -> LogInspection | None:
+    """Inspect the folder of a node of a log. Returns None if it is not that of a log.
+
+    While its node runs, the folder may change during the inspection; `report.locked` tells. Raises
+    `StorageError` if the disk fails.
+    """
+    found = durable.inspect(folder)
+    if found.state is None or not is_of_a_log(found.state):
+        return None
+    reading, anchor, state, problem = _Reading(folder), None, None, None
+    report = write_ahead_log.inspect(folder, replay=reading.replay)
+    if report.answer not in {durable.Answer.SOUND, durable.Answer.FRESH}:
+        problem = report.what
+    try:
+        anchor = decode_anchor(folder, Manifest.decode(folder, found.state).label)
+        if problem is None:
+            state = recovered(reading, anchor, reading.read).state
+    except (CorruptError, ForeignError, MalformedError) as fault:
+        problem = str(fault)
+    owner = report.owner
+    if problem is None and owner is not None:
+        disks = PeerDisks(report.note, (owner.node_id, owner.incarnation))
+        problem = f"its node {OlderCopyError()}" if disks.is_outdated else None
+    return LogInspection(report, anchor, state, problem, reading.records, reading.last)

@@ -1,0 +1,91 @@
+"""Recovery of a node of a log: opens its folder, and applies what the log holds."""
+
+from __future__ import annotations
+
+import logging
+import time
+from dataclasses import dataclass
+from pathlib import Path
+
+from paxos.durable import Disk
+from paxos.engine.catch_up import catch_up
+from paxos.engine.rollback_detection import PeerDisks
+from paxos.errors import MisuseError
+from paxos.log.entries import Commands
+from paxos.messages import Proposal
+from paxos.runtime._data_dir.create import open_log_memory
+from paxos.runtime.cluster_file import Cluster
+from paxos.state_machine._typed.lint import warnings_of
+from paxos.state_machine.application import StateMachine, TypedStateMachine, name_of
+from paxos.state_machine.replica import Make, Replica
+from paxos.state_machine.sessions import SessionLimits
+from paxos.state_machine.snapshots import CHUNK_BYTES
+from paxos.store.archive import Archive
+from paxos.store.log_store import LogStore
+
+log = logging.getLogger("paxos.runtime")
+
+
+class OtherMachineError(MisuseError):
+    """A folder holds the state of another state machine."""
+
+    def __init__(self, folder: Path, found: str, wanted: str) -> None:
+        """Name the machine that was found, and the one that was to run."""
+        super().__init__(
+            f"{folder} holds the state of {found}, not of {wanted}: run its own program; or, if "
+            f'the class has a new name, write machine_name = "{found}" in the class'
+        )
+        self.found = found
+
+
+@dataclass(frozen=True, slots=True)
+class Recovered:
+    """A node's open store, and its replica with all known entries applied."""
+
+    archive: Archive
+    replica: Replica[StateMachine]
+    peer_disks: PeerDisks
+
+
+def recover(
+    folder: Path,
+    cluster: Cluster,
+    make: Make[StateMachine],
+    sessions: SessionLimits,
+    disk: Disk | None = None,
+) -> Recovered:
+    """Open a node's folder and apply what it holds. Blocks."""
+    store = open_log_memory(folder, cluster, disk)
+    archive = Archive(store)
+    try:
+        replica: Replica[StateMachine] = Replica(
+            make, limits=sessions, window=store.window, clock=time.monotonic
+        )
+        _require_own(store, folder, name_of(replica.machine))
+        if isinstance(replica.machine, TypedStateMachine):
+            for warning in warnings_of(type(replica.machine)):
+                log.warning(warning)
+        catch_up(replica, store, archive.stored_chunks(CHUNK_BYTES))
+        owner = store.owner
+        peer_disks = PeerDisks(store.note(), (owner.node_id, owner.incarnation))
+    except BaseException:
+        store.close()
+        raise
+    return Recovered(archive, replica, peer_disks)
+
+
+def _require_own(store: LogStore, folder: Path, machine: str) -> None:
+    """Make sure that the log's commands are for this machine, which could misread others.
+
+    As long as it has no commands, a node that was started with the wrong program may be started
+    with the right one. An accepted command counts: on disk, `chosen_below` may lag behind.
+    """
+    if store.machine == machine:
+        return
+    has_commands = any(
+        isinstance(vote, Proposal) and isinstance(vote.value, Commands)
+        for vote in store.state.votes
+    )
+    if store.machine and (store.chosen_below or has_commands):
+        raise OtherMachineError(folder, store.machine, machine)
+    store.belong_to(machine)

@@ -1,0 +1,1 @@
+"""The event loop and disk thread that perform a service's effects."""

@@ -1,0 +1,470 @@
+"""The world of a node: an event loop with links, connections, a disk's thread and a timer.
+
+It decides nothing. `perform` tells it what to do, for a log as for one decision.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import Counter
+from collections.abc import AsyncGenerator, Callable, Generator, Sequence
+from contextlib import asynccontextmanager, contextmanager
+from functools import partial
+from typing import Any, Generic, Protocol, TypeVar
+
+from paxos.engine.decision_service import Reply
+from paxos.engine.events import AnyJob, CatchUpMessage, JobDone, Note, Restore, Stop
+from paxos.engine.rpc import LogReply
+from paxos.errors import FaultError, MisuseError
+from paxos.heartbeat import NEVER, Heartbeats
+from paxos.log.events import CommandsRefused, EntriesWanted, EntryChosen, ReadFailed, ReadReady
+from paxos.machine import Tick
+from paxos.messages import Identity, Stopped
+from paxos.runtime._driver.alarms import EarlyWarnings
+from paxos.runtime._driver.disk_thread import DiskThread
+from paxos.runtime._net.dial import is_trusted
+from paxos.runtime._net.hooks import AnyEnvelope, D, E, NodeKind
+from paxos.runtime._net.inbound import Connection, Connections
+from paxos.runtime._net.log_once import unrepeated
+from paxos.runtime._net.outbound import Peers
+from paxos.runtime.cluster_file import Address, Cluster
+from paxos.runtime.tls import TLS, watch_certificates
+from paxos.service import ENOUGH_OUTPUTS, Save, Service, World, perform
+from paxos.state_machine.errors import line_of, words
+
+DISK_PATIENCE = 3.0
+"""How many seconds a stop waits for each save under way, which may sync more than once."""
+
+ROUTINE = (EntryChosen, ReadReady, ReadFailed, CommandsRefused, EntriesWanted)
+"""Events that are too frequent for the text log."""
+
+F = TypeVar("F", bound=BaseException | None)
+T = TypeVar("T")
+
+log = logging.getLogger("paxos.runtime")
+
+
+class StoppedError(FaultError):
+    """The node stopped before it knew the outcome, which is unknown."""
+
+
+class Follower(Protocol):
+    """A node that sends and hears heartbeats."""
+
+    @property
+    def heartbeats(self) -> Heartbeats:
+        """Its knowledge of the leader."""
+        ...
+
+
+class Served(Service[Any, D], Protocol[D]):
+    """A service with clients."""
+
+    @property
+    def node(self) -> Follower:
+        """The node's current state."""
+        ...
+
+    @property
+    def may_stop(self) -> bool:
+        """Whether another node leads, or this one need not hand over."""
+        ...
+
+    @property
+    def deadline(self) -> float | None:
+        """When it needs the next tick (seconds), or None."""
+        ...
+
+
+class AsyncioWorld(World[D], Generic[D, E]):
+    """Runs one node. Belongs to one event loop."""
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        identity: Identity,
+        service: Served[D],
+        kind: NodeKind[D, E],
+        disk: DiskThread,
+        tasks: asyncio.TaskGroup,
+        tls: TLS | None,
+        jitter: Callable[[], float],
+    ) -> None:
+        """Put the parts together; `start` starts them."""
+        own = identity.node_id
+        tls = tls or cluster.load_tls(own)
+        if tls is not None:
+            tls = tls.of_node(own, cluster.addresses[own].host)
+        self.peers = Peers(
+            identity, cluster.addresses, kind, tasks, jitter, tls.connecting if tls else None
+        )
+        self._connections = Connections(cluster, own, kind, self.peers, tls, self._leader)
+        self._own = own
+        self.tls = tls
+        self._service = service
+        self._kind = kind
+        self._disk = disk
+        self._tasks = tasks
+        self._loop = asyncio.get_running_loop()
+        self._failure: asyncio.Future[None] = self._loop.create_future()
+        self.late_failure: BaseException | None = None
+        """The error of a save that was still under way when the node stopped, if it failed."""
+
+        self.watchers: set[Callable[[E], object]] = set()
+        self._performing = self._will_perform = self.is_closed = False
+        self._closed: asyncio.Future[None] = self._loop.create_future()
+        self._answered = self._answered_last = 0
+        self.replies: Counter[type] = Counter()
+        """How many replies of each type clients got."""
+
+        self._to_save: Save[D] | None = None
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_at = NEVER
+        self._restoring: asyncio.Task[None] | None = None
+        self._watching: list[asyncio.Task[None]] = []
+        self._may_stop = asyncio.Event()
+        self._early = EarlyWarnings(own, cluster.timing.window)
+        self._say = unrepeated(log.info)
+        self._warn = unrepeated(log.warning)
+
+    # Start and stop.
+
+    async def start(self) -> None:
+        """Listen, connect to the other nodes, and begin."""
+        await self._connections.listen()
+        self.peers.keep_to(self._kind.members())
+        self._tasks.create_task(self._raise_failure())
+        if self.tls is not None:
+            watching = watch_certificates(self._own, self.tls, partial(self._give_way, self.tls))
+            self._watching.append(self._tasks.create_task(watching))
+        watching = self._early.watch_space(self._disk)
+        self._watching.append(self._tasks.create_task(watching))
+        self._perform()
+
+    async def _give_way(self, tls: TLS) -> None:
+        """Let another node lead if new clients can connect to one, as they cannot to this one."""
+        if self._leader() != self._own:
+            return
+        for node_id in self._kind.members():
+            where = self.peers.address_of(node_id) if node_id != self._own else ""
+            if where and await is_trusted(Address.parse(where), tls.connecting):
+                self._kind.give_way()
+                return
+
+    async def hand_over(self) -> None:
+        """Before a stop: let another member lead at once, if this node leads and one can."""
+        self.feed(Stop())
+        if not self.is_closed:
+            await self._may_stop.wait()
+
+    async def stop_listening(self) -> None:
+        """Accept no more connections."""
+        self.feed(Stop())
+        await self._connections.stop_listening()
+
+    def stop(self) -> None:
+        """Begin to stop: accept no more inputs, and send nothing more."""
+        if not self.is_closed:
+            self._kind.finish()
+        self._close()
+        self._failure.cancel()
+        self._connections.finish()
+        self.peers.stop()
+
+    def fail(self, error: BaseException) -> None:
+        """End the node, because something failed for good."""
+        self._close()
+        self._may_stop.set()
+        if not self._failure.done():
+            self._failure.set_exception(error)
+        elif self._failure.cancelled():
+            self.late_failure = self.late_failure or error
+
+    def raise_what_ended_it(self) -> None:
+        """Raise the error that ended the node, if any."""
+        if self._failure.done() and not self._failure.cancelled():
+            self._failure.result()
+        if self.late_failure is not None:
+            raise self.late_failure.with_traceback(None)  # otherwise it grows each time
+
+    def demand_loop(self) -> None:
+        """Raise `MisuseError` in another event loop, where a wait might never end."""
+        if asyncio.get_running_loop() is not self._loop:
+            raise MisuseError(
+                "this node runs in another event loop: await this there, by "
+                "run_coroutine_threadsafe"
+            )
+
+    async def outcome(self, wanted: asyncio.Future[T]) -> T:
+        """Wait for this. Raises `StoppedError` if the node stops before."""
+        self.demand_loop()
+        either: list[asyncio.Future[T] | asyncio.Future[None]] = [wanted, self._closed]
+        await asyncio.wait(either, return_when=asyncio.FIRST_COMPLETED)
+        if not wanted.done():
+            raise StoppedError("the node stopped before it knew")
+        return wanted.result()
+
+    def watch(self, told: Callable[[E], object]) -> Callable[[], None]:
+        """Call `told` with each event from now on. Call the returned function to stop that."""
+        self.raise_what_ended_it()
+        if self.is_closed:
+            raise StoppedError("the node was stopped, so it has no more events")
+        self.watchers.add(told)
+        return lambda: self.watchers.discard(told)
+
+    # Inputs.
+
+    def feed(self, *inputs: object) -> None:
+        """Pass inputs to the service, and perform their effects at once. Ignored once stopped."""
+        self._receive(*inputs)
+        self._perform()
+
+    def feed_soon(self, input: object, *, is_alone: bool = False) -> None:
+        """Pass an input to the service.
+
+        All inputs of this turn of the loop are handled together. But an input that `is_alone` is
+        handled at once if only one client is active.
+        """
+        self._receive(input)
+        if is_alone and self._answered_last <= 1:
+            self._perform()
+        elif not (self._will_perform or self._performing):
+            self._will_perform = True
+            self._loop.call_soon(self._perform)
+
+    def _receive(self, *inputs: object) -> None:
+        for each in inputs:
+            if self.is_closed:
+                return
+            try:
+                if self._service.outputs >= ENOUGH_OUTPUTS:
+                    self._perform()
+                self._service.receive(each, self._loop.time())
+            except Exception as error:  # noqa: BLE001 - raised where the server is awaited
+                self.fail(error)
+
+    def _perform(self, saved: Save[D] | None = None) -> None:
+        self._will_perform = False
+        if self._performing:
+            return  # `perform` goes on until nothing is left
+        self._performing = True
+        try:
+            perform(self._service, self, saved)
+            while (save := self._to_save) is not None:
+                self._to_save = None
+                work = partial(self._kind.save, save.state)
+                if self._disk.perform_soon(work, partial(self._saved, save)):
+                    self.peers.report_disk_soon()
+                    perform(self._service, self, save)
+        except Exception as error:  # noqa: BLE001 - raised where the server is awaited
+            self.fail(error)
+        finally:
+            self._performing = False
+        if self._answered:
+            self._answered_last, self._answered = self._answered, 0
+        if self._service.may_stop:
+            self._may_stop.set()
+        self._set_timer()
+
+    def _set_timer(self) -> None:
+        """Make sure that a tick comes at the deadline. An earlier one does no harm."""
+        at = self._service.deadline
+        if at is None or self.is_closed or self._timer_at <= at:
+            return
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer, self._timer_at = self._loop.call_at(at, self._tick), at
+
+    def _tick(self) -> None:
+        now = self._loop.time()
+        late, self._timer, self._timer_at = now - self._timer_at, None, NEVER
+        try:
+            self._early.woke(late, now)
+        finally:  # the program's own logging may fail
+            self.feed(Tick())
+        self.peers.keep_to(self._kind.members())  # members that have left for good cause no event
+
+    # Effects.
+
+    def now(self) -> float:
+        """Return the time of the event loop."""
+        return self._loop.time()
+
+    def send(self, envelopes: Sequence[AnyEnvelope]) -> None:
+        """Send envelopes over the links."""
+        self.peers.send(envelopes)
+
+    def save(self, save: Save[D]) -> bool:
+        """Let the disk's thread save a state, or save it once all other effects are performed."""
+        if self._disk.is_quick:
+            self._to_save = save
+        else:
+            self._begin_save(save)
+        return False
+
+    def _begin_save(self, save: Save[D]) -> None:
+        self._disk.perform(partial(self._kind.save, save.state), partial(self._saved, save))
+
+    def _saved(self, save: Save[D], _: object, error: BaseException | None) -> None:
+        if self.is_closed:
+            self.late_failure = self.late_failure or error
+        elif error is None:
+            took = self._disk.took
+            self.peers.report_disk_soon()
+            self._perform(save)
+            if took > self._early.window:  # last, because the program's own logging may fail
+                self._early.saved_slowly(took, self._loop.time())
+        else:
+            error = _led_astray(error)
+            if isinstance(error, FaultError):
+                self._service.failed(error)
+                self._perform()
+            else:
+                self.fail(error)
+
+    def work(self, job: AnyJob) -> None:
+        """Let the disk's thread do a job. One that needs no disk gets its own thread."""
+        if isinstance(job, Restore):
+            self._restoring = self._tasks.create_task(self._restore(job))
+            return
+        if self._to_save is not None:  # it began before the job
+            self._begin_save(self._to_save)
+            self._to_save = None
+        self._disk.perform(partial(self._kind.work, job), partial(self._worked, job))
+
+    async def _restore(self, job: Restore[Any]) -> None:
+        try:
+            result = await self._disk.aside(job.perform, lambda _: None)
+        except Exception as error:  # noqa: BLE001 - the service handles it
+            self._worked(job, None, error)
+        else:
+            self._worked(job, result, None)
+
+    def _worked(self, job: AnyJob, result: object, error: BaseException | None) -> None:
+        error = _led_astray(error)
+        if error is None or isinstance(error, Exception):
+            self.feed(JobDone(job, result, error))
+        elif not self.is_closed:
+            self.fail(error)
+
+    def answer(self, client: Connection, reply: LogReply | Reply) -> None:
+        """Answer a client on its connection."""
+        self._answered += 1
+        self.replies[type(reply)] += 1
+        client.reply(reply)
+
+    def tell_clients(self, reply: LogReply) -> None:
+        """Send this to all clients, although none has asked."""
+        self._connections.tell_clients(reply)
+
+    def catch_up(self, recipient: str, part: CatchUpMessage) -> None:
+        """Help a node that has missed something."""
+        self.peers.tell(recipient, part)
+
+    def tell(self, event: E) -> None:
+        """Tell the server and all who watch. The last event ends the node."""
+        if type(event) not in ROUTINE:
+            self._say(f"{self._own}: {event}")
+            self._kind.told(event)
+            self.peers.keep_to(self._kind.members())
+        for told in tuple(self.watchers):
+            try:
+                told(event)
+            except Exception as error:  # noqa: BLE001 - all nodes may watch with the same mistake
+                reason = f"{words(error)} ({line_of(error)})"
+                self._warn(f"{self._own}: a function that watches failed: {reason}")
+        if isinstance(event, Stopped):
+            self.fail(event.error)
+
+    def note(self, note: Note) -> None:
+        """Write a line to the text log."""
+        level = logging.INFO if note.error is None else logging.WARNING
+        log.log(level, "%s %s", self._own, note.text)
+
+    def _leader(self) -> str:
+        return self._service.node.heartbeats.follows(self.now()).node_id
+
+    def _close(self) -> None:
+        if not self.is_closed:
+            self._closed.set_result(None)
+        self.is_closed = self._connections.is_closed = True
+        for waiting in (self._timer, self._restoring, *self._watching):
+            if waiting is not None:
+                waiting.cancel()
+
+    async def _raise_failure(self) -> None:
+        await self._failure
+
+
+def _led_astray(error: F) -> F | FaultError:
+    """Turn a `MisuseError` into a fault: our own values can be saved, but a peer's may not."""
+    if not isinstance(error, MisuseError):
+        return error
+    fault = FaultError(f"a peer led this node where it cannot go on: {error}")
+    fault.__cause__ = error
+    return fault
+
+
+class HasWorld(Protocol):
+    """A node as its program sees it."""
+
+    world: AsyncioWorld[Any, Any]
+
+
+S = TypeVar("S", bound=HasWorld)
+
+
+@asynccontextmanager
+async def running(disk: DiskThread, make: Callable[[asyncio.TaskGroup], S]) -> AsyncGenerator[S]:
+    """Run a node as long as the block lasts. Then stop everything that it has started."""
+    world: AsyncioWorld[Any, Any] | None = None
+    try:
+        with _one_error():
+            async with asyncio.TaskGroup() as tasks:
+                server = make(tasks)
+                world = server.world
+                try:
+                    await world.start()
+                    yield server
+                    await world.hand_over()
+                finally:
+                    try:
+                        await world.stop_listening()
+                    finally:  # a cancellation may interrupt that wait
+                        world.stop()
+    finally:
+        await disk.close(DISK_PATIENCE)
+        if world is not None and world.late_failure is not None:
+            raise world.late_failure
+
+
+@contextmanager
+def _one_error() -> Generator[None]:
+    """Raise a single error by itself, not in a group.
+
+    The error that ended a node appears twice if a health check in the block has raised it, too.
+    """
+    try:
+        yield
+    except BaseExceptionGroup as group:
+        errors = _without_repetitions(group)
+        if len(errors) > 1:
+            raise
+        error = errors[0]
+        reasons = error.__cause__, error.__context__, error.__suppress_context__
+        try:
+            raise error
+        finally:  # raising it here has made the group its context
+            error.__cause__, error.__context__, error.__suppress_context__ = reasons
+
+
+def _without_repetitions(group: BaseExceptionGroup[BaseException]) -> list[BaseException]:
+    """Return the errors in a group, without groups that only repeat others."""
+    errors = {id(each): each for each in group.exceptions}
+
+    def is_new(error: BaseException) -> bool:
+        inner: tuple[BaseException, ...] = getattr(error, "exceptions", ())  # only a group has them
+        return not inner or any(id(each) not in errors and is_new(each) for each in inner)
+
+    return [each for each in errors.values() if is_new(each)]

@@ -1,0 +1,184 @@
+"""The figures of a node in the format of Prometheus. Needs prometheus-client.
+
+They are read when someone asks for them. Names follow Prometheus' conventions.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from prometheus_client import CollectorRegistry, ProcessCollector
+from prometheus_client.core import (
+    CounterMetricFamily,
+    GaugeMetricFamily,
+    HistogramMetricFamily,
+    Metric,
+)
+from prometheus_client.exposition import CONTENT_TYPE_LATEST, generate_latest
+from prometheus_client.registry import Collector
+
+from paxos.engine.rpc import Declined, NotLeader, Overloaded, Unclear
+from paxos.engine.stats import Durations
+from paxos.runtime._driver.disk_thread import off_the_loop
+from paxos.runtime.tls import first_end
+from paxos.state_machine._typed.schemas import version_text
+
+if TYPE_CHECKING:  # which imports this module
+    from paxos.runtime.log_server import LogServer
+
+DISK_PATIENCE = 0.5
+"""How many seconds to wait for the size of the disk. If it hangs, its two figures are missing."""
+
+REFUSALS = {
+    "declined": Declined,
+    "not_leader": NotLeader,
+    "overloaded": Overloaded,
+    "unclear": Unclear,
+}
+"""Replies to calls that were not carried out, or perhaps not."""
+
+
+class Metrics(Collector):
+    """Publishes the figures of one node, in a registry of its own."""
+
+    def __init__(self, server: LogServer, folder: Path) -> None:
+        """Read the figures of this server, which has this folder."""
+        self._server = server
+        self._disk = _DiskSize(folder)
+        self._registry = CollectorRegistry()
+        self._registry.register(self)
+        ProcessCollector(registry=self._registry)
+
+    async def page(self) -> tuple[str, bytes]:
+        """Return the type and the content of `/metrics`."""
+        await self._disk.look()
+        return CONTENT_TYPE_LATEST, generate_latest(self._registry)
+
+    def describe(self) -> Iterator[Metric]:
+        """Return nothing, so that registering reads no figure."""
+        return iter(())
+
+    def collect(self) -> Iterator[Metric]:
+        """Read all figures."""
+        yield from self._leadership()
+        yield from self._progress()
+        yield from self._durations()
+        yield from self._surroundings()
+
+    def _leadership(self) -> Iterator[Metric]:
+        server, status = self._server, self._server.status()
+        node = GaugeMetricFamily(
+            "paxos_node_info", "The node, its cluster, and the version of its commands.",
+            labels=("cluster", "node", "version"),
+        )  # fmt: skip
+        node.add_metric((server.identity.cluster, status.node_id, version_text(status.version)), 1)
+        yield node
+        is_ready = not server.obstacle()
+        yield _gauge("paxos_node_ready", "Whether /readyz answers 200.", is_ready)
+        yield _gauge("paxos_leads", "Whether this node leads.", status.leads)
+        has_leader = status.leads or bool(status.leader)
+        yield _gauge("paxos_has_leader", "Whether this node leads or follows a leader.", has_leader)
+        yield CounterMetricFamily(
+            "paxos_leader_changes", "How often this node has followed another leader, or led.",
+            value=server.measures.leaders,
+        )  # fmt: skip
+        yield _gauge("paxos_members", "How many members the log has.", len(status.members))
+        peers = GaugeMetricFamily(
+            "paxos_peer_connected", "Whether this node is connected to that one.", labels=("peer",)
+        )
+        for peer, is_connected in server.world.peers.connected.items():
+            peers.add_metric((peer,), is_connected)
+        yield peers
+
+    def _progress(self) -> Iterator[Metric]:
+        server, status = self._server, self._server.status()
+        yield _gauge("paxos_chosen_slots", "Slots known to be chosen.", status.chosen_below)
+        yield _gauge("paxos_applied_slots", "Slots applied.", status.applied_below)
+        lag = max(0, server.measures.reports.chosen_below - status.applied_below)
+        yield _gauge("paxos_lag_slots", "Slots chosen, by the leader's word, but not applied.", lag)
+        yield CounterMetricFamily(
+            "paxos_commands", "Chosen commands, also those of the library itself.",
+            value=server.measures.commands,
+        )  # fmt: skip
+        refused = CounterMetricFamily(
+            "paxos_refused_calls", "Clients' calls that were not carried out, or perhaps not.",
+            labels=("reason",),
+        )  # fmt: skip
+        for reason, reply in REFUSALS.items():
+            refused.add_metric((reason,), server.world.replies[reply])
+        yield refused
+
+    def _durations(self) -> Iterator[Metric]:
+        measures = self._server.measures
+        yield _histogram(
+            "paxos_disk_sync_duration_seconds", "Time to save votes and promises.",
+            measures.saves,
+        )  # fmt: skip
+        yield _histogram(
+            "paxos_commit_duration_seconds", "Time until commands are chosen, on the leader.",
+            measures.commits,
+        )  # fmt: skip
+        yield _histogram(
+            "paxos_heartbeat_duration_seconds", "Time until a member answers a heartbeat.",
+            measures.heartbeats,
+        )  # fmt: skip
+
+    def _surroundings(self) -> Iterator[Metric]:
+        server = self._server
+        hangs = server.node.heartbeats.persist_due <= server.world.now()
+        yield _gauge("paxos_disk_hangs", "Whether a sync takes so long that others lead.", hangs)
+        if self._disk.found is not None:
+            size, free = self._disk.found
+            yield _gauge("paxos_disk_size_bytes", "Size of the node's disk.", size)
+            yield _gauge("paxos_disk_free_bytes", "Bytes free on the node's disk.", free)
+        if server.world.tls is not None:
+            yield _gauge(
+                "paxos_certificate_end_timestamp_seconds",
+                "When the node's first certificate ends. 0 if one has ended.",
+                first_end(server.world.tls),
+            )
+
+
+def _gauge(name: str, text: str, value: float) -> Metric:
+    return GaugeMetricFamily(name, text, value=value)
+
+
+def _histogram(name: str, text: str, durations: Durations) -> Metric:
+    buckets = [
+        (f"{bound:g}" if bound < float("inf") else "+Inf", count)
+        for bound, count in durations.up_to()
+    ]
+    return HistogramMetricFamily(name, text, buckets=buckets, sum_value=durations.total)
+
+
+class _DiskSize:
+    """The size of a node's disk, and the space that is free. To ask may hang."""
+
+    def __init__(self, folder: Path) -> None:
+        self.found: tuple[int, int] | None = None
+        """Both in bytes, or None if the disk does not answer."""
+
+        self._folder = folder
+        self._looking: asyncio.Task[None] | None = None
+
+    async def look(self) -> None:
+        """Look again, unless the last look still hangs."""
+        if self._looking is None or self._looking.done():
+            self._looking = asyncio.create_task(self._look())
+        done, _ = await asyncio.wait([self._looking], timeout=DISK_PATIENCE)
+        if not done:
+            self.found = None
+
+    async def _look(self) -> None:
+        try:
+            size, _, free = await off_the_loop(
+                lambda: shutil.disk_usage(self._folder), lambda _: None
+            )
+        except OSError:
+            self.found = None
+        else:
+            self.found = size, free

@@ -1,0 +1,1 @@
+"""Implementation of `TypedStateMachine`: schemas, undo, lint and snapshot chunking."""

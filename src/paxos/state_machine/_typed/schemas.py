@@ -1,0 +1,585 @@
+"""Schemas from annotations: the types of a typed machine's commands, answers and state.
+
+A schema is a msgspec struct, encoded as an array and tagged with a name. Types that cannot be
+encoded, or have no fixed order, are refused when Python creates the machine's class: before any log
+holds them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from functools import partial
+from inspect import Parameter, signature
+from itertools import repeat
+from math import isnan
+from operator import ge
+from types import UnionType
+from typing import (
+    Annotated,
+    Any,
+    ClassVar,
+    Final,
+    Generic,
+    TypeAlias,
+    TypeVar,
+    Union,
+    get_args,
+    get_origin,
+    get_type_hints,
+)
+
+import msgspec
+from msgspec import NODEFAULT, Struct, inspect
+from msgspec.structs import FieldInfo, force_setattr
+from msgspec.structs import fields as fields_of
+
+from paxos.codec.decision import UNREADABLE
+from paxos.errors import MisuseError
+from paxos.heartbeat import NEVER
+from paxos.state_machine._typed.chunking import Annotation, Value, kind_of, origin_of, plain_type
+from paxos.state_machine._typed.lint import computed_by
+from paxos.state_machine._typed.undo import NEWEST, Fields, Hold, Journal, Shape
+from paxos.state_machine.errors import TooEarlyError, shown
+
+T = TypeVar("T")
+
+Found: TypeAlias = Any
+"""A type, as `msgspec.inspect` describes it. Each kind of type has other attributes."""
+
+_UNORDERED = (inspect.SetType, inspect.FrozenSetType)
+_WITHOUT_SCHEMA = (
+    inspect.AnyType,
+    inspect.CustomType,
+    inspect.ExtType,
+    inspect.RawType,
+    inspect.MemoryViewType,
+)
+_LENIENT = (inspect.DataclassType, inspect.TypedDictType)
+_RECORDS = (inspect.StructType, inspect.DataclassType)
+
+_FITS: Final[Mapping[type, Callable[[Value], bool]]] = {
+    bool: lambda value: type(value) is bool,
+    float: lambda value: type(value) is float and not isnan(value),  # no copy equals nan
+    int: lambda value: type(value) is int and -NEWEST <= value <= NEWEST,
+    str: lambda value: type(value) is str and value.isascii(),
+}
+
+_encode = msgspec.msgpack.Encoder().encode
+
+
+def decoder_of(structs: Iterable[type[Struct]]) -> msgspec.msgpack.Decoder[Value]:
+    """Return a decoder for exactly these structs, which are told apart by their tags."""
+    members = tuple(structs)
+    union: Annotation = Union[members] if members else None  # noqa: UP007 - `|` takes no tuple
+    return msgspec.msgpack.Decoder(union)
+
+
+def arguments_of(function: Callable[..., object]) -> tuple[type[Struct], Annotation]:
+    """Return a method's arguments as a struct, without `self`, and the type of its answer.
+
+    Raises `MisuseError` for a parameter that is not annotated or cannot be sent.
+    """
+    where = function.__qualname__
+    hints = _hints(function, where)
+    parameters = list(signature(function).parameters.values())[1:]
+    fields: list[Value] = []
+    for parameter in parameters:
+        _check_parameter(parameter, hints, where)
+        annotation = hints[parameter.name]
+        _refuse(annotation, f"{where}, parameter {parameter.name}", strict=True)
+        required = parameter.default is Parameter.empty
+        default = () if required else (parameter.default,)
+        fields.append((parameter.name, annotation, *default))
+    if "return" not in hints:
+        raise MisuseError(f"{where}: annotate what it returns, with None if that is nothing")
+    _refuse(hints["return"], f"{where}, its answer", strict=False)
+    return _struct(function.__name__, fields, where), hints["return"]
+
+
+def attributes_of(cls: type, base: type) -> dict[str, Shape]:
+    """Return the annotated attributes of this class, and of the classes between it and `base`.
+
+    Raises `MisuseError` for a type that cannot be in a snapshot, and for a missing initial value.
+    """
+    taken = _hints(base, base.__qualname__)
+    found: dict[str, Shape] = {}
+    for name, annotation in _hints(cls, cls.__qualname__).items():
+        if origin_of(annotation) is ClassVar:
+            continue
+        if name not in taken:
+            found[name] = _attribute(cls, name, annotation)
+        elif annotation != taken[name]:
+            raise MisuseError(
+                f"{cls.__qualname__}.{name} has a meaning in {base.__name__}: if you want that, "
+                "annotate it as ClassVar or not at all; otherwise use another name"
+            )
+    return found
+
+
+def _hints(annotated: Annotation, where: str) -> dict[str, Annotation]:
+    try:
+        return get_type_hints(annotated, include_extras=True)
+    except (NameError, TypeError) as error:
+        raise MisuseError(
+            f"{where}: an annotation cannot be read ({error}). Import or define, in the module "
+            "itself, each type that it names"
+        ) from error
+
+
+def _check_parameter(parameter: Parameter, hints: dict[str, Annotation], where: str) -> None:
+    if parameter.kind is not Parameter.POSITIONAL_OR_KEYWORD:
+        raise MisuseError(f"{where}: make {parameter} a plain parameter, without * and /")
+    if parameter.name not in hints:
+        raise MisuseError(f"{where}: annotate {parameter.name}, so that it can be encoded")
+
+
+def _attribute(cls: type, name: str, annotation: Annotation) -> Shape:
+    where = f"{cls.__qualname__}.{name}"
+    if name.startswith("__"):
+        raise MisuseError(f"{where}: a name that begins with __ changes with the class: rename it")
+    _refuse(annotation, where, strict=False)
+    first = _first_value(cls, name, annotation, where)
+    return _shape(name, annotation, since=since_in(annotation), first=first)
+
+
+def _shape(name: str, annotation: Annotation, **more: Value) -> Shape:
+    """Describe a type. The codec of a dict or list knows no limits of length: parts are short."""
+    plain = plain_type(annotation)
+    kind, found = kind_of(plain), inspect.type_info(plain)
+    parts = [*_children(found)] if kind else [found]
+    can_change = any(_holds(each, _can_change) for each in parts)
+    return Shape(
+        name=name,
+        codec=VersionedCodec[Value](plain if kind else without_since(annotation)),
+        kind=kind,
+        inside=_shape(name, get_args(plain)[-1]) if kind and can_change else None,
+        replace=_replacement(name, plain) if can_change and not kind else None,
+        lengths=_lengths(annotation) if kind else None,
+        fits=_FITS.get(annotation) if isinstance(annotation, type) else None,
+        is_flat=not any(_holds(each, _is_container) for each in _children(found)),
+        is_opaque=_holds(found, _is_opaque),
+        has_records=_holds(found, _is_open),
+        **more,
+    )
+
+
+def _replacement(name: str, annotation: Annotation) -> Hold | None:
+    """Return how to replace the dicts and lists inside values of this type, if there are any."""
+    plain = plain_type(annotation)
+    origin, inside, found = origin_of(plain), get_args(plain), inspect.type_info(plain)
+    if _is_opaque(found) or not _holds(found, _can_change):
+        return None
+    if kind_of(plain):
+        return _shape(name, plain).hold
+    if isinstance(found, inspect.UnionType):
+        return _of_union({_class_of(each): _replacement(name, each) for each in inside})
+    if origin is tuple:
+        is_long = inside[-1] is Ellipsis
+        items = [_replacement(name, each) for each in inside if each is not Ellipsis]
+        return _of_tuple(tuple, repeat(items[0]) if is_long else items)
+    return _of_record(origin, found)
+
+
+def _of_union(replacements: Mapping[object, Hold | None]) -> Hold:
+    def replace(value: Value, journal: Journal) -> Value:
+        found = replacements.get(value.__class__)
+        return value if found is None else found(value, journal)
+
+    return replace
+
+
+def _of_tuple(
+    make: Callable[[Iterator[Value]], Value], replacements: Iterable[Hold | None]
+) -> Hold:
+    return lambda value, journal: make(
+        each if replace is None else replace(each, journal)
+        for each, replace in zip(value, replacements, strict=False)
+    )
+
+
+def _of_record(record: Annotation, found: Found) -> Hold | None:
+    """Return how to replace dicts and lists in the fields of a record.
+
+    If its fields can be set, its objects report that from now on.
+    """
+    is_struct = isinstance(found, inspect.StructType)
+    types = (
+        {each.name: each.type for each in fields_of(record)}
+        if is_struct
+        else get_type_hints(record, include_extras=True)
+    )
+    shapes = {
+        each.name: _shape(
+            f"{record.__name__}.{each.name}",
+            types[each.name],
+            since=since_in(types[each.name]),
+            first=partial(_first_of, each),
+        )
+        for each in found.fields
+    }
+    if isinstance(found, inspect.NamedTupleType):
+        return _of_tuple(record._make, [shape.hold for shape in shapes.values()])
+    if _is_open(found):
+        has_more = hasattr(record, "__post_init__")
+        whole = Shape(name=record.__name__, codec=VersionedCodec(record)) if has_more else None
+        Fields(record, shapes, whole)
+    held = {name: shape for name, shape in shapes.items() if shape.kind or shape.replace}
+    put = force_setattr if is_struct else object.__setattr__
+
+    def replace(value: Value, journal: Journal) -> Value:
+        for name, shape in held.items():
+            put(value, name, shape.hold(getattr(value, name), journal))
+        return value
+
+    return replace if held else None
+
+
+def _lengths(annotation: Annotation) -> tuple[int, float] | None:
+    found: Found = inspect.type_info(annotation)
+    while isinstance(found, inspect.Metadata):
+        found = found.type
+    least, most = found.min_length, found.max_length
+    return None if least is most is None else (least or 0, NEVER if most is None else most)
+
+
+def _first_value(cls: type, name: str, annotation: Annotation, where: str) -> Callable[[], Value]:
+    """Return a function that decodes a new copy for each machine, so that none share a list."""
+    kind, value = kind_of(annotation), getattr(cls, name, None)
+    if not hasattr(cls, name) and kind is not None:
+        value = kind()
+    elif not hasattr(cls, name):
+        raise MisuseError(f"{where}: give it an initial value, as in `{name}: int = 0`")
+    decoder: msgspec.msgpack.Decoder[Value] = msgspec.msgpack.Decoder(annotation)
+    try:
+        encoded = _encode(value)
+        decoder.decode(encoded)
+    except (TypeError, ValueError, OverflowError, msgspec.MsgspecError) as error:
+        raise MisuseError(f"{where}: its initial value does not fit its type: {error}") from error
+    return lambda: decoder.decode(encoded)
+
+
+def _struct(name: str, fields: list[Value], where: str) -> type[Struct]:
+    try:
+        return msgspec.defstruct(
+            name, fields, tag=name, array_like=True, forbid_unknown_fields=True, frozen=True
+        )
+    except (TypeError, ValueError) as error:
+        raise MisuseError(f"{where}: {error}") from error
+
+
+def _refuse(annotation: Annotation, where: str, *, strict: bool) -> None:
+    """Raise `MisuseError` if this type, or one inside it, could differ between nodes."""
+    try:
+        described = inspect.type_info(annotation)
+    except (TypeError, ValueError) as error:
+        raise MisuseError(f"{where}: {error}") from error
+    _walk(described, where, strict, ())
+
+
+def _walk(found: inspect.Type, where: str, strict: bool, around: tuple[type, ...]) -> None:
+    if isinstance(found, _UNORDERED):
+        raise MisuseError(
+            f"{where}: a set has no order, so processes loop over it differently. Use "
+            "`dict[..., None]`, which keeps the order of insertion, or a sorted list"
+        )
+    if isinstance(found, _WITHOUT_SCHEMA):
+        raise MisuseError(f"{where}: name a type that says what is in it; Any and others do not")
+    inside: type | None = getattr(found, "cls", None)
+    if strict and inside is not None and _skips_fields(found):
+        raise MisuseError(
+            f"{where}: make {inside.__name__} a msgspec.Struct with forbid_unknown_fields=True, "
+            "or a NamedTuple. Others skip what they do not know, so nodes of two versions would "
+            "read one command differently"
+        )
+    if inside is not None and inside in around:
+        raise MisuseError(
+            f"{where}: {inside.__name__} holds itself. How deep that may go differs between nodes: "
+            "refer to others by a key"
+        )
+    for child in _children(found):
+        _walk(child, where, strict, around if inside is None else (*around, inside))
+
+
+def _skips_fields(found: Found) -> bool:
+    if isinstance(found, inspect.StructType):
+        return not (origin_of(found.cls)).__struct_config__.forbid_unknown_fields
+    return isinstance(found, _LENIENT)
+
+
+def _children(found: Found) -> Iterator[inspect.Type]:
+    """Yield the types directly inside this one."""
+    for place in ("type", "item_type", "key_type", "value_type"):
+        if hasattr(found, place):
+            yield getattr(found, place)
+    for place in ("item_types", "types"):
+        yield from getattr(found, place, ())
+    for field in getattr(found, "fields", ()):
+        yield field.type
+
+
+def _holds(found: inspect.Type, test: Callable[[Value], bool]) -> bool:
+    """Whether this type, or one inside it, passes the test."""
+    return test(found) or any(_holds(each, test) for each in _children(found))
+
+
+def _is_container(found: Found) -> bool:
+    return isinstance(found, inspect.ListType | inspect.DictType)
+
+
+def _can_change(found: Found) -> bool:
+    return _is_container(found) or _is_opaque(found) or _is_open(found)
+
+
+def _is_open(found: Found) -> bool:
+    """Whether the fields of such a record can be set."""
+    if not isinstance(found, _RECORDS):
+        return False
+    record: Annotation = origin_of(found.cls)
+    is_struct = isinstance(found, inspect.StructType)
+    how = getattr(record, "__struct_config__" if is_struct else "__dataclass_params__", None)
+    return how is None or not how.frozen
+
+
+def _first_of(field: inspect.Field) -> Annotation:
+    """Return the default of a field. Only one with `Since` must have one."""
+    return field.default if field.default_factory is NODEFAULT else field.default_factory()
+
+
+def _class_of(annotation: Annotation) -> object:
+    plain = plain_type(annotation)
+    return kind_of(plain) or origin_of(plain)
+
+
+def _is_opaque(found: Found) -> bool:
+    """Whether such a value can change, and cannot record that."""
+    if isinstance(found, inspect.TypedDictType | inspect.ByteArrayType):
+        return True
+    if not isinstance(found, _RECORDS):
+        return False
+    record = origin_of(found.cls)
+    fields = {it.name for it in found.fields}
+    changing = {it.name for it in found.fields if _holds(it.type, _can_change)}
+    if record is not found.cls:
+        return bool(changing) or _is_open(found)
+    sets, reads = computed_by(record)
+    # Once a field is set, all are computed anew: see `Fields`. Other attributes are not.
+    has_others = record.__dictoffset__ != 0 and not sets <= fields
+    depends = bool(sets and changing) and not reads <= fields - changing
+    return depends or (has_others and _is_open(found))
+
+
+@dataclass(frozen=True, slots=True)
+class Since:
+    """Annotation for an attribute or field: the version that added it."""
+
+    version: int
+
+
+class VersionedCodec(Generic[T]):
+    """Encodes values of one type as code of any version does."""
+
+    def __init__(self, annotation: Annotation) -> None:
+        """Read the `Since` marks in a type. Raises `MisuseError` for a mark that cannot work."""
+        self.annotation = annotation
+        self.newest = max(_versions_in(annotation), default=1)
+        """The version that added the newest field. From this version on, values are encoded in
+        full."""
+
+        self.decoder = msgspec.msgpack.Decoder[T](annotation)
+        self.decode = self.decoder.decode
+        self._decoders: dict[tuple[int, bool], msgspec.msgpack.Decoder[Value]] = {}
+
+    def encode(self, value: T, version: int) -> bytes:
+        """Encode a value as code of this version does.
+
+        Raises `MisuseError` if that code would lose a part of the value.
+        """
+        data = _encode(value)
+        if version >= self.newest:
+            return data
+        older = _encode(self._older(version).decode(data))
+        if _encode(self.decode(older)) != _encode(self.decode(data)):
+            raise TooEarlyError(
+                f"{shown(value)} has a field that nodes with old code would lose: leave it at its "
+                f"default until the log has activated version {self.newest}"
+            )
+        return older
+
+    def encode_for_all(self, value: T) -> bytes:
+        """Encode a value for the oldest code that reads it without loss."""
+        for version in range(1, self.newest):
+            try:
+                return self.encode(value, version)
+            except MisuseError:
+                pass
+        return _encode(value)
+
+    def is_known(self, data: bytes, version: int) -> bool:
+        """Whether code of this version can read these bytes."""
+        if version >= self.newest:
+            return True
+        try:
+            self._older(version, strict=True).decode(data)
+        except UNREADABLE:
+            return False
+        return True
+
+    def _older(self, version: int, *, strict: bool = False) -> msgspec.msgpack.Decoder[Value]:
+        key = (version, strict)
+        if key not in self._decoders:
+            older = _older_type(self.annotation, version, strict=strict)
+            self._decoders[key] = msgspec.msgpack.Decoder(older)
+        return self._decoders[key]
+
+
+WITH_OBJECTS: Final = 1 << 62
+"""From here on, a version is that of an application and of the library's objects beside it. An
+application alone has a lower one, however it counts: by years, or by nanoseconds."""
+
+MOST_BESIDE_OBJECTS: Final = 1 << 52
+"""An application with objects has a version below this one."""
+
+
+def version_of(objects: int, own: int) -> int:
+    """Return the version of an application with these objects, or alone (0)."""
+    if objects and own >= MOST_BESIDE_OBJECTS:
+        raise MisuseError(f"version {own} is too high beside objects: count from 1")
+    return WITH_OBJECTS + objects * MOST_BESIDE_OBJECTS + own if objects else own
+
+
+def parts_of(version: int) -> tuple[int, int]:
+    """Return the version of the objects, or 0 without any, and that of the application."""
+    if version < WITH_OBJECTS:
+        return 0, version
+    return divmod(version - WITH_OBJECTS, MOST_BESIDE_OBJECTS)
+
+
+def knows(own: int, version: int) -> bool:
+    """Whether code of the version `own` understands everything of this version."""
+    return all(map(ge, parts_of(own), parts_of(version)))
+
+
+def joined(one: int, other: int) -> int:
+    """Return the version that has the higher number of each part."""
+    return version_of(*map(max, parts_of(one), parts_of(other)))
+
+
+def version_text(version: int) -> str:
+    """Return a version in words: "2", or "2 with objects 1"."""
+    objects, own = parts_of(version)
+    return f"{own} with objects {objects}" if objects else str(own)
+
+
+def since_in(annotation: Annotation) -> int:
+    """Return the version that is marked on an attribute or field itself, or 1."""
+    marks = get_args(annotation)[1:] if origin_of(annotation) is Annotated else ()
+    return next((mark.version for mark in marks if isinstance(mark, Since)), 1)
+
+
+def without_since(annotation: Annotation) -> Annotation:
+    """Return the type without its own `Since` mark."""
+    if since_in(annotation) == 1:
+        return annotation
+    plain, *marks = get_args(annotation)
+    others = tuple(mark for mark in marks if not isinstance(mark, Since))
+    return Annotated[(plain, *others)] if others else plain
+
+
+def _versions_in(annotation: Annotation) -> Iterator[int]:
+    """Yield the marks on all fields inside a type."""
+    for inside in get_args(annotation):
+        yield from _versions_in(inside)
+    record = origin_of(annotation)
+    if not _is_struct(record):
+        for name, inside in _hints_of(record).items():
+            if since_in(inside) > 1:
+                raise MisuseError(f"{record.__name__}.{name}: only fields of a Struct have Since")
+            yield from _versions_in(inside)
+        return
+    fields = fields_of(record)
+    for number, field in enumerate(fields):
+        yield from _versions_in(field.type)
+        since = since_in(field.type)
+        if since == 1:
+            continue
+        where = f"{record.__name__}.{field.name}"
+        if field.required:
+            raise MisuseError(f"{where}: give it a default, which stands for it in older snapshots")
+        if record is not annotation:
+            raise MisuseError(f"{where}: a field of a generic type cannot have Since")
+        if record.__struct_config__.array_like and any(
+            since_in(later.type) < since for later in fields[number:]
+        ):
+            raise MisuseError(f"{where}: where fields have no names, new ones come last")
+        yield since
+
+
+def _hints_of(record: Annotation) -> dict[str, Annotation]:
+    try:
+        return get_type_hints(record, include_extras=True) if isinstance(record, type) else {}
+    except NameError:  # msgspec resolves these names itself
+        return {}
+
+
+def _is_struct(annotation: Annotation) -> bool:
+    return isinstance(annotation, type) and issubclass(annotation, Struct)
+
+
+def _older_type(annotation: Annotation, version: int, *, strict: bool) -> Annotation:
+    """Return the type as code of this version has it: without the fields that came later.
+
+    If `strict`, the type refuses unknown fields; otherwise it skips them.
+    """
+    if max(_versions_in(annotation), default=1) <= version:
+        return annotation
+    origin: Annotation = get_origin(annotation)
+    inside = get_args(annotation)
+    if origin is Annotated:
+        return Annotated[(_older_type(inside[0], version, strict=strict), *inside[1:])]
+    if inside:
+        older = tuple(_older_type(each, version, strict=strict) for each in inside)
+        return Union[older] if origin in {Union, UnionType} else origin[older]  # noqa: UP007 - `|` takes no tuple
+    if not _is_struct(annotation):
+        raise MisuseError(f"{annotation.__name__}: make it a Struct, as a field inside has Since")
+    known = [each for each in fields_of(annotation) if since_in(each.type) <= version]
+    config = annotation.__struct_config__
+    return msgspec.defstruct(
+        annotation.__name__,
+        [
+            (each.name, _older_type(each.type, version, strict=strict), *_default_of(each))
+            for each in known
+        ],
+        rename={each.name: each.encode_name for each in known},
+        kw_only=True,
+        frozen=True,
+        tag=config.tag,
+        tag_field=config.tag_field,
+        array_like=config.array_like,
+        omit_defaults=config.omit_defaults,
+        forbid_unknown_fields=strict and config.forbid_unknown_fields,
+    )
+
+
+def _default_of(field: FieldInfo) -> tuple[Value, ...]:
+    if field.required:
+        return ()
+    if field.default is NODEFAULT:
+        return (msgspec.field(default_factory=field.default_factory),)
+    return (field.default,)
+
+
+def loses(before: Value, after: Value) -> bool:
+    """Whether data lacks anything after other code has decoded and encoded it.
+
+    That code skips the fields that it does not know. A missing empty value does not count, because
+    it is probably the default.
+    """
+    if before.__class__ is after.__class__ is dict:
+        return any(
+            loses(value, after[key]) if key in after else bool(value)
+            for key, value in before.items()
+        )
+    if before.__class__ is after.__class__ is list:
+        return any(map(loses, before, after)) or any(before[len(after) :])
+    return bool(before != after)
