@@ -8,7 +8,7 @@ import pytest
 
 from paxos.proof.scenario.cluster import Kind
 from paxos.proof.sim.outcome import simulate
-from paxos.proof.sim.swarm import Wish
+from paxos.proof.sim.swarm import SimOptions
 
 WANTED = 20_000
 
@@ -20,7 +20,7 @@ SEEDS = range(40)
 @pytest.mark.long
 @pytest.mark.parametrize("kind", list(Kind))
 def test_seeds(benchmark: Any, kind: Kind) -> None:
-    wish = Wish(kind=kind)
+    wish = SimOptions(kind=kind)
 
     def run() -> int:
         outcomes = [simulate(seed, wish) for seed in SEEDS]

@@ -80,7 +80,7 @@ NEVER = float("inf")
 MAX_DOUBLINGS = 6
 """Back-off stops growing at 64 times its first length: longer would outlast most partitions."""
 
-MAX_PATIENCE = 7
+MAX_CHALLENGE_WINDOWS = 7
 """A challenge lasts one window, and one more after each failure, up to this many: two syncs of a
 slow disk, neither of them overdue, may take longer than one window."""
 
@@ -282,7 +282,7 @@ class Heartbeats(Immutable):
         """
         if now >= self.persist_due:
             return Reaction(self)
-        patience = self.timing.window * min(1 + self.attempt, MAX_PATIENCE) + self.disk_lag
+        patience = self.timing.window * min(1 + self.attempt, MAX_CHALLENGE_WINDOWS) + self.disk_lag
         challenger = self._turn(Stance.CHALLENGING, now + patience, followed=NOBODY)
         return challenger._round(now)._replace(challenge=True)
 

@@ -240,7 +240,7 @@ class Machine(Generic[N, D, V]):
             if len(self._send) + len(self._events) >= MAX_QUEUED:
                 raise MisuseError("outputs pile up: take them with ready() after each receive()")
             if isinstance(input, Propose):
-                demand_possible(input.value)
+                check_possible(input.value)
             self._now = now
             self._step(input)
         finally:
@@ -362,7 +362,7 @@ def waits_for_persist(message: Message[V]) -> bool:
     return isinstance(message, Binding)
 
 
-def demand_possible(value: object) -> None:
+def check_possible(value: object) -> None:
     """Raise `MisuseError` if this can be no value: it has no hash, or does not equal itself."""
     try:
         hash(value)

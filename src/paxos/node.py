@@ -86,7 +86,7 @@ class Acceptor(Immutable, Generic[V]):
         """
         proposal = accept.proposal
         if self.accepted is not NOTHING_ACCEPTED and self.accepted.id == proposal.id:
-            _demand_same_value(self.accepted, proposal)
+            _check_same_value(self.accepted, proposal)
         if proposal.id < self.promised:
             return self, Nack(proposal.id, self.promised)
         return type(self)(proposal.id, proposal), Accepted(proposal)
@@ -248,12 +248,12 @@ class Learner(Immutable, Generic[V]):
         if not self.quorums.is_member(sender):
             return self, None
         if self.chosen is not NOTHING_CHOSEN:
-            _demand_no_conflict(self.chosen, vote)
+            _check_no_conflict(self.chosen, vote)
             return self, None
         votes = dict(self.votes)
         for other in votes.values():
             if other.id == vote.id:
-                _demand_same_value(other, vote)
+                _check_same_value(other, vote)
         if sender in votes and votes[sender].id >= vote.id:
             return self, None
         votes[sender] = vote
@@ -264,13 +264,13 @@ class Learner(Immutable, Generic[V]):
     def receive_chosen(self, chosen: Chosen[V]) -> Self:
         """Record a reported decision. Raises `ConflictError` if this learner knows another one."""
         if self.chosen is not NOTHING_CHOSEN:
-            _demand_same_value(self.chosen, chosen.proposal)
+            _check_same_value(self.chosen, chosen.proposal)
             return self
         return self._having_chosen(chosen.proposal)
 
     def _having_chosen(self, chosen: Proposal[V]) -> Self:
         for _, vote in self.votes:
-            _demand_no_conflict(chosen, vote)
+            _check_no_conflict(chosen, vote)
         return type(self)(self.quorums, chosen=chosen)
 
 
@@ -525,7 +525,7 @@ class Node(Immutable, Generic[V]):
         if chosen is NOTHING_CHOSEN or self.chosen is not NOTHING_CHOSEN:
             return Step(replace(self, learner=learner))
         if self.acceptor.accepted is not NOTHING_ACCEPTED:
-            _demand_no_conflict(chosen, self.acceptor.accepted)
+            _check_no_conflict(chosen, self.acceptor.accepted)
         node = replace(self, learner=learner, proposer=self.proposer.abandon())
         return Step(node, (), (ValueChosen(chosen),))
 
@@ -561,15 +561,15 @@ class Node(Immutable, Generic[V]):
         return step._replace(messages=tuple(Envelope(self.identity, m, chosen) for m in others))
 
 
-def _demand_same_value(one: Proposal[V], other: Proposal[V]) -> None:
+def _check_same_value(one: Proposal[V], other: Proposal[V]) -> None:
     if one.value != other.value:
         raise ConflictError(f"two values where there can be one: {one} and {other}")
 
 
-def _demand_no_conflict(chosen: Proposal[V], accepted: Proposal[V]) -> None:
+def _check_no_conflict(chosen: Proposal[V], accepted: Proposal[V]) -> None:
     """P2a: everything accepted at or above a chosen ID has its value."""
     if accepted.id >= chosen.id:
-        _demand_same_value(chosen, accepted)
+        _check_same_value(chosen, accepted)
 
 
 def _higher(
@@ -579,7 +579,7 @@ def _higher(
     if one is NOTHING_ACCEPTED or other is NOTHING_ACCEPTED:
         return other if one is NOTHING_ACCEPTED else one
     if one.id == other.id:
-        _demand_same_value(one, other)
+        _check_same_value(one, other)
     return max(one, other, key=_id_of)
 
 

@@ -29,7 +29,7 @@ QUORUMS = (
 
 VALUES: tuple[Value, ...] = (*FALSY_VALUES, "value", 1, True)
 
-MOST_ON_THE_NETWORK = 40
+MAX_ON_THE_NETWORK = 40
 """The oldest messages are lost beyond that: else the walk would drown in the past."""
 
 WEIGHTS: dict[str, float] = {
@@ -70,7 +70,7 @@ class Walk:
                 self.happened[name] += 1
             self._check()
             after_each(self.cluster)
-            del self.cluster.network[:-MOST_ON_THE_NETWORK]
+            del self.cluster.network[:-MAX_ON_THE_NETWORK]
 
     def _check(self) -> None:
         """Memory is never behind the disk, and no node stops or learns without a reason."""

@@ -29,7 +29,7 @@ from paxos import (
     Tick,
     Timing,
 )
-from paxos.heartbeat import MAX_PATIENCE, NOBODY, Stance
+from paxos.heartbeat import MAX_CHALLENGE_WINDOWS, NOBODY, Stance
 
 QUORUMS = Quorums.majority("ABC")
 TIMING = Timing(interval=1.0, window=6.0, backoff=1.0)
@@ -110,7 +110,7 @@ def test_a_new_round_of_a_leader_that_was_given_up_brings_it_back() -> None:
     assert back.follows(NOW + WINDOW) == B1
 
 
-@pytest.mark.parametrize("attempt", [0, 1, 3, MAX_PATIENCE, MAX_PATIENCE + 5])
+@pytest.mark.parametrize("attempt", [0, 1, 3, MAX_CHALLENGE_WINDOWS, MAX_CHALLENGE_WINDOWS + 5])
 def test_each_challenge_is_given_a_window_more_than_the_last(attempt: int) -> None:
     state = Heartbeats.begin("A", QUORUMS, TIMING, NOW)
     for _ in range(attempt):
@@ -119,7 +119,7 @@ def test_each_challenge_is_given_a_window_more_than_the_last(attempt: int) -> No
     for member in "BC":
         state = state.receive_answer(member, HeartbeatAnswer(NO_PROPOSAL, NOW), NOW).heartbeats
     assert state.stance is Stance.CHALLENGING
-    assert state.waits_until == NOW + WINDOW * min(1 + attempt, MAX_PATIENCE)
+    assert state.waits_until == NOW + WINDOW * min(1 + attempt, MAX_CHALLENGE_WINDOWS)
     assert state.round_at == NOW + TIMING.interval
 
 

@@ -33,7 +33,7 @@ from paxos.durable.errors import FullError
 from paxos.log.messages import LOG_MESSAGES
 from paxos.messages import MESSAGES
 from paxos.proof.scenario.commands import Ending
-from paxos.proof.scenario.happenings import Happening, Left, SaveBegan, Told
+from paxos.proof.scenario.happenings import Left, SaveBegan, Told, TraceEvent
 from paxos.proof.sim.disk_state import DiskState
 from paxos.proof.sim.server import Nodes, Server, Surroundings
 from paxos.proof.sim.simulated_disk import SimulatedDisk
@@ -237,7 +237,7 @@ class World(Nodes):
         if not self.loses(envelope):
             self.time.leave(envelope)
 
-    def _see(self, happening: Happening) -> None:
+    def _see(self, happening: TraceEvent) -> None:
         match happening:
             case Left(envelope):
                 sender = envelope.sender.node_id

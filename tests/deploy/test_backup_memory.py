@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from deploy.test_deployments import PATIENCE, wait_for
+from deploy.test_deployments import TIMEOUT, wait_for
 from paxos import Quorums
 from paxos.cli.key_values import KeyValues
 from paxos.objects.combined import with_objects
@@ -57,7 +57,7 @@ def peak_of(folder: Path, *words: str, meanwhile: Callable[[], object] | None = 
             wait_for(lambda: "leads with ballot" in log.read_text(), folder)
             meanwhile()
             process.send_signal(signal.SIGTERM)
-        assert process.wait(PATIENCE) == 0, log.read_text()
+        assert process.wait(TIMEOUT) == 0, log.read_text()
     finally:
         process.kill()
         process.wait()

@@ -34,7 +34,7 @@ from runtime.test_health import BESIDE
 DEPLOY = ROOT / "deploy"
 CONTAINERFILE = (DEPLOY / "container" / "Containerfile").read_text()
 BIN = Path(sys.executable).parent
-PATIENCE = 120.0
+TIMEOUT = 120.0
 """Seconds for a start. Only a bug makes it matter."""
 
 
@@ -123,7 +123,7 @@ def running(deployment: Deployment, root: Path) -> Generator[dict[str, subproces
 
 
 def wait_for(fact: Callable[[], bool], root: Path) -> None:
-    until = time.monotonic() + PATIENCE
+    until = time.monotonic() + TIMEOUT
     while not fact():
         logs = "\n".join(path.read_text() for path in sorted(root.glob("*.log")))
         assert time.monotonic() < until, logs
@@ -171,7 +171,7 @@ def test_three_nodes_start_from_the_files(tmp_path: Path, read: Callable[[], Dep
                 paxos("put", "tea", value)
                 for process in processes.values():
                     process.send_signal(signal.SIGTERM)
-                assert [process.wait(PATIENCE) for process in processes.values()] == [0, 0, 0]
+                assert [process.wait(TIMEOUT) for process in processes.values()] == [0, 0, 0]
 
 
 @pytest.mark.long
@@ -188,7 +188,7 @@ def test_pods_restore_a_backup_with_the_script_of_the_page(tmp_path: Path) -> No
         for name in deployment.commands:
             with backup.open("rb") as stdin:
                 restoring = start(deployment, name, ["sh", "-c", script], tmp_path, stdin)
-            assert restoring.wait(PATIENCE) == 0, (tmp_path / f"{name}.log").read_text()
+            assert restoring.wait(TIMEOUT) == 0, (tmp_path / f"{name}.log").read_text()
         with running(deployment, tmp_path):
             assert paxos("get", "tea") == "hot\n"
 

@@ -19,7 +19,7 @@ from pathlib import Path
 
 import pytest
 
-from deploy.test_deployments import BIN, DEPLOY, PATIENCE, is_ready, of_systemd, wait_for
+from deploy.test_deployments import BIN, DEPLOY, TIMEOUT, is_ready, of_systemd, wait_for
 from paxos import Quorums
 from paxos.cli.key_values import KeyValues
 from paxos.runtime import (
@@ -117,7 +117,7 @@ class Machines:
     def stop(self, *names: str) -> None:
         for name in names:
             self.running[name].send_signal(signal.SIGTERM)
-        assert [self.running.pop(name).wait(PATIENCE) for name in names] == [0] * len(names)
+        assert [self.running.pop(name).wait(TIMEOUT) for name in names] == [0] * len(names)
 
     def kill_all(self) -> None:
         for process in self.running.values():
@@ -137,7 +137,7 @@ class Writer:
         async with LogClient(self._cluster) as client:
             while True:
                 key, began = f"key {len(self.written)}", time.monotonic()
-                await client.call(KeyValues.put.call(key, "written"), within=PATIENCE)
+                await client.call(KeyValues.put.call(key, "written"), within=TIMEOUT)
                 self.longest = max(self.longest, time.monotonic() - began)
                 self.written.append(key)
 
@@ -156,7 +156,7 @@ def a_day(machines: Machines, addresses: dict[str, Address], writer: Writer) -> 
     left = {name: address for name, address in addresses.items() if name != "C"}
     machines.write(machines.cluster, left, joining="D")
     machines.start("D")
-    machines.paxos("members", "--add", "D", "--remove", "C", "--timeout", str(PATIENCE))
+    machines.paxos("members", "--add", "D", "--remove", "C", "--timeout", str(TIMEOUT))
     machines.wait("A", "B", "D")
 
     for name in "ABD":  # a renewed certificate needs no restart
@@ -205,7 +205,7 @@ async def test_a_day_of_an_operator(tmp_path: Path, old_source: Path) -> None:
         await asyncio.to_thread(elsewhere.start, *"XYZ")
         await asyncio.to_thread(elsewhere.wait, "X")
         for name in "YZ":
-            adding = ("members", "--add", name, "--timeout", str(PATIENCE))
+            adding = ("members", "--add", name, "--timeout", str(TIMEOUT))
             await asyncio.to_thread(elsewhere.paxos, *adding)
         await asyncio.to_thread(elsewhere.wait, *"XYZ")
         assert before

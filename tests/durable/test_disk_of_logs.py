@@ -8,7 +8,7 @@ import pytest
 
 from durable.stores import OWNER, SECRET
 from paxos.durable import write_ahead_log
-from paxos.durable.disk import Disk, Folder, PosixDisk
+from paxos.durable.disk import Directory, Disk, PosixDisk
 from paxos.durable.errors import ForeignError, LostError
 from paxos.proof.sim.disk_state import new, old
 from paxos.proof.sim.simulated_disk import SimulatedDisk
@@ -25,7 +25,7 @@ def place(request: pytest.FixtureRequest, tmp_path: Path) -> tuple[Disk, Path]:
 
 def test_the_names_in_a_folder_are_listed_in_order(place: tuple[Disk, Path]) -> None:
     disk, path = place
-    with Folder(disk, path) as folder:
+    with Directory(disk, path) as folder:
         for name in ("b", "a", "c"):
             folder.create(name)
         folder.remove("c")
@@ -34,7 +34,7 @@ def test_the_names_in_a_folder_are_listed_in_order(place: tuple[Disk, Path]) -> 
 
 def test_a_removed_file_is_readable_while_it_is_open(place: tuple[Disk, Path]) -> None:
     disk, path = place
-    with Folder(disk, path) as folder:
+    with Directory(disk, path) as folder:
         file = folder.create("file")
         file.write(0, b"content")
         folder.remove("file")
@@ -45,7 +45,7 @@ def test_a_removed_file_is_readable_while_it_is_open(place: tuple[Disk, Path]) -
 
 def test_a_file_is_made_anew_after_it_was_removed(place: tuple[Disk, Path]) -> None:
     disk, path = place
-    with Folder(disk, path) as folder:
+    with Directory(disk, path) as folder:
         folder.create("file").write(0, b"content")
         folder.remove("file")
         assert folder.create("file").size == 0
@@ -53,7 +53,7 @@ def test_a_file_is_made_anew_after_it_was_removed(place: tuple[Disk, Path]) -> N
 
 def test_what_is_not_there_cannot_be_removed_or_listed(place: tuple[Disk, Path]) -> None:
     disk, path = place
-    with Folder(disk, path) as folder, pytest.raises(LostError):
+    with Directory(disk, path) as folder, pytest.raises(LostError):
         folder.remove("file")
     with pytest.raises(FileNotFoundError):
         disk.names(path / "folder")
@@ -62,13 +62,13 @@ def test_what_is_not_there_cannot_be_removed_or_listed(place: tuple[Disk, Path])
 def test_a_folder_is_not_removed(place: tuple[Disk, Path]) -> None:
     disk, path = place
     disk.make_folder(path / "folder")
-    with Folder(disk, path) as folder, pytest.raises((ForeignError, PermissionError)):
+    with Directory(disk, path) as folder, pytest.raises((ForeignError, PermissionError)):
         folder.remove("folder")
 
 
 def test_a_file_closes_once_and_before_its_folder(place: tuple[Disk, Path]) -> None:
     disk, path = place
-    with Folder(disk, path) as folder:
+    with Directory(disk, path) as folder:
         file = folder.create("file")
         file.close()
         file.close()

@@ -342,7 +342,7 @@ def test_an_order_goes_as_far_as_the_longest_prefix_that_has_one(
     near: int, patience: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("paxos.proof.histories.conflict.NEAR", near)
-    monkeypatch.setattr("paxos.proof.histories.ordering.PATIENCE", patience)
+    monkeypatch.setattr("paxos.proof.histories.ordering.MAX_FRUITLESS_STEPS", patience)
     for seed in range(600):
         chance = random.Random(seed)
         history = clients(chance, "register", 8, processes=3, values=1000, unknown=0.1)

@@ -26,7 +26,7 @@ CALLS = {
 def test_thousands_of_small_histories_are_judged_as_by_trying_all_permutations(
     model: str, patience: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("paxos.proof.histories.ordering.PATIENCE", patience)
+    monkeypatch.setattr("paxos.proof.histories.ordering.MAX_FRUITLESS_STEPS", patience)
     judge = Register() if model == "register" else KeyValue()
     verdicts = {True: 0, False: 0}
     for seed in range(3_000):

@@ -36,7 +36,6 @@ from paxos.proof.scenario.happenings import (
     Broke,
     Commanded,
     Crashed,
-    Happening,
     Left,
     Lost,
     Restarted,
@@ -44,6 +43,7 @@ from paxos.proof.scenario.happenings import (
     SaveEnded,
     StayedDown,
     Told,
+    TraceEvent,
 )
 from paxos.proof.scenario.invariants import INVARIANTS, NO_CONFLICT
 from paxos.proof.scenario.opening import parse_opening
@@ -56,26 +56,26 @@ from paxos.proof.sim.player import PlayedStep, Player
 class Facts:
     """What happened in the steps of one beat, and before it."""
 
-    now: list[Happening]
-    before: list[Happening]
-    after: list[Happening]
+    now: list[TraceEvent]
+    before: list[TraceEvent]
+    after: list[TraceEvent]
     node_ids: tuple[str, ...]
     quorum: int
     cut: frozenset[tuple[str, str]] = frozenset()
     is_broken: bool = False
     """Whether nodes drop a rule, and so may count what does not count."""
 
-    all_up_to_now: list[Happening] = field(init=False)
+    all_up_to_now: list[TraceEvent] = field(init=False)
 
     def __post_init__(self) -> None:
         self.all_up_to_now = self.before + self.now
 
-    def left(self, node_id: str, where: list[Happening] | None = None) -> list:
+    def left(self, node_id: str, where: list[TraceEvent] | None = None) -> list:
         """The envelopes that a node sent in this beat."""
         left = [h.envelope for h in (self.now if where is None else where) if isinstance(h, Left)]
         return [envelope for envelope in left if envelope.sender.node_id == node_id]
 
-    def sent(self, node_id: str, kind: type, where: list[Happening] | None = None) -> list:
+    def sent(self, node_id: str, kind: type, where: list[TraceEvent] | None = None) -> list:
         """The messages of this kind among them."""
         return [e.message for e in self.left(node_id, where) if isinstance(e.message, kind)]
 
@@ -83,7 +83,7 @@ class Facts:
         lost = [h.envelope for h in self.now if isinstance(h, Lost)]
         return [(envelope.sender.node_id, envelope.recipient) for envelope in lost]
 
-    def told(self, node_id: str, kind: type, where: list[Happening] | None = None) -> list:
+    def told(self, node_id: str, kind: type, where: list[TraceEvent] | None = None) -> list:
         there = self.now if where is None else where
         told = [h for h in there if isinstance(h, Told) and h.node_id == node_id]
         return [h.event for h in told if isinstance(h.event, kind)]
@@ -107,7 +107,7 @@ class Facts:
         events = self.told(node_id, ValueChosen, there[crashes[-1] :] if crashes else there)
         return any(event.proposal.value == value for event in events)
 
-    def news(self) -> list[Happening]:
+    def news(self) -> list[TraceEvent]:
         """Messages that left for the first time in this beat, except heartbeats."""
         old = {h.envelope for h in self.before if isinstance(h, Left)}
         new = [h for h in self.now if isinstance(h, Left) and h.envelope not in old]
@@ -118,7 +118,7 @@ class Facts:
         return [e for e in arrived if e.recipient == node_id]
 
 
-def is_crash_of(happening: Happening, node_id: str) -> bool:
+def is_crash_of(happening: TraceEvent, node_id: str) -> bool:
     return isinstance(happening, Crashed) and happening.node_id == node_id
 
 
@@ -126,7 +126,7 @@ def names(words: str) -> set[str]:
     return set(re.split(r", | and ", words))
 
 
-def memory(node: str, what: str, where: list[Happening]) -> bool:
+def memory(node: str, what: str, where: list[TraceEvent]) -> bool:
     """Whether the next start of a node finds this on its disk. True if it never starts again."""
     for h in where:
         if isinstance(h, Restarted) and h.node_id == node:
@@ -426,7 +426,7 @@ def leads(f: Facts, node: str) -> bool:
     return bool(f.told(node, LeadershipAcquired, f.all_up_to_now)) or len(promisers(f, node)) > 0
 
 
-def begins_a_ballot(h: Happening, node: str) -> bool:
+def begins_a_ballot(h: TraceEvent, node: str) -> bool:
     """Whether this node asks for a promise here."""
     if not isinstance(h, Left) or h.envelope.sender.node_id != node:
         return False
@@ -480,7 +480,7 @@ def refusals(f: Facts, node: str) -> list[str]:
     return [str(e.message.promised) for e in f.heard(node) if isinstance(e.message, Nack)]
 
 
-def saves(where: list[Happening], node: str, kind: type) -> bool:
+def saves(where: list[TraceEvent], node: str, kind: type) -> bool:
     return any(isinstance(h, kind) and h.node_id == node for h in where)
 
 

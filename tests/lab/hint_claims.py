@@ -10,7 +10,7 @@ from paxos.lab._html import board
 from paxos.lab._model.recording import Recording
 from paxos.lab.play import played
 from paxos.messages import Accept, Accepted, Nack, Prepare, Promise
-from paxos.proof.scenario.happenings import Arrived, Happening, Left, Lost
+from paxos.proof.scenario.happenings import Arrived, Left, Lost, TraceEvent
 
 A_YES_OR_VOTE = r"(.+) (yes|vote) (?:is|are) on the way"
 ON_THE_WAY = rf"(\w+) can go on: {A_YES_OR_VOTE}\."
@@ -65,7 +65,7 @@ def place(ballot: str) -> tuple[int, str]:
     return int(number), node
 
 
-def promised(f: Facts, node: str, where: list[Happening] | None = None) -> tuple[int, str]:
+def promised(f: Facts, node: str, where: list[TraceEvent] | None = None) -> tuple[int, str]:
     """The highest ballot that a node has promised, or voted in."""
     said = f.sent(node, Promise | Accepted, f.all_up_to_now if where is None else where)
     return max(place(str(getattr(each, "proposal", each).id)) for each in said)

@@ -29,7 +29,7 @@ pytestmark = pytest.mark.long
 CHROMIUM = next(
     filter(None, map(shutil.which, ("chromium", "chromium-browser", "google-chrome"))), None
 )
-PATIENCE = 60_000
+TIMEOUT = 60_000
 """How long to wait for anything (ms)."""
 
 
@@ -55,8 +55,8 @@ def lab() -> Iterator[LabServer]:
 
 def opened(context: BrowserContext, address: str) -> Page:
     """Open the page, and fail for any error in its script."""
-    context.set_default_timeout(PATIENCE)
-    expect.set_options(timeout=PATIENCE)
+    context.set_default_timeout(TIMEOUT)
+    expect.set_options(timeout=TIMEOUT)
     page = context.new_page()
     page.on("pageerror", lambda error: pytest.fail(f"in the page: {error}"))
     page.goto(address)
@@ -310,7 +310,7 @@ def test_the_web_site_runs_python_in_the_browser(browser: Browser, tmp_path: Pat
         context = browser.new_context(viewport={"width": 1280, "height": 720})
         page = opened(context, f"http://127.0.0.1:{site.server_address[1]}/")
         choose_tea(page)  # from files, while Python starts
-        page.locator("html[data-python=runs]").wait_for(timeout=10 * PATIENCE)
+        page.locator("html[data-python=runs]").wait_for(timeout=10 * TIMEOUT)
         page.get_by_role("button", name="Crash C").click()
         headline(page, "C has crashed.")
         page.evaluate("location.hash = 'without-adopts-a-vote'")

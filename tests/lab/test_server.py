@@ -10,7 +10,7 @@ from collections.abc import Iterator
 import pytest
 
 from paxos.lab import server
-from paxos.lab.server import MOST_BYTES, LabServer
+from paxos.lab.server import MAX_BYTES, LabServer
 
 LOOK = json.dumps({"do": "look"})
 
@@ -90,7 +90,7 @@ def test_nonsense_is_answered_with_its_reason(lab: LabServer, body: str) -> None
 
 
 def test_a_question_that_is_too_long_is_not_read(lab: LabServer) -> None:
-    headers = {"Content-Length": str(MOST_BYTES + 1)}
+    headers = {"Content-Length": str(MAX_BYTES + 1)}
     assert ask(lab, "POST", body="{}", **headers)[0] == 413
 
 

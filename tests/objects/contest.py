@@ -12,7 +12,7 @@ from heapq import heappop, heappush
 from itertools import count
 from typing import Any
 
-from paxos.objects.lease_client import MARGIN, Holder, Order, Wanted
+from paxos.objects.lease_client import MARGIN, Holder, LockRequest, Order
 from paxos.objects.machine import Objects
 from paxos.objects.ticking import Ticker
 
@@ -28,7 +28,7 @@ class Program:
     rate: float
     offset: float
     paused_until: float = 0.0
-    wanted: Wanted | None = None
+    wanted: LockRequest | None = None
     leave_at: float = 0.0
 
     def clock(self, now: float) -> float:

@@ -108,7 +108,7 @@ async def test_your_own_machine_lives_in_the_same_log(cluster: AsyncLocalCluster
 async def test_an_existing_log_takes_up_objects_once_all_nodes_know_them(
     three: LogLoopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(calling, "PAUSE", 0.01)
+    monkeypatch.setattr(calling, "RETRY_DELAY", 0.01)
     async with three.serve("C"), joined(three, "AB", machine=Ledger, within=0.5) as (a, _):
         assert await a.call(Ledger.add.call("tea")) == 1
         with pytest.raises(RefusedError, match=r"C knows version 1$"):

@@ -110,7 +110,7 @@ def test_a_watcher_hears_each_change_of_its_object_in_order() -> None:
 
 
 def test_only_a_watcher_that_missed_something_is_told_so(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(machine, "MOST_CHANGES", 5)
+    monkeypatch.setattr(machine, "MAX_CHANGES", 5)
     objects = Objects()
     objects.put(*STOCK, b"bolt", b"3")
     objects.put(*STOCK, b"bolt", b"4")
@@ -126,7 +126,7 @@ def test_a_node_that_lags_does_not_answer_for_a_later_moment() -> None:
 
 
 def test_the_kept_changes_take_little_memory(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(machine, "MOST_CHANGE_BYTES", 1000)
+    monkeypatch.setattr(machine, "MAX_CHANGE_BYTES", 1000)
     objects = Objects()
     for _ in range(20):
         objects.put(*STOCK, b"bolt", bytes(300))
@@ -153,7 +153,7 @@ def test_a_watcher_that_applies_the_changes_knows_the_object(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Also across deletions, after missed changes, and if the node restarts from a snapshot."""
-    monkeypatch.setattr(machine, "MOST_CHANGES", 6)
+    monkeypatch.setattr(machine, "MAX_CHANGES", 6)
     draw, objects = random.Random(seed), Objects()
     known, number, misses = dict[bytes, bytes](), 0, 0
     for _ in range(70):
@@ -191,7 +191,7 @@ def test_an_answer_about_many_objects_has_a_limit(monkeypatch: pytest.MonkeyPatc
 def test_a_watcher_of_nothing_moves_on_with_a_busy_log() -> None:
     """Otherwise, each question would search all changes."""
     objects = Objects()
-    for _ in range(machine.MOST_SEARCHED + 1):
+    for _ in range(machine.MAX_SEARCHED + 1):
         objects.add(*HITS, 1)
     nothing = objects.news([Watched(*STOCK, 0)])
     assert nothing == {0: [RawChange(objects.last, "stock", None, None)]}

@@ -22,7 +22,7 @@ class Direct(ObjectCluster):
     """Has one copy of the state, which `meanwhile` may change before each read."""
 
     def __init__(self) -> None:
-        client = SimpleNamespace(draw=random.Random(1), demand_loop=lambda: None)
+        client = SimpleNamespace(draw=random.Random(1), check_loop=lambda: None)
         super().__init__(None, client)
         self.state = Objects()
 
@@ -45,7 +45,7 @@ class Direct(ObjectCluster):
 @pytest.fixture
 def cluster(monkeypatch: pytest.MonkeyPatch) -> Direct:
     monkeypatch.setattr(machine, "PAGE_BYTES", 5 * (machine.ITEM_BYTES + 2))
-    monkeypatch.setattr(machine, "MOST_CHANGES", 60)
+    monkeypatch.setattr(machine, "MAX_CHANGES", 60)
     return Direct()
 
 

@@ -16,7 +16,7 @@ from runtime.loopback import Loopback, loopback
 @pytest.fixture(autouse=True)
 def silence_is_no_reason(monkeypatch: pytest.MonkeyPatch) -> None:
     """Keep connections that never greet, so that only what a test is about can end them."""
-    monkeypatch.setattr(listening, "GREETING_PATIENCE", 1000.0)
+    monkeypatch.setattr(listening, "HANDSHAKE_TIMEOUT", 1000.0)
 
 
 @pytest.fixture

@@ -15,7 +15,7 @@ from paxos.testing.transport_bench import no_files_left_open, open_files, turns
 
 __all__ = ["no_files_left_open", "open_files", "turns"]  # tests take them from here
 
-PATIENCE = 300.0
+TIMEOUT = 300.0
 """Seconds until a test that waits for something gives up. Only a bug makes it matter."""
 
 TOO_LONG = 25.0
@@ -64,7 +64,7 @@ def in_event_loop(test: Callable[P, Coroutine[Any, Any, None]]) -> Callable[P, N
             asyncio.get_running_loop().set_exception_handler(
                 lambda _, context: unseen.append(f"{context['message']}: {context}")
             )
-            async with asyncio.timeout(PATIENCE):
+            async with asyncio.timeout(TIMEOUT):
                 await test(*args, **kwargs)
                 assert other_tasks() == set()
 

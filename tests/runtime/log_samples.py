@@ -12,7 +12,13 @@ OUTCOME = Outcome(SessionID(3, 1), 7, Verdict.ANSWERED, b"an answer")
 
 GREETINGS: dict[str, wire.LogGreeting] = {
     "log peer": wire.LogPeerGreeting(
-        "shop", "A", "of A", "127.0.0.1:7001", "B", wire.Common.of("Ledger", 64, DEFAULT_LIMITS), 2
+        "shop",
+        "A",
+        "of A",
+        "127.0.0.1:7001",
+        "B",
+        wire.SharedSettings.of("Ledger", 64, DEFAULT_LIMITS),
+        2,
     ),
     "log client": wire.LogClientGreeting("shop"),
     "log guest": wire.LogGuestGreeting("shop"),

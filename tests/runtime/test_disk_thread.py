@@ -13,7 +13,7 @@ from paxos.runtime import SyncHungError
 from paxos.runtime._driver import disk_thread
 from paxos.runtime._driver.disk_thread import DiskThread
 from runtime.event_loop import (
-    PATIENCE,
+    TIMEOUT,
     disk_threads,
     end_of_disk_threads,
     in_event_loop,
@@ -50,7 +50,7 @@ async def test_a_save_is_off_the_loop_and_its_end_on_it() -> None:
     assert results.all.empty()  # and the loop turns meanwhile
     store.go_on.set()
     assert await results.all.get() is None
-    await disk.close(PATIENCE)
+    await disk.close(TIMEOUT)
     await end_of_disk_threads()
     here = threading.get_ident()
     assert results.threads == [here]
@@ -68,7 +68,7 @@ async def test_what_a_save_ends_with_is_delivered(error: BaseException) -> None:
     disk = thread_for(store)
     disk.perform(partial(store.save, b"a state"), results.done)
     assert await results.all.get() is error
-    await disk.close(PATIENCE)
+    await disk.close(TIMEOUT)
     await end_of_disk_threads()
     assert store.calls[-1][0] == "close"
 
@@ -82,7 +82,7 @@ async def test_saves_keep_their_order() -> None:
         disk.perform(partial(store.save, bytes([number])), results.done)
         assert await results.all.get() is None
         assert store.state == bytes([number])
-    await disk.close(PATIENCE)
+    await disk.close(TIMEOUT)
     await end_of_disk_threads()
 
 
@@ -92,7 +92,7 @@ async def test_closing_finishes_the_save_under_way() -> None:
     disk = thread_for(store)
     disk.perform(partial(store.save, b"a state"), results.done)
     await asyncio.to_thread(store.begun.wait)
-    closing = asyncio.create_task(disk.close(PATIENCE))
+    closing = asyncio.create_task(disk.close(TIMEOUT))
     await asyncio.sleep(0)
     assert not closing.done()
     store.go_on.set()
@@ -105,7 +105,7 @@ async def test_closing_finishes_the_save_under_way() -> None:
 @in_event_loop
 async def test_closing_an_idle_disk_closes_its_store() -> None:
     store = SlowStore()
-    await thread_for(store).close(PATIENCE)
+    await thread_for(store).close(TIMEOUT)
     await end_of_disk_threads()
     assert [call for call, _ in store.calls] == ["close"]
 
@@ -158,7 +158,7 @@ async def test_an_error_while_closing_is_no_news() -> None:
             super().close()
             raise DISK_FAILED
 
-    await thread_for(FailsToClose()).close(PATIENCE)
+    await thread_for(FailsToClose()).close(TIMEOUT)
     await end_of_disk_threads()
 
 
@@ -191,7 +191,7 @@ async def test_a_close_that_fails_is_not_told_as_one_that_hangs(
 
     monkeypatch.setattr(store, "close", fail)
     with pytest.raises(RuntimeError) as caught:
-        await thread_for(store).close(PATIENCE)
+        await thread_for(store).close(TIMEOUT)
     assert caught.value is bug
     await end_of_disk_threads()
 
@@ -210,8 +210,8 @@ async def quick_disk(store: SlowStore) -> DiskThread:
 
 @in_event_loop
 async def test_on_a_quick_disk_the_loop_waits_for_a_save(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(disk_thread, "QUICK", PATIENCE)
-    monkeypatch.setattr(disk_thread, "SLOW", PATIENCE)
+    monkeypatch.setattr(disk_thread, "QUICK", TIMEOUT)
+    monkeypatch.setattr(disk_thread, "SLOW", TIMEOUT)
     store, results = SlowStore(), Results()
     disk = await quick_disk(store)
     assert disk.perform_soon(partial(store.save, b"a state"), results.done)
@@ -219,7 +219,7 @@ async def test_on_a_quick_disk_the_loop_waits_for_a_save(monkeypatch: pytest.Mon
     store.error = DISK_FAILED
     assert not disk.perform_soon(partial(store.save, b"another"), results.done)
     assert await results.all.get() is DISK_FAILED
-    await disk.close(PATIENCE)
+    await disk.close(TIMEOUT)
     await end_of_disk_threads()
     assert results.threads == [threading.get_ident()]
 
@@ -228,7 +228,7 @@ async def test_on_a_quick_disk_the_loop_waits_for_a_save(monkeypatch: pytest.Mon
 async def test_a_quick_disk_that_hangs_does_not_hold_up_the_loop(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(disk_thread, "QUICK", PATIENCE)
+    monkeypatch.setattr(disk_thread, "QUICK", TIMEOUT)
     store, results = SlowStore(), Results()
     disk = await quick_disk(store)
     monkeypatch.setattr(disk_thread, "SLOW", 0.001)
@@ -239,7 +239,7 @@ async def test_a_quick_disk_that_hangs_does_not_hold_up_the_loop(
     assert await results.all.get() is None
     assert store.state == b"a state"
     assert not disk.is_quick
-    await disk.close(PATIENCE)
+    await disk.close(TIMEOUT)
     await end_of_disk_threads()
 
 
@@ -252,7 +252,7 @@ async def test_a_cancelled_call_has_ended_before_its_cancellation() -> None:
         go_on.wait()
         return "late"
 
-    waiting = asyncio.create_task(DiskThread.aside(call, discarded.append))
+    waiting = asyncio.create_task(DiskThread.run_blocking(call, discarded.append))
     await asyncio.to_thread(began.wait)
     waiting.cancel()
     await turns(5)
@@ -265,9 +265,9 @@ async def test_a_cancelled_call_has_ended_before_its_cancellation() -> None:
 
 @in_event_loop
 async def test_a_cancelled_call_that_hangs_is_left_alone(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(disk_thread, "PATIENCE", 0.01)
+    monkeypatch.setattr(disk_thread, "TIMEOUT", 0.01)
     go_on = threading.Event()
-    waiting = asyncio.create_task(DiskThread.aside(go_on.wait, lambda _: None))
+    waiting = asyncio.create_task(DiskThread.run_blocking(go_on.wait, lambda _: None))
     await turns(5)
     waiting.cancel()
     with pytest.raises(asyncio.CancelledError):

@@ -101,7 +101,7 @@ class Looks(DiskThread):
     def __init__(self, *found: tuple[int, int] | RuntimeError) -> None:
         self.found = list(found)
 
-    async def aside(self, *_: object) -> tuple[int, int]:  # type: ignore[override]  # as an object, so that a test can give it results
+    async def run_blocking(self, *_: object) -> tuple[int, int]:  # type: ignore[override]  # as an object, so that a test can give it results
         found = self.found.pop(0)
         if isinstance(found, RuntimeError):
             raise found

@@ -16,7 +16,7 @@ import pytest
 
 from paxos import durable
 from paxos.durable import LockedError
-from paxos.engine.bootstrap import Card, Founding
+from paxos.engine.bootstrap import BootstrapRecord, Founding
 from paxos.errors import MisuseError
 from paxos.log.entries import Member
 from paxos.proof.sim.disk_state import old
@@ -190,7 +190,7 @@ async def test_a_disk_that_has_joined_a_founding_is_no_new_member_at_once(
     )
     prepare(three.cluster, "C", three.folder("C"))
     with durable.open(three.folder("C") / "founding") as store:
-        card = Card("C", "disk", founding=Founding(0, three.cluster.founding))
+        card = BootstrapRecord("C", "disk", founding=Founding(0, three.cluster.founding))
         store.save(msgspec.msgpack.encode(card))
     async with AsyncExitStack() as stack:
         with pytest.raises(MisuseError, match="If C is one, remove joins = true"):

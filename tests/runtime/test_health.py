@@ -273,7 +273,7 @@ async def test_a_head_comes_without_a_body(one: LogLoopback) -> None:
 async def test_whoever_asks_for_nothing_is_hung_up_on(
     one: LogLoopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(health, "PATIENCE", 0.01)
+    monkeypatch.setattr(health, "TIMEOUT", 0.01)
     async with health.answering(one.cluster, "A"), connection(*where(one)) as (reader, writer):
         writer.write(b"GET /livez")
         with suppress(ConnectionResetError):

@@ -264,7 +264,7 @@ async def test_whatever_a_peer_says_the_link_connects_again(said: bytes) -> None
 async def test_a_node_says_once_whom_it_does_not_reach(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(peers, "LOST_PATIENCE", 0.0)
+    monkeypatch.setattr(peers, "LOST_TIMEOUT", 0.0)
     with socket.socket() as nobody:
         nobody.bind((HOST, 0))  # and does not listen
         where = Address(HOST, nobody.getsockname()[1])

@@ -202,7 +202,7 @@ async def test_a_newcomer_is_found_by_a_member_whose_file_does_not_name_it(
 @in_event_loop
 async def test_a_newcomer_that_has_not_caught_up_is_refused(log_with_d: LogLoopback) -> None:
     address = log_with_d.cluster.addresses["D"]
-    common = wire.Common.of("Ledger", 64, DEFAULT_LIMITS)
+    common = wire.SharedSettings.of("Ledger", 64, DEFAULT_LIMITS)
     async with log_with_d.serving("ABC") as servers, log_with_d.client() as client:
         for _ in range(2):
             await client.call(TEA)
@@ -260,7 +260,7 @@ async def test_a_founder_without_its_disk_is_refused_by_nodes_that_never_heard_i
 async def test_a_second_node_of_a_name_does_not_cut_off_the_first(
     log_of_three: LogLoopback,
 ) -> None:
-    common = wire.Common.of("Ledger", 64, DEFAULT_LIMITS)
+    common = wire.SharedSettings.of("Ledger", 64, DEFAULT_LIMITS)
     async with log_of_three.serving("ABC") as servers:
         leader = leader_of(servers)
         assert leader is not None
@@ -423,14 +423,14 @@ async def test_nobody_keeps_looking_for_a_node_that_was_removed(
 @pytest.mark.parametrize(
     ("limits", "why"),
     [
-        (wire.Common.of("Ledger", 32, DEFAULT_LIMITS), "window 32 and 64"),
-        (wire.Common.of("Ledger", 64, SessionLimits(sessions=7)), "sessions 7 and 10000"),
-        (wire.Common.of("Orders", 64, DEFAULT_LIMITS), "machine Orders and Ledger"),
+        (wire.SharedSettings.of("Ledger", 32, DEFAULT_LIMITS), "window 32 and 64"),
+        (wire.SharedSettings.of("Ledger", 64, SessionLimits(sessions=7)), "sessions 7 and 10000"),
+        (wire.SharedSettings.of("Orders", 64, DEFAULT_LIMITS), "machine Orders and Ledger"),
     ],
 )
 @in_event_loop
 async def test_a_peer_with_other_limits_is_refused_and_told_which(
-    log_of_three: LogLoopback, limits: wire.Common, why: str
+    log_of_three: LogLoopback, limits: wire.SharedSettings, why: str
 ) -> None:
     greeting = wire.LogPeerGreeting("shop", "B", "of B", "127.0.0.1:1", "A", limits, 1)
     async with (

@@ -22,7 +22,7 @@ from runtime.event_loop import in_event_loop, until
 from runtime.log_loopback import Ledger, LogLoopback
 from variants import first_quick
 
-COMMON = wire.Common.of("Ledger", 64, DEFAULT_LIMITS)
+COMMON = wire.SharedSettings.of("Ledger", 64, DEFAULT_LIMITS)
 
 
 def greeting(
@@ -30,7 +30,7 @@ def greeting(
     incarnation: str = "x",
     address: str = "127.0.0.1:1",
     recipient: str = "A",
-    common: wire.Common = COMMON,
+    common: wire.SharedSettings = COMMON,
 ) -> bytes:
     """What a peer of A says first."""
     return wire.encode(
@@ -50,8 +50,12 @@ BAD = {
     "this node's own name": greeting(node_id="A"),
     "a peer nowhere": greeting(address="nowhere"),
     "a peer that means another": greeting(recipient="C"),
-    "a peer with another window": greeting(common=wire.Common.of("Ledger", 32, DEFAULT_LIMITS)),
-    "a peer of another machine": greeting(common=wire.Common.of("Orders", 64, DEFAULT_LIMITS)),
+    "a peer with another window": greeting(
+        common=wire.SharedSettings.of("Ledger", 32, DEFAULT_LIMITS)
+    ),
+    "a peer of another machine": greeting(
+        common=wire.SharedSettings.of("Orders", 64, DEFAULT_LIMITS)
+    ),
     "a huge frame": CLIENT + b"\x7f\xff\xff\xff\1",
     "a call that is none": CLIENT + protocol.frame(b"\xc0"),
     "a peer's frame of no kind": PEER + protocol.frame(b"\7"),
@@ -103,7 +107,7 @@ async def test_who_takes_a_log_for_one_decision_is_told(log_of_one: LogLoopback)
 async def test_whoever_says_nothing_is_hung_up_on(
     log_of_one: LogLoopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(listening, "GREETING_PATIENCE", 0.01)
+    monkeypatch.setattr(listening, "HANDSHAKE_TIMEOUT", 0.01)
     async with log_of_one.serve("A"), log_of_one.speaking("A") as speaker:
         assert await speaker.is_hung_up_on()
 

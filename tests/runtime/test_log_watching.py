@@ -89,7 +89,7 @@ class Strict(StateMachine):
 def _earlier_release(monkeypatch: pytest.MonkeyPatch) -> None:
     """Nodes pass each query to the machine, as those before did."""
     monkeypatch.setattr(answering, "MARK", b"\0unknown")
-    monkeypatch.setattr(log_client, "POLL_PAUSE", 0.01)
+    monkeypatch.setattr(log_client, "POLL_INTERVAL", 0.01)
 
 
 @pytest.mark.usefixtures("_earlier_release")

@@ -10,7 +10,7 @@ import pytest
 from paxos import Envelope, Heartbeat, Identity, ProposalID
 from paxos.log.messages import ChosenBelow
 from paxos.runtime import Address
-from paxos.runtime._net.hooks import NodeKind
+from paxos.runtime._net.hooks import ServerHooks
 from paxos.runtime._net.outbound import LINGER, Peers
 from runtime.event_loop import in_event_loop
 
@@ -40,7 +40,7 @@ async def test_marks_that_wait_for_other_messages_share_one_timer(
     monkeypatch.setattr(loop, "call_later", count)
     addresses = {name: Address("127.0.0.1", 1) for name in "AB"}
     async with asyncio.TaskGroup() as tasks:
-        peers = Peers(A, addresses, cast(NodeKind, Mute()), tasks, lambda: 0.5, None)
+        peers = Peers(A, addresses, cast(ServerHooks, Mute()), tasks, lambda: 0.5, None)
         peers.keep_to(dict.fromkeys("AB", ""))
         for slot in range(10):
             peers.send([Envelope(A, "B", ChosenBelow(A1, slot))])

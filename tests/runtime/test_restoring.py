@@ -15,7 +15,7 @@ import pytest
 
 from paxos.cli.key_values import KeyValues
 from paxos.durable import LockedError
-from paxos.durable.disk import Folder, real_disk
+from paxos.durable.disk import Directory, real_disk
 from paxos.errors import FaultError, MisuseError
 from paxos.objects import connect
 from paxos.objects.combined import Combined, Nothing, with_objects
@@ -276,13 +276,13 @@ async def test_a_power_cut_leaves_a_restored_folder_and_those_above_it(
 ) -> None:
     async with log_of_one.serving("A"):
         await back_up(log_of_one.cluster, tmp_path / "backup")
-    synced, sync = set[Path](), Folder.sync
+    synced, sync = set[Path](), Directory.sync
 
-    def noting(folder: Folder) -> None:
+    def noting(folder: Directory) -> None:
         synced.add(folder.path)
         sync(folder)
 
-    monkeypatch.setattr(Folder, "sync", noting)
+    monkeypatch.setattr(Directory, "sync", noting)
     new = log_of_one.with_cluster(name="shop-2").cluster
     restore(tmp_path / "backup", new, "A", tmp_path / "disks" / "shop" / "A")
     above = tmp_path / "disks" / "shop" / "A" / "founding"
@@ -295,7 +295,7 @@ async def test_two_starts_at_once_build_one_log(log_of_one: LogLoopback, tmp_pat
     async with log_of_one.serving("A"):
         await back_up(log_of_one.cluster, tmp_path / "backup")
     new = restored(log_of_one, tmp_path / "backup", "A")
-    with Folder(real_disk(), new.folder("A")) as earlier:
+    with Directory(real_disk(), new.folder("A")) as earlier:
         assert earlier.lock()
         with pytest.raises(LockedError, match="another start of this node is still at work"):
             await begin(new, "A")

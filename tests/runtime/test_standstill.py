@@ -10,7 +10,7 @@ import pytest
 
 from paxos.runtime._driver import watchdog as standstill
 from paxos.runtime._driver.disk_thread import DiskThread
-from runtime.event_loop import PATIENCE, in_event_loop, turns
+from runtime.event_loop import TIMEOUT, in_event_loop, turns
 
 
 @pytest.mark.long
@@ -23,7 +23,7 @@ async def test_a_command_that_does_not_end_is_named_while_it_runs(
     disk = DiskThread(lambda: None, Path("/disk/A"))
     while not records:
         pass
-    await disk.close(PATIENCE)
+    await disk.close(TIMEOUT)
     said = caplog.messages[0]
     assert said.startswith("the node in /disk/A has stood still for")
     assert f" in test_a_command_that_does_not_end_is_named_while_it_runs ({__file__}, line " in said
@@ -40,17 +40,17 @@ async def test_a_warning_that_cannot_be_logged_leaves_the_disk_at_work(
         raise LookupError("request_id")
 
     monkeypatch.setattr(standstill, "LOOK_EVERY", 0.001)
-    monkeypatch.setattr(standstill.Standstill, "look", fail)
+    monkeypatch.setattr(standstill.Watchdog, "look", fail)
     disk = DiskThread(lambda: None, Path("/disk/A"))
     await asyncio.to_thread(looked.wait)
     disk.perform(lambda: None, lambda *_: ended.set())
     await ended.wait()
-    await disk.close(PATIENCE)
+    await disk.close(TIMEOUT)
 
 
 @in_event_loop
 async def test_an_idle_loop_does_not_stand_still(caplog: pytest.LogCaptureFixture) -> None:
-    watch = standstill.Standstill(Path("/disk/A"))
+    watch = standstill.Watchdog(Path("/disk/A"))
     for _ in range(3):
         watch.look()
         await turns(2)

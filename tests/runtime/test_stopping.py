@@ -276,7 +276,7 @@ async def test_who_connects_while_a_node_stops_is_hung_up_on(three: Loopback, tu
 async def test_a_hung_sync_delays_no_stop_and_is_named(
     alone: Loopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(world, "DISK_PATIENCE", 0.01)
+    monkeypatch.setattr(world, "DISK_TIMEOUT", 0.01)
     slow = SlowStore()
     put_on_slow_disk(monkeypatch, slow)
     with pytest.raises(SyncHungError, match=str(alone.folder("A"))):
@@ -291,7 +291,7 @@ async def test_a_hung_sync_delays_no_stop_and_is_named(
 async def test_a_hung_sync_does_not_hide_an_error_in_the_block(
     alone: Loopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(world, "DISK_PATIENCE", 0.01)
+    monkeypatch.setattr(world, "DISK_TIMEOUT", 0.01)
     slow = SlowStore()
     put_on_slow_disk(monkeypatch, slow)
 
@@ -334,7 +334,7 @@ def test_a_hung_sync_does_not_keep_a_process_from_ending(alone: Loopback) -> Non
         from paxos.runtime import Address, Cluster, SyncHungError, serve
         from paxos import Quorums
 
-        world.DISK_PATIENCE = 0.01
+        world.DISK_TIMEOUT = 0.01
         saving = threading.Event()
 
         def hang(store, state):

@@ -158,7 +158,7 @@ async def test_no_noise_disturbs_a_node(alone_with_b: Loopback, seed: int) -> No
 async def test_a_silent_stranger_is_hung_up_on(
     alone: Loopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(listening, "GREETING_PATIENCE", 0.01)
+    monkeypatch.setattr(listening, "HANDSHAKE_TIMEOUT", 0.01)
     async with undisturbed(alone):
         assert await answer_to(alone) == []
 
@@ -392,7 +392,7 @@ def test_who_lost_its_power_does_not_stay_connected_for_ever(
             assert sock.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
             if hasattr(socket, "TCP_USER_TIMEOUT"):
                 patience = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT)
-                assert patience == listening.LOST_PATIENCE * 1000
+                assert patience == listening.LOST_TIMEOUT * 1000
             transport.close()
         listener.close()
 

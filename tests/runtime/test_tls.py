@@ -161,7 +161,7 @@ async def test_a_stop_leaves_nothing_of_tls_behind(pair: Loopback, tls: TLS) -> 
 async def test_who_connects_and_never_begins_tls_is_soon_gone_after_a_stop(
     alone: Loopback, tls: TLS, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(listening, "GREETING_PATIENCE", 0.1)
+    monkeypatch.setattr(listening, "HANDSHAKE_TIMEOUT", 0.1)
     async with alone.serve("A", tls=tls):
         reader, writer = await asyncio.open_connection(*alone.where("A"))
         await client.status(alone.cluster, "A", tls=tls.connecting)  # so the other was accepted
@@ -207,7 +207,7 @@ async def test_failed_handshakes_leave_room_before_the_garbage_collector_runs(
 async def test_who_never_begins_tls_is_hung_up_on_as_who_never_greets(
     alone: Loopback, tls: TLS, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(listening, "GREETING_PATIENCE", 0.01)
+    monkeypatch.setattr(listening, "HANDSHAKE_TIMEOUT", 0.01)
     async with (
         alone.serve("A", tls=tls),
         connection(*alone.where("A")) as (reader, _),

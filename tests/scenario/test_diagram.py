@@ -26,7 +26,7 @@ from paxos.proof.scenario.commands import Hang
 from paxos.proof.scenario.diagram import mermaid, svg
 from paxos.proof.scenario.diagram.chart import Chart
 from paxos.proof.scenario.diagram.style import BALLOT_STYLES
-from paxos.proof.scenario.happenings import Arrived, Broke, Commanded, Happening, SaveEnded, Told
+from paxos.proof.scenario.happenings import Arrived, Broke, Commanded, SaveEnded, Told, TraceEvent
 from paxos.proof.scenario.transcript import shipped
 from paxos.proof.sim.player import Player, play
 
@@ -47,7 +47,7 @@ def drawn(text: str, title: str = "a run") -> ET.Element:
     return picture_of(play(text), title)
 
 
-def picture_of(played: Player, title: str = TITLE, also: Sequence[Happening] = ()) -> ET.Element:
+def picture_of(played: Player, title: str = TITLE, also: Sequence[TraceEvent] = ()) -> ET.Element:
     text = svg(played.cluster, [*played.happenings, *also], title)
     return ET.fromstring(text)  # noqa: S314 - we wrote it ourselves
 
@@ -331,6 +331,6 @@ ENVELOPE = Envelope(Identity("scenario", "A", "1"), "B", Prepare(ProposalID(1, "
         [Commanded("persist"), SaveEnded("A", DurableState())],
     ],
 )
-def test_half_a_run_is_refused(torn: list[Happening]) -> None:
+def test_half_a_run_is_refused(torn: list[TraceEvent]) -> None:
     with pytest.raises(MisuseError, match="never"):
         Chart(ClusterModel(("A", "B")), torn)

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from paxos.engine.bootstrap import Founder
+from paxos.engine.bootstrap import Bootstrapper
 from paxos.engine.client import Caller
 from paxos.engine.rollback_detection import PeerDisks
 from paxos.heartbeat import HeartbeatNode, Heartbeats, Timing
@@ -56,7 +56,7 @@ REAL = (
     Caller,
     Changes,
     DiskBetween,
-    Founder,
+    Bootstrapper,
     HeartbeatNode,
     Heartbeats,
     Holder,

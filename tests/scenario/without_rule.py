@@ -21,8 +21,8 @@ from typing import Any, ClassVar
 
 import pytest
 
-from paxos.durable.disk import Folder
-from paxos.engine.bootstrap import Founder
+from paxos.durable.disk import Directory
+from paxos.engine.bootstrap import Bootstrapper
 from paxos.engine.client import Caller
 from paxos.engine.rollback_detection import PeerDisks
 from paxos.heartbeat import HeartbeatNode, Heartbeats, Timing
@@ -48,7 +48,7 @@ from paxos.state_machine.replica import Replica
 REAL: tuple[type[Any], ...] = (
     Acceptor, Proposer, Learner, Node, HeartbeatNode, Heartbeats, Timing, Machine, Quorums,
     Log, LogProposer, LogNode, LogMachine, Leases, Replica, KeyValueMachine, Changes,
-    PeerDisks, Caller, Holder, Ticker, Objects, Founder,
+    PeerDisks, Caller, Holder, Ticker, Objects, Bootstrapper,
 )  # fmt: skip
 
 
@@ -114,12 +114,12 @@ def replace_reads() -> None:
 
 def replace_disks() -> None:
     """From now on, a mutant disk stands before each disk."""
-    original = Folder.__init__
+    original = Directory.__init__
 
-    def initialise(self: Folder, disk: Any, path: Any) -> None:
+    def initialise(self: Directory, disk: Any, path: Any) -> None:
         original(self, InForce.breakage.disk(disk), path)
 
-    Folder.__init__ = initialise  # type: ignore[method-assign] # that is the point
+    Directory.__init__ = initialise  # type: ignore[method-assign] # that is the point
 
 
 def run(*tests: str) -> int:

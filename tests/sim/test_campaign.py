@@ -17,7 +17,7 @@ from paxos.cli import main
 from paxos.proof.sim import campaign
 from paxos.proof.sim.campaign import CHUNK, Summary, local_workers, run_campaign
 from paxos.proof.sim.player import play
-from paxos.proof.sim.swarm import Wish
+from paxos.proof.sim.swarm import SimOptions
 
 Capture = pytest.CaptureFixture[str]
 
@@ -30,16 +30,16 @@ def executor() -> Iterator[Executor]:
 
 @pytest.mark.long
 def test_each_seed_is_run_once(executor: Executor) -> None:
-    summary = run_campaign(Wish(), range(7, 70), executor, parallel=2)
+    summary = run_campaign(SimOptions(), range(7, 70), executor, parallel=2)
     assert summary.runs == 63
     assert summary.effects > 63
 
 
 @pytest.mark.long
 def test_the_summary_does_not_depend_on_who_ran_what(executor: Executor) -> None:
-    there = run_campaign(Wish(), range(60), executor, parallel=2)
+    there = run_campaign(SimOptions(), range(60), executor, parallel=2)
     with local_workers(1) as (one, parallel):
-        here = run_campaign(Wish(), range(60), one, parallel=parallel)
+        here = run_campaign(SimOptions(), range(60), one, parallel=parallel)
     assert here == there
 
 
@@ -47,7 +47,7 @@ def test_the_summary_does_not_depend_on_who_ran_what(executor: Executor) -> None
 def test_progress_is_told_as_it_comes(executor: Executor) -> None:
     told: list[int] = []
     run_campaign(
-        Wish(), range(2 * CHUNK), executor, parallel=1, progress=lambda s: told.append(s.runs)
+        SimOptions(), range(2 * CHUNK), executor, parallel=1, progress=lambda s: told.append(s.runs)
     )
     assert told[-1] == 2 * CHUNK
     assert told == sorted(told)
@@ -68,13 +68,13 @@ def test_progress_is_told_as_it_comes(executor: Executor) -> None:
     ],
 )
 def test_a_campaign_finds_a_mutant(executor: Executor, rule: str, invariant: str) -> None:
-    summary = run_campaign(Wish(breaks=rule), range(100), executor, parallel=2)
+    summary = run_campaign(SimOptions(breaks=rule), range(100), executor, parallel=2)
     assert invariant in {failure.invariant for failure in summary.failures}
 
 
 @pytest.mark.long
 def test_a_campaign_can_end_with_its_first_failure(executor: Executor) -> None:
-    wish = Wish(breaks="quorum-of-promises")
+    wish = SimOptions(breaks="quorum-of-promises")
     every = run_campaign(wish, range(100), executor, parallel=2)
     first = run_campaign(wish, range(100), executor, parallel=2, until_failure=True)
     assert first.failures == every.failures[:1]
@@ -97,7 +97,7 @@ class Interrupted(ThreadPoolExecutor):
 @pytest.mark.long
 def test_an_interrupted_campaign_says_what_it_knows() -> None:
     with Interrupted() as executor:
-        summary = run_campaign(Wish(), range(100 * CHUNK), executor, parallel=1)
+        summary = run_campaign(SimOptions(), range(100 * CHUNK), executor, parallel=1)
     assert summary.interrupted
     assert 0 < summary.runs <= 3 * CHUNK
 
@@ -128,19 +128,19 @@ class Dying(ThreadPoolExecutor):
 )
 def test_workers_that_are_lost_are_a_fault_with_a_name(error: Exception, reason: str) -> None:
     with Dying(0, error) as executor, pytest.raises(FaultError, match=reason):
-        run_campaign(Wish(), range(10), executor, parallel=1)
+        run_campaign(SimOptions(), range(10), executor, parallel=1)
 
 
 def test_what_lost_workers_have_answered_is_kept(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(campaign, "CHUNK", 1)
     with Dying(2, CancelledError()) as executor:
-        summary = run_campaign(Wish(), range(9), executor, parallel=1)
+        summary = run_campaign(SimOptions(), range(9), executor, parallel=1)
     assert (summary.runs > 0, summary.interrupted) == (True, True)
     assert summary.lost is not None
 
 
 def test_a_worker_of_another_version_refuses() -> None:
-    question = next(campaign._questions(Wish(), range(1)))
+    question = next(campaign._questions(SimOptions(), range(1)))
     other = msgspec.json.decode(question) | {"version": 99}
     with pytest.raises(MisuseError, match="let all machines have the same version"):
         campaign.answer(json.dumps(other))
@@ -152,7 +152,7 @@ def test_an_answer_that_makes_no_sense_is_a_fault_with_a_name() -> None:
 
 
 def test_what_was_never_reached_is_told() -> None:
-    summary = Summary(wish=Wish())
+    summary = Summary(wish=SimOptions())
     assert {"agreement", "progress", "no-surprise"} <= set(summary.never_reached)
     assert "loss" in summary.never_happened
 

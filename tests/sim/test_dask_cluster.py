@@ -16,14 +16,14 @@ from paxos import FaultError, MisuseError
 from paxos.cli import main
 from paxos.proof.sim import campaign
 from paxos.proof.sim.campaign import local_workers, run_campaign
-from paxos.proof.sim.swarm import Wish
+from paxos.proof.sim.swarm import SimOptions
 
 needs_dask = pytest.mark.skipif(
     find_spec("distributed") is None,
     reason="Dask is not installed: pip install 'plain-paxos[dask]'",
 )
 
-PATIENCE = 300.0
+TIMEOUT = 300.0
 """Seconds until a process must have ended that was told to."""
 
 
@@ -52,7 +52,7 @@ def address(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
                     text=True,
                 )
             )
-            stack.callback(process.wait, PATIENCE)
+            stack.callback(process.wait, TIMEOUT)
             stack.callback(process.terminate)
             return process
 
@@ -74,9 +74,9 @@ def address(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 @needs_dask
 def test_a_campaign_on_dask_gives_the_same_summary(address: str) -> None:
     with campaign.dask_workers(address) as (executor, parallel):
-        there = run_campaign(Wish(), range(100), executor, parallel=parallel)
+        there = run_campaign(SimOptions(), range(100), executor, parallel=parallel)
     with local_workers(1) as (executor, parallel):
-        here = run_campaign(Wish(), range(100), executor, parallel=parallel)
+        here = run_campaign(SimOptions(), range(100), executor, parallel=parallel)
     assert there == here
     assert there.runs == 100
 
@@ -93,7 +93,7 @@ def test_the_command_runs_on_dask(address: str, capsys: pytest.CaptureFixture[st
 @pytest.mark.long
 @needs_dask
 def test_where_no_scheduler_answers_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(campaign, "DASK_PATIENCE", 0.3)
+    monkeypatch.setattr(campaign, "DASK_TIMEOUT", 0.3)
     with (
         pytest.raises(FaultError, match=r"no Dask scheduler answers at tcp://127.0.0.1:1"),
         campaign.dask_workers("tcp://127.0.0.1:1"),
@@ -116,8 +116,8 @@ def test_without_any_worker_left_a_campaign_ends(
     address: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The last test of this file, because it ends the workers."""
-    monkeypatch.setattr(campaign, "DASK_PATIENCE", 2.0)
+    monkeypatch.setattr(campaign, "DASK_TIMEOUT", 2.0)
     with campaign.dask_workers(address) as (executor, parallel):
         executor._client.retire_workers(list(executor._client.nthreads()))
         with pytest.raises(FaultError, match="has lost its scheduler or all workers"):
-            run_campaign(Wish(), range(100), executor, parallel=parallel)
+            run_campaign(SimOptions(), range(100), executor, parallel=parallel)

@@ -31,7 +31,7 @@ from paxos.proof.rules.breakage import AnyMachine, Breakage
 from paxos.proof.rules.memory import NeverSyncs
 from paxos.proof.scenario.cluster import CLUSTER_NAME, ClusterModel
 from paxos.proof.scenario.commands import parse
-from paxos.proof.scenario.happenings import Asked, Broke, Crashed, Happening, Left, Told
+from paxos.proof.scenario.happenings import Asked, Broke, Crashed, Left, Told, TraceEvent
 from paxos.proof.scenario.invariants import INVARIANTS
 from paxos.proof.sim.claims import Verdicts
 from paxos.proof.sim.decision.judge import FactJudge
@@ -57,7 +57,7 @@ def left(
 ASKED = (Asked("A", "x"), Asked("B", "y"))
 X_IS_CHOSEN = (left("A", Accept(X)), left("A", Accepted(X)), left("B", Accepted(X)))
 
-VIOLATIONS: dict[str, tuple[Happening, ...]] = {
+VIOLATIONS: dict[str, tuple[TraceEvent, ...]] = {
     "agreement": (*ASKED, *X_IS_CHOSEN, left("B", Accepted(Y)), left("C", Accepted(Y))),
     "validity": (left("A", Accept(X)),),
     "one-value-an-id": (*ASKED, left("A", Accept(X)), left("A", Accept(Proposal(A1, "y")))),
@@ -72,7 +72,7 @@ VIOLATIONS: dict[str, tuple[Happening, ...]] = {
 }
 
 
-def judged(*happenings: Happening) -> Verdicts:
+def judged(*happenings: TraceEvent) -> Verdicts:
     verdicts = Verdicts()
     judge = FactJudge(QUORUMS, verdicts)
     for happening in happenings:

@@ -11,7 +11,7 @@ from paxos.proof.rules.breakage import UNBROKEN, Breakage
 from paxos.proof.scenario.commands import Fail, Finish
 from paxos.proof.sim.faults import Fault
 from paxos.proof.sim.log.key_value import KeyValueMachine
-from paxos.proof.sim.log.life import LogLife
+from paxos.proof.sim.log.life import LogWorkload
 from paxos.proof.sim.log.plan import PUT_BACK, LogWish, Turn, draw_log_plan
 from paxos.proof.sim.outcome import RunOutcome, simulate
 from paxos.proof.sim.player import play
@@ -160,7 +160,7 @@ def test_a_node_that_is_told_to_stop_as_soon_as_it_has_started_is_started_once()
     plan = draw_log_plan(0, LogWish(faults=()))
     at_the_next_effect = Strike(Fault.STOP, "", None, 0, lasts=0.1)
     run = Run(replace(plan, strikes=(at_the_next_effect,)))
-    run.begin(LogLife(run, plan))
+    run.begin(LogWorkload(run, plan))
     run.crash("A")
     run.restart("A")
     assert [str(command) for command in run.commands[-2:]] == ["restart A", "stop A"]
@@ -171,7 +171,7 @@ def test_a_change_of_members_that_waits_in_a_node_may_still_decide() -> None:
     plan = draw_log_plan(0, LogWish(3, 3, faults=()))
     plan = replace(plan, turns=5 * (Turn(1.0, "remove"),))
     run = Run(plan)
-    life = LogLife(run, plan)
+    life = LogWorkload(run, plan)
     run.begin(life)
     run.time.go_on(1.0)
     waiting = [
@@ -185,7 +185,7 @@ def test_a_change_of_members_that_waits_in_a_node_may_still_decide() -> None:
 def test_a_node_whose_disk_has_failed_is_healed_although_it_does_not_know_yet() -> None:
     plan = draw_log_plan(0, LogWish(3, 3, faults=()))
     run = Run(plan)
-    run.begin(LogLife(run, plan))
+    run.begin(LogWorkload(run, plan))
     run.do("B", Fail("B", "io"))
     while not run.stage.servers["B"].is_saving:
         run.time.go_on(run.time.now + 0.001)
@@ -197,7 +197,7 @@ def test_a_node_whose_disk_has_failed_is_healed_although_it_does_not_know_yet() 
 def test_what_waits_for_a_paused_node_happens_when_the_faults_end() -> None:
     plan = draw_log_plan(0, LogWish(3, 3, faults=()))
     run, heard = Run(plan), list[float]()
-    run.begin(LogLife(run, plan))
+    run.begin(LogWorkload(run, plan))
     run.time.schedules["A"].paused_until = 9.0
     run.put_for("A", 0.0, lambda: heard.append(run.time.now))
     run.time.go_on(0.1)

@@ -11,7 +11,7 @@ from paxos.cli import main
 from paxos.heartbeat import NEVER
 from paxos.proof.histories.history import encode_history
 from paxos.proof.scenario.transcript import write
-from paxos.proof.sim.log.life import LogLife
+from paxos.proof.sim.log.life import LogWorkload
 from paxos.proof.sim.log.plan import LogWish, draw_log_plan
 from paxos.proof.sim.outcome import RunOutcome, simulate
 from paxos.proof.sim.player import play
@@ -58,7 +58,7 @@ def test_a_run_with_objects_is_a_scenario_that_can_be_played() -> None:
 @pytest.mark.parametrize("fails", [False, True])
 def test_a_block_that_fails_gives_its_item_back(fails: bool) -> None:
     plan = draw_log_plan(23, CALM)
-    sharing = LogLife(Run(plan), plan).sharing
+    sharing = LogWorkload(Run(plan), plan).sharing
     assert sharing is not None
     program = sharing.programs[0]
     block = program.want("", lengths=0.0)

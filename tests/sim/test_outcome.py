@@ -12,13 +12,13 @@ from io import StringIO
 import pytest
 
 from paxos.proof.scenario.cluster import Kind
-from paxos.proof.scenario.happenings import Happening
+from paxos.proof.scenario.happenings import TraceEvent
 from paxos.proof.scenario.transcript import write
 from paxos.proof.sim.campaign import run_campaign
 from paxos.proof.sim.faults import ALL_FAULTS, Fault
 from paxos.proof.sim.outcome import RunOutcome, simulate
 from paxos.proof.sim.player import play
-from paxos.proof.sim.swarm import Wish
+from paxos.proof.sim.swarm import SimOptions
 from variants import first_quick
 
 PRINT_RUNS = """
@@ -48,8 +48,8 @@ def test_the_same_seed_gives_the_same_commands_under_any_hash_seed() -> None:
 @pytest.mark.parametrize("seed", first_quick(range(4), 2))
 def test_a_run_written_down_and_played_again_gives_the_same_happenings(seed: int) -> None:
     """So it is a scenario file, and the text of its commands loses nothing."""
-    seen: list[Happening] = []
-    outcome = simulate(seed, Wish(), seen.append)
+    seen: list[TraceEvent] = []
+    outcome = simulate(seed, SimOptions(), seen.append)
     played = play(write(outcome.plan.cluster, outcome.commands))
     assert played.happenings == seen
     assert played.commands == list(outcome.commands)
@@ -58,7 +58,7 @@ def test_a_run_written_down_and_played_again_gives_the_same_happenings(seed: int
 
 @pytest.fixture(scope="module", params=first_quick([range(25), range(25, 100)]), ids=str)
 def outcomes(request: pytest.FixtureRequest) -> list[RunOutcome]:
-    return [simulate(seed, Wish()) for seed in request.param]
+    return [simulate(seed, SimOptions()) for seed in request.param]
 
 
 def test_nothing_is_broken_by_any_kind_of_fault(outcomes: list[RunOutcome]) -> None:
@@ -79,7 +79,7 @@ def test_some_runs_have_many_ballots(outcomes: list[RunOutcome]) -> None:
 @pytest.mark.long
 def test_without_faults_all_decide_without_trouble() -> None:
     for seed in range(20):
-        outcome = simulate(seed, Wish(faults=()))
+        outcome = simulate(seed, SimOptions(faults=()))
         assert outcome.broken is None
         assert not outcome.happened, seed
 
@@ -88,13 +88,13 @@ def test_without_faults_all_decide_without_trouble() -> None:
 @pytest.mark.parametrize("total", [1, 2, 7])
 def test_clusters_of_any_size_hold(total: int) -> None:
     for seed in range(25):
-        assert simulate(seed, Wish(total, total)).broken is None, seed
+        assert simulate(seed, SimOptions(total, total)).broken is None, seed
 
 
 @pytest.mark.long
 def test_a_leader_that_is_no_member_gets_the_values_of_its_followers() -> None:
     """They went to the members alone, and it led for ever with nothing to propose."""
-    wish = Wish(kind=Kind.HEARTBEAT, faults=())
+    wish = SimOptions(kind=Kind.HEARTBEAT, faults=())
     led = 0
     for seed in range(150):
         outcome = simulate(seed, wish)
@@ -108,7 +108,7 @@ def test_a_thousand_seeds_hold() -> None:
     from paxos.proof.sim.campaign import local_workers
 
     with local_workers(2) as (executor, parallel):
-        summary = run_campaign(Wish(), range(1000), executor, parallel=parallel)
+        summary = run_campaign(SimOptions(), range(1000), executor, parallel=parallel)
     assert summary.failures == []
     assert summary.runs == 1000
     assert summary.never_happened == []

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from paxos.engine.rpc import AskForMembers
-from paxos.proof.sim.log.life import LogLife
+from paxos.proof.sim.log.life import LogWorkload
 from paxos.proof.sim.log.plan import LogWish, draw_log_plan
 from paxos.proof.sim.player import play
 from paxos.proof.sim.run import Run
@@ -42,13 +42,13 @@ def broken_for_cut_off_clients(*new_members: str) -> list[str]:
     plan = draw_log_plan(0, LogWish(3, 3, faults=()))
     habits = replace(plan.habits, loss=1.0, pace=1.0)
     run = Run(replace(plan, habits=habits, turns=(), retires=True))
-    life = LogLife(run, run.plan)
+    life = LogWorkload(run, run.plan)
     run.begin(life)
     run.time.go_on(1.0)
     if new_members:
         leader = run.stage.leaders.newest or ""
         life.calls.ask(leader, AskForMembers(0, tuple((each, "1", "") for each in new_members)))
-    life.demand_progress()
+    life.check_progress()
     assert run.lost == ({*plan.cluster.members} if new_members else set())
     return [broke.invariant for broke in run.verdicts.broken]
 

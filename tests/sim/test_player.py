@@ -238,7 +238,7 @@ def test_heartbeats_and_repetitions_are_only_counted() -> None:
 
 
 def test_a_run_that_never_ends_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("paxos.proof.sim.player.MOST_STEPS", 300)
+    monkeypatch.setattr("paxos.proof.sim.player.MAX_STEPS", 300)
     with pytest.raises(MisuseError, match="not quiet after 300 steps"):
         player(opening="cluster heartbeat A B C").perform("run 10000")
 

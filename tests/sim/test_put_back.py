@@ -10,7 +10,7 @@ from paxos.proof.scenario.commands import Restart
 from paxos.proof.scenario.happenings import Lost
 from paxos.proof.sim.faults import Fault
 from paxos.proof.sim.log.commands import PutBack
-from paxos.proof.sim.log.life import LogLife
+from paxos.proof.sim.log.life import LogWorkload
 from paxos.proof.sim.log.nodes import Refusal
 from paxos.proof.sim.log.plan import LogPlan, LogWish, Turn, draw_log_plan
 from paxos.proof.sim.player import play
@@ -23,10 +23,10 @@ def comparing(members: int, seed: int = 0) -> LogPlan:
     return replace(plan, cluster=replace(plan.cluster, notes=0.1))
 
 
-def begun(plan: LogPlan) -> LogLife:
+def begun(plan: LogPlan) -> LogWorkload:
     """The plan's run after a second."""
     run = Run(plan)
-    life = LogLife(run, plan)
+    life = LogWorkload(run, plan)
     run.begin(life)
     run.time.go_on(1.0)
     return life
@@ -96,6 +96,6 @@ def test_older_folders_are_refused_again_and_again(seed: int) -> None:
     turns = tuple(Turn(0.3 * number, what) for number, what in enumerate(kinds, start=1))
     life = begun(replace(plan, turns=turns))
     life.run.time.go_on(4.0)
-    life.demand_progress()
+    life.check_progress()
     assert life.run.time.happened[Fault.OLDER_FOLDER] > 1
     assert life.run.verdicts.broken == []

@@ -30,7 +30,7 @@ from paxos.proof.scenario.commands import (
     Timer,
     Wipe,
 )
-from paxos.proof.scenario.happenings import Broke, Happening
+from paxos.proof.scenario.happenings import Broke, TraceEvent
 from paxos.proof.scenario.transcript import write
 from paxos.proof.sim.decision.nodes import DecisionNodes
 from paxos.proof.sim.player import play
@@ -78,7 +78,7 @@ def draw_command(data: st.DataObject, stage: Stage) -> Command:
 def test_any_run_written_down_and_played_again_is_the_identical_run(
     cluster: ClusterModel, steps: int, data: st.DataObject
 ) -> None:
-    happened: list[Happening] = []
+    happened: list[TraceEvent] = []
     stage = Stage(DecisionNodes(cluster), happened.append)
     performed: list[Command] = []
     for _ in range(steps):

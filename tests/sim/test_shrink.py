@@ -13,7 +13,7 @@ from paxos.proof.sim.faults import Fault
 from paxos.proof.sim.finding import Case, find, replay, replay_line, shrink
 from paxos.proof.sim.outcome import RunOutcome, simulate
 from paxos.proof.sim.player import play
-from paxos.proof.sim.swarm import Wish
+from paxos.proof.sim.swarm import SimOptions
 from variants import first_quick
 
 RULES = ("promise-refuses-lower", "quorum-of-votes", "disk-before-vote")
@@ -22,7 +22,7 @@ RULES = ("promise-refuses-lower", "quorum-of-votes", "disk-before-vote")
 @cache
 def failing(rule: str) -> RunOutcome:
     for seed in range(200):
-        outcome = simulate(seed, Wish(breaks=rule))
+        outcome = simulate(seed, SimOptions(breaks=rule))
         if outcome.broken is not None and outcome.broken.invariant not in ("progress", "silence"):
             return outcome
     raise AssertionError(rule)
@@ -80,10 +80,10 @@ def test_a_crash_that_need_not_be_a_power_cut_becomes_a_kill() -> None:
 
 
 def test_what_breaks_nothing_is_no_case_and_has_no_finding() -> None:
-    outcome = simulate(0, Wish(3, 3, faults=()))
+    outcome = simulate(0, SimOptions(3, 3, faults=()))
     assert replay(outcome.plan.cluster, outcome.commands, "agreement") is None
     with pytest.raises(MisuseError, match="seed 0 breaks nothing"):
-        find(0, Wish(3, 3, faults=()))
+        find(0, SimOptions(3, 3, faults=()))
 
 
 def test_commands_that_have_become_impossible_are_left_out() -> None:
@@ -93,7 +93,7 @@ def test_commands_that_have_become_impossible_are_left_out() -> None:
 
 
 def test_a_finding_is_a_scenario_file_with_the_line_that_replays_it() -> None:
-    finding = find(failing("quorum-of-votes").plan.seed, Wish(breaks="quorum-of-votes"))
+    finding = find(failing("quorum-of-votes").plan.seed, SimOptions(breaks="quorum-of-votes"))
     played = play(finding.text)
     assert finding.replay in " ".join(line.strip("# ") for line in finding.text.splitlines())
     assert played.text == finding.text
@@ -103,7 +103,7 @@ def test_a_finding_is_a_scenario_file_with_the_line_that_replays_it() -> None:
 
 @pytest.mark.long
 def test_a_failure_in_time_is_kept_whole() -> None:
-    wish = Wish(breaks="late-comers-are-told", kind=Kind.NODE)
+    wish = SimOptions(breaks="late-comers-are-told", kind=Kind.NODE)
     for seed in range(100):
         broken = simulate(seed, wish).broken
         if broken is not None and broken.invariant == "progress":
@@ -114,7 +114,7 @@ def test_a_failure_in_time_is_kept_whole() -> None:
 
 
 def test_the_replay_line_names_all_that_was_wished_for() -> None:
-    wish = Wish(2, 4, (Fault.LOSS, Fault.ROT), Kind.NODE, "quorum-of-votes")
+    wish = SimOptions(2, 4, (Fault.LOSS, Fault.ROT), Kind.NODE, "quorum-of-votes")
     assert replay_line(7, wish) == (
         "paxos sim --seed 7 --nodes 2..4 --faults loss,rot --kind node --break quorum-of-votes"
     )

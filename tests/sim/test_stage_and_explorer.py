@@ -12,7 +12,7 @@ from paxos.heartbeat import HeartbeatNode
 from paxos.node import Node
 from paxos.proof.scenario.cluster import ClusterModel, Kind
 from paxos.proof.scenario.commands import Command, Deliver, Hang
-from paxos.proof.scenario.happenings import Happening, Left
+from paxos.proof.scenario.happenings import Left, TraceEvent
 from paxos.proof.sim.decision.nodes import DecisionNodes
 from paxos.proof.sim.stage import Stage
 from paxos.proof.verify.decision_model import Bounds, DecisionModel
@@ -40,7 +40,7 @@ class Walk:
         )
         self.model = DecisionModel(bounds)
         self.locals: dict[str, Local] = {n: self.model.started(n).local for n in cluster.node_ids}
-        self.seen: list[Happening] = []
+        self.seen: list[TraceEvent] = []
         self.stage = Stage(
             DecisionNodes(replace(cluster, abstract_time=kind is Kind.HEARTBEAT)), self.seen.append
         )

@@ -11,19 +11,19 @@ from paxos import MisuseError
 from paxos.proof.scenario.cluster import Kind
 from paxos.proof.scenario.commands import Ending
 from paxos.proof.sim.faults import ALL_FAULTS, Fault, format_faults, parse_faults
-from paxos.proof.sim.swarm import MOST_WRITES, Unwell, Wish, draw_plan
+from paxos.proof.sim.swarm import MAX_WRITES, SimOptions, Unwell, draw_plan
 
 SEEDS = range(300)
-PLANS = [draw_plan(seed, Wish()) for seed in SEEDS]
+PLANS = [draw_plan(seed, SimOptions()) for seed in SEEDS]
 
 
 def test_a_seed_always_draws_the_same_plan_and_another_seed_another_one() -> None:
-    assert [draw_plan(seed, Wish()) for seed in range(20)] == PLANS[:20]
+    assert [draw_plan(seed, SimOptions()) for seed in range(20)] == PLANS[:20]
     assert len({(plan.cluster.members, plan.lasts) for plan in PLANS}) > 250
 
 
 def test_a_wish_bounds_what_is_drawn() -> None:
-    wish = Wish(2, 4, (Fault.LOSS, Fault.KILL), Kind.NODE)
+    wish = SimOptions(2, 4, (Fault.LOSS, Fault.KILL), Kind.NODE)
     plans = [draw_plan(seed, wish) for seed in range(50)]
     assert {len(plan.cluster.members) for plan in plans} == {2, 3, 4}
     assert {plan.cluster.kind for plan in plans} == {Kind.NODE}
@@ -48,14 +48,14 @@ def test_crashes_in_openings_change_nothing_else_that_a_seed_draws() -> None:
     for seed, plan in zip(range(100), PLANS, strict=False):
         strikes = tuple(strike for strike in plan.strikes if strike.fault is not Fault.OPENING)
         faults = tuple(fault for fault in plan.faults if fault is not Fault.OPENING)
-        without = draw_plan(seed, Wish(faults=others))
+        without = draw_plan(seed, SimOptions(faults=others))
         assert replace(plan, strikes=strikes, faults=faults) == without
 
 
 def test_a_crash_may_fall_into_any_write_of_an_opening_and_end_in_any_way() -> None:
     strikes = [strike for plan in PLANS for strike in plan.strikes]
     drawn = {(each.write, each.ending) for each in strikes if each.fault is Fault.OPENING}
-    assert drawn == set(product(range(1, MOST_WRITES + 1), Ending))
+    assert drawn == set(product(range(1, MAX_WRITES + 1), Ending))
 
 
 def test_quorums_of_both_phases_are_healed_and_all_others_are_unwell() -> None:
@@ -74,7 +74,7 @@ def test_quorums_of_both_phases_are_healed_and_all_others_are_unwell() -> None:
 @pytest.mark.parametrize("bad", [(0, 3), (4, 3), (1, 100)])
 def test_impossible_numbers_of_nodes_are_refused(bad: tuple[int, int]) -> None:
     with pytest.raises(MisuseError, match="ask for 1 to 15 nodes"):
-        Wish(*bad)
+        SimOptions(*bad)
 
 
 def test_a_list_of_faults_is_read_and_written_and_an_unknown_one_refused() -> None:

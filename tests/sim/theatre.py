@@ -6,20 +6,20 @@ from typing import TypeVar
 
 from paxos.messages import Envelope, Message
 from paxos.proof.scenario.commands import parse
-from paxos.proof.scenario.happenings import Happening
+from paxos.proof.scenario.happenings import TraceEvent
 from paxos.proof.scenario.opening import parse_opening
 from paxos.proof.scenario.words import parse_envelope, split_words
 from paxos.proof.sim.stage import Stage
 from paxos.proof.sim.subject import subject_of
 
-H = TypeVar("H", bound=Happening)
+H = TypeVar("H", bound=TraceEvent)
 
 
 class Theatre:
     """A cluster, and what has happened to it."""
 
     def __init__(self, opening: str) -> None:
-        self.seen: list[Happening] = []
+        self.seen: list[TraceEvent] = []
         self.stage = Stage(subject_of(parse_opening(opening)).nodes, self.seen.append)
 
     def play(self, *lines: str) -> None:

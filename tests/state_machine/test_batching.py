@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from paxos.engine.requests import LONGEST_WAIT, Batching
+from paxos.engine.requests import LONGEST_WAIT, Batcher
 from paxos.heartbeat import NEVER
 
 
-def batching(*, answered: int, took: float) -> Batching[bytes]:
+def batching(*, answered: int, took: float) -> Batcher[bytes]:
     """Of clients that were last answered together at the instant 0."""
-    batching = Batching[bytes](most=100)
+    batching = Batcher[bytes](most=100)
     batching.waiting.append(b"first")
     batching.next_batch(-took, is_under_way=False)
     batching.answered(answered, now=0.0)

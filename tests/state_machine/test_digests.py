@@ -116,7 +116,7 @@ def test_nodes_tell_by_digests_whether_their_states_differ() -> None:
 
 
 def test_only_the_newest_snapshot_tells_of_a_large_state(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(replica_module, "MOST_COMPARED", 10)
+    monkeypatch.setattr(replica_module, "MAX_COMPARED", 10)
     replica = Replica(Journal)
     replica.apply(0, plain(b"a long line"))
     list(replica.snapshot())

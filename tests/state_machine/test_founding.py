@@ -4,19 +4,19 @@ from __future__ import annotations
 
 import pytest
 
-from paxos.engine.bootstrap import Card, Founder, Voter
+from paxos.engine.bootstrap import Bootstrapper, BootstrapRecord, Voter
 from paxos.errors import MisuseError
 from paxos.immutable import replace
 from paxos.log.entries import Configuration, Member
 
 ABC = ("A", "B", "C")
 FILE = Configuration(tuple(Member(name, "", f"{name.lower()}:7000") for name in ABC))
-A, B, C = (Card(name, f"disk-{name}", ABC) for name in ABC)
+A, B, C = (BootstrapRecord(name, f"disk-{name}", ABC) for name in ABC)
 
 
-def having_heard(card: Card, *answers: Card | Voter) -> Founder:
+def having_heard(card: BootstrapRecord, *answers: BootstrapRecord | Voter) -> Bootstrapper:
     """A founder that has heard these answers, and has saved all that follows from them."""
-    founder = Founder(card, FILE)
+    founder = Bootstrapper(card, FILE)
     for answer in answers:
         founder.hear(answer)
         while founder.to_save is not None:
@@ -59,22 +59,22 @@ def test_a_disk_that_has_joined_votes_once_another_one_does() -> None:
 
 
 def test_what_is_being_saved_is_not_said_yet() -> None:
-    founder = Founder(B, FILE)
+    founder = Bootstrapper(B, FILE)
     founder.hear(LISTED)
     assert founder.to_save == B_JOINED
     assert founder.card == B
 
 
 def test_a_founder_alone_needs_nobody() -> None:
-    alone = Founder(A, Configuration((Member("A", ""),)))
+    alone = Bootstrapper(A, Configuration((Member("A", ""),)))
     alone.saved()
     assert alone.may_vote
 
 
 def test_a_founder_alone_waits_for_nobody() -> None:
-    card = Card("A", "disk-A", ("A",))
+    card = BootstrapRecord("A", "disk-A", ("A",))
     file = Configuration((Member("A", ""),))
-    assert Founder(card, file).obstacle == "A prepares its log"
+    assert Bootstrapper(card, file).obstacle == "A prepares its log"
 
 
 def test_a_new_disk_does_not_begin_anew_with_one_that_has_joined() -> None:
@@ -98,7 +98,7 @@ def test_a_disk_keeps_its_list_if_the_lost_ones_may_have_decided_something() -> 
 
 def test_a_list_without_a_founder_of_the_own_file_is_not_joined() -> None:
     file = Configuration((*FILE.members, Member("D", "")))
-    founder = Founder(B, file)
+    founder = Bootstrapper(B, file)
     founder.hear(LISTED)
     assert founder.to_save is None
 
@@ -144,7 +144,7 @@ def test_a_founder_that_gave_up_the_log_of_another_one_says_what_to_do() -> None
 
 
 def test_a_list_is_not_given_up_while_a_founder_is_silent_that_may_vote_by_now() -> None:
-    founder = Founder(LISTED, FILE)
+    founder = Bootstrapper(LISTED, FILE)
     founder.hear(C_JOINED)
     founder.missed("C")
     founder.hear(replace(B, disk="new"))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from paxos.engine.readiness import LeaderReports
-from paxos.engine.stats import Durations, Measures
+from paxos.engine.stats import Durations, Stats
 from paxos.log.entries import Commands, NoOp
 
 # How far the leader says the log is.
@@ -60,7 +60,7 @@ def test_a_duration_counts_up_to_its_bound() -> None:
 
 
 def test_a_commit_lasts_from_its_proposal_until_it_is_chosen() -> None:
-    measures = Measures(1.0)
+    measures = Stats(1.0)
     measures.proposed([b"one", b"two"], now=0.0)
     measures.proposed([b"three"], now=1.0)
     measures.chosen(NoOp(), now=1.5)
@@ -70,7 +70,7 @@ def test_a_commit_lasts_from_its_proposal_until_it_is_chosen() -> None:
 
 
 def test_commits_of_an_earlier_leadership_are_not_measured() -> None:
-    measures = Measures(1.0)
+    measures = Stats(1.0)
     measures.proposed([b"one"], now=0.0)
     measures.gave_up()
     measures.chosen(Commands((b"one",)), now=100.0)

@@ -12,10 +12,10 @@ from durable.stores import SECRET
 from paxos import Envelope, FaultError, Identity, Nack, ProposalID, Tick, Timing
 from paxos.durable import Owner
 from paxos.engine import catch_up as catching_up
-from paxos.engine.catch_up import CatchingUp
+from paxos.engine.catch_up import CatchUp
 from paxos.engine.events import Called, JobDone, Outbox, PartReceived, Stop
 from paxos.engine.log_service import Service
-from paxos.engine.requests import Answering
+from paxos.engine.requests import PendingRequests
 from paxos.engine.rpc import (
     Answered,
     Ask,
@@ -446,8 +446,11 @@ class Fetcher:
 
     def __init__(self):
         self.out = Outbox()
-        store, answering = SimpleNamespace(snapshot=None), Answering(Replica(Ledger), self.out)
-        self.catching_up = CatchingUp(answering, self.out, store, every=9, piece_bytes=9)
+        store, answering = (
+            SimpleNamespace(snapshot=None),
+            PendingRequests(Replica(Ledger), self.out),
+        )
+        self.catching_up = CatchUp(answering, self.out, store, every=9, piece_bytes=9)
 
     def hear(self, sender, part, now=0.0):
         """Hear this, and let the disk do what it leads to."""

@@ -82,7 +82,7 @@ def test_a_payment_during_a_snapshot_is_not_forgotten() -> None:
 
 
 def test_without_snapshots_only_the_newest_commands_are_kept(monkeypatch):
-    monkeypatch.setattr(replica_module, "MOST_STEPS", 3)
+    monkeypatch.setattr(replica_module, "MAX_STEPS", 3)
     monkeypatch.setattr(replica_module, "SLOTS_KEPT", 1)
     replica = Replica(Ledger)
     for _ in range(10):

@@ -114,7 +114,7 @@ def test_a_node_that_stops_sends_watchers_elsewhere() -> None:
 
 
 def test_too_many_watchers_are_pushed_back(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(watching, "MOST_WAITING", 1)
+    monkeypatch.setattr(watching, "MAX_WAITING", 1)
     node = Node()
     watch(node, 0)
     assert isinstance(node.replies[watch(node, 0)], Overloaded)

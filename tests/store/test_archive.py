@@ -2,7 +2,7 @@
 
 import pytest
 
-from paxos.store.archive import MOST_LENT, PATIENCE, Archive
+from paxos.store.archive import MAX_LENT, TIMEOUT, Archive
 from paxos.store.jobs import (
     AddPiece,
     BeginFetch,
@@ -88,7 +88,7 @@ def test_a_node_that_goes_on_behind_a_snapshot_is_not_sent_another(lender):
 def test_only_so_many_snapshots_are_lent_at_once(lender):
     """Each holds a file open, and anybody may say that it wants to join."""
     take(lender, 30)
-    for number in range(MOST_LENT + 1):
+    for number in range(MAX_LENT + 1):
         assert offered(lender, f"D{number}", 0, number / 10) == 30
     assert piece(lender, "D0", 30, now=7.0) == b""
     assert piece(lender, "D1", 30, now=7.0) == b"snapshot"
@@ -97,7 +97,7 @@ def test_only_so_many_snapshots_are_lent_at_once(lender):
 def test_nothing_is_kept_for_a_node_that_does_not_come_back(lender):
     take(lender, 30)
     offered(lender, "D", 0)
-    late = PATIENCE + 1
+    late = TIMEOUT + 1
     take(lender, 50, b"a newer one", late)
     assert lender.store.first_kept > 30
     assert piece(lender, "D", 30, now=late) == b""

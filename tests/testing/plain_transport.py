@@ -20,7 +20,7 @@ from paxos.testing.transport import Hear
 RETRY = 0.005
 """Seconds between attempts to connect."""
 
-MOST_WAITING = 1000
+MAX_WAITING = 1000
 LARGEST = 10_000
 """Bytes of an envelope."""
 
@@ -58,7 +58,7 @@ class PlainTransport:
     # The steps. A broken transport breaks one of them.
 
     def queue(self) -> deque[bytes]:
-        return deque(maxlen=MOST_WAITING)
+        return deque(maxlen=MAX_WAITING)
 
     async def listen(self) -> asyncio.Server:
         own = self.addresses[self.identity.node_id]

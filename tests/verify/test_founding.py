@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 import pytest
 
-from paxos.engine.bootstrap import Founder
+from paxos.engine.bootstrap import Bootstrapper
 from paxos.errors import MisuseError
 from paxos.immutable import replace
 from paxos.proof.rules.founding import VotesUnjoined
@@ -107,7 +107,7 @@ def settled(nodes: list[FounderNode]) -> list[FounderNode]:
 
 
 def _next(node: FounderNode, others: list[FounderNode]) -> FounderNode:
-    founder = Founder(node.card, file_of(node.card.founders))
+    founder = Bootstrapper(node.card, file_of(node.card.founders))
     try:
         for each in others:
             founder.hear(each.answer)

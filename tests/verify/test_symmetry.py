@@ -90,13 +90,13 @@ def test_the_state_that_stands_for_others_stands_for_itself(bounds: Bounds) -> N
 @pytest.mark.parametrize("bounds", SMALL.values(), ids=SMALL.keys())
 def test_the_classes_of_the_library_do_not_tell_names_apart(bounds: Bounds) -> None:
     _, symmetry = searched(bounds, by_symmetry=True)
-    symmetry.demand_no_flaw()
+    symmetry.check_no_flaw()
 
 
 def test_a_mutant_that_tells_names_apart_is_noticed() -> None:
     _, symmetry = searched(without("each-promiser-once", separate_roles(4, 1, 1)), by_symmetry=True)
     with pytest.raises(NamesMatterError, match="does something else under other names"):
-        symmetry.demand_no_flaw()
+        symmetry.check_no_flaw()
 
 
 def test_a_mutant_whose_messages_name_others_than_they_should_is_noticed_at_once() -> None:

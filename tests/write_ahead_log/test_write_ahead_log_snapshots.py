@@ -9,7 +9,7 @@ import pytest
 
 from durable.stores import OWNER
 from paxos.durable import snapshot_files
-from paxos.durable.disk import Folder
+from paxos.durable.disk import Directory
 from paxos.durable.errors import CorruptError, ForeignError, FullError, StorageError
 from paxos.durable.snapshot_files import (
     BLOCK_BYTES,
@@ -252,7 +252,7 @@ def test_a_damaged_segment_or_file_of_an_older_try_is_no_trouble() -> None:
 
 def test_blocks_that_are_whole_and_another_stream_are_damage() -> None:
     disk = disk_with(OLD)
-    with Folder(disk, FOLDER) as folder:
+    with Directory(disk, FOLDER) as folder:
         reader = SnapshotReader(folder, OWNER, SnapshotID(1, len(OLD), bytes(32)))
         assert reader.read(0, len(OLD)) == OLD
         with pytest.raises(CorruptError, match="the snapshot does not have its digest"):

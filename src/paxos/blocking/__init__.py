@@ -27,7 +27,7 @@ from paxos.objects.containers import Changed
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.records import Claim
 from paxos.runtime.cluster_file import Cluster
-from paxos.runtime.log_client import PATIENCE
+from paxos.runtime.log_client import DEFAULT_TIMEOUT
 from paxos.state_machine.application import Call, TypedStateMachine
 
 __all__ = [
@@ -362,7 +362,10 @@ class Queue(Shared, Generic[V]):
 
 
 def connect(
-    cluster: Cluster | Path | str, *, within: float = PATIENCE, draw: random.Random | None = None
+    cluster: Cluster | Path | str,
+    *,
+    within: float = DEFAULT_TIMEOUT,
+    draw: random.Random | None = None,
 ) -> ObjectCluster:
     """Use the objects of a cluster, without a node of your own.
 

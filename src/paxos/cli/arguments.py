@@ -19,7 +19,7 @@ from typing import Any, NoReturn, TypeAlias
 import paxos
 from paxos.errors import MisuseError
 
-MOST_SUGGESTED = 5
+MAX_SUGGESTED = 5
 """How many names an error suggests."""
 
 Commands: TypeAlias = Any
@@ -192,7 +192,7 @@ def name_in(known: Collection[str], wanted: str, what: str, listing: str) -> str
     found = [part] if part in known else [name for name in known if part and part in name]
     if len(found) == 1:
         return found[0]
-    if not 0 < len(found) <= MOST_SUGGESTED:
+    if not 0 < len(found) <= MAX_SUGGESTED:
         found = difflib.get_close_matches(part, known, n=1, cutoff=0.4)
     hint = f" Do you mean {' or '.join(found)}?" if found else ""
     raise MisuseError(f"there is no {what} {wanted!r}.{hint} `paxos {listing}` lists them")

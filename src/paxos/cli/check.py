@@ -24,7 +24,7 @@ from paxos.proof.verify import (
 )
 
 WIDEST_TIMELINE = 60
-MOST_SHOWN = 30
+MAX_SHOWN = 30
 
 
 def check(options: argparse.Namespace, out: Output) -> Answer:
@@ -93,7 +93,7 @@ def _show(result: Linearizability, spent: float, out: Output) -> None:
 def _show_conflict(result: Linearizability, conflict: Conflict, out: Output) -> None:
     """Print the operations that have no order on a timeline, and those that cannot help."""
     if conflict.partition is not None:
-        out.print(f"failing keys: {', '.join(map(repr, result.failing[:MOST_SHOWN]))}")
+        out.print(f"failing keys: {', '.join(map(repr, result.failing[:MAX_SHOWN]))}")
         out.print(f"of key {conflict.partition!r}:")
     out.print()
     out.print_wrapped(
@@ -101,13 +101,13 @@ def _show_conflict(result: Linearizability, conflict: Conflict, out: Output) -> 
         "after its invocation, or never:"
     )
     out.print()
-    for line in timeline(conflict.operations[:MOST_SHOWN]):
+    for line in timeline(conflict.operations[:MAX_SHOWN]):
         out.print(f"  {line}")
-    if len(conflict.operations) > MOST_SHOWN:
-        out.print(f"  and {len(conflict.operations) - MOST_SHOWN} more: see --json")
+    if len(conflict.operations) > MAX_SHOWN:
+        out.print(f"  and {len(conflict.operations) - MAX_SHOWN} more: see --json")
     if conflict.helpers:
         out.print("\nThese also write a value that one of them needs, but still leave no order:\n")
-        for operation in conflict.helpers[:MOST_SHOWN]:
+        for operation in conflict.helpers[:MAX_SHOWN]:
             out.print(f"  line {operation.invoked}: {_said(operation)}")
     if not conflict.minimal:
         out.print("\nFewer of them may be enough: the search for the fewest was stopped.")

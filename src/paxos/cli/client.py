@@ -37,14 +37,14 @@ from paxos.runtime import (
     log_status,
     protocol,
 )
-from paxos.runtime._net.dial import CONNECT_PATIENCE
+from paxos.runtime._net.dial import CONNECT_TIMEOUT
 from paxos.runtime.cluster_file import warn_of_unreachable
 from paxos.runtime.protocol import text
 from paxos.state_machine.application import MalformedCommandError, UnknownCommandError
 
 R = TypeVar("R")
 
-PAUSE = 0.1
+RETRY_DELAY = 0.1
 """Seconds before a new node that has not caught up is proposed again."""
 
 
@@ -230,7 +230,7 @@ async def change_members(
     """
     now = asyncio.get_running_loop().time
     until = now() + seconds
-    patience = min(CONNECT_PATIENCE, seconds / 3)  # for nodes that may be down
+    patience = min(CONNECT_TIMEOUT, seconds / 3)  # for nodes that may be down
     present = await _present_members(cluster, patience)
     named = {each.node_id for each in present}
     if add and await _have_joined(add, present, cluster, patience):
@@ -252,20 +252,20 @@ async def change_members(
                     instead_of=present,
                     phase1=phase1,
                     phase2=phase2,
-                    within=max(until - now(), PAUSE),
+                    within=max(until - now(), RETRY_DELAY),
                 )
             except UnknownOutcomeError as error:
                 doubt = error  # to ask again does no harm
-                if now() + PAUSE > until:
+                if now() + RETRY_DELAY > until:
                     raise
             except RefusedError as error:
-                if not add or now() + PAUSE > until:
+                if not add or now() + RETRY_DELAY > until:
                     if doubt is None:
                         raise
                     raise doubt from error
             else:
                 return tuple(known)
-            await asyncio.sleep(PAUSE)
+            await asyncio.sleep(RETRY_DELAY)
 
 
 async def _present_members(cluster: Cluster, seconds: float) -> tuple[Member, ...]:

@@ -25,7 +25,7 @@ from paxos.cli.output import (
 from paxos.cli.progress import ProgressLine, watch_search
 from paxos.cli.rules import rule_named
 from paxos.proof.rules.rule import FoundBy, Rule
-from paxos.proof.scenario.happenings import Broke, Happening
+from paxos.proof.scenario.happenings import Broke, TraceEvent
 from paxos.proof.scenario.invariants import INVARIANTS
 from paxos.proof.scenario.transcript import lab_command, write
 from paxos.proof.sim.player import Player, play
@@ -152,7 +152,7 @@ class Exploration:
         return None if self.played is None else self.played.text
 
     @property
-    def happenings(self) -> list[Happening]:
+    def happenings(self) -> list[TraceEvent]:
         """The events of the counterexample. The last one is the broken invariant."""
         violation, played = self.last.violation, self.played
         if violation is None or played is None:

@@ -16,7 +16,7 @@ from paxos.cli.output import FAILED, OK, Answer, Output, json_value, plural
 from paxos.cli.status import status_as_json
 from paxos.durable import write_ahead_log
 from paxos.durable.errors import LostError, StorageError
-from paxos.engine.bootstrap import Card
+from paxos.engine.bootstrap import BootstrapRecord
 from paxos.errors import MisuseError
 from paxos.messages import NOTHING_ACCEPTED
 from paxos.runtime import (
@@ -231,7 +231,7 @@ def inspect(options: argparse.Namespace, out: Output) -> Answer:
     }
 
 
-def _show_founding(card: Card, out: Output) -> Answer:
+def _show_founding(card: BootstrapRecord, out: Output) -> Answer:
     """Show the folder of a founder whose log has not begun."""
     founding = card.founding
     members = () if founding is None else founding.configuration.members

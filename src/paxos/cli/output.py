@@ -21,7 +21,7 @@ from paxos.errors import FaultError, MisuseError
 
 if TYPE_CHECKING:
     from paxos.proof.scenario.cluster import ClusterModel
-    from paxos.proof.scenario.happenings import Happening
+    from paxos.proof.scenario.happenings import TraceEvent
 
 OK, FAILED, MISUSED, UNKNOWN = 0, 1, 2, 3
 """Exit codes: the claim of the command holds, does not hold, was not tested, is undecided."""
@@ -165,7 +165,7 @@ def write_diagrams(
     options: argparse.Namespace,
     out: Console,
     cluster: ClusterModel,
-    happenings: Iterable[Happening],
+    happenings: Iterable[TraceEvent],
     title: str,
 ) -> None:
     """Draw a run into the files given by `--svg` and `--mermaid`."""

@@ -23,7 +23,7 @@ from paxos.errors import FaultError, MisuseError
 from paxos.proof.rules.own_code import with_own_code
 from paxos.proof.scenario.commands import Hang
 from paxos.proof.scenario.transcript import SUFFIX, difference, lab_command, parse, shipped
-from paxos.proof.sim.player import MOST_LISTED, Player, play
+from paxos.proof.sim.player import MAX_LISTED, Player, play
 
 MAX_SCENARIO_BYTES = 4 << 20
 """Far more than a person writes or the simulator saves."""
@@ -61,7 +61,7 @@ def _show_until(error: MisuseError, text: str, out: Output) -> Answer:
     possible = list(dict.fromkeys(str(each) for each in commands if each is not None))
     if possible:
         out.print("\nNot delivered yet:")
-        out.print("\n".join(f"  {each}" for each in possible[:MOST_LISTED]))
+        out.print("\n".join(f"  {each}" for each in possible[:MAX_LISTED]))
     return FAILED, {"error": str(error), "text": played.text, "possible": possible}
 
 

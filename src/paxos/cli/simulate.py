@@ -43,12 +43,12 @@ from paxos.proof.sim.finding import Finding, find, replay_line
 from paxos.proof.sim.log.plan import LogWish
 from paxos.proof.sim.outcome import RunOutcome
 from paxos.proof.sim.outcome import simulate as run_seed
-from paxos.proof.sim.swarm import Wish
+from paxos.proof.sim.swarm import SimOptions
 
-MOST_SAVED = 10
+MAX_SAVED = 10
 """How many failures are shortened and saved. More would take minutes and show little new."""
 
-MOST_SHOWN = 20
+MAX_SHOWN = 20
 """How many failures are printed."""
 
 
@@ -76,7 +76,7 @@ def simulate(options: argparse.Namespace, out: Output) -> Answer:
 # One seed.
 
 
-def _run_one(options: argparse.Namespace, wish: Wish, out: Output) -> Answer:
+def _run_one(options: argparse.Namespace, wish: SimOptions, out: Output) -> Answer:
     began = time.perf_counter()
     outcome = run_seed(options.seed, wish)
     seconds = time.perf_counter() - began
@@ -137,7 +137,7 @@ def _save_history(outcome: RunOutcome, folder: Path | None, out: Output) -> None
 # Many.
 
 
-def _run_many(options: argparse.Namespace, wish: Wish, out: Output) -> Answer:
+def _run_many(options: argparse.Namespace, wish: SimOptions, out: Output) -> Answer:
     seeds = range(options.first_seed, options.first_seed + options.seeds)
     if options.dask is not None and options.workers is not None:
         raise MisuseError("a Dask cluster has its own workers: omit --workers")
@@ -169,7 +169,7 @@ def _run_many(options: argparse.Namespace, wish: Wish, out: Output) -> Answer:
     _show_summary(summary, seconds, parallel, out)
     findings = _shrink_some(summary, options)
     failures = [
-        _report(each, findings.get(each.seed), wish, options, out, is_shown=number < MOST_SHOWN)
+        _report(each, findings.get(each.seed), wish, options, out, is_shown=number < MAX_SHOWN)
         for number, each in enumerate(summary.failures)
     ]
     return _answer(summary, seconds, parallel, failures)
@@ -179,7 +179,7 @@ def _shrink_some(summary: Summary, options: argparse.Namespace) -> dict[int, Fin
     """Shorten one failure per invariant, then others, up to a bound. Keyed by seed."""
     most = 1 if options.until_failure or options.breaks is not None else 0
     if options.save is not None:
-        most = MOST_SAVED
+        most = MAX_SAVED
     first_of_each = {failure.invariant: failure for failure in reversed(summary.failures)}
     chosen = [*first_of_each.values(), *summary.failures]
     seeds = list(dict.fromkeys(failure.seed for failure in chosen))[:most]
@@ -189,7 +189,7 @@ def _shrink_some(summary: Summary, options: argparse.Namespace) -> dict[int, Fin
 def _report(
     failure: Failure,
     finding: Finding | None,
-    wish: Wish,
+    wish: SimOptions,
     options: argparse.Namespace,
     out: Output,
     *,

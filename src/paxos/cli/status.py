@@ -24,7 +24,7 @@ from paxos.runtime import (
     protocol,
     read_cluster_file,
 )
-from paxos.runtime._net.dial import CONNECT_PATIENCE
+from paxos.runtime._net.dial import CONNECT_TIMEOUT
 from paxos.runtime._net.log_protocol import LogStatus
 from paxos.runtime.protocol import text
 from paxos.state_machine._typed.schemas import parts_of, version_text
@@ -131,7 +131,7 @@ def members_besides(cluster: Cluster, statuses: Mapping[str, Described]) -> Clus
 
 
 async def status_of(
-    cluster: Cluster, node_id: str, seconds: float = CONNECT_PATIENCE
+    cluster: Cluster, node_id: str, seconds: float = CONNECT_TIMEOUT
 ) -> protocol.Status | LogStatus:
     """Ask a node for its status. Raises `UnreachableError` or another `FaultError`."""
     if cluster.is_log:
@@ -144,7 +144,7 @@ async def status_of(
 
 
 async def statuses_of(
-    cluster: Cluster, nodes: Iterable[str], seconds: float = CONNECT_PATIENCE
+    cluster: Cluster, nodes: Iterable[str], seconds: float = CONNECT_TIMEOUT
 ) -> dict[str, Described]:
     """Ask these nodes for their status, for this many seconds at most."""
 
@@ -194,7 +194,7 @@ async def _different_states(cluster: Cluster, statuses: Mapping[str, Described])
     async def ask(node_id: str) -> dict[int, bytes]:
         async with LogClient(cluster, node_id=node_id, stays=True) as one:
             with suppress(PaxosError):
-                return await one.ask(STATE_DIGESTS, stale=True, within=CONNECT_PATIENCE)
+                return await one.ask(STATE_DIGESTS, stale=True, within=CONNECT_TIMEOUT)
         return {}
 
     nodes = [each for each in cluster.addresses if isinstance(statuses.get(each), LogStatus)]

@@ -32,7 +32,7 @@ from paxos.runtime._net.log_protocol import LogStatus
 EVERY = 2.0
 """Seconds between two looks."""
 
-PATIENCE = 1.5
+TIMEOUT = 1.5
 """How many seconds a node may take to answer."""
 
 SOON = 30 * 86400.0
@@ -135,9 +135,9 @@ async def _ask(cluster: Cluster, nodes: Collection[str]) -> dict[str, tuple[Desc
     async def ask(node_id: str) -> tuple[Described, Figures]:
         try:
             async with LogClient(cluster, node_id=node_id, stays=True) as client:
-                status = await client.status(within=PATIENCE)
+                status = await client.status(within=TIMEOUT)
                 try:
-                    figures = await client.ask(NODE_FIGURES, stale=True, within=PATIENCE)
+                    figures = await client.ask(NODE_FIGURES, stale=True, within=TIMEOUT)
                 except RefusedError:  # an older node
                     return status, {}
                 return status, figures

@@ -2,7 +2,7 @@
 
 `Disk` is the interface that comes in from outside: `PosixDisk` is the real disk, and tests and
 simulators bring their own. Its methods fail with `OSError`, as the operating system does, and never
-retry. `Folder` and `File` wrap a disk, and turn every failure into a `StorageError` that names the
+retry. `Directory` and `File` wrap a disk, and turn every failure into a `StorageError` that names the
 operation, the path and the remedy. `Guard` allows no further call after a failure.
 """
 
@@ -289,7 +289,7 @@ class File:
         self._close(self._handle)
 
 
-class Folder:
+class Directory:
     """An open folder. Closing it also closes the files that were opened in it."""
 
     def __init__(self, disk: Disk, path: Path) -> None:
@@ -304,7 +304,7 @@ class Folder:
         _call(path, "make", disk.make_folder, path)
         # Sync the parent even if the folder existed: whoever made it may have been killed before
         # its sync. A user who may not list the parent cannot sync it, but did not make it either.
-        with suppress(DeniedError), Folder(disk, path.absolute().parent) as parent:
+        with suppress(DeniedError), Directory(disk, path.absolute().parent) as parent:
             parent.sync()
 
     def _hold(self, path: Path, handle: int) -> int:

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Self, TypeAlias
 
-from paxos.durable.disk import File, Folder
+from paxos.durable.disk import Directory, File
 from paxos.durable.errors import CorruptError, ForeignError, FullError, LostError, StorageError
 from paxos.durable.segments import (
     SECRET_BYTES,
@@ -118,7 +118,7 @@ def most_bytes(segment_bytes: int) -> int:
 
 
 def open_segment(
-    folder: Folder, number: int, segment_bytes: int, *, writable: bool = False
+    folder: Directory, number: int, segment_bytes: int, *, writable: bool = False
 ) -> File:
     """Open a segment. Raises `CorruptError` if it is missing."""
     try:
@@ -132,7 +132,7 @@ def open_segment(
     return file
 
 
-def read_segments(folder: Folder, owner: Owner, manifest: Manifest, replay: Replay) -> Content:
+def read_segments(folder: Directory, owner: Owner, manifest: Manifest, replay: Replay) -> Content:
     """Read all segments. Raises `CorruptError` if acknowledged data may be lost."""
     size, content = manifest.segment_bytes, NOTHING_READ
     begins: list[int] = []
@@ -176,7 +176,7 @@ def _read_segment(
 
 
 def make_spare(
-    folder: Folder, secret: bytes, number: int, segment_bytes: int, *, at_once: bool = False
+    folder: Directory, secret: bytes, number: int, segment_bytes: int, *, at_once: bool = False
 ) -> Making:
     """Create this segment, with free sectors only. It gets its name once it is on disk.
 
@@ -204,7 +204,7 @@ def make_spare(
     return folder.open(segment_name(number), writable=True)
 
 
-def find_spare(folder: Folder, secret: bytes, number: int, segment_bytes: int) -> Making:
+def find_spare(folder: Directory, secret: bytes, number: int, segment_bytes: int) -> Making:
     """Return the existing spare segment, if it is whole and free; otherwise create one."""
     if segment_name(number) in folder.names():
         file = folder.open(segment_name(number), writable=True)

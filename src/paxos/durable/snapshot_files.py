@@ -15,7 +15,7 @@ from hashlib import blake2b
 from typing import NamedTuple
 from zlib import crc32
 
-from paxos.durable.disk import File, Folder
+from paxos.durable.disk import Directory, File
 from paxos.durable.errors import CorruptError, ForeignError, LostError, StorageError
 from paxos.durable.state_file import SECTOR_BYTES, Owner, is_good, with_checksum
 from paxos.errors import MisuseError
@@ -72,7 +72,7 @@ def _salt(header: bytes, block: int) -> int:
 class SnapshotWriter:
     """A snapshot that is being written. It does not count yet, and may be given up at any time."""
 
-    def __init__(self, folder: Folder, owner: Owner, number: int) -> None:
+    def __init__(self, folder: Directory, owner: Owner, number: int) -> None:
         self.number = number
         self.size = 0
         """How many bytes of the stream it has so far."""
@@ -161,7 +161,7 @@ class SnapshotReader:
     """A snapshot on disk. Until closed, it stays readable even if a newer one replaces it."""
 
     def __init__(
-        self, folder: Folder, owner: Owner, snapshot: SnapshotID, name: str | None = None
+        self, folder: Directory, owner: Owner, snapshot: SnapshotID, name: str | None = None
     ) -> None:
         """Open the snapshot. Raises `CorruptError` if it is missing or differs from the manifest.
 

@@ -22,7 +22,7 @@ from enum import Enum
 from pathlib import Path
 from typing import Self
 
-from paxos.durable.disk import Disk, File, Folder, Guard, real_disk
+from paxos.durable.disk import Directory, Disk, File, Guard, real_disk
 from paxos.durable.errors import (
     CorruptError,
     ForeignError,
@@ -197,7 +197,7 @@ class Store:
     """
 
     def __init__(
-        self, folder: Folder, file: File, content: StoreContent, newest: tuple[int, int]
+        self, folder: Directory, file: File, content: StoreContent, newest: tuple[int, int]
     ) -> None:
         self.owner = content.owner
         """The owner of the store."""
@@ -268,8 +268,8 @@ def init(
     slots = [encode_slot(slot, slot_bytes, 1 + slot, initial, saved=False) for slot in (0, 1)]
     disk = real_disk() if disk is None else disk
     path = Path(folder).absolute()
-    Folder.make(disk, path)
-    with Folder(disk, path) as opened:
+    Directory.make(disk, path)
+    with Directory(disk, path) as opened:
         _lock(opened)
         if opened.holds(STATE_FILE):
             raise StoreExistsError(f"{path} holds a store: open it, or init another folder")
@@ -296,7 +296,7 @@ def open(  # noqa: A001 - for the call `durable.open`, like `gzip.open`
     `LockedError` if another process has it open, and another `StorageError` if the disk fails.
     Nothing is changed before the whole store is found sound.
     """
-    opened = Folder(real_disk() if disk is None else disk, Path(folder))
+    opened = Directory(real_disk() if disk is None else disk, Path(folder))
     with ExitStack() as on_failure:
         on_failure.callback(opened.close)
         store = settled(opened, *locked(opened, cluster, node_id))
@@ -304,7 +304,9 @@ def open(  # noqa: A001 - for the call `durable.open`, like `gzip.open`
     return store
 
 
-def locked(folder: Folder, cluster: str | None, node_id: str | None) -> tuple[File, StoreContent]:
+def locked(
+    folder: Directory, cluster: str | None, node_id: str | None
+) -> tuple[File, StoreContent]:
     """Lock a store, and read it. Changes nothing. Raises the errors of `open`."""
     file = folder.open(STATE_FILE, writable=True)
     _lock(folder)
@@ -314,7 +316,7 @@ def locked(folder: Folder, cluster: str | None, node_id: str | None) -> tuple[Fi
     return file, content
 
 
-def settled(folder: Folder, file: File, content: StoreContent) -> Store:
+def settled(folder: Directory, file: File, content: StoreContent) -> Store:
     """Repair a locked store, and open it. `content` is what was read there."""
     newest = _settle(file, content)
     folder.sync()  # `init` may have been killed between rename and sync
@@ -329,7 +331,7 @@ def inspect(folder: str | Path, *, disk: Disk | None = None) -> Report:
     """
     locked = False
     try:
-        with Folder(real_disk() if disk is None else disk, Path(folder)) as opened:
+        with Directory(real_disk() if disk is None else disk, Path(folder)) as opened:
             locked = not opened.lock(shared=True)
             return _read(opened.open(STATE_FILE)).report(locked=locked)
     except LostError as error:
@@ -340,7 +342,7 @@ def inspect(folder: str | Path, *, disk: Disk | None = None) -> Report:
         return Report(Answer.CORRUPT, str(error), locked)
 
 
-def _lock(folder: Folder) -> None:
+def _lock(folder: Directory) -> None:
     if not folder.lock():
         raise LockedError(folder.path, "another process has this store open")
 

@@ -32,7 +32,7 @@ from typing import Self
 from zlib import crc32
 
 from paxos.durable import store as durable
-from paxos.durable.disk import Disk, File, Folder, Guard, real_disk
+from paxos.durable.disk import Directory, Disk, File, Guard, real_disk
 from paxos.durable.errors import (
     CorruptError,
     DiskError,
@@ -125,7 +125,7 @@ class WriteAheadLog:
     """
 
     def __init__(
-        self, store: durable.Store, folder: Folder, manifest: Manifest, content: Content
+        self, store: durable.Store, folder: Directory, manifest: Manifest, content: Content
     ) -> None:
         self.owner = store.owner
         """The owner of the log."""
@@ -364,7 +364,9 @@ class WriteAheadLog:
             if self.full is not None:
                 raise self.full
 
-    def _next_spare(self, make: Callable[[Folder, bytes, int, int], Making] = make_spare) -> Making:
+    def _next_spare(
+        self, make: Callable[[Directory, bytes, int, int], Making] = make_spare
+    ) -> Making:
         manifest = self._manifest
         return make(self._folder, manifest.secret, manifest.last + 1, manifest.segment_bytes)
 
@@ -486,7 +488,7 @@ def open(  # noqa: A001 - like `durable.open`
     Raises the errors of `durable.open`. Then everything that `replay` got is void, and no segment
     was changed. A log can be opened on a full disk: see `WriteAheadLog.full`.
     """
-    opened = Folder(real_disk() if disk is None else disk, Path(folder))
+    opened = Directory(real_disk() if disk is None else disk, Path(folder))
     with ExitStack() as on_failure:
         on_failure.callback(opened.close)
         file, found = durable.locked(opened, cluster, node_id)
@@ -498,14 +500,14 @@ def open(  # noqa: A001 - like `durable.open`
     return log
 
 
-def _read(folder: Folder, owner: Owner, manifest: Manifest, replay: Replay) -> Content:
+def _read(folder: Directory, owner: Owner, manifest: Manifest, replay: Replay) -> Content:
     """Read everything that the manifest names. A snapshot is only opened: see its `check`."""
     if manifest.snapshot.number:
         SnapshotReader(folder, owner, manifest.snapshot).close()
     return read_segments(folder, owner, manifest, replay)
 
 
-def _note_in(folder: Folder) -> bytes:
+def _note_in(folder: Directory) -> bytes:
     with suppress(LostError), closing(folder.open(NOTE_FILE)) as file:
         return _newest_note(file)[1]
     return b""
@@ -558,7 +560,7 @@ def inspect(
     assert found.owner is not None  # noqa: S101 - a state always has an owner
     try:
         manifest = Manifest.decode(Path(folder), found.state)
-        with Folder(disk, Path(folder)) as opened:
+        with Directory(disk, Path(folder)) as opened:
             content = _read(opened, found.owner, manifest, replay)
             if manifest.snapshot.number:
                 SnapshotReader(opened, found.owner, manifest.snapshot).check()

@@ -7,7 +7,7 @@ second log would need a new disk in the place of every founder, and then nothing
 A founder may lose its disk before the log begins. Then the others give up the list. They join the
 next one when so many have given it up that the rest could decide nothing.
 
-`Founder` holds for messages of any age: they may be delayed, repeated and lost.
+`Bootstrapper` holds for messages of any age: they may be delayed, repeated and lost.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ class Founding(Encodable):
         return self.configuration.incarnation_of(node_id)
 
 
-class Card(Encodable):
+class BootstrapRecord(Encodable):
     """The disk of a founder, and what it has joined."""
 
     node_id: Name
@@ -91,22 +91,22 @@ class Voter(Immutable):
     """The node ID and incarnation of each member. The latter is empty if it is not known."""
 
 
-Answer: TypeAlias = Card | Voter
+Answer: TypeAlias = BootstrapRecord | Voter
 
 
-class Founder:
+class Bootstrapper:
     """One disk that is to found a log.
 
     Save `to_save` before others hear of it, then call `saved`. Tell `card` to every founder that
     asks, and `hear` what they say. Once `may_vote` is true, create the log of `card.founding`.
     """
 
-    def __init__(self, card: Card, file: Configuration) -> None:
+    def __init__(self, card: BootstrapRecord, file: Configuration) -> None:
         """Go on from a saved card. `file` has the founders and quorums of the cluster file."""
         self.card = replace(card, founders=tuple(each.node_id for each in file.members))
         """Saved on this disk. Others may hear it."""
 
-        self.to_save: Card | None = None
+        self.to_save: BootstrapRecord | None = None
         """The card to save next, or None."""
 
         self.may_vote = False
@@ -131,7 +131,7 @@ class Founder:
         own, joined = self.card, self.card.founding
         if not self.others:
             return f"{own.node_id} prepares its log"
-        cards = [each for each in self.heard.values() if isinstance(each, Card)]
+        cards = [each for each in self.heard.values() if isinstance(each, BootstrapRecord)]
         for card in cards:
             if joined is None and card.founders != own.founders:
                 return _differing_files(own, card)
@@ -188,9 +188,9 @@ class Founder:
 
     # A disk that has joined nothing.
 
-    def _joining(self) -> Card | None:
+    def _joining(self) -> BootstrapRecord | None:
         """Return the card with which this disk joins a founding, or makes one, if it can."""
-        cards = [each for each in self.heard.values() if isinstance(each, Card)]
+        cards = [each for each in self.heard.values() if isinstance(each, BootstrapRecord)]
         newest = max([each.round for each in (self.card, *cards)])
         for card in cards:
             founding = card.joined
@@ -207,7 +207,7 @@ class Founder:
         """
         return self.card.is_in(founding) and None not in map(founding.disk_of, self.card.founders)
 
-    def _may_list(self, cards: list[Card]) -> bool:
+    def _may_list(self, cards: list[BootstrapRecord]) -> bool:
         """Whether this is the first founder, all are free, and their files name the same ones."""
         return (
             self.card.node_id == self.card.founders[0]
@@ -215,7 +215,7 @@ class Founder:
             and all(each.founding is None and each.founders == self.card.founders for each in cards)
         )
 
-    def _listed(self, cards: list[Card], newest: int) -> Founding:
+    def _listed(self, cards: list[BootstrapRecord], newest: int) -> Founding:
         """List the disks of all founders."""
         founders = (self.card, *cards)
         disks = {each.node_id: each.incarnation(newest) for each in founders}
@@ -235,7 +235,7 @@ class Founder:
         own = self.card.node_id, self.card.incarnation(founding.round)
         answers = [self.heard.get(each.node_id) for each in self.others]
         return any(isinstance(each, Voter) and own in each.members for each in answers) or all(
-            isinstance(each, Card) and each.joined == founding for each in answers
+            isinstance(each, BootstrapRecord) and each.joined == founding for each in answers
         )
 
     def _is_hopeless(self, founding: Founding) -> bool:
@@ -245,7 +245,7 @@ class Founder:
         witness of a log.
         """
         answers = [self.heard.get(each.node_id) for each in self.others]
-        cards = [each for each in answers if isinstance(each, Card)]
+        cards = [each for each in answers if isinstance(each, BootstrapRecord)]
         if len(cards) < len(answers):
             return False  # somebody may vote already
         present = {each.node_id for each in cards if each.is_in(founding)} | {self.card.node_id}
@@ -255,7 +255,10 @@ class Founder:
 
     def _refusing(self, founding: Founding) -> set[str]:
         """Return the founders that never vote in it: their disks have gone on to a later round."""
-        cards = [self.card, *(each for each in self.heard.values() if isinstance(each, Card))]
+        cards = [
+            self.card,
+            *(each for each in self.heard.values() if isinstance(each, BootstrapRecord)),
+        ]
         return {
             each.node_id for each in cards if each.is_in(founding) and each.round > founding.round
         }
@@ -303,7 +306,7 @@ def _why_too_late(node_id: str, other: str, known: str | None) -> str:
 _listing = " and ".join
 
 
-def _differing_files(own: Card, other: Card) -> str:
+def _differing_files(own: BootstrapRecord, other: BootstrapRecord) -> str:
     """Say whose cluster file names whom."""
     return (
         f"{own.node_id} waits: its cluster.toml names the founders {_listing(own.founders)}, and "
@@ -320,7 +323,7 @@ def _lost_disks(own: str, witness: str, lost: str) -> str:
     )
 
 
-def _differing_states(own: Card, other: Card) -> str:
+def _differing_states(own: BootstrapRecord, other: BootstrapRecord) -> str:
     """Say who begins with a backup, and who does not."""
     begins = [
         f"{each.node_id} begins with {f'backup {each.state[:12]}' if each.state else 'nothing'}"

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
 from paxos.codec.decision import MalformedError
 from paxos.engine.events import AnyJob, Client, JobDone, Note, Outbox, Restore, StoreView
-from paxos.engine.requests import Answering
+from paxos.engine.requests import PendingRequests
 from paxos.engine.rpc import (
     AskForSnapshot,
     Declined,
@@ -37,7 +37,7 @@ from paxos.state_machine.snapshots import (
     CHUNK_BYTES,
     Description,
     SnapshotError,
-    Taking,
+    SnapshotStream,
     decode_description,
     encode_description,
 )
@@ -75,7 +75,7 @@ A piece takes a fraction of that, and nodes repeat their offers."""
 
 NO_SNAPSHOT = SnapshotInfo(0, NO_CONFIGURATIONS, 0, b"")
 
-MOST_REFUSED = 64
+MAX_REFUSED = 64
 """How many unusable snapshots are remembered: one for each possible member."""
 
 
@@ -133,12 +133,12 @@ class Tasks:
             self.go_on(task, done.result, done.error)
 
 
-class CatchingUp:
+class CatchUp:
     """Takes, sends and fetches what this node and others have missed."""
 
     def __init__(
         self,
-        answering: Answering,
+        answering: PendingRequests,
         out: Outbox,
         store: StoreView,
         *,
@@ -238,7 +238,9 @@ class CatchingUp:
 class SnapshotTaking:
     """The snapshot that this node is taking, if any, and when the next one is due."""
 
-    def __init__(self, answering: Answering, tasks: Tasks, store: StoreView, every: int) -> None:
+    def __init__(
+        self, answering: PendingRequests, tasks: Tasks, store: StoreView, every: int
+    ) -> None:
         """Take a snapshot after `every` entries, or sooner if they outgrow the last snapshot."""
         self._answering = answering
         self._tasks = tasks
@@ -327,7 +329,7 @@ class SnapshotTaking:
             self.is_gathering = False
             self._answering.release()
 
-    def _chunks(self, taking: Taking) -> Iterator[bytes]:
+    def _chunks(self, taking: SnapshotStream) -> Iterator[bytes]:
         with self._keeping_the_log():
             yield from taking
 
@@ -360,7 +362,7 @@ class SnapshotFetching:
     be given up; after that, nothing can fail.
     """
 
-    def __init__(self, answering: Answering, tasks: Tasks, taking: SnapshotTaking) -> None:
+    def __init__(self, answering: PendingRequests, tasks: Tasks, taking: SnapshotTaking) -> None:
         self.now, self.known_below = 0.0, 0
         """The time, and the slot below which this node knows everything."""
 
@@ -377,7 +379,7 @@ class SnapshotFetching:
         self._waits = self._is_installing = False
         """Whether the next piece is missing; whether all are there."""
 
-        self._refused: deque[bytes] = deque(maxlen=MOST_REFUSED)
+        self._refused: deque[bytes] = deque(maxlen=MAX_REFUSED)
         """Descriptions of snapshots that cannot be read or restored."""
 
     def consider(self, sender: str, offer: Offer) -> None:

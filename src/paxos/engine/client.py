@@ -40,10 +40,10 @@ from paxos.state_machine.sessions import (
 if TYPE_CHECKING:
     from random import Random
 
-PAUSE = 0.02
+RETRY_DELAY = 0.02
 """About how many seconds to wait before another node is tried, or an overloaded one again."""
 
-LONGEST_PAUSE = 0.5
+MAX_RETRY_DELAY = 0.5
 
 ASK_AGAIN = 60.0
 """After how many seconds a client asks its node again who the members are."""
@@ -172,7 +172,7 @@ class Caller:
 
         self._is_connected = self._is_connecting = self._hangs_up = False
         self._connect_at = -NEVER
-        self._pause = PAUSE
+        self._pause = RETRY_DELAY
         self._moves = 0
         """How often the caller has changed nodes since the last answer."""
 
@@ -272,7 +272,7 @@ class Caller:
             case Declined(_, reason):
                 self._declined(operation, reason)
             case _:
-                self._pause, self._moves = PAUSE, 0
+                self._pause, self._moves = RETRY_DELAY, 0
                 self._silence = max(0.9 * self._silence, self._shortest_silence)
                 self._answered(operation, reply)
 
@@ -465,7 +465,7 @@ class Caller:
 
     def _rest(self, now: float) -> None:
         self._connect_at = now + self._some_pause()
-        self._pause = min(1.25 * self._pause, LONGEST_PAUSE)
+        self._pause = min(1.25 * self._pause, MAX_RETRY_DELAY)
 
     def _some_pause(self) -> float:
         return self._pause * (0.5 + self._draw.random())

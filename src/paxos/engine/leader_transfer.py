@@ -12,7 +12,7 @@ MAX_HEIRS = 3
 """How many members a stopping leader asks to take over: of five, two may be unable to."""
 
 
-class HandingOver:
+class LeaderTransfer:
     """The members that were asked to take over.
 
     They are asked in turn, and each has one liveness window for it. If none of them can, the others

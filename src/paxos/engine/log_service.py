@@ -10,7 +10,7 @@ from __future__ import annotations
 from itertools import chain
 from typing import Any, Generic, TypeVar, assert_never
 
-from paxos.engine.catch_up import CatchingUp
+from paxos.engine.catch_up import CatchUp
 from paxos.engine.events import (
     Called,
     Client,
@@ -26,11 +26,11 @@ from paxos.engine.events import (
     Stop,
     StoreView,
 )
-from paxos.engine.leader_transfer import HandingOver
+from paxos.engine.leader_transfer import LeaderTransfer
 from paxos.engine.long_poll import Query
 from paxos.engine.membership import MemberChanges
 from paxos.engine.readiness import obstacle
-from paxos.engine.requests import Answering, Batching, read_numbers
+from paxos.engine.requests import Batcher, PendingRequests, read_numbers
 from paxos.engine.rollback_detection import OlderCopyError, PeerDisks
 from paxos.engine.rpc import (
     Ask,
@@ -48,7 +48,7 @@ from paxos.engine.rpc import (
     Submit,
     Unclear,
 )
-from paxos.engine.stats import Measures
+from paxos.engine.stats import Stats
 from paxos.errors import FaultError
 from paxos.heartbeat import NEVER
 from paxos.log.events import (
@@ -134,15 +134,15 @@ class LogService(Generic[M]):
         self._value_bytes = value_bytes
         self._most_waiting = most_waiting
         self._out = Outbox()
-        self._answering = Answering(replica, self._out)
-        self._proposing = Batching[bytes](machine.node.log.slots.limits.batch)
+        self._answering = PendingRequests(replica, self._out)
+        self._proposing = Batcher[bytes](machine.node.log.slots.limits.batch)
         """The commands that wait for an entry."""
 
-        self._reading = Batching[Query](most_waiting)
+        self._reading = Batcher[Query](most_waiting)
         """The queries that wait for a read point, which costs a round of messages."""
 
         self._members = MemberChanges(self._out)
-        self._catching_up = CatchingUp(
+        self._catching_up = CatchUp(
             self._answering, self._out, store,
             every=snapshot_entries, piece_bytes=piece_bytes,
         )  # fmt: skip
@@ -155,8 +155,8 @@ class LogService(Generic[M]):
         """The nodes that are connected to this one, and the newest version that their code knows.
         """
 
-        self._handing_over = HandingOver(machine, self._connected)
-        self.measures = Measures(machine.node.heartbeats.timing.window)
+        self._handing_over = LeaderTransfer(machine, self._connected)
+        self.measures = Stats(machine.node.heartbeats.timing.window)
         self._disks = disks or PeerDisks()
         self._refused: dict[str, float] = {}
         """The nodes that refuse to hear this one, and when each did so last."""

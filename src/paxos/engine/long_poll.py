@@ -33,15 +33,15 @@ CHANGED: Final = 1
 UNCHANGED: Final = 2
 """The `sequence` of an outcome says which it is. Older nodes leave it at 0."""
 
-WINDOWS_OF_PATIENCE: Final = 1.5
+LONG_POLL_WINDOWS: Final = 1.5
 """After how many liveness windows a client hears that there is no news. It takes a node that is
 silent for longer for lost."""
 
-PAUSE: Final = 0.0005
+DELAY: Final = 0.0005
 """After an answer to all, the next one comes so many seconds later for each query that waits. So
 watchers take little of a node's time, however many they are, and however busy the log."""
 
-MOST_WAITING: Final = 8192
+MAX_WAITING: Final = 8192
 
 
 class Query(NamedTuple):
@@ -66,7 +66,7 @@ def when_changed(query: bytes, known: bytes | None) -> bytes:
     return b"".join([MARK, digest, query])
 
 
-class Watching:
+class LongPolls:
     """The queries of one node that wait until their answer changes."""
 
     def __init__(self, ask: Callable[[Query], LogReply], out: Outbox) -> None:
@@ -93,7 +93,7 @@ class Watching:
 
     def begin(self, query: Query) -> None:
         """Answer this question at once if the client does not know the answer."""
-        if len(self._waiting) >= MOST_WAITING:
+        if len(self._waiting) >= MAX_WAITING:
             self._out.replies.append((query.client, Overloaded(query.number)))
             return
         start = len(MARK) + DIGEST_BYTES
@@ -112,9 +112,9 @@ class Watching:
         self._has_news = applied_below != self._seen_below
         if self._has_news and now >= self._look_at:
             self._seen_below, self._has_news = applied_below, False
-            self._look_at = now + PAUSE * len(self._waiting)
+            self._look_at = now + DELAY * len(self._waiting)
             self._waiting = deque(each for each in self._waiting if not self._has_answered(each))
-        until = now + WINDOWS_OF_PATIENCE * window
+        until = now + LONG_POLL_WINDOWS * window
         for place in range(len(self._waiting) - 1, -1, -1):  # new ones come last
             if self._waiting[place].until < NEVER:
                 break

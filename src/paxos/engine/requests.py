@@ -11,7 +11,7 @@ from heapq import heappop, heappush
 from typing import Any, Generic, TypeVar
 
 from paxos.engine.events import Client, Note, Outbox
-from paxos.engine.long_poll import MARK, Query, Watching
+from paxos.engine.long_poll import MARK, LongPolls, Query
 from paxos.engine.rpc import Answered, Declined, LogReply, numbers_from
 from paxos.heartbeat import NEVER
 from paxos.log.entries import Commands, Entry
@@ -24,7 +24,7 @@ LONGEST_WAIT = 0.004
 T = TypeVar("T")
 
 
-class Batching(Generic[T]):
+class Batcher(Generic[T]):
     """The commands that wait for an entry, or the queries that wait for a read point.
 
     An entry costs all nodes about the same whether it holds one command or a hundred. So commands
@@ -82,7 +82,7 @@ class Batching(Generic[T]):
         return batch
 
 
-class Answering:
+class PendingRequests:
     """Applies entries to the replica in order, and answers the clients that wait for them."""
 
     def __init__(self, replica: Replica[Any], out: Outbox) -> None:
@@ -90,7 +90,7 @@ class Answering:
         self.answered = 0
         """How many clients were answered whose commands were applied. The service resets it."""
 
-        self._watching = Watching(self._answer_to, out)
+        self._watching = LongPolls(self._answer_to, out)
         self._out = out
         self._commands: dict[bytes, list[tuple[Client, int]]] = {}
         self._queries: list[tuple[int, int, Query]] = []
@@ -177,7 +177,7 @@ class Answering:
         return NEVER if self._is_held else self._watching.due
 
     def look(self, window: float, now: float) -> None:
-        """Answer the queries whose answers have changed. See `Watching.look`."""
+        """Answer the queries whose answers have changed. See `LongPolls.look`."""
         if not self._is_held:
             self._watching.look(self.replica.applied_below, window, now)
 

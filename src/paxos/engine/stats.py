@@ -29,7 +29,7 @@ BOUNDS = (
 NODE_FIGURES: Final[Call[dict[str, float]]] = Call(
     "figures", "query", b"\0figures of this node", Decoder(dict[str, float])
 )
-"""A query that each node answers itself, if it is asked with `stale=True`: `Measures.figures`, and
+"""A query that each node answers itself, if it is asked with `stale=True`: `Stats.figures`, and
 `certificate_end` with TLS. Older nodes refuse it."""
 
 
@@ -58,7 +58,7 @@ class Durations:
         return list(zip((*BOUNDS, float("inf")), accumulate(self.counts), strict=True))
 
 
-class Measures:
+class Stats:
     """The figures of one node since its start."""
 
     def __init__(self, window: float) -> None:

@@ -33,7 +33,7 @@ from paxos.proof.scenario.words import text_of_value
 FRESH_LOG = f"# A log is a numbered list of decisions. A leads: write something.\n\n{LOG}"
 """A log to play with, in which A leads already."""
 
-MOST_KEPT = 4
+MAX_KEPT = 4
 _kept: OrderedDict[str, Recording] = OrderedDict()
 """The newest runs, by their packed text. Any other is played again."""
 
@@ -392,7 +392,7 @@ def _keep(state: PageState, run: Recording) -> None:
     if packed != state.run:
         state.run, state.name = packed, ""
     _kept[state.run] = run
-    while len(_kept) > MOST_KEPT:
+    while len(_kept) > MAX_KEPT:
         _kept.popitem(last=False)
 
 

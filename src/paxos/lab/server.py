@@ -18,7 +18,7 @@ import msgspec
 from paxos.lab.play import answer
 
 HOST = "127.0.0.1"
-MOST_BYTES = 8 << 20
+MAX_BYTES = 8 << 20
 """The longest question: a long run, packed, with room to spare."""
 
 KINDS = {
@@ -66,7 +66,7 @@ class _Handler(BaseHTTPRequestHandler):
             return
         if self.headers.get("Origin") != self._origin:
             self._refuse(HTTPStatus.FORBIDDEN, b"only the page of `paxos lab` may ask")
-        elif not length.isdecimal() or int(length) > MOST_BYTES:
+        elif not length.isdecimal() or int(length) > MAX_BYTES:
             self._refuse(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, b"this run is too long")
         else:
             question = self.rfile.read(int(length))

@@ -10,7 +10,7 @@ import msgspec
 FRESH = "cluster node A B C\n"
 """The scenario of the first screen."""
 
-MOST_LETTERS = 4_000_000
+MAX_LETTERS = 4_000_000
 """The longest scenario in a link."""
 
 
@@ -84,7 +84,7 @@ def unpack(letters: str) -> str:
     """Return the scenario of a link. Raises `ValueError` or `zlib.error` for a damaged one."""
     data = urlsafe_b64decode(letters + "=" * (-len(letters) % 4))
     inflater = zlib.decompressobj(-15)
-    text = inflater.decompress(data, MOST_LETTERS)
+    text = inflater.decompress(data, MAX_LETTERS)
     if not inflater.eof:
         raise ValueError("the link is cut off, or too long")
     return text.decode()

@@ -109,7 +109,7 @@ class LogNode(Immutable, Generic[C]):
         the same `lease`, or none. Raises `MisuseError` if it does not fit `timing`.
         """
         if lease is not None:
-            lease.demand_within(timing)
+            lease.check_within(timing)
         log = Log[C].recover(identity, state, limits)
         beats = Heartbeats.begin(identity.node_id, log.quorums, timing, now)
         return cls(log, beats, leases=Leases.begin(lease, now))

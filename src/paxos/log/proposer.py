@@ -38,7 +38,7 @@ from paxos.log.messages import (
     PromiseFrom,
 )
 from paxos.log.slots import Slots
-from paxos.machine import demand_possible
+from paxos.machine import check_possible
 from paxos.messages import (
     NO_PROPOSAL,
     NO_VALUE,
@@ -199,7 +199,7 @@ class LogProposer(Immutable, Generic[C]):
             raise MisuseError(
                 f"{commands!r} is not a tuple: use Append((command,)) for one command"
             )
-        demand_possible(commands)
+        check_possible(commands)
         limits = slots.limits
         weights = [limits.weigh(command) for command in commands]
         weight, reason = self.queue_weight + sum(weights), None

@@ -154,7 +154,7 @@ class Lease:
         if not 0.0 <= self.drift < 1.0:
             raise MisuseError(f"the drift of a lease is 0 or more and below 1, not {self.drift}")
 
-    def demand_within(self, timing: Timing) -> None:
+    def check_within(self, timing: Timing) -> None:
         """Raise `MisuseError` if the lease outlasts the liveness window, or drift uses it up."""
         if self.duration > timing.window:
             raise MisuseError(

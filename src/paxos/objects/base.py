@@ -14,15 +14,15 @@ from paxos.objects.client import Calling
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.machine import Objects
 from paxos.objects.records import Page, RawChange, Watched
-from paxos.objects.serializers import Coder, demand_text
+from paxos.objects.serializers import Coder, check_text
 from paxos.runtime.log_client import UnknownOutcomeError
 from paxos.state_machine.application import Call
 from paxos.state_machine.sessions import RequestError
 
-PAUSE: Final = 0.1
+RETRY_DELAY: Final = 0.1
 """Seconds until a watcher asks again after an error."""
 
-MOST_TRIES: Final = 10
+MAX_TRIES: Final = 10
 """How often an object is read anew if it changes faster than it can be read."""
 
 Entries: TypeAlias = dict[bytes, bytes]
@@ -45,7 +45,7 @@ class Shared:
 
     def __init__(self, cluster: Calling, name: str) -> None:
         """Use the object of this name. It begins with its first write."""
-        self.name = demand_text("a name", name)
+        self.name = check_text("a name", name)
         self._cluster = cluster
 
     def __repr__(self) -> str:
@@ -111,7 +111,7 @@ class Shared:
 
     async def _read(self, *, stale: bool = False) -> tuple[int, Entries]:
         """Return all entries as they were after one change, and the number of that change."""
-        for _ in range(MOST_TRIES):
+        for _ in range(MAX_TRIES):
             with suppress(MissedError):
                 return await self._read_once(stale=stale)
         raise FaultError(f"{self!r} changes faster than it can be read: try again later")
@@ -155,7 +155,7 @@ class Shared:
                 number, changes = await self._changes(number, known)
             except FaultError as error:
                 log.warning("%r: no news, and trying again: %s", self, error)
-                await asyncio.sleep(PAUSE)
+                await asyncio.sleep(RETRY_DELAY)
                 continue
             for change in changes:
                 for key, value in applied(change, known):

@@ -20,14 +20,14 @@ from paxos.objects.records import RawChange, Watched
 from paxos.objects.watch import News
 from paxos.runtime.client import RefusedError, UnreachableError
 from paxos.runtime.cluster_file import Cluster
-from paxos.runtime.log_client import PATIENCE, LogClient
+from paxos.runtime.log_client import DEFAULT_TIMEOUT, LogClient
 from paxos.runtime.log_server import LogServer
 from paxos.state_machine._typed.schemas import version_of, version_text
 from paxos.state_machine.application import Call, UnknownCommandError
 
 R = TypeVar("R")
 
-PAUSE = 0.1
+RETRY_DELAY = 0.1
 """Seconds between two attempts to activate objects, and until an older node is asked again."""
 
 WARN_AFTER: Final = 3.0
@@ -60,7 +60,7 @@ class Calling:
         self.client = client
         self.server = server
         self._settings = settings
-        self.within = PATIENCE if within is None else within
+        self.within = DEFAULT_TIMEOUT if within is None else within
         self._awaits_leader = server is not None and within is None
         self._awaiting = asyncio.Lock()
 
@@ -71,7 +71,7 @@ class Calling:
         """
         if within is None:
             await self._patience()
-        return await self.client.call(call, within=PATIENCE if within is None else within)
+        return await self.client.call(call, within=DEFAULT_TIMEOUT if within is None else within)
 
     async def ask(self, call: Call[R], *, stale: bool = False, within: float | None = None) -> R:
         """Return your own state machine's answer to a query. See `LogClient.ask`.
@@ -81,7 +81,7 @@ class Calling:
         """
         if within is None and not stale:
             await self._patience()
-        within = PATIENCE if within is None else within
+        within = DEFAULT_TIMEOUT if within is None else within
         return await self.client.ask(call, stale=stale, within=within)
 
     def watch(self, call: Call[R]) -> AsyncGenerator[R]:
@@ -121,7 +121,7 @@ class Calling:
         try:
             return await self.client.ask(marked, stale=stale, within=within)
         except UnknownCommandError:
-            await self._demand_no_objects()
+            await self._check_no_objects()
             return call.decode(Objects().query(call.payload))
 
     async def read_when_changed(self, call: Call[Any], known: bytes | None) -> bytes | None:
@@ -130,15 +130,15 @@ class Calling:
         Returns None if there is no news for a moment: ask again. That moment may be longer than a
         call may take.
         """
-        question, within = MARK + call.payload, max(PATIENCE, await self._patience())
+        question, within = MARK + call.payload, max(DEFAULT_TIMEOUT, await self._patience())
         try:
             return await self.client.ask_when_changed(question, known, within=within)
         except UnknownCommandError:
-            await self._demand_no_objects()
+            await self._check_no_objects()
         answer = Objects().query(call.payload)
         if answer != known:
             return answer
-        await asyncio.sleep(PAUSE)
+        await asyncio.sleep(RETRY_DELAY)
         return None
 
     @cached_property
@@ -199,7 +199,7 @@ class Calling:
                 break
         self._awaits_leader = False
 
-    async def _demand_no_objects(self) -> None:
+    async def _check_no_objects(self) -> None:
         """Raise `OlderNodeError` if the node that does not know a query has objects.
 
         Older code without objects answers no query of theirs: then the log has none yet.
@@ -225,4 +225,4 @@ class Calling:
                 if loop.time() >= patient_until:  # a leader with older code names a long number
                     reason = str(error).replace(str(version), version_text(version))
                     raise RefusedError(reason) from error
-            await asyncio.sleep(PAUSE)
+            await asyncio.sleep(RETRY_DELAY)

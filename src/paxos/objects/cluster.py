@@ -24,12 +24,12 @@ from paxos.objects.lock_handle import HeldLock
 from paxos.objects.locks import Election
 from paxos.objects.machine import Objects
 from paxos.objects.records import Claim
-from paxos.objects.serializers import demand_seconds
+from paxos.objects.serializers import check_seconds
 from paxos.objects.signals import ending_by_sigterm
 from paxos.objects.ticking import ticking
 from paxos.runtime._bootstrap.first_start import folder_of
 from paxos.runtime.cluster_file import Cluster, read_cluster_file
-from paxos.runtime.log_client import PATIENCE, LogClient
+from paxos.runtime.log_client import DEFAULT_TIMEOUT, LogClient
 from paxos.runtime.log_server import serve_log
 from paxos.state_machine.application import TypedStateMachine
 
@@ -144,7 +144,10 @@ class ObjectCluster(Calling):
 
 @block
 async def connect(
-    cluster: Cluster | Path | str, *, within: float = PATIENCE, draw: random.Random | None = None
+    cluster: Cluster | Path | str,
+    *,
+    within: float = DEFAULT_TIMEOUT,
+    draw: random.Random | None = None,
 ) -> AsyncGenerator[ObjectCluster]:
     """Use the objects of a cluster, without a node of your own.
 
@@ -152,7 +155,7 @@ async def connect(
     take `within` seconds, and then raises the errors of `LogClient`. `draw` provides its random
     numbers.
     """
-    demand_seconds(within)
+    check_seconds(within)
     settings = _settings(cluster)
     with ending_by_sigterm():
         async with (
@@ -184,7 +187,7 @@ async def join(
     In a program with asyncio, SIGTERM cancels the task of the block, and then ends the process. If
     the program handles the signal itself, that stays as it is.
     """
-    demand_seconds(within)
+    check_seconds(within)
     settings = _settings(cluster)
     beside = Path() if isinstance(cluster, Cluster) else Path(cluster).parent
     place = folder_of(settings, node, beside) if folder is None else Path(folder)

@@ -21,7 +21,7 @@ from paxos.heartbeat import NEVER
 from paxos.objects.machine import Objects
 from paxos.state_machine.application import Call
 
-PAUSE: Final = 0.1
+RETRY_DELAY: Final = 0.1
 """Seconds until a waiting program asks again whose turn it is, and until a failed call is repeated.
 """
 
@@ -34,7 +34,7 @@ RENEWALS: Final = 3
 
 
 @dataclass(eq=False, slots=True)
-class Wanted:
+class LockRequest:
     """A lock, or an item of a queue, that this program holds or waits for."""
 
     lock: str
@@ -93,7 +93,7 @@ class Order:
     call: Call[Any]
     answered: Callable[[Any, float], None]
     failed: Callable[[float], None]
-    about: Wanted | Ephemeral | None = None
+    about: LockRequest | Ephemeral | None = None
     """The one to tell if the call is refused. None stands for all."""
 
 
@@ -112,7 +112,7 @@ class Holder:
         self._next_call = -NEVER
         """When to open or renew the lease."""
 
-        self._wanted: dict[int, Wanted] = {}
+        self._wanted: dict[int, LockRequest] = {}
         self._next_claim = 1
         self._unwanted: list[tuple[int, int]] = []
         """Claims to give back: the lease and the number of each."""
@@ -134,15 +134,15 @@ class Holder:
         """The present lease, or 0."""
         return self._lease
 
-    def want(self, lock: str, note: str = "") -> Wanted:
+    def want(self, lock: str, note: str = "") -> LockRequest:
         """Wait for a lock. It has a token as soon as it is held."""
         return self._want(lock, lambda lease, number: Objects.claim.call(lock, lease, number, note))
 
-    def take(self, queue: str, kind: str) -> Wanted:
+    def take(self, queue: str, kind: str) -> LockRequest:
         """Wait for an item of a queue. The claim has a token as soon as there is one."""
         return self._want(queue, partial(Objects.take.call, queue, kind))
 
-    def finished(self, wanted: Wanted) -> None:
+    def finished(self, wanted: LockRequest) -> None:
         """Note that a taken item is gone for good, and the claim with it."""
         self._wanted.pop(wanted.number, None)
 
@@ -166,7 +166,7 @@ class Holder:
         """End the lease, unless something is held. The program must not use this holder again."""
         return Objects.end_lease.call(self._lease) if self._lease and not self._wanted else None
 
-    def give_back(self, wanted: Wanted) -> None:
+    def give_back(self, wanted: LockRequest) -> None:
         """Release a lock, or stop waiting for it."""
         wanted.token = 0
         if self._wanted.pop(wanted.number, None) is not None and self._lease:
@@ -210,7 +210,7 @@ class Holder:
                 self._extend(now)
 
         def failed(heard_at: float) -> None:
-            self._is_opening, self._next_call = False, heard_at + PAUSE
+            self._is_opening, self._next_call = False, heard_at + RETRY_DELAY
 
         length = int(self._length * MARGIN * 1000)
         return Order(Objects.open_lease.call(lease, length), answered, failed)
@@ -233,7 +233,7 @@ class Holder:
 
         def failed(heard_at: float) -> None:
             if lease == self._lease:
-                self._is_renewing, self._next_call = False, heard_at + PAUSE
+                self._is_renewing, self._next_call = False, heard_at + RETRY_DELAY
 
         call = Objects.renew.call(lease, self._next_claim, [*known])
         return Order(call, answered, failed)
@@ -257,7 +257,7 @@ class Holder:
 
     # Locks.
 
-    def _claim(self, wanted: Wanted) -> Order:
+    def _claim(self, wanted: LockRequest) -> Order:
         lease = wanted.claimed_under = self._lease
 
         def answered(token: int | None, now: float) -> None:
@@ -273,7 +273,7 @@ class Holder:
 
         def failed(now: float) -> None:
             ended()
-            wanted.claim_at = now + PAUSE
+            wanted.claim_at = now + RETRY_DELAY
 
         def ended() -> None:
             if wanted.claimed_under == lease:
@@ -303,18 +303,18 @@ class Holder:
 
         def failed(now: float) -> None:
             if lease == self._lease:
-                self._asked_under, self._ask_at = 0, now + PAUSE
+                self._asked_under, self._ask_at = 0, now + RETRY_DELAY
 
         return Order(Objects.tokens.call(lease), answered, failed)
 
-    def _take(self, wanted: Wanted, token: int, now: float) -> None:
+    def _take(self, wanted: LockRequest, token: int, now: float) -> None:
         """Note that a claim is in line, or that it has the lock. A lock is never taken twice."""
         wanted.in_line = True
         if now < self.good_until:
             wanted.token = wanted.token or token
 
-    def _want(self, lock: str, claim: Callable[[int, int], Call[int | None]]) -> Wanted:
-        wanted = Wanted(lock, claim, self._next_claim)
+    def _want(self, lock: str, claim: Callable[[int, int], Call[int | None]]) -> LockRequest:
+        wanted = LockRequest(lock, claim, self._next_claim)
         self._next_claim += 1
         self._wanted[wanted.number] = wanted
         return wanted
@@ -345,7 +345,7 @@ class Holder:
 
         def failed(now: float) -> None:
             if ephemeral.under == lease:
-                ephemeral.under, ephemeral.put_at = 0, now + PAUSE
+                ephemeral.under, ephemeral.put_at = 0, now + RETRY_DELAY
 
         return Order(ephemeral.put(lease, earlier), answered, failed, ephemeral)
 

@@ -17,11 +17,11 @@ from typing import TYPE_CHECKING, Any, Final
 from paxos.errors import FaultError, MisuseError, PaxosError
 from paxos.heartbeat import NEVER
 from paxos.objects.contexts import Repeatable
-from paxos.objects.lease_client import PAUSE, Ephemeral, Holder, Order, Wanted
+from paxos.objects.lease_client import RETRY_DELAY, Ephemeral, Holder, LockRequest, Order
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.machine import LARGEST, Objects
 from paxos.objects.records import Claim
-from paxos.objects.serializers import demand_seconds, demand_text
+from paxos.objects.serializers import check_seconds, check_text
 from paxos.runtime.log_client import answers
 from paxos.state_machine.application import Call
 
@@ -31,13 +31,13 @@ if TYPE_CHECKING:
 LENGTH: Final = 10.0
 """After how many seconds without a sign of life a program loses its locks."""
 
-MOST_LOCKS: Final = 500
+MAX_LOCKS: Final = 500
 """How many locks one program may hold and wait for. Each renewal names them all."""
 
-ASKING_PATIENCE: Final = 1.0
+ASKING_TIMEOUT: Final = 1.0
 """How many seconds a program waits at least to hear whether a lock is free."""
 
-RELEASE_PATIENCE: Final = 1.0
+RELEASE_TIMEOUT: Final = 1.0
 """How many seconds a block waits at its end until the lock is free. After that, the program goes on
 to free it in the background."""
 
@@ -56,8 +56,8 @@ class Locks:
         """Begin without any lock. After `length` seconds of silence, all are lost."""
         self._cluster = cluster
         self._holder = Holder(length, cluster.client.draw)
-        self._waiting: dict[Wanted | Ephemeral, asyncio.Future[None]] = {}
-        self._guards: dict[Wanted, asyncio.Timeout] = {}
+        self._waiting: dict[LockRequest | Ephemeral, asyncio.Future[None]] = {}
+        self._guards: dict[LockRequest, asyncio.Timeout] = {}
         """Timeouts that cancel blocks whose locks are lost."""
 
         self._holders: dict[str, object] = {}
@@ -88,11 +88,11 @@ class Locks:
         if note is None:
             server = self._cluster.server
             note = "" if server is None else server.identity.node_id
-        demand_text("the name of a lock", lock)
-        demand_text("a note", note)
+        check_text("the name of a lock", lock)
+        check_text("a note", note)
         self._cluster.marked(Objects.claim.call(lock, LARGEST, LARGEST, note))  # or it is refused
-        self._demand_room()
-        demand_seconds(within)
+        self._check_room()
+        check_seconds(within)
         asking = ASKING.get() or asyncio.current_task()
         if within is None and self._holders.get(lock) is asking:
             log.warning("the lock %r is held by the code that waits for it: use one block", lock)
@@ -109,8 +109,8 @@ class Locks:
 
         Otherwise, it returns. Raises the errors of `hold`.
         """
-        self._demand_room()
-        demand_seconds(within)
+        self._check_room()
+        check_seconds(within)
         wanted = self._holder.take(queue, kind)
         async with self._holding(wanted, queue, within, ITEM) as held:
             lease = self._holder.lease
@@ -134,7 +134,7 @@ class Locks:
                 return await self._cluster.client.call(marked, within=NEVER)
             except FaultError as error:
                 log.warning("no answer to %s, and trying again: %s", call.name, error)
-                await asyncio.sleep(PAUSE)
+                await asyncio.sleep(RETRY_DELAY)
 
     async def keep(
         self, name: str, key: bytes, put: Callable[[int, list[int]], Call[bool | None]]
@@ -143,7 +143,7 @@ class Locks:
 
         Raises the errors of `LogClient`. Then an earlier value is kept.
         """
-        self._demand_room()
+        self._check_room()
         earlier = await self.forget(name, key)
         ephemeral = self._holder.keep(name, key, put)
         is_set = self._waiting[ephemeral] = asyncio.get_running_loop().create_future()
@@ -162,7 +162,7 @@ class Locks:
         If it is just being set, first wait until that has ended: otherwise it could come back.
         Returns what was kept. If the change fails, give that to `remember`.
         """
-        self._cluster.client.demand_loop()
+        self._cluster.client.check_loop()
         while under_way := [
             ending
             for each, ending in self._being_set()
@@ -186,23 +186,23 @@ class Locks:
         if forgotten:
             self._turn()
 
-    def _demand_room(self) -> None:
-        self._cluster.client.demand_loop()
+    def _check_room(self) -> None:
+        self._cluster.client.check_loop()
         if self._is_closed:
             raise MisuseError("the cluster is closed: use it inside the block of `join`, `connect`")
-        if len(self._waiting) >= MOST_LOCKS:
-            raise MisuseError(f"this program has {MOST_LOCKS} locks, or waits for them: use fewer")
+        if len(self._waiting) >= MAX_LOCKS:
+            raise MisuseError(f"this program has {MAX_LOCKS} locks, or waits for them: use fewer")
 
     @asynccontextmanager
     async def _holding(
-        self, wanted: Wanted, name: str, within: float | None, what: str = "the lock"
+        self, wanted: LockRequest, name: str, within: float | None, what: str = "the lock"
     ) -> AsyncGenerator[HeldLock]:
         loop = asyncio.get_running_loop()
         granted = self._waiting[wanted] = loop.create_future()
         now = loop.time
         if within is not None:
             wanted.patient_until = now() + within
-            within = max(within, ASKING_PATIENCE)
+            within = max(within, ASKING_TIMEOUT)
         try:
             self._turn()
             await _until_granted(granted, within, f"{what} {name!r}")
@@ -218,10 +218,10 @@ class Locks:
             self._holder.give_back(wanted)
             releasing = self._turn()
             if releasing and not wanted.is_lost:
-                await asyncio.wait(releasing, timeout=RELEASE_PATIENCE)
+                await asyncio.wait(releasing, timeout=RELEASE_TIMEOUT)
 
     @asynccontextmanager
-    async def _guarding(self, wanted: Wanted, held: HeldLock) -> AsyncGenerator[None]:
+    async def _guarding(self, wanted: LockRequest, held: HeldLock) -> AsyncGenerator[None]:
         """Cancel the block when the lock is lost, and raise `LockLostError`."""
         held.check()
         guard = asyncio.timeout_at(self._holder.good_until)
@@ -244,7 +244,7 @@ class Locks:
         Locks of tasks that go on are lost when their lease ends.
         """
         if self._calls:
-            await asyncio.wait(self._calls, timeout=RELEASE_PATIENCE)
+            await asyncio.wait(self._calls, timeout=RELEASE_TIMEOUT)
         self._is_closed = True
         self._turn()
         ending = [*self._calls, *filter(None, [self._turning, self._question])]
@@ -255,7 +255,7 @@ class Locks:
         if end is not None:
             with suppress(PaxosError):  # then it ends by itself, but later
                 client = self._cluster.client
-                await client.call(self._cluster.marked(end), within=RELEASE_PATIENCE)
+                await client.call(self._cluster.marked(end), within=RELEASE_TIMEOUT)
 
     def _turn(self) -> list[asyncio.Task[None]]:
         """Do what the holder orders now, and tell those who wait for a lock, or have lost one."""
@@ -270,7 +270,7 @@ class Locks:
                 continue
             if wanted.is_there:
                 granted.set_result(None)
-            elif isinstance(wanted, Wanted) and wanted.in_line and now >= wanted.patient_until:
+            elif isinstance(wanted, LockRequest) and wanted.in_line and now >= wanted.patient_until:
                 granted.set_exception(TimeoutError())
         for wanted, guard in self._guards.items():
             when = now if wanted.is_lost else self._holder.good_until
@@ -297,10 +297,10 @@ class Locks:
 
     async def _turn_often(self) -> None:
         while not self._holder.is_idle:
-            await asyncio.sleep(PAUSE)
+            await asyncio.sleep(RETRY_DELAY)
             self._turn()
 
-    def _refuse(self, error: PaxosError, about: Wanted | Ephemeral | None = None) -> None:
+    def _refuse(self, error: PaxosError, about: LockRequest | Ephemeral | None = None) -> None:
         """Give this error to the one who waits for this, or to all who wait for anything."""
         for waiting, granted in self._waiting.items():
             if about in {None, waiting} and not granted.done():
@@ -354,7 +354,7 @@ class Election:
 
     def __init__(self, cluster: Calling, name: str) -> None:
         """Use the election of this name."""
-        self.name = demand_text("a name", name)
+        self.name = check_text("a name", name)
         self._cluster = cluster
 
     def lead(

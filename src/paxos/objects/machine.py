@@ -14,10 +14,10 @@ from msgspec.structs import replace
 from paxos.objects.records import Claim, LockLease, Page, RawChange, Stored, Taken, Watched
 from paxos.state_machine.application import CommandError, TypedStateMachine, command, query
 
-MOST_CHANGES: Final = 4096
+MAX_CHANGES: Final = 4096
 """How many changes are kept for watchers. One that is further behind reads the object anew."""
 
-MOST_CHANGE_BYTES: Final = 1 << 20
+MAX_CHANGE_BYTES: Final = 1 << 20
 PAGE_BYTES: Final = 500_000
 """How many bytes one answer may hold. Only a single larger item exceeds it."""
 
@@ -27,7 +27,7 @@ ITEM_BYTES: Final = 64
 LONGEST_TICK: Final = 2000
 """Milliseconds. So a node that was paused for an hour does not end all leases at once."""
 
-MOST_SEARCHED: Final = 256
+MAX_SEARCHED: Final = 256
 """How many changes are searched for those of an object that does not exist. Then its watcher moves
 on to the latest one."""
 
@@ -384,7 +384,7 @@ class Objects(TypedStateMachine):
         if found is not None:
             return self.since(name, kind, number) if found.kind == kind else None
         changes = self.since(name, kind, number)
-        if changes == [] and number < self.last - MOST_SEARCHED:
+        if changes == [] and number < self.last - MAX_SEARCHED:
             return [RawChange(self.last, name, None, None)]  # there is still nothing
         return changes
 
@@ -491,7 +491,7 @@ class Objects(TypedStateMachine):
         self.last += 1
         change = self.changes[self.last] = RawChange(self.last, name, key, value)
         self.change_bytes += _size_of(change)
-        while len(self.changes) > MOST_CHANGES or self.change_bytes > MOST_CHANGE_BYTES:
+        while len(self.changes) > MAX_CHANGES or self.change_bytes > MAX_CHANGE_BYTES:
             gone = self.changes.pop(self._dropped + 1)
             self.change_bytes -= _size_of(gone)
             if gone.name in self.objects:

@@ -59,7 +59,7 @@ class Coder(Generic[T]):
         return key
 
 
-def demand_text(what: str, text: str) -> str:
+def check_text(what: str, text: str) -> str:
     """Return this name or note. Raises `MisuseError` for what no text stands for."""
     try:
         _TEXTS.encode(text)
@@ -68,7 +68,7 @@ def demand_text(what: str, text: str) -> str:
     return text
 
 
-def demand_seconds(within: float | None) -> None:
+def check_seconds(within: float | None) -> None:
     """Raise `MisuseError` if this is no time limit."""
     try:
         _ = within is None or 0.0 + within

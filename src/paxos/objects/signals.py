@@ -15,7 +15,7 @@ from collections.abc import Generator
 from contextlib import contextmanager, suppress
 from typing import Any, Final
 
-PAUSE: Final = 0.05
+DELAY: Final = 0.05
 """Seconds that a cancelled task has to cancel others."""
 
 log = logging.getLogger("paxos.objects")
@@ -74,7 +74,7 @@ class _Handler:
         running = self._running()
         if running and not any(task.cancelling() for task in running):
             running[0].cancel()
-        loop.call_later(PAUSE, self._cancel_one, loop)
+        loop.call_later(DELAY, self._cancel_one, loop)
 
     def _running(self) -> list[asyncio.Task[Any]]:
         """Return the tasks that can be cancelled. A block may outlive the task that began it."""

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 TICK: Final = 0.5
 """Seconds between two ticks."""
 
-PATIENCE: Final = 5.0
+TIMEOUT: Final = 5.0
 """Seconds until a tick without an answer is repeated."""
 
 
@@ -88,7 +88,7 @@ class _Clock:
                     self._server.world.feed_soon(Called(self, AskToActivate(0, version)))
                 call = self._due()
                 if call is not None and now >= self._next_at and self._server.leads:
-                    self._next_at = now + PATIENCE
+                    self._next_at = now + TIMEOUT
                     request = encode_request(ClientRequest(None, 0, 0, MARK + call.payload))
                     self._server.world.feed_soon(Called(self, Submit(0, request)))
 

@@ -10,10 +10,10 @@ from typing import Final, TypeAlias
 from paxos.errors import MisuseError, PaxosError
 from paxos.objects.records import RawChange, Watched
 
-MOST_BYTES: Final = 32_000
+MAX_BYTES: Final = 32_000
 """How long one question may be. That is enough for hundreds of objects."""
 
-MOST_QUESTIONS: Final = 3
+MAX_QUESTIONS: Final = 3
 """How many questions wait at once. One more would replace the newest, and ask for both."""
 
 Changes: TypeAlias = list[RawChange] | None
@@ -57,13 +57,13 @@ class News:
 
     def _ask_for_all(self) -> None:
         self._will_ask = False
-        if len(self._questions) >= MOST_QUESTIONS:
+        if len(self._questions) >= MAX_QUESTIONS:
             question, group = self._questions.popitem()
             question.cancel()
             self._unasked = group | self._unasked
         unasked = {heard: each for heard, each in self._unasked.items() if not heard.done()}
         while unasked:
-            group, room = Group(), MOST_BYTES
+            group, room = Group(), MAX_BYTES
             while unasked and room > 0:
                 heard, watched = next(iter(unasked.items()))
                 group[heard] = unasked.pop(heard)

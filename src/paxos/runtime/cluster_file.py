@@ -450,7 +450,7 @@ def _cluster(file: _File, folder: Path) -> Cluster:
     quorums, timing = file.quorums, Timing(*astuple(file.timing))
     lease = None if file.lease is None else Lease(*astuple(file.lease))
     if lease is not None:
-        lease.demand_within(timing)
+        lease.check_within(timing)
     return Cluster(
         file.cluster,
         addresses,

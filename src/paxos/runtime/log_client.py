@@ -36,20 +36,20 @@ from paxos.heartbeat import NEVER
 from paxos.log.entries import Member
 from paxos.runtime import protocol
 from paxos.runtime._net import log_protocol as wire
-from paxos.runtime._net.dial import CONNECT_PATIENCE, connect, reason_of
+from paxos.runtime._net.dial import CONNECT_TIMEOUT, connect, reason_of
 from paxos.runtime.client import RefusedError, UnreachableError
 from paxos.runtime.cluster_file import Address, Cluster
 from paxos.state_machine.application import Call
 from paxos.state_machine.sessions import Outcome
 
-PATIENCE = 10.0
+DEFAULT_TIMEOUT = 10.0
 """How many seconds a call may take by default."""
 
 WINDOWS_OF_SILENCE = 2.5
 """After how many liveness windows without an answer another node is asked. By then a leader that
 hangs has a successor."""
 
-POLL_PAUSE = 0.1
+POLL_INTERVAL = 0.1
 """Seconds until a watcher asks again if its node cannot tell it of changes."""
 
 POLLS_FOR = 30.0
@@ -192,17 +192,19 @@ class LogClient:
                 caller.give_up(operation)
                 answer.set_result(None)
 
-    async def call(self, call: Call[R], *, within: float = PATIENCE) -> R:
+    async def call(self, call: Call[R], *, within: float = DEFAULT_TIMEOUT) -> R:
         """Have the cluster carry out this command of a typed machine; return its answer."""
         _demand("command", call)
         return call.decode(await self.command(call.payload, within=within))
 
-    async def ask(self, call: Call[R], *, stale: bool = False, within: float = PATIENCE) -> R:
+    async def ask(
+        self, call: Call[R], *, stale: bool = False, within: float = DEFAULT_TIMEOUT
+    ) -> R:
         """Return the answer to this query of a typed machine: see `query`."""
         _demand("query", call)
         return call.decode(await self.query(call.payload, stale=stale, within=within))
 
-    async def command(self, command: bytes, *, within: float = PATIENCE) -> bytes:
+    async def command(self, command: bytes, *, within: float = DEFAULT_TIMEOUT) -> bytes:
         """Have the cluster apply this command once; return the machine's answer.
 
         `within` is in seconds. Raises the errors that the module's docstring lists, and
@@ -212,7 +214,9 @@ class LogClient:
         operation = PendingOperation(calls.Submit(0, b""), command)
         return _outcome(await self._done(operation, within)).value()
 
-    async def query(self, query: bytes, *, stale: bool = False, within: float = PATIENCE) -> bytes:
+    async def query(
+        self, query: bytes, *, stale: bool = False, within: float = DEFAULT_TIMEOUT
+    ) -> bytes:
         """Return the machine's answer to this query.
 
         The answer reflects everything that was acknowledged to any client before. A `stale` one
@@ -236,7 +240,7 @@ class LogClient:
                 yield call.decode(answer)
 
     async def ask_when_changed(
-        self, query: bytes, known: bytes | None, *, within: float = PATIENCE
+        self, query: bytes, known: bytes | None, *, within: float = DEFAULT_TIMEOUT
     ) -> bytes | None:
         """Return the answer to this query as soon as it is not `known`.
 
@@ -263,7 +267,7 @@ class LogClient:
             self._polls_until = loop.time() + POLLS_FOR
         if answer != known:
             return answer
-        await asyncio.sleep(POLL_PAUSE)
+        await asyncio.sleep(POLL_INTERVAL)
         return None
 
     async def change_members(
@@ -273,7 +277,7 @@ class LogClient:
         instead_of: Iterable[Member] = (),
         phase1: int = 0,
         phase2: int = 0,
-        within: float = PATIENCE,
+        within: float = DEFAULT_TIMEOUT,
     ) -> None:
         """Replace the members; return when the change is chosen.
 
@@ -291,14 +295,14 @@ class LogClient:
         call = calls.AskForMembers(0, wanted, before, phase1, phase2)
         await self._order(call, within)
 
-    async def hand_over(self, node_id: str, *, within: float = PATIENCE) -> None:
+    async def hand_over(self, node_id: str, *, within: float = DEFAULT_TIMEOUT) -> None:
         """Ask the leader to hand its leadership over to this member.
 
         Another member may lead in the end.
         """
         await self._order(calls.AskForTransfer(0, node_id), within, changes=False)
 
-    async def activate_version(self, version: int, *, within: float = PATIENCE) -> None:
+    async def activate_version(self, version: int, *, within: float = DEFAULT_TIMEOUT) -> None:
         """Activate this version of the commands; return when it is active.
 
         Raises `RefusedError`, and does nothing, if some members are not connected to the leader or
@@ -309,13 +313,13 @@ class LogClient:
             raise MisuseError(f"{version} is not a version of commands: they begin at 1")
         await self._order(calls.AskToActivate(0, version), within)
 
-    async def status(self, *, within: float = PATIENCE) -> calls.LogStatus:
+    async def status(self, *, within: float = DEFAULT_TIMEOUT) -> calls.LogStatus:
         """Return the status of the node to which this client is connected."""
         operation = PendingOperation(calls.AskLogStatus(0), changes=False)
         return protocol.expected(calls.LogStatus, await self._done(operation, within))
 
     async def snapshot_part(
-        self, reader: int, below: int, offset: int, *, within: float = PATIENCE
+        self, reader: int, below: int, offset: int, *, within: float = DEFAULT_TIMEOUT
     ) -> calls.SnapshotPart:
         """Return a part of a snapshot that holds all slots below `below`: see `back_up`.
 
@@ -325,7 +329,7 @@ class LogClient:
         operation = PendingOperation(call, changes=False)
         return protocol.expected(calls.SnapshotPart, await self._done(operation, within))
 
-    def demand_loop(self) -> None:
+    def check_loop(self) -> None:
         """Raise `MisuseError` in another event loop than that in which the client was opened."""
         if asyncio.get_running_loop() is not self._loop:
             raise MisuseError(
@@ -355,7 +359,7 @@ class LogClient:
                 "the client is not open: use it inside the `async with` block of `LogClient`, "
                 "`join` or `connect`"
             )
-        self.demand_loop()
+        self.check_loop()
         answer = self._answers[operation] = asyncio.get_running_loop().create_future()
         caller.begin(operation)
         self._perform_soon()
@@ -464,7 +468,7 @@ async def answers(
             answer = await ask(known)
         except FaultError as error:
             log.warning("%s: no news, and trying again: %s", what, error)
-            await asyncio.sleep(POLL_PAUSE)
+            await asyncio.sleep(POLL_INTERVAL)
             continue
         if answer is not None:
             known = answer
@@ -476,7 +480,7 @@ async def log_status(
     node_id: str,
     *,
     tls: ssl.SSLContext | None = None,
-    within: float = CONNECT_PATIENCE,
+    within: float = CONNECT_TIMEOUT,
 ) -> calls.LogStatus:
     """Return the status of this node of a log.
 

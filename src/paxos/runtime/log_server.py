@@ -36,7 +36,7 @@ from paxos.engine.events import (
 from paxos.engine.log_service import LogService
 from paxos.engine.rollback_detection import encode_position
 from paxos.engine.rpc import LogStatus
-from paxos.engine.stats import NODE_FIGURES, Measures
+from paxos.engine.stats import NODE_FIGURES, Stats
 from paxos.errors import MisuseError
 from paxos.log.events import LogEvent, MembersChanged, Removed
 from paxos.log.log_node import LogMachine, LogNode
@@ -49,7 +49,7 @@ from paxos.runtime._driver.disk_thread import DiskThread
 from paxos.runtime._driver.loop import AsyncioWorld, StoppedError, running
 from paxos.runtime._http.health import answering
 from paxos.runtime._net import log_protocol as wire
-from paxos.runtime._net.hooks import NodeKind, PeerGreeting
+from paxos.runtime._net.hooks import PeerGreeting, ServerHooks
 from paxos.runtime._net.inbound import Connection, require_own
 from paxos.runtime._net.outbound import JITTER
 from paxos.runtime.cluster_file import Address, Cluster
@@ -95,16 +95,18 @@ async def serve_log(
     """
     cluster.require_log()
     if node_id is None:
-        card = await worker.aside(lambda: founder_in(folder, disk), lambda _: None)
+        card = await worker.run_blocking(lambda: founder_in(folder, disk), lambda _: None)
         node_id = None if card is None else card.node_id
     name = node_id or ""
     if node_id is None and cluster.http is not None:
-        report = await worker.aside(lambda: durable.inspect(folder, disk=disk), lambda _: None)
+        report = await worker.run_blocking(
+            lambda: durable.inspect(folder, disk=disk), lambda _: None
+        )
         name = "" if report.owner is None else report.owner.node_id
     async with answering(cluster, name) as health:
         if node_id is not None:
             await found_log(cluster, node_id, folder, make, tls=tls, disk=disk, worker=worker)
-        found = await worker.aside(
+        found = await worker.run_blocking(
             lambda: recover(folder, cluster, make, sessions, disk),
             lambda late: late.archive.close(),
         )
@@ -152,7 +154,9 @@ class LogServer:
             draw=jitter(),
             disks=found.peer_disks,
         )
-        self._common = wire.Common.of(self._store.machine, self._store.window, replica.limits)
+        self._common = wire.SharedSettings.of(
+            self._store.machine, self._store.window, replica.limits
+        )
         self._run = secrets.randbits(62)
         self._peer_disks = found.peer_disks
         self._known_to_clients = self._members()
@@ -163,9 +167,9 @@ class LogServer:
         if self._service.is_outdated:
             self.world.peers.fall_silent()
 
-    def _kind(self, found: Recovered) -> NodeKind[LogState[bytes], LogEvent[bytes]]:
+    def _kind(self, found: Recovered) -> ServerHooks[LogState[bytes], LogEvent[bytes]]:
         """Return the functions that the links, connections and world of this node call."""
-        return NodeKind(
+        return ServerHooks(
             save=self._save,
             work=found.archive.perform,
             greeting_to=self._greeting_to,
@@ -236,7 +240,7 @@ class LogServer:
         )
 
     @property
-    def measures(self) -> Measures:
+    def measures(self) -> Stats:
         """The counts and durations of this node since its start."""
         return self._service.measures
 
@@ -259,7 +263,7 @@ class LogServer:
             return StoppedLogStatus(*astuple(replace(status, leads=False, leader="")))
         return status
 
-    # The functions of a `NodeKind`.
+    # The functions of a `ServerHooks`.
 
     def _save(self, state: LogState[bytes]) -> None:
         """Save a state on the disk's thread."""

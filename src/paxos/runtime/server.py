@@ -32,7 +32,7 @@ from paxos.runtime._driver import loop as runtime_world
 from paxos.runtime._driver.disk_thread import DiskThread, off_the_loop
 from paxos.runtime._driver.loop import AsyncioWorld, running
 from paxos.runtime._net import listen as listening
-from paxos.runtime._net.hooks import NodeKind, PeerGreeting
+from paxos.runtime._net.hooks import PeerGreeting, ServerHooks
 from paxos.runtime._net.inbound import Connection, require_own
 from paxos.runtime._net.outbound import JITTER
 from paxos.runtime.cluster_file import Cluster
@@ -107,7 +107,7 @@ class NodeServer:
         greeting = protocol.encode(protocol.PeerGreeting(*astuple(self.identity)[:3]))
         members = dict.fromkeys(cluster.addresses, "")
         largest = protocol.largest_frame(cluster.value_bytes)
-        kind = NodeKind(
+        kind = ServerHooks(
             save=save,
             greeting_to=lambda _: greeting,
             frame=lambda envelope: protocol.frame(encode_envelope(envelope)),
@@ -142,7 +142,7 @@ class NodeServer:
         Cancelling the wait does not cancel the proposal: its outcome is unknown.
         """
         self.cluster.require_value(value)
-        self.world.demand_loop()
+        self.world.check_loop()
         self.world.feed(Propose(value))
         return await self.chosen()
 
@@ -183,7 +183,7 @@ class NodeServer:
             return StoppedStatus(*astuple(replace(status, leads=False, leader=str(NO_PROPOSAL))))
         return status
 
-    # The functions of a `NodeKind`.
+    # The functions of a `ServerHooks`.
 
     def _admit(self, peer: PeerGreeting) -> None:
         if peer.node_id not in self.cluster.addresses or peer.node_id == self.identity.node_id:

@@ -57,13 +57,13 @@ from paxos.state_machine.sessions import (
 from paxos.state_machine.snapshots import (
     APPLIED_BELOW,
     DIGEST_BYTES,
-    MOST_COMPARED,
+    MAX_COMPARED,
     STATE_DIGESTS,
     Description,
     PartKind,
     Savepoint,
     SnapshotError,
-    Taking,
+    SnapshotStream,
     chunks_of,
     digest_of,
     machine_parts,
@@ -82,7 +82,7 @@ ENDLESS: Final = "EndlessRecursionError"
 MAX_MISTAKES = 16
 """How many errors of a machine a replica remembers until they are taken."""
 
-MOST_STEPS: Final = 1 << 20
+MAX_STEPS: Final = 1 << 20
 """How many commands are kept to undo one. A node takes its next snapshot long before."""
 
 SLOTS_KEPT: Final = 1 << 12
@@ -156,7 +156,7 @@ class Replica(Generic[M]):
         self._named: set[tuple[str, ...]] = set()
         self._sessions = Sessions(limits)
         self._failure: FaultError | None = None
-        self._taking: Taking | None = None
+        self._taking: SnapshotStream | None = None
         self._newest: Description | None = None
         """The description of the newest snapshot that was taken or restored."""
 
@@ -195,7 +195,7 @@ class Replica(Generic[M]):
         self.digest = _hash(record)
         self.applied_below = slot + 1
         if not slot % SLOTS_KEPT:
-            self._shorten_savepoint(MOST_STEPS)
+            self._shorten_savepoint(MAX_STEPS)
         while self._unkept:  # their clients get them now
             place, answer = self._unkept.popitem()
             asked = outcomes[place]
@@ -219,7 +219,7 @@ class Replica(Generic[M]):
                 raise
             raise MachineError(f"a query failed: {words(error)}") from error
 
-    def snapshot(self) -> Taking:
+    def snapshot(self) -> SnapshotStream:
         """Begin to take a snapshot of this moment: an iterator over its chunks.
 
         Take a chunk, handle the heartbeats, take the next. Unless `snapshot_stays` is true, nothing
@@ -231,7 +231,7 @@ class Replica(Generic[M]):
         before = self._savepoint
         ended = partial(self._ended_taking, before, len(before.steps) if before else 0)
         begun, keeps = self._begun_description(), before is not None
-        self._taking = Taking(self._stream(), begun, ended, keeps=keeps)
+        self._taking = SnapshotStream(self._stream(), begun, ended, keeps=keeps)
         return self._taking
 
     def state_digest(self) -> bytes:
@@ -248,7 +248,7 @@ class Replica(Generic[M]):
         newest, found = self._newest, dict[int, bytes]()
         if newest is not None:
             found[newest.chosen_below] = newest.state_digest
-        if self._taking is None and (newest is None or newest.size <= MOST_COMPARED):
+        if self._taking is None and (newest is None or newest.size <= MAX_COMPARED):
             found[self.applied_below] = self.state_digest()
         return found
 

@@ -191,7 +191,7 @@ def _seal(content: bytes) -> bytes:
     return blake2b(content, digest_size=DIGEST_BYTES).digest()
 
 
-class Taking:
+class SnapshotStream:
     """A snapshot that is being taken: an iterator over its chunks, then a description."""
 
     def __init__(
@@ -292,7 +292,7 @@ class Savepoint(Generic[M]):
         return machine
 
 
-MOST_COMPARED: Final = 1 << 20
+MAX_COMPARED: Final = 1 << 20
 """The largest state in bytes whose digest is computed for `STATE_DIGESTS`."""
 
 STATE_DIGESTS: Final[Call[dict[int, bytes]]] = Call(

@@ -18,10 +18,10 @@ few."""
 PAGE_BYTES = 1 << 20
 """How many bytes of entries are sent at once to a node that has missed them."""
 
-PATIENCE = 30.0
+TIMEOUT = 30.0
 """How many seconds a snapshot is kept for a node that does not ask for its next piece."""
 
-MOST_LENT = 64
+MAX_LENT = 64
 """How many snapshots are kept for other nodes at once. Each is an open file, and one new node may
 ask under many names."""
 
@@ -135,7 +135,7 @@ class Archive:
 
     def _lend(self, recipient: str, slot: int, now: float) -> _Lent:
         self._take_back(recipient)
-        if len(self._lent) >= MOST_LENT:
+        if len(self._lent) >= MAX_LENT:
             self._take_back(min(self._lent, key=lambda name: self._lent[name].wanted_at))
         info, reader = self.store.snapshot, self.store.open_snapshot()
         if info is None or reader is None:
@@ -160,4 +160,4 @@ class Archive:
 
 
 def _is_idle(lent: _Lent, now: float) -> bool:
-    return now > lent.wanted_at + PATIENCE
+    return now > lent.wanted_at + TIMEOUT

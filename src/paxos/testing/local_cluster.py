@@ -48,7 +48,7 @@ from paxos.testing.virtual_threads import LONGEST, VirtualDiskThread, VirtualThr
 SEGMENT_BYTES: Final = 1 << 19
 """The size of a log's files, unless values are large. A simulated disk copies one at each write."""
 
-PATIENCE: Final = 10.0
+TIMEOUT: Final = 10.0
 """How many seconds a test waits until a node leads."""
 
 
@@ -210,7 +210,7 @@ class AsyncLocalCluster(ObjectCluster):
     async def leader(self) -> str:
         """Return the node that leads, as soon as one does that most others can reach."""
         loop = self._network.loop
-        patient_until = loop.time() + PATIENCE
+        patient_until = loop.time() + TIMEOUT
         while loop.time() < patient_until:
             for node in self.running:
                 server = self._running[node][1].server

@@ -54,7 +54,7 @@ from paxos.testing.transport_bench import (
     TestedNetwork,
     TestedNode,
     TransportBench,
-    demand_no_tasks,
+    check_no_tasks,
     in_event_loop,
     no_files_left_open,
     noises,
@@ -231,7 +231,7 @@ class TransportSuite(TransportBench):
                 for _ in range(3):
                     async with network.node("A") as a, network.node("B") as b:
                         await network.talk(a, b)
-                    demand_no_tasks()
+                    check_no_tasks()
 
     @in_event_loop
     async def test_nothing_is_heard_after_the_end(self) -> None:
@@ -269,7 +269,7 @@ class TransportSuite(TransportBench):
                     task.cancel()
                     with suppress(asyncio.CancelledError):
                         await task
-                    demand_no_tasks()
+                    check_no_tasks()
                 async with network.node("A") as a, network.node("B") as b:
                     await network.talk(a, b)
 

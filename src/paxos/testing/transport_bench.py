@@ -292,7 +292,7 @@ def in_event_loop(test: Callable[P, Coroutine[Any, Any, None]]) -> Callable[P, N
                     await test(*args, **kwargs)
             except TimeoutError as error:
                 raise ContractError(f"it did not end within {2 * patience} seconds") from error
-            demand_no_tasks()
+            check_no_tasks()
 
         asyncio.run(main())
         demand(not unseen, f"errors that nobody saw: {'; '.join(unseen)}")
@@ -300,7 +300,7 @@ def in_event_loop(test: Callable[P, Coroutine[Any, Any, None]]) -> Callable[P, N
     return run
 
 
-def demand_no_tasks() -> None:
+def check_no_tasks() -> None:
     """Raise `ContractError` if any other task runs in this loop."""
     left = [repr(task) for task in asyncio.all_tasks() if task is not asyncio.current_task()]
     demand(not left, f"these tasks were left running: {', '.join(left)}")

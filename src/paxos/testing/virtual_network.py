@@ -21,13 +21,13 @@ from typing import Any, Final, cast
 from paxos.errors import MisuseError
 
 HOST: Final = "127.0.0.1"
-MOST_PORTS: Final = 64
+MAX_PORTS: Final = 64
 """The ports from 1 up to this one are virtual."""
 
 LATENCY: Final = 0.0002
 """About how many seconds a message takes."""
 
-LOST_PATIENCE: Final = 3.0
+LOST_TIMEOUT: Final = 3.0
 """After how many seconds a connection ends whose other side acknowledges nothing."""
 
 
@@ -86,7 +86,7 @@ class VirtualNetwork:
     def has(host: object, port: object) -> bool:
         """Return whether this address is virtual."""
         at = host if isinstance(host, str) else next(iter(cast("Iterable[object]", host or [""])))
-        return at == HOST and isinstance(port, int) and 0 < port <= MOST_PORTS
+        return at == HOST and isinstance(port, int) and 0 < port <= MAX_PORTS
 
     def is_cut(self, one: str, other: str) -> bool:
         """Return whether the link between these two machines is cut."""
@@ -215,7 +215,7 @@ class Pipe(asyncio.Transport):
                 self._giving_up = None
         elif self._giving_up is None:
             self._giving_up = self._network.loop.call_later(
-                LOST_PATIENCE,
+                LOST_TIMEOUT,
                 self._end,
                 TimeoutError(errno.ETIMEDOUT, os.strerror(errno.ETIMEDOUT)),
             )

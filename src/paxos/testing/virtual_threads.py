@@ -36,7 +36,7 @@ class VirtualDiskThread(DiskThread):
         self._last: asyncio.TimerHandle | None = None
 
     @staticmethod
-    async def aside(call: Callable[[], T], discard: Callable[[T], None]) -> T:
+    async def run_blocking(call: Callable[[], T], discard: Callable[[T], None]) -> T:
         """See `DiskThread`."""
         del discard  # no result comes too late
         await asyncio.sleep(SYNC)

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from paxos.cli.client import change_members
-from paxos.cli.demo.processes import PATIENCE, Demo, DemoCheck, free_addresses, until
+from paxos.cli.demo.processes import TIMEOUT, Demo, DemoCheck, free_addresses, until
 from paxos.cli.key_values import PAGE_KEYS, KeyValues
 from paxos.cli.output import Output
 from paxos.errors import FaultError, MisuseError
@@ -34,7 +34,7 @@ SNAPSHOT_ENTRIES = 400
 
 WRITES_AT_ONCE = 64
 
-WRITE_PATIENCE = 5.0
+WRITE_TIMEOUT = 5.0
 """Seconds for one write. The death of a leader takes a fraction of one."""
 
 
@@ -68,7 +68,7 @@ class Writer:
             key = f"key-{next(self._numbers)}"
             call = KeyValues.put.call(key, f"written as {key}")
             try:
-                await client.call(call, within=WRITE_PATIENCE)
+                await client.call(call, within=WRITE_TIMEOUT)
             except UnknownOutcomeError:
                 self.unknown.append(key)
             except (MisuseError, FaultError):
@@ -158,7 +158,7 @@ class LogDemo(Demo[LogStatus]):
         create_store(self.cluster, NEWCOMER, self.folder / NEWCOMER)
         self.tell(f"{NEWCOMER} starts with an empty disk, to replace {old}")
         await self.nodes[NEWCOMER].start()
-        await change_members(self.cluster, PATIENCE, add=[NEWCOMER], remove=[old])
+        await change_members(self.cluster, TIMEOUT, add=[NEWCOMER], remove=[old])
         self.replaced = old
         await until(lambda: self._has_caught_up(NEWCOMER))
         snapshot = self.statuses[NEWCOMER].snapshot_below

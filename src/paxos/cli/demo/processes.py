@@ -31,10 +31,10 @@ from paxos.runtime import (
 from paxos.runtime._net.log_protocol import LogStatus
 from paxos.runtime.protocol import Status
 
-PATIENCE = 200.0
+TIMEOUT = 200.0
 """Seconds until a demo has failed. It takes a few, and many on a busy machine."""
 
-START_PATIENCE = 60.0
+START_TIMEOUT = 60.0
 """Seconds until a process must answer. It takes one, and many on a busy machine."""
 
 POLL = 0.05
@@ -74,7 +74,7 @@ class NodeProcess:
                 stderr=log,
             )
         try:
-            async with asyncio.timeout(START_PATIENCE):
+            async with asyncio.timeout(START_TIMEOUT):
                 while not await self._answers():
                     if not self.is_running:
                         raise FaultError(f"{self.node_id} ended while starting: see {log_file}")
@@ -195,7 +195,7 @@ class Demo(ABC, Generic[S]):
     async def play(self) -> None:
         """Play the demo from the first start to the last stop. Raises `FaultError`."""
         try:
-            async with asyncio.timeout(PATIENCE), asyncio.TaskGroup() as tasks:
+            async with asyncio.timeout(TIMEOUT), asyncio.TaskGroup() as tasks:
                 watching = [tasks.create_task(each) for each in self.watchers()]
                 await self.script(tasks)
                 for task in watching:
@@ -204,7 +204,7 @@ class Demo(ABC, Generic[S]):
                     self.exit_codes[name] = await self.nodes[name].end(signal.SIGTERM)
                 self.tell("has stopped all nodes (SIGTERM)")
         except TimeoutError:
-            raise FaultError(f"the demo did not end within {PATIENCE:g} seconds") from None
+            raise FaultError(f"the demo did not end within {TIMEOUT:g} seconds") from None
         except ExceptionGroup as group:
             first: Any = group
             while hasattr(first, "exceptions"):  # tasks of tasks

@@ -20,7 +20,7 @@ WIDER = 130
 LETTER = 26
 """The height of a message."""
 
-MOST_STAMPS = 6
+MAX_STAMPS = 6
 """How many older messages a node shows."""
 
 NEXT_LETTER = ".letter .open:enabled"
@@ -66,9 +66,9 @@ def node(run: Recording, at: int, name: str, row: int, wanted: frozenset[int]) -
     """Return the row of a node. The messages in `wanted` stand out."""
     view = run.beats[at].nodes[name]
     older, newest = _messages_to(run, at, name, row)
-    hidden = len(older) - MOST_STAMPS
+    hidden = len(older) - MAX_STAMPS
     stamps = el(
-        "li", [_stamp(run, each, at) for each in older[-MOST_STAMPS:]], f"+{hidden}" * (hidden > 0)
+        "li", [_stamp(run, each, at) for each in older[-MAX_STAMPS:]], f"+{hidden}" * (hidden > 0)
     )
     letters = [_letter(run, each, at, is_wanted=each.id in wanted) for each in newest]
     post = el(

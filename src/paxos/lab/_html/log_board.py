@@ -11,16 +11,16 @@ from paxos.lab._model.recording import Recording
 from paxos.lab._model.tally import Candidate
 from paxos.lab._model.view import LogView, SlotView
 
-MOST_SLOTS = 6
-MOST_BALLOTS = 3
+MAX_SLOTS = 6
+MAX_BALLOTS = 3
 
 
 def slots_at(run: Recording, at: int) -> range:
     """Return the slots that the page shows: the newest that anybody knows of."""
     nodes = run.beats[at].nodes.values()
     ends = [cell.slot + 1 for view in nodes for cell in view.cells]
-    end = max([MOST_SLOTS, *ends, *(view.below for view in nodes)])
-    return range(end - MOST_SLOTS, end)
+    end = max([MAX_SLOTS, *ends, *(view.below for view in nodes)])
+    return range(end - MAX_SLOTS, end)
 
 
 def log_card(run: Recording, at: int, view: LogView, name: str) -> list[Child]:
@@ -85,7 +85,7 @@ def slots_table(run: Recording, at: int) -> Html:
     """Return who voted in which slot: a row for each ballot, and below them what is chosen."""
     slots, tally = slots_at(run, at), run.tally
     shown = [each for each, first in tally.proposed.items() if first <= at and each.slot in slots]
-    ballots = list(dict.fromkeys(each.id for each in sorted(shown)))[-MOST_BALLOTS:]
+    ballots = list(dict.fromkeys(each.id for each in sorted(shown)))[-MAX_BALLOTS:]
     heads = [el("th", f"slot {slot}") for slot in slots]
     rows: list[Html] = []
     for ballot in ballots:

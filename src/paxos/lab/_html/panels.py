@@ -37,7 +37,7 @@ LAWS_OF_A_LOG = {
     "reads-are-fresh": "Reads are fresh",
 }
 
-MOST_BALLOTS = 4
+MAX_BALLOTS = 4
 
 
 def below(run: Recording, at: int, *, is_secret: bool, is_first: bool) -> Html:
@@ -57,7 +57,7 @@ def below(run: Recording, at: int, *, is_secret: bool, is_first: bool) -> Html:
 def _votes(run: Recording, at: int) -> Html:
     """Return who voted in each ballot, who still may, and what can come of it."""
     begun = [ballot for ballot, first in run.tally.ballots.items() if first <= at]
-    rows = [_ballot(run, at, ballot) for ballot in begun[-MOST_BALLOTS:]]
+    rows = [_ballot(run, at, ballot) for ballot in begun[-MAX_BALLOTS:]]
     heading = el("h3", "Votes ", el("small", "seen from above: no computer sees this"))
     table: Child = [el("table", rows), LEGEND] if rows else "No ballot yet."
     return el("section", heading, table, cls="ballots")

@@ -40,13 +40,13 @@ from paxos.proof.scenario.happenings import (
     Broke,
     Commanded,
     Crashed,
-    Happening,
     Heard,
     Left,
     Lost,
     Question,
     Replied,
     Told,
+    TraceEvent,
 )
 from paxos.proof.scenario.opening import parse_opening
 from paxos.proof.scenario.words import says, text_of_envelope
@@ -364,7 +364,7 @@ class Recording:
             self._copied_at = many
             self._copies.append(copy(self))
 
-    def _track_clients(self, happenings: Iterable[Happening], at: int) -> None:
+    def _track_clients(self, happenings: Iterable[TraceEvent], at: int) -> None:
         """Note which clients have no answer, and what is broken."""
         for each in happenings:
             if isinstance(each, Told):
@@ -430,7 +430,7 @@ class Recording:
         return quorums
 
     def _facts(
-        self, happenings: Sequence[Happening], nodes: Mapping[str, Any], chosen: Choice | None
+        self, happenings: Sequence[TraceEvent], nodes: Mapping[str, Any], chosen: Choice | None
     ) -> StepFacts:
         """Gather what the caption of a step needs to know."""
         before = self.beats[-1].nodes
@@ -446,7 +446,7 @@ class Recording:
             unanswered=self.asked_of(facts.node_id),
         )
 
-    def _joins(self, happenings: Sequence[Happening]) -> int:
+    def _joins(self, happenings: Sequence[TraceEvent]) -> int:
         """Return the highest rank with which this step joins the beat before.
 
         What a node says to itself needs no click, unless it decides something.
@@ -510,7 +510,7 @@ class Recording:
             self.words.setdefault(told.mark.partition(" ")[0], self.last)
         return self.last
 
-    def _is_news(self, happenings: Sequence[Happening]) -> bool:
+    def _is_news(self, happenings: Sequence[TraceEvent]) -> bool:
         """Whether this step is more than a repetition. Without timers, nothing is repeated."""
         first = happenings[0]
         is_by_itself = isinstance(first, Commanded) and isinstance(first.command, BY_ITSELF)
@@ -520,7 +520,7 @@ class Recording:
         is_answered = any(isinstance(each, Replied) for each in happenings)
         return is_answered or not all(isinstance(each.message, CHATTER) for each in new)
 
-    def _track_messages(self, happenings: Iterable[Happening], at: int) -> None:
+    def _track_messages(self, happenings: Iterable[TraceEvent], at: int) -> None:
         """Follow the messages."""
         for each in happenings:
             if not isinstance(each, Left | Arrived | Lost):
@@ -575,6 +575,6 @@ def _why_impossible(line: str, error: MisuseError) -> str:
     return why
 
 
-def _left(happenings: Iterable[Happening]) -> set[Envelope[Any]]:
+def _left(happenings: Iterable[TraceEvent]) -> set[Envelope[Any]]:
     """Return the messages that left in a step."""
     return {each.envelope for each in happenings if isinstance(each, Left)}

@@ -40,8 +40,8 @@ WITHOUT_EFFECT = (
 A_QUESTION = 8_000
 """How many states one question explores: a tenth of a second's work."""
 
-MOST_STATES = 400_000
-MOST_KEPT = 2
+MAX_STATES = 400_000
+MAX_KEPT = 2
 
 
 class FailureSearch:
@@ -75,7 +75,7 @@ class FailureSearch:
 
     def go_on(self) -> None:
         """Search for a while."""
-        self.is_over = next(self._parts, self) is self or self._search.progress.states > MOST_STATES
+        self.is_over = next(self._parts, self) is self or self._search.progress.states > MAX_STATES
 
     @property
     def failure(self) -> Counterexample | None:
@@ -122,6 +122,6 @@ def search_at(place: tuple[str, int], run: Recording) -> FailureSearch:
     """Return the search that began at this place, or begin one."""
     if place not in _kept:
         _kept[place] = FailureSearch(run, place[1])
-        while len(_kept) > MOST_KEPT:
+        while len(_kept) > MAX_KEPT:
             _kept.popitem(last=False)
     return _kept[place]

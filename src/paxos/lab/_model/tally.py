@@ -13,7 +13,7 @@ from paxos.log.messages import AcceptedIn, AcceptIn
 from paxos.messages import NOTHING_ACCEPTED, Accept, Accepted, ProposalID
 from paxos.proof.scenario.cluster import FIRST_INCARNATION
 from paxos.proof.scenario.diagram.chart import ballot_of
-from paxos.proof.scenario.happenings import Happening, Left
+from paxos.proof.scenario.happenings import Left, TraceEvent
 from paxos.quorum import Quorums
 
 
@@ -82,7 +82,7 @@ class VoteCount:
                 setattr(count, name, value.copy() if isinstance(value, dict) else value)
         return count
 
-    def new_votes(self, happenings: Iterable[Happening], disks: Mapping[str, Any]) -> list[Vote]:
+    def new_votes(self, happenings: Iterable[TraceEvent], disks: Mapping[str, Any]) -> list[Vote]:
         """Return the votes that were sent, or are found on these disks, for the first time."""
         found: dict[Vote, None] = {}
         for each in happenings:
@@ -125,7 +125,7 @@ class VoteCount:
         voters = self._voters.get(candidate, ())
         return [voter for voter in voters if self.votes.get(Vote(candidate, voter), at + 1) <= at]
 
-    def note(self, happenings: Iterable[Happening], votes: Iterable[Vote], at: int) -> None:
+    def note(self, happenings: Iterable[TraceEvent], votes: Iterable[Vote], at: int) -> None:
         """Note the beat of new ballots, proposals and votes."""
         for each in happenings:
             if isinstance(each, Left) and type(each.envelope.message).__name__ in BEGIN:

@@ -41,12 +41,12 @@ from paxos.proof.scenario.happenings import (
     Arrived,
     Broke,
     Commanded,
-    Happening,
     Left,
     Restarted,
     SaveBegan,
     StayedDown,
     Told,
+    TraceEvent,
 )
 from paxos.proof.scenario.invariants import DURABLE_FIRST, INVARIANTS, NO_CONFLICT
 from paxos.proof.sim.claims import OF_A_LOG
@@ -69,7 +69,7 @@ class Caption(NamedTuple):
 class StepFacts:
     """One step, with the nodes before and after it."""
 
-    happenings: Sequence[Happening]
+    happenings: Sequence[TraceEvent]
     before: Mapping[str, Any]
     after: Mapping[str, Any]
     cluster: ClusterModel | LogCluster

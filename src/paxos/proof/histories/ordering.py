@@ -45,7 +45,7 @@ Watch = Callable[[int], str | None]
 
 WATCH_EVERY = 512
 
-PATIENCE = 1_000
+MAX_FRUITLESS_STEPS = 1_000
 """After this many configurations without progress, a search has lost its way."""
 
 
@@ -72,7 +72,7 @@ def order(
     """
     search = _Search(model, operations)
     return (
-        search.run(max_states, PATIENCE, watch)
+        search.run(max_states, MAX_FRUITLESS_STEPS, watch)
         or _order_around_refusals(search, operations, max_states - len(search.seen), watch)
         or search.run(max_states, max_states, watch)
         or Ordering(None, states=max_states, stopped=f"{max_states:,} states seen")

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from paxos.engine.bootstrap import Founder, Founding
+from paxos.engine.bootstrap import Bootstrapper, Founding
 
 
-class VotesUnjoined(Founder):
+class VotesUnjoined(Bootstrapper):
     """Votes as soon as all others have said that nothing has begun there."""
 
     def _has_begun(self, founding: Founding) -> bool:

@@ -32,24 +32,24 @@ class Values(dict[K, V]):
         return Values(self)
 
 
-class Happening(Immutable):
+class TraceEvent(Immutable):
     """An event of a run."""
 
 
-class AtNode(Happening):
+class AtNode(TraceEvent):
     """An event at one node."""
 
     node_id: str
 
 
-class Commanded(Happening):
+class Commanded(TraceEvent):
     """A command begins. The happenings up to the next one are its consequences."""
 
     command: object
     """A primitive command of `paxos.proof.scenario.commands`; `str` returns its line."""
 
 
-class TimePassed(Happening):
+class TimePassed(TraceEvent):
     """Virtual time has reached this instant."""
 
     now: float
@@ -68,7 +68,7 @@ class Ticked(AtNode):
     """The time on the node's own clock (seconds)."""
 
 
-class Left(Happening):
+class Left(TraceEvent):
     """A message leaves its sender. From now on, it can arrive any number of times, or never."""
 
     envelope: Envelope[Message[str]]
@@ -77,13 +77,13 @@ class Left(Happening):
     """The contents of its sender's stable storage at that instant. None if they were not read."""
 
 
-class Arrived(Happening):
+class Arrived(TraceEvent):
     """A message is handled by its recipient."""
 
     envelope: Envelope[Message[str]]
 
 
-class Lost(Happening):
+class Lost(TraceEvent):
     """The network drops a message that has left."""
 
     envelope: Envelope[Message[str]]
@@ -126,13 +126,13 @@ class Question(Immutable, Generic[C], eq=False):
     call: C
 
 
-class Heard(Happening, Generic[C], gc=True):
+class Heard(TraceEvent, Generic[C], gc=True):
     """A node receives a call."""
 
     question: Question[C]
 
 
-class Replied(Happening, Generic[C, R], gc=True):
+class Replied(TraceEvent, Generic[C, R], gc=True):
     """A node replies to a call."""
 
     question: Question[C]
@@ -178,7 +178,7 @@ class StayedDown(AtNode):
     error: FaultError
 
 
-class Broke(Happening):
+class Broke(TraceEvent):
     """An invariant no longer holds. The judge reports this after its cause."""
 
     invariant: str
@@ -194,11 +194,11 @@ class Narrator:
         self._begun: dict[str, str] = {}
         """The state on its way to each node's disk, in words."""
 
-        self._noted: list[Happening] = []
-        self._latest: list[Happening] = []
+        self._noted: list[TraceEvent] = []
+        self._latest: list[TraceEvent] = []
         self._old_news: set[tuple[type, object]] = set()
 
-    def __call__(self, happening: Happening) -> None:
+    def __call__(self, happening: TraceEvent) -> None:
         """Note an event."""
         self._noted.append(happening)
         if isinstance(happening, SaveBegan | SaveEnded | SaveFailed):
@@ -240,7 +240,7 @@ class Narrator:
         self._on_disk[node_id] = happening.state
         return f"{node_id} {'saves' if ends_at_once else 'has saved'}: {what}"
 
-    def _line(self, happening: Happening) -> str | None:
+    def _line(self, happening: TraceEvent) -> str | None:
         match happening:
             case Left(envelope):
                 return text_of_envelope(envelope)
@@ -272,7 +272,7 @@ class Narrator:
         return f"the disk of {node_id} is lost, and a new one is made"
 
 
-def _news(happening: Happening) -> tuple[type, object] | None:
+def _news(happening: TraceEvent) -> tuple[type, object] | None:
     """Return the part of an event that is new the first time. None if it is never news."""
     match happening:
         case Left(envelope) | Arrived(envelope) | Lost(envelope):

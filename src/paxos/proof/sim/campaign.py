@@ -34,7 +34,7 @@ from paxos.proof.sim.claims import OF_A_LOG, OF_ONE_DECISION
 from paxos.proof.sim.faults import ALL_FAULTS, LOG_FAULTS, Fault, format_faults, parse_faults
 from paxos.proof.sim.log.plan import LogWish
 from paxos.proof.sim.outcome import RunOutcome, simulate
-from paxos.proof.sim.swarm import Wish
+from paxos.proof.sim.swarm import SimOptions
 
 VERSION = 2
 """The version of the questions and answers below."""
@@ -42,17 +42,17 @@ VERSION = 2
 CHUNK = 25
 """How many seeds a worker gets at once: half a second of work, so that progress shows."""
 
-MOST_FAILURES = 1000
+MAX_FAILURES = 1000
 """How many failures are kept. With more, nobody would read on."""
 
-DASK_PATIENCE = 10.0
+DASK_TIMEOUT = 10.0
 """How many seconds to wait for a Dask scheduler, and then for its first worker."""
 
 LONGEST_SENTENCE = 500
 """The longest sentence in characters."""
 
 
-def sometimes_of(wish: Wish) -> tuple[tuple[str, str], ...]:
+def sometimes_of(wish: SimOptions) -> tuple[tuple[str, str], ...]:
     """Return the "sometimes" of each invariant, with its ID."""
     claims = OF_A_LOG if isinstance(wish, LogWish) else (*INVARIANTS, *OF_ONE_DECISION)
     return tuple((claim.id, claim.sometimes) for claim in claims)
@@ -70,7 +70,7 @@ def wish_for(
     kind: str | None,
     breaks: str | None,
     own: str | None = None,
-) -> Wish:
+) -> SimOptions:
     """Make a wish of these options. Raises `MisuseError` for an unknown one.
 
     `own` names classes to run in place of ours, as `my.py:MyAcceptor`.
@@ -80,7 +80,7 @@ def wish_for(
         breaks = adopt(own, PARTS.get(kind, WITH_HEARTBEATS))
     if kind == "log":
         return LogWish(fewest, most, wanted, breaks=breaks, own=own)
-    return Wish(fewest, most, wanted, kind, breaks, own)
+    return SimOptions(fewest, most, wanted, kind, breaks, own)
 
 
 class WorkerQuestion(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -138,7 +138,7 @@ class Tally(msgspec.Struct, forbid_unknown_fields=True):
         for name, windows in other.slowest.items():
             self.slowest[name] = max(windows, self.slowest.get(name, 0.0))
         failures = sorted([*self.failures, *other.failures], key=lambda failure: failure.seed)
-        self.failures = failures[:MOST_FAILURES]
+        self.failures = failures[:MAX_FAILURES]
         self.reached = Counter(self.reached) + Counter(other.reached)
         self.happened = Counter(self.happened) + Counter(other.happened)
         self.undecided += other.undecided
@@ -147,7 +147,7 @@ class Tally(msgspec.Struct, forbid_unknown_fields=True):
 class Summary(Tally, kw_only=True):
     """The results of a campaign so far."""
 
-    wish: Wish
+    wish: SimOptions
     interrupted: bool = False
     lost: str | None = None
     """Why the workers were lost before the end."""
@@ -164,7 +164,7 @@ class Summary(Tally, kw_only=True):
 
 
 def run_campaign(
-    wish: Wish,
+    wish: SimOptions,
     seeds: range,
     executor: Executor,
     *,
@@ -240,12 +240,12 @@ def dask_workers(address: str) -> Generator[tuple[Executor, int]]:
             "Dask is not installed: pip install 'plain-paxos[dask]', on the workers too"
         ) from error
     try:
-        client = distributed.Client(address, timeout=DASK_PATIENCE, set_as_default=False)
+        client = distributed.Client(address, timeout=DASK_TIMEOUT, set_as_default=False)
     except (OSError, TimeoutError, ValueError) as error:
         raise FaultError(f"no Dask scheduler answers at {address}: {error}") from error
     with client:
         try:
-            client.wait_for_workers(1, timeout=DASK_PATIENCE)
+            client.wait_for_workers(1, timeout=DASK_TIMEOUT)
         except TimeoutError as error:
             raise FaultError(
                 f"the scheduler at {address} has no workers: start some by `dask worker {address}`"
@@ -261,7 +261,7 @@ def dask_workers(address: str) -> Generator[tuple[Executor, int]]:
 def _close_without_workers(client: Any, ended: Event) -> None:
     """Close a Dask client when no worker is left, because Dask would wait for new ones for ever."""
     with suppress(OSError, RuntimeError):  # the scheduler has gone, too
-        while not ended.wait(DASK_PATIENCE):
+        while not ended.wait(DASK_TIMEOUT):
             if not client.nthreads():
                 client.close()
                 return
@@ -305,7 +305,7 @@ def _counts(seed: int, outcome: RunOutcome) -> Tally:
     )
 
 
-def _questions(wish: Wish, seeds: range) -> Generator[str]:
+def _questions(wish: SimOptions, seeds: range) -> Generator[str]:
     for first in seeds[::CHUNK]:
         count = min(CHUNK, seeds.stop - first)
         question = WorkerQuestion(

@@ -28,19 +28,19 @@ from paxos.proof.sim.log.plan import LogPlan, LogWish, draw_log_plan
 from paxos.proof.sim.outcome import simulate
 from paxos.proof.sim.player import play
 from paxos.proof.sim.subject import subject_of
-from paxos.proof.sim.swarm import Wish
+from paxos.proof.sim.swarm import SimOptions
 
-MOST_REPLAYS = 6000
+MAX_REPLAYS = 6000
 """The most replays for one failure: some ten seconds. The result is the shortest run by then."""
 
-MOST_RUNS = 60
+MAX_RUNS = 60
 """The most runs to shorten a failure that depends on timing."""
 
 WIDTH = 98
 """The width of a scenario's comments in columns, without the mark."""
 
 
-def replay_line(seed: int, wish: Wish) -> str:
+def replay_line(seed: int, wish: SimOptions) -> str:
     """Return the command that repeats this seed exactly."""
     words = ["paxos", "sim", "--seed", str(seed), "--nodes", f"{wish.fewest}..{wish.most}"]
     words += ["--faults", format_faults(wish.faults, known_faults(wish.kind))]
@@ -71,7 +71,7 @@ class Finding:
     """The scenario file, with the output of its commands."""
 
 
-def find(seed: int, wish: Wish, replays: int = MOST_REPLAYS) -> Finding:
+def find(seed: int, wish: SimOptions, replays: int = MAX_REPLAYS) -> Finding:
     """Repeat a failing seed, and shorten its run. Raises `MisuseError` if it does not fail."""
     outcome = simulate(seed, wish)
     broken, cluster, commands = outcome.broken, outcome.plan.cluster, outcome.commands
@@ -99,7 +99,7 @@ def find(seed: int, wish: Wish, replays: int = MOST_REPLAYS) -> Finding:
 def _find_parts(wish: LogWish, failure: Failure, plan: LogPlan) -> Finding:
     """Leave out faults that a log's failure does not need, if it depends on timing."""
     kept = tuple(range(1, len(plan.parts) + 1)) if wish.parts is None else wish.parts
-    was, size, runs = len(kept), len(kept), MOST_RUNS
+    was, size, runs = len(kept), len(kept), MAX_RUNS
     while size:
         for first in range(len(kept) - size, -size, -size):
             fewer = kept[: max(first, 0)] + kept[first + size :]
@@ -158,7 +158,7 @@ def replay(
     return None
 
 
-def shrink(case: Case, replays: int = MOST_REPLAYS) -> Case:
+def shrink(case: Case, replays: int = MAX_REPLAYS) -> Case:
     """Return the shortest case found that breaks the same invariant, within `replays`."""
     return _Shrinker(case, replays).shrink()
 

@@ -10,7 +10,7 @@ from collections import defaultdict
 from collections.abc import Callable
 
 from paxos.proof.scenario.commands import Instruction
-from paxos.proof.scenario.happenings import Happening
+from paxos.proof.scenario.happenings import TraceEvent
 from paxos.proof.sim.claims import Verdicts
 from paxos.proof.sim.stage import Stage
 from paxos.proof.sim.subject import Subject
@@ -25,7 +25,7 @@ class JudgedStage(Stage):
         subject: Subject,
         verdicts: Verdicts,
         *others: Handlers,
-        listen: Callable[[Happening], object] | None = None,
+        listen: Callable[[TraceEvent], object] | None = None,
     ) -> None:
         """`listen` gets all events, before everybody else."""
         self._verdicts = verdicts
@@ -39,7 +39,7 @@ class JudgedStage(Stage):
                 self._watchers[kind].append(handler)
         super().__init__(subject.nodes, self._report)
 
-    def _report(self, happening: Happening) -> None:
+    def _report(self, happening: TraceEvent) -> None:
         if self._listen is not None:
             self._listen(happening)
         for watcher in self._watchers[type(happening)]:

@@ -12,14 +12,14 @@ from paxos.proof.histories.linearizability import check_history
 from paxos.proof.histories.sequential import MODELS
 from paxos.proof.rules.breakage import UNBROKEN, Breakage
 from paxos.proof.scenario.commands import Instruction
-from paxos.proof.scenario.happenings import Broke, Happening
+from paxos.proof.scenario.happenings import Broke, TraceEvent
 from paxos.proof.sim.claims import LINEARIZABLE, TALK_ENDS, surprise
 from paxos.proof.sim.decision.application import Application
 from paxos.proof.sim.faults import Fault
-from paxos.proof.sim.log.life import LogLife
+from paxos.proof.sim.log.life import LogWorkload
 from paxos.proof.sim.log.plan import LogWish, draw_log_plan
 from paxos.proof.sim.run import Run
-from paxos.proof.sim.swarm import Wish, draw_plan
+from paxos.proof.sim.swarm import SimOptions, draw_plan
 
 
 @dataclass(frozen=True)
@@ -61,26 +61,26 @@ class RunOutcome:
     """Whether the history could not be checked, because the search was too long."""
 
 
-MOST_STATES = 20_000
+MAX_STATES = 20_000
 """The longest search for an order of one key's operations: one second. Beyond it, the result is
 unknown."""
 
 
 def simulate(
     seed: int,
-    wish: Wish,
-    listen: Callable[[Happening], object] | None = None,
+    wish: SimOptions,
+    listen: Callable[[TraceEvent], object] | None = None,
     mutants: Breakage = UNBROKEN,
 ) -> RunOutcome:
     """Run one seed: the same outcome each time.
 
     `listen` gets all events. All nodes of a log use the `mutants`.
     """
-    life: Application | LogLife
+    life: Application | LogWorkload
     if isinstance(wish, LogWish):
         log_plan = draw_log_plan(seed, wish, mutants)
         run = Run(log_plan)
-        life = LogLife(run, log_plan)
+        life = LogWorkload(run, log_plan)
     else:
         plan = draw_plan(seed, wish)
         run = Run(plan)
@@ -90,13 +90,13 @@ def simulate(
         run.begin(life, listen)
         run.time.go_on(run.plan.lasts)
         if not broken:
-            life.demand_progress()
+            life.check_progress()
     except Exception as error:  # noqa: BLE001 - the test is that nothing else is raised
         broken.append(surprise(error))
     if run.stage.effects > 1000:
         run.verdicts.reach(TALK_ENDS)
-    histories: Mapping[str, list[Event]] = life.histories if isinstance(life, LogLife) else {}
-    undecided = isinstance(life, LogLife) and not broken and _is_undecided(life)
+    histories: Mapping[str, list[Event]] = life.histories if isinstance(life, LogWorkload) else {}
+    undecided = isinstance(life, LogWorkload) and not broken and _is_undecided(life)
     return RunOutcome(
         plan=run.plan,
         commands=tuple(run.commands),
@@ -107,21 +107,21 @@ def simulate(
         took=run.took,
         events=tuple(histories.get("kv", ())),
         histories={model: tuple(events) for model, events in histories.items() if events},
-        slots=life.members.judge.witness.chosen_below if isinstance(life, LogLife) else None,
+        slots=life.members.judge.witness.chosen_below if isinstance(life, LogWorkload) else None,
         undecided=undecided,
     )
 
 
-def _is_undecided(life: LogLife) -> bool:
+def _is_undecided(life: LogWorkload) -> bool:
     """Check the clients' histories; return whether a result is unknown."""
     undecided = [_judge(life, model, events) for model, events in life.histories.items()]
     return any(undecided)
 
 
-def _judge(life: LogLife, model: str, events: list[Event]) -> bool:
+def _judge(life: LogWorkload, model: str, events: list[Event]) -> bool:
     if any(event.type == "info" for event in events):
         life.run.verdicts.reach(LINEARIZABLE)
-    found = check_history(history_of(events), MODELS[model](), MOST_STATES)
+    found = check_history(history_of(events), MODELS[model](), MAX_STATES)
     if found.linearizable is False:
         key, conflict = found.failing[0], found.conflict
         operations = () if conflict is None else conflict.operations

@@ -22,7 +22,7 @@ from paxos.errors import MisuseError
 from paxos.proof.scenario import commands
 from paxos.proof.scenario.cluster import ClusterModel
 from paxos.proof.scenario.commands import Instruction, Link
-from paxos.proof.scenario.happenings import AnyEnvelope, Arrived, Broke, Happening, Left, Lost
+from paxos.proof.scenario.happenings import AnyEnvelope, Arrived, Broke, Left, Lost, TraceEvent
 from paxos.proof.scenario.opening import parse_opening
 from paxos.proof.scenario.transcript import Block, Line, numbered, parse, render, rewrite
 from paxos.proof.sim.claims import Verdicts, surprise
@@ -32,10 +32,10 @@ from paxos.proof.sim.log.cluster import LogCluster
 from paxos.proof.sim.server import Server
 from paxos.proof.sim.subject import subject_of
 
-MOST_STEPS = 10_000
+MAX_STEPS = 10_000
 """The most steps of one `run`. A cluster that is still busy then never stops."""
 
-MOST_LISTED = 12
+MAX_LISTED = 12
 """How many messages an error lists."""
 
 
@@ -43,7 +43,7 @@ class PlayedStep(NamedTuple):
     """One command, and what came of it. A lost message is a step, too."""
 
     line: str
-    happenings: list[Happening]
+    happenings: list[TraceEvent]
 
 
 class Broken(Broke):
@@ -95,7 +95,7 @@ class Player:
         self.commands: list[Instruction] = []
         """The primitive commands so far."""
 
-        self.happenings: list[Happening] = []
+        self.happenings: list[TraceEvent] = []
         self.broken: list[Broken] = []
         self.has_failed = False
         """Whether a node has raised an error that is not the library's own."""
@@ -206,14 +206,14 @@ class Player:
             return self._stage.nodes.find(named)
         except MisuseError as error:
             there = list(dict.fromkeys(map(self._name, self._undelivered))) or ["nothing"]
-            listed = ", ".join(there[:MOST_LISTED]) + (", ..." if len(there) > MOST_LISTED else "")
+            listed = ", ".join(there[:MAX_LISTED]) + (", ..." if len(there) > MAX_LISTED else "")
             raise MisuseError(f"{error}. Not delivered yet: {listed}") from error
 
     def _name(self, envelope: AnyEnvelope) -> str:
         """Name a message as in commands: `A>B prepare 1.A`, or `A>B AcceptIn` in a log."""
         return str(self.delivery_of(envelope)).partition(" ")[2]
 
-    def _watch(self, happening: Happening) -> None:
+    def _watch(self, happening: TraceEvent) -> None:
         self.happenings.append(happening)
         self._narrator(happening)
         match happening:
@@ -359,8 +359,8 @@ class _Journal:
     def add(self, lines: list[str], *, is_new: bool) -> None:
         """Add a step."""
         self._steps += 1
-        if self._steps > MOST_STEPS:
-            raise MisuseError(f"it is not quiet after {MOST_STEPS} steps: run for a shorter time")
+        if self._steps > MAX_STEPS:
+            raise MisuseError(f"it is not quiet after {MAX_STEPS} steps: run for a shorter time")
         if not is_new:
             self._old += 1
             return

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple, Protocol, TypeAlias
 from paxos.engine.events import AnyJob
 from paxos.log.slots import LogState
 from paxos.node import DurableState
-from paxos.proof.scenario.happenings import Happening
+from paxos.proof.scenario.happenings import TraceEvent
 from paxos.service import ClientService, Save
 
 State: TypeAlias = DurableState[str] | LogState[bytes]
@@ -38,7 +38,7 @@ class Memory(Protocol):
         """Save a state, or do a job. Raises `FaultError` if the disk fails."""
         ...
 
-    def start(self, now: float, tell: Callable[[Happening], object], /) -> Serving:
+    def start(self, now: float, tell: Callable[[TraceEvent], object], /) -> Serving:
         """Start the node, at this instant on its own clock. `tell` gets what it does inside."""
         ...
 

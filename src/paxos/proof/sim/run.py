@@ -4,7 +4,7 @@ A run changes its stage only by the primitive commands of scenarios, and records
 run *is* a scenario: playing `Run.commands` on another stage gives the same events. All instants are
 multiples of a microsecond, so that their text is short and exact.
 
-Clusters for one decision and for a log share this loop. `Application` and `LogLife` add what only
+Clusters for one decision and for a log share this loop. `Application` and `LogWorkload` add what only
 one of them has.
 """
 
@@ -19,7 +19,7 @@ from paxos.engine.events import Restore
 from paxos.errors import MisuseError
 from paxos.proof.scenario import commands, happenings
 from paxos.proof.scenario.commands import Instruction
-from paxos.proof.scenario.happenings import AnyEnvelope, Happening
+from paxos.proof.scenario.happenings import AnyEnvelope, TraceEvent
 from paxos.proof.sim.claims import TALK_ENDS, Verdicts
 from paxos.proof.sim.faults import CRASHES, FAILURES, Fault
 from paxos.proof.sim.judge import JudgedStage
@@ -52,7 +52,7 @@ class Life(Protocol):
         ...
 
 
-MOST_EFFECTS = 200_000
+MAX_EFFECTS = 200_000
 """The most events of one run. Of four thousand seeds of one decision, the busiest run had 8,588."""
 
 LATE = (0.0, 0.0, 0.0002, 0.002)
@@ -98,7 +98,7 @@ class Run:
 
         self._life: Life
 
-    def begin(self, life: Life, listen: Callable[[Happening], object] | None = None) -> None:
+    def begin(self, life: Life, listen: Callable[[TraceEvent], object] | None = None) -> None:
         """Start all nodes, and put the plan of the first phase on the agenda.
 
         `listen` gets all events.
@@ -132,8 +132,8 @@ class Run:
         self._set_alarm()
 
     def _is_over(self) -> bool:
-        if self.stage.effects > MOST_EFFECTS:
-            self.verdicts.find(TALK_ENDS, f"{MOST_EFFECTS} effects, and no end")
+        if self.stage.effects > MAX_EFFECTS:
+            self.verdicts.find(TALK_ENDS, f"{MAX_EFFECTS} effects, and no end")
         return bool(self.verdicts.broken)
 
     def heal(self, down: Sequence[str] = ()) -> None:

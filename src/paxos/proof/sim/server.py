@@ -23,7 +23,7 @@ from paxos.proof.rules.breakage import Perform
 from paxos.proof.scenario import happenings
 from paxos.proof.scenario.cluster import ClusterModel
 from paxos.proof.scenario.commands import Ending, Instruction
-from paxos.proof.scenario.happenings import AnyEnvelope, AnyState, Happening
+from paxos.proof.scenario.happenings import AnyEnvelope, AnyState, TraceEvent
 from paxos.proof.sim.clock import Clock
 from paxos.proof.sim.disk_state import (
     SECTOR_BYTES,
@@ -95,7 +95,7 @@ class Surroundings:
 
     nodes: Nodes
     perform: Perform
-    watch: Callable[[Happening], object]
+    watch: Callable[[TraceEvent], object]
     now: float = 0.0
     """The world's time (seconds)."""
 

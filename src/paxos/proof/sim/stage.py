@@ -18,7 +18,7 @@ from paxos.engine import events as outbox
 from paxos.errors import FaultError, MisuseError
 from paxos.proof.scenario import abstract_time, commands, happenings
 from paxos.proof.scenario.commands import Ending, Instruction, OfNode
-from paxos.proof.scenario.happenings import Happening
+from paxos.proof.scenario.happenings import TraceEvent
 from paxos.proof.sim.log import commands as of_a_log
 from paxos.proof.sim.process import Process
 from paxos.proof.sim.server import Nodes, Server, Surroundings
@@ -29,7 +29,7 @@ KINDS: tuple[type[Instruction], ...] = (*get_args(commands.Command), *get_args(o
 class Stage:
     """A cluster whose nodes have all just started, at the instant 0."""
 
-    def __init__(self, nodes: Nodes, watch: Callable[[Happening], object]) -> None:
+    def __init__(self, nodes: Nodes, watch: Callable[[TraceEvent], object]) -> None:
         """Start every node. `watch` gets all events from then on.
 
         If the cluster's time is abstract, it never passes, and timers fire by `commands.Timer`.
@@ -119,7 +119,7 @@ class Stage:
         self._begin(command).tick()
 
     def _timeout(self, command: commands.Timeout) -> None:
-        self._demand_instants("write timer NODE NAME")
+        self._check_instants("write timer NODE NAME")
         _, process = self._up(command.node_id)
         deadline = process.machine.deadline
         if deadline is None or deadline == math.inf:
@@ -167,7 +167,7 @@ class Stage:
     # Time.
 
     def _at(self, command: commands.At) -> None:
-        self._demand_instants("leave out at")
+        self._check_instants("leave out at")
         if command.seconds < self.now:
             raise MisuseError(f"it is {self.now} already: time never goes back")
         self._watch(happenings.Commanded(command))
@@ -175,7 +175,7 @@ class Stage:
         self._watch(happenings.TimePassed(self.now))
 
     def _clock(self, command: commands.SetClock) -> None:
-        self._demand_instants("leave out clock")
+        self._check_instants("leave out clock")
         server = self.known(command.node_id)
         reading = None if command.ahead is None else self.now + command.ahead
         if server.is_up and reading is not None and reading < server.now():
@@ -185,7 +185,7 @@ class Stage:
             )
         self._begin(command).clock.set(self.now, rate=command.rate, reading=reading)
 
-    def _demand_instants(self, instead: str) -> None:
+    def _check_instants(self, instead: str) -> None:
         if self.cluster.abstract_time:
             raise MisuseError(f"here time is abstract, and no instant has a number: {instead}")
 

@@ -22,7 +22,7 @@ from paxos.proof.sim.log.nodes import LogNodes
 from paxos.proof.sim.log.sentences import LogNarrator, text_of_log_server
 from paxos.proof.sim.server import Nodes, Server
 from paxos.proof.sim.stage import Stage
-from paxos.proof.sim.watchers import Judge, Leaders
+from paxos.proof.sim.watchers import Checker, Leaders
 
 
 @dataclass(frozen=True)
@@ -30,7 +30,7 @@ class Subject:
     """The parts of one kind of cluster."""
 
     nodes: Nodes
-    judge: Callable[[Stage, Leaders, Verdicts], Judge]
+    judge: Callable[[Stage, Leaders, Verdicts], Checker]
     forms: Mapping[str, type[commands.Instruction]]
     """The commands and macros, by their first word."""
 

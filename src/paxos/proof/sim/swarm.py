@@ -32,14 +32,14 @@ from paxos.proof.sim.faults import ALL_FAULTS, CRASHES, CUTS, FAILURES, STORM, W
 WINDOW = Timing().window
 """The liveness window of all simulated clusters."""
 
-MOST_NODES = 15
+MAX_NODES = 15
 """The most nodes. Larger clusters show nothing new, and take long."""
 
 OF_THEIR_OWN = (Fault.OPENING,)
 """Kinds of faults with their own source of randomness, so that they change nothing else in a plan.
 """
 
-MOST_WRITES = 3
+MAX_WRITES = 3
 """The highest write of an opening at which a crash may come. Most openings have one write, and two
 or three if something must be repaired. A higher number means a crash at the end of opening."""
 
@@ -56,7 +56,7 @@ Shares: TypeAlias = Mapping[type, float]
 
 
 @dataclass(frozen=True)
-class Wish:
+class SimOptions:
     """The options of a simulation. Within them, each seed draws its plan."""
 
     fewest: int = 3
@@ -74,8 +74,8 @@ class Wish:
     """The file of the classes that all nodes run in place of ours. `breaks` has their names."""
 
     def __post_init__(self) -> None:
-        if not 1 <= self.fewest <= self.most <= MOST_NODES:
-            raise MisuseError(f"ask for 1 to {MOST_NODES} nodes, fewest first: 3..5 for instance")
+        if not 1 <= self.fewest <= self.most <= MAX_NODES:
+            raise MisuseError(f"ask for 1 to {MAX_NODES} nodes, fewest first: 3..5 for instance")
 
     @property
     def rule(self) -> str | None:
@@ -221,7 +221,7 @@ class Plan(AnyPlan):
     """The healed nodes that are asked for a value at once."""
 
 
-def draw_plan(seed: int, wish: Wish) -> Plan:
+def draw_plan(seed: int, wish: SimOptions) -> Plan:
     """Draw the plan of this seed: always the same for the same wish."""
     cluster = _draw_cluster(dice(seed, "cluster"), seed, wish)
     rng = dice(seed, "faults")
@@ -268,7 +268,7 @@ def dice(seed: int, purpose: str) -> random.Random:
     return random.Random(f"{seed}/{purpose}")  # noqa: S311 - it must be repeatable
 
 
-def _draw_cluster(rng: random.Random, seed: int, wish: Wish) -> ClusterModel:
+def _draw_cluster(rng: random.Random, seed: int, wish: SimOptions) -> ClusterModel:
     total = rng.randint(wish.fewest, wish.most)
     kind = rng.choice(tuple(Kind)) if wish.kind is None else Kind(wish.kind)
     phase1 = phase2 = None
@@ -428,7 +428,7 @@ def draw_crashes_in_openings(
         replace(
             draw_strike(rng, Fault.OPENING, nodes, lasts, (0.0, 0.2, 1.0)),
             ending=rng.choice(tuple(Ending)),
-            write=rng.randint(1, MOST_WRITES),
+            write=rng.randint(1, MAX_WRITES),
         )
         for _ in range(total)
     )

@@ -41,7 +41,7 @@ class _Leading:
     """How much longer than a window its saves may take by now, because they were slow."""
 
 
-class Judge(Protocol):
+class Checker(Protocol):
     """Checks the invariants of one kind of cluster."""
 
     needs_every_byte: bool
@@ -163,7 +163,7 @@ class Leaders:
 class Disks:
     """Watches the disks of one stage."""
 
-    def __init__(self, stage: Stage, judge: Judge, verdicts: claims.Verdicts) -> None:
+    def __init__(self, stage: Stage, judge: Checker, verdicts: claims.Verdicts) -> None:
         self._stage = stage
         self._judge = judge
         self._verdicts = verdicts

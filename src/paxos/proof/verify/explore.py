@@ -148,7 +148,7 @@ def run(new_model: Callable[[], NodeModel], plan: SearchPlan) -> Search:
         search = Search(table, plan.watch, symmetry)
         search.run()
         if symmetry is not None and search.stopped is None:
-            symmetry.demand_no_flaw()
+            symmetry.check_no_flaw()
     except NamesMatterError:  # a mutant may tell names apart
         return run(new_model, replace(plan, symmetry=False))
     return search

@@ -3,7 +3,7 @@
     found = explore_founding(FoundingBounds(lost=2))
     found.states, found.way
 
-It drives `Founder`, which users run. Messages have any age: a founder may act on any combination of
+It drives `Bootstrapper`, which users run. Messages have any age: a founder may act on any combination of
 what the others ever said. So lost, delayed and repeated messages are included, and restarts. A
 crash may come between any two effects: what was not saved has not happened, and what was saved may
 be heard at any later time.
@@ -20,7 +20,7 @@ from functools import cache
 from itertools import product
 from typing import Final, NamedTuple, TypeAlias
 
-from paxos.engine.bootstrap import Answer, Card, Founder, Founding, Voter
+from paxos.engine.bootstrap import Answer, Bootstrapper, BootstrapRecord, Founding, Voter
 from paxos.errors import MisuseError
 from paxos.immutable import Immutable, replace
 from paxos.log.entries import Configuration, Member
@@ -54,7 +54,7 @@ class FoundingResult(Immutable):
 class FounderNode(NamedTuple):
     """A founder."""
 
-    card: Card
+    card: BootstrapRecord
     """The card on its disk."""
 
     votes: bool = False
@@ -95,7 +95,7 @@ Before: TypeAlias = dict[Place, Step | None]
 class FoundingModel:
     """All that can happen to some founders, within bounds."""
 
-    def __init__(self, bounds: FoundingBounds, founder: type[Founder] = Founder) -> None:
+    def __init__(self, bounds: FoundingBounds, founder: type[Bootstrapper] = Bootstrapper) -> None:
         """Take the class that decides: the real one, or a mutant."""
         self._bounds = bounds
         self._founder = founder
@@ -110,7 +110,7 @@ class FoundingModel:
         names = sorted({*founders, *edited})
         files = [founders if name in founders else edited for name in names]
         nodes = tuple(
-            self._number(FounderNode(Card(name, f"{name}0", file)))
+            self._number(FounderNode(BootstrapRecord(name, f"{name}0", file)))
             for name, file in zip(names, files, strict=True)
         )
         return State(nodes), tuple(1 << node for node in nodes)
@@ -181,7 +181,7 @@ class FoundingModel:
             lost = node.lost + 1
             yield (
                 f"{name} loses its disk",
-                FounderNode(Card(name, f"{name}{lost}", node.card.founders), lost=lost),
+                FounderNode(BootstrapRecord(name, f"{name}{lost}", node.card.founders), lost=lost),
             )
         with_old_file = [each for each in nodes if each.card.founders == bounds.founders]
         if bounds.edited and len(with_old_file) == len(bounds.founders) and node in with_old_file:
@@ -189,7 +189,9 @@ class FoundingModel:
             yield f"the file of {name} names {'+'.join(bounds.edited)}", node._replace(card=card)
 
 
-def explore_founding(bounds: FoundingBounds, founder: type[Founder] = Founder) -> FoundingResult:
+def explore_founding(
+    bounds: FoundingBounds, founder: type[Bootstrapper] = Bootstrapper
+) -> FoundingResult:
     """See every place within the bounds, or the first second log."""
     model, before = FoundingModel(bounds, founder), dict[Place, Step | None]()
     for place in places(model, before):
@@ -266,7 +268,7 @@ def disks_in(founding: Founding) -> str:
     return "+".join(each.incarnation for each in founding.configuration.members)
 
 
-def change_in(card: Card) -> str:
+def change_in(card: BootstrapRecord) -> str:
     """Say what a founder has just saved."""
     if card.founding is None:
         return f"goes on to round {card.round}"

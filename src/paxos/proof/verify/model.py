@@ -59,7 +59,7 @@ AnyMachine: TypeAlias = Machine[Node, Disk, Any]
 MAX_COUNT = 63
 """The highest number of ballots, crashes or timeouts that a table can count, in six bits."""
 
-MOST_SAVES = 100
+MAX_SAVES = 100
 """The most persists in one step. The library needs two."""
 
 
@@ -224,7 +224,7 @@ class NodeModel(ABC):
         """
         try:
             effect = self._effect(local, action, at_once=at_once)
-            _demand_hashable(effect)
+            _check_hashable(effect)
         except Exception as error:  # noqa: BLE001 - the search shows it, with the steps before it
             wrong = f"{self.node_of(action)} fails: {text_of_error(error)}"
         else:
@@ -347,7 +347,7 @@ def _input_of(snapshot: State, action: Action) -> tuple[State, Any]:
             raise AssertionError(f"{action} is not an input")
 
 
-def _demand_hashable(effect: Effect | None) -> None:
+def _check_hashable(effect: Effect | None) -> None:
     try:
         hash(effect)
     except TypeError as error:
@@ -376,7 +376,7 @@ class _World(World[Any]):
 
     def save(self, save: Save[Any]) -> bool:
         self._saves += 1
-        if self._saves > MOST_SAVES:
+        if self._saves > MAX_SAVES:
             raise RuntimeError("it saves its state again and again: `is_saved_by` is never true")
         writing = self._model.written(self._machine.snapshot().saved, save.state)
         self.node = self.node._replace(writing=writing, leaving=tuple(save.then_send))

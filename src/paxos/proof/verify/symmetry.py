@@ -9,7 +9,7 @@ messages and facts that name it. The nodes are sorted by their pieces. Where pie
 local states of the other nodes decide: a proposer knows who has promised, and who has not.
 
 Two assumptions are checked: that each message, fact and local state belongs to one piece at most,
-and that the library's classes do not tell names apart (`demand_no_flaw`).
+and that the library's classes do not tell names apart (`check_no_flaw`).
 """
 
 from __future__ import annotations
@@ -207,7 +207,7 @@ class Symmetry:
 
     # The check of the assumptions.
 
-    def demand_no_flaw(self) -> None:
+    def check_no_flaw(self) -> None:
         """Raise `NamesMatterError` if interchangeable names make a difference.
 
         Every step of the search is repeated under other names, and must do the same under those

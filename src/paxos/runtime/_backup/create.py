@@ -28,7 +28,7 @@ from paxos.runtime._backup.format import (
 )
 from paxos.runtime.client import UnreachableError
 from paxos.runtime.cluster_file import Cluster
-from paxos.runtime.log_client import PATIENCE, LogClient
+from paxos.runtime.log_client import DEFAULT_TIMEOUT, LogClient
 from paxos.state_machine.application import StateMachine, UnknownCommandError, name_of
 from paxos.state_machine.replica import Make, Replica
 from paxos.state_machine.sessions import DEFAULT_LIMITS, SessionLimits
@@ -42,10 +42,10 @@ from paxos.store import LogStore, open_log_store
 from paxos.store.anchor import decode_anchor
 from paxos.store.archive import Archive
 
-SNAPSHOT_PATIENCE: Final = 300.0
+SNAPSHOT_TIMEOUT: Final = 300.0
 """How many seconds a node may take for a snapshot by default."""
 
-MOST_COPIES: Final = 10
+MAX_COPIES: Final = 10
 """How often a folder is copied until a copy is whole."""
 
 PIECE_BYTES: Final = 64 << 10
@@ -63,7 +63,7 @@ async def back_up(
     *,
     node_id: str | None = None,
     tls: ssl.SSLContext | None = None,
-    within: float = SNAPSHOT_PATIENCE,
+    within: float = SNAPSHOT_TIMEOUT,
 ) -> LogBackup:
     """Write a backup of a running cluster, which goes on meanwhile.
 
@@ -75,7 +75,7 @@ async def back_up(
         raise MisuseError("this cluster makes one decision: only a log has backups")
     async with LogClient(cluster, tls=tls) as client:
         try:
-            below = await client.ask(APPLIED_BELOW, within=min(within, PATIENCE))
+            below = await client.ask(APPLIED_BELOW, within=min(within, DEFAULT_TIMEOUT))
         except UnknownCommandError as error:
             raise MisuseError(
                 "this cluster runs an older version of the library, which gives no backups: "
@@ -210,13 +210,13 @@ def _copied(folder: Path, beside: Path) -> Generator[LogStore]:
 
     if not (folder / STATE_FILE).is_file():
         raise MisuseError(f"{folder} is not the folder of a node: name one")
-    for attempt in range(1, MOST_COPIES + 1):
+    for attempt in range(1, MAX_COPIES + 1):
         with TemporaryDirectory(dir=beside, prefix=f"{folder.name}.", suffix=".copy") as place:
             try:
                 _copy(folder, Path(place))
                 store = open_log_store(place)
             except (StorageError, FileNotFoundError) as error:
-                if attempt < MOST_COPIES and isinstance(error, (CorruptError, FileNotFoundError)):
+                if attempt < MAX_COPIES and isinstance(error, (CorruptError, FileNotFoundError)):
                     continue
                 reason = str(error).replace(place, str(folder))
                 raise BackupError(f"nothing was written, because {reason}") from error

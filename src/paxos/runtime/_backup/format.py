@@ -46,7 +46,7 @@ _LENGTH: Final = struct.Struct(">I")
 _PART: Final = struct.Struct(">BI")
 """The kind and the length of a part, before its bytes: see `chunks_of`."""
 
-_MOST_END_BYTES: Final = 1 << 16
+_MAX_END_BYTES: Final = 1 << 16
 """The most that may follow the state."""
 
 
@@ -203,7 +203,7 @@ def _read(path: Path, file: IO[bytes]) -> LogBackup:
             "install the version of the library that wrote it, or a newer one"
         )
     size = file.seek(0, os.SEEK_END)
-    file.seek(max(size - _MOST_END_BYTES, len(_HEAD)))
+    file.seek(max(size - _MAX_END_BYTES, len(_HEAD)))
     end = file.read()
     end, seal = end[:-DIGEST_BYTES], end[-DIGEST_BYTES:]
     length = int.from_bytes(end[-_LENGTH.size :], "big") + _LENGTH.size

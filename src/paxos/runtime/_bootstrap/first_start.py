@@ -21,16 +21,16 @@ from typing import Final
 from msgspec.msgpack import Decoder, Encoder
 
 from paxos import durable
-from paxos.durable.disk import Folder, real_disk
+from paxos.durable.disk import Directory, real_disk
 from paxos.durable.segments import SECRET_BYTES
-from paxos.engine.bootstrap import Answer, Card, Founder, Founding, Voter
+from paxos.engine.bootstrap import Answer, Bootstrapper, BootstrapRecord, Founding, Voter
 from paxos.errors import MisuseError
 from paxos.log.entries import Configurations, Member
 from paxos.runtime._bootstrap.from_backup import begin_restored
-from paxos.runtime._bootstrap.protocol import Reception, SilentError, ask
+from paxos.runtime._bootstrap.protocol import BootstrapServer, SilentError, ask
 from paxos.runtime._data_dir.create import create_store
 from paxos.runtime._driver.disk_thread import DiskThread
-from paxos.runtime._net.log_once import unrepeated
+from paxos.runtime._net.log_once import log_once
 from paxos.runtime.cluster_file import Cluster
 from paxos.runtime.protocol import decoded
 from paxos.runtime.tls import TLS
@@ -41,7 +41,7 @@ from paxos.store import MANIFEST_BYTES, create_log_store
 FOUNDING: Final = "founding"
 """The subfolder for everything before the log."""
 
-PAUSE = 0.1
+RETRY_DELAY = 0.1
 """Seconds between two questions to the same founder."""
 
 QUIET = 1.0
@@ -54,7 +54,7 @@ log = logging.getLogger("paxos.runtime")
 
 
 _encode = Encoder().encode
-_cards: Decoder[Card] = Decoder(Card)
+_cards: Decoder[BootstrapRecord] = Decoder(BootstrapRecord)
 
 
 def folder_of(cluster: Cluster, node_id: str, beside: Path) -> Path:
@@ -80,12 +80,12 @@ def prepare(
     Raises `MisuseError` if the folder is in use, and the errors of `durable.init`.
     """
     owner = durable.Owner(cluster.name, cluster.require(node_id), secrets.token_hex(8))
-    card = Card(node_id, owner.incarnation, state=state, first_slot=first_slot)
+    card = BootstrapRecord(node_id, owner.incarnation, state=state, first_slot=first_slot)
     if not is_unused(folder, disk):
         raise MisuseError(f"{folder} is in use: name an empty folder, or one that does not exist")
     if disk is None and not folder.absolute().parent.exists():
         raise MisuseError(f"there is no folder {folder.absolute().parent}: create that first")
-    Folder.make(disk or real_disk(), folder)
+    Directory.make(disk or real_disk(), folder)
     durable.init(
         folder / FOUNDING, owner, initial=_encode(card), slot_bytes=MANIFEST_BYTES, disk=disk
     )
@@ -99,7 +99,7 @@ def is_unused(folder: Path, disk: durable.Disk | None = None) -> bool:
 
 def _names(folder: Path, disk: durable.Disk | None) -> set[str]:
     """Return the names in a folder. None if it is missing."""
-    with suppress(durable.LostError), Folder(disk or real_disk(), folder) as opened:
+    with suppress(durable.LostError), Directory(disk or real_disk(), folder) as opened:
         return {name for name in opened.names() if name not in IGNORED and name[0] != "."}
     return set()
 
@@ -136,7 +136,7 @@ def _open(
     return durable.open(folder / FOUNDING, cluster=cluster.name, node_id=node_id, disk=disk)
 
 
-def inspect_founding(folder: Path, disk: durable.Disk | None = None) -> Card | None:
+def inspect_founding(folder: Path, disk: durable.Disk | None = None) -> BootstrapRecord | None:
     """Return what a founder has saved if its log has not begun. Changes nothing."""
     if durable.STATE_FILE in _names(folder, disk):
         return None
@@ -144,7 +144,7 @@ def inspect_founding(folder: Path, disk: durable.Disk | None = None) -> Card | N
     return None if state is None else decoded(_cards, state)
 
 
-def founder_in(folder: Path, disk: durable.Disk | None = None) -> Card | None:
+def founder_in(folder: Path, disk: durable.Disk | None = None) -> BootstrapRecord | None:
     """Return what a founder has saved. If its log has begun, remove what is left of that."""
     if durable.STATE_FILE in _names(folder, disk):
         _forget_card(folder, disk)
@@ -164,13 +164,13 @@ def forget_unjoined(folder: Path, disk: durable.Disk | None = None) -> None:
                 _remove_card(folder, disk)
 
 
-def _is_free(card: Card) -> bool:
+def _is_free(card: BootstrapRecord) -> bool:
     """Whether this disk has joined nothing, and has no backup with which it is to begin."""
     return card.founding is None and not card.state
 
 
 def _remove_card(folder: Path, disk: durable.Disk | None) -> None:
-    with Folder(disk or real_disk(), folder / FOUNDING) as opened:
+    with Directory(disk or real_disk(), folder / FOUNDING) as opened:
         opened.remove(durable.STATE_FILE)
         opened.sync()
 
@@ -189,7 +189,7 @@ def _forget_card(folder: Path, disk: durable.Disk | None) -> None:
 
 def _begin(
     cluster: Cluster,
-    card: Card,
+    card: BootstrapRecord,
     founding: Founding,
     folder: Path,
     make: Make[StateMachine],
@@ -258,26 +258,26 @@ async def found_log(
     """
     tls = tls or cluster.load_tls(cluster.require(node_id))
     if node_id in cluster.joining:
-        if await worker.aside(partial(_has_no_log, folder, disk), lambda _: None):
+        if await worker.run_blocking(partial(_has_no_log, folder, disk), lambda _: None):
             has_begun = await require_unknown(cluster, node_id)
             join = partial(_join, cluster, node_id, folder, disk, has_begun=has_begun)
-            await worker.aside(join, lambda _: None)
+            await worker.run_blocking(join, lambda _: None)
         return
-    store = await worker.aside(partial(_open, cluster, node_id, folder, disk), _close)
+    store = await worker.run_blocking(partial(_open, cluster, node_id, folder, disk), _close)
     if store is None:
         return
     try:
-        founder = Founder(decoded(_cards, store.state), cluster.founding)
+        founder = Bootstrapper(decoded(_cards, store.state), cluster.founding)
         await _agree(founder, cluster, tls, partial(_save, store, worker))
         founding = founder.card.founding
         assert founding is not None  # noqa: S101 - it votes in one
         members = ", ".join(each.node_id for each in founding.configuration.members)
         log.warning("%s: a new log begins. Its founders are %s", node_id, members)
         begin = partial(_begin, cluster, founder.card, founding, folder, make, disk)
-        await worker.aside(begin, lambda _: None)
+        await worker.run_blocking(begin, lambda _: None)
     finally:
         store.close()
-    await worker.aside(partial(_forget_card, folder, disk), lambda _: None)
+    await worker.run_blocking(partial(_forget_card, folder, disk), lambda _: None)
 
 
 def _close(store: durable.Store | None) -> None:
@@ -285,19 +285,22 @@ def _close(store: durable.Store | None) -> None:
         store.close()
 
 
-async def _save(store: durable.Store, worker: type[DiskThread], card: Card) -> None:
-    await worker.aside(partial(store.save, _encode(card)), lambda _: None)
+async def _save(store: durable.Store, worker: type[DiskThread], card: BootstrapRecord) -> None:
+    await worker.run_blocking(partial(store.save, _encode(card)), lambda _: None)
 
 
 async def _agree(
-    founder: Founder, cluster: Cluster, tls: TLS | None, save: Callable[[Card], Awaitable[None]]
+    founder: Bootstrapper,
+    cluster: Cluster,
+    tls: TLS | None,
+    save: Callable[[BootstrapRecord], Awaitable[None]],
 ) -> None:
     """Ask the other founders, and answer them, until this disk may vote."""
-    loop, warn = asyncio.get_running_loop(), unrepeated(log.warning)
+    loop, warn = asyncio.get_running_loop(), log_once(log.warning)
     own, known, since = founder.card.node_id, dict(founder.heard), loop.time()
     asking = dict[str, asyncio.Task[Answer]]()
     connecting = None if tls is None else tls.connecting
-    reception = Reception(cluster, lambda: founder.card, lambda: founder.obstacle)
+    reception = BootstrapServer(cluster, lambda: founder.card, lambda: founder.obstacle)
     async with reception.listening(own, tls):
         try:
             while not founder.may_vote:
@@ -329,7 +332,7 @@ async def _answer_of(
     """Ask a founder until it answers. Report each time that it does not."""
     said = ""
     while True:
-        await asyncio.sleep(PAUSE)
+        await asyncio.sleep(RETRY_DELAY)
         try:
             return await ask(cluster, node, tls)
         except SilentError as error:
@@ -371,7 +374,7 @@ async def require_unknown(cluster: Cluster, node_id: str) -> bool:
                 f"{answer.node_id} knows another disk of {node_id}. Bring the folder of {node_id} "
                 "back. If it is lost, replace the node: it has broken its promises"
             )
-        if isinstance(answer, Card):
+        if isinstance(answer, BootstrapRecord):
             _require_no_founder(answer, cluster, node_id)
         if isinstance(answer, BaseException) and not isinstance(answer, SilentError):
             raise answer
@@ -380,7 +383,7 @@ async def require_unknown(cluster: Cluster, node_id: str) -> bool:
     return any(other in members and node_id not in members for other, members in lists)
 
 
-def _require_no_founder(card: Card, cluster: Cluster, node_id: str) -> None:
+def _require_no_founder(card: BootstrapRecord, cluster: Cluster, node_id: str) -> None:
     """Raise `MisuseError` if the founder with this card needs another first start of this node."""
     if node_id not in cluster.joining:
         raise MisuseError(

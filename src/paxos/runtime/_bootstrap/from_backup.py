@@ -15,7 +15,7 @@ from secrets import token_bytes
 from typing import Final
 
 from paxos.durable import Owner
-from paxos.durable.disk import LOCK_FILE, Folder, real_disk
+from paxos.durable.disk import LOCK_FILE, Directory, real_disk
 from paxos.durable.errors import LockedError
 from paxos.durable.segments import SECRET_BYTES
 from paxos.durable.store import STATE_FILE
@@ -47,7 +47,7 @@ def begin_restored(
     crash, call it again: the folder gets its state file only when the whole log is there. Raises
     `MisuseError` and `FaultError` if this is another backup, or if the machine cannot load it.
     """
-    with Folder(real_disk(), folder) as opened:
+    with Directory(real_disk(), folder) as opened:
         # An earlier start may have been cancelled, while its thread still builds the log.
         if not opened.lock():
             raise LockedError(folder, "another start of this node is still at work")

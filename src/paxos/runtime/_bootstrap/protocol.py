@@ -17,14 +17,14 @@ from msgspec.msgpack import Decoder
 
 from paxos.codec.decision import Number, Wire
 from paxos.engine import rpc as calls
-from paxos.engine.bootstrap import Answer, Card, Voter
+from paxos.engine.bootstrap import Answer, BootstrapRecord, Voter
 from paxos.errors import FaultError, PaxosError
 from paxos.log.entries import Member
 from paxos.runtime._net import log_protocol as wire
 from paxos.runtime._net.dial import close, open_streams, reason_of
 from paxos.runtime._net.http import refusal
 from paxos.runtime._net.listen import (
-    GREETING_PATIENCE,
+    HANDSHAKE_TIMEOUT,
     advice_for,
     connection_limit,
     listen,
@@ -35,7 +35,7 @@ from paxos.runtime.cluster_file import Address, Cluster
 from paxos.runtime.protocol import OtherProtocolError, Refused, decoded, encode, read_frame
 from paxos.runtime.tls import TLS
 
-ANSWER_PATIENCE = 3.0
+ANSWER_TIMEOUT = 3.0
 """How many seconds a node may take to answer."""
 
 ANSWER_BYTES: Final = wire.MEMBERS_BYTES
@@ -51,7 +51,7 @@ class AskForCard(Wire, tag="card", frozen=True):
 Call: TypeAlias = calls.LogCall | AskForCard
 
 _calls: Decoder[Call] = Decoder(Call)
-_cards: Decoder[Card] = Decoder(Card)
+_cards: Decoder[BootstrapRecord] = Decoder(BootstrapRecord)
 
 
 class SilentError(FaultError):
@@ -64,7 +64,7 @@ async def ask(cluster: Cluster, node: Member, tls: ssl.SSLContext | None) -> Ans
     Raises `SilentError`.
     """
     try:
-        async with asyncio.timeout(ANSWER_PATIENCE):
+        async with asyncio.timeout(ANSWER_TIMEOUT):
             reader, writer = await open_streams(Address.parse(node.address), tls)
             try:
                 answer = await _ask(cluster, reader, writer)
@@ -96,11 +96,11 @@ async def _ask(
             raise SilentError("it sends what a node does not send")
 
 
-class Reception:
+class BootstrapServer:
     """Answers at a node's address until its log runs there."""
 
     def __init__(
-        self, cluster: Cluster, card: Callable[[], Card], obstacle: Callable[[], str]
+        self, cluster: Cluster, card: Callable[[], BootstrapRecord], obstacle: Callable[[], str]
     ) -> None:
         """`card` returns what other founders may hear, and `obstacle` what clients do."""
         self._cluster = cluster
@@ -132,7 +132,7 @@ class Reception:
         self._open.add(writer)
         try:
             if len(self._open) <= self._most:
-                async with asyncio.timeout(GREETING_PATIENCE):
+                async with asyncio.timeout(HANDSHAKE_TIMEOUT):
                     await self._converse(reader, writer)
         except OtherProtocolError as fault:
             if fault.name == "HTTP":
@@ -156,7 +156,7 @@ class Reception:
             writer.write(encode(self._reply_to(decoded(_calls, body))))
             await writer.drain()
 
-    def _reply_to(self, call: Call) -> Card | calls.LogReply:
+    def _reply_to(self, call: Call) -> BootstrapRecord | calls.LogReply:
         if isinstance(call, AskForCard):
             return self._card()
         if isinstance(call, calls.AskLogStatus):

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from paxos.durable.disk import Folder, real_disk
+from paxos.durable.disk import Directory, real_disk
 from paxos.errors import MisuseError
 from paxos.runtime._backup.format import LogBackup, read_backup
 from paxos.runtime._bootstrap.first_start import FOUNDING, forget_unjoined, is_unused, prepare
@@ -55,7 +55,7 @@ def restore(
     except OSError as error:
         raise MisuseError(f"cannot create {folder}: {error.strerror}") from error
     for each in missing:
-        Folder.make(real_disk(), each)  # syncs its name
+        Directory.make(real_disk(), each)  # syncs its name
     first_slot = max(about.chosen_below + 1, int(clock()) * SLOTS_A_SECOND)
     prepare(cluster, node_id, folder, state=about.id, first_slot=first_slot)
     return about

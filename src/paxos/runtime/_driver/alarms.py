@@ -32,7 +32,7 @@ LOOK_EVERY = 60.0
 log = logging.getLogger("paxos.runtime")
 
 
-class Often:
+class RepeatDetector:
     """Notices once what has happened `TIMES` times within `SPAN` seconds."""
 
     def __init__(self) -> None:
@@ -60,7 +60,7 @@ class EarlyWarnings:
         """`window` is the liveness window in seconds."""
         self._node_id = node_id
         self.window = window
-        self._slow_saves, self._late_wakes = Often(), Often()
+        self._slow_saves, self._late_wakes = RepeatDetector(), RepeatDetector()
         self._worked_until = 0.0
 
     def saved_slowly(self, seconds: float, now: float) -> None:
@@ -106,7 +106,9 @@ class EarlyWarnings:
         is_low = False
         while True:
             with suppress(RuntimeError):  # no thread is free at the moment: look again later
-                free, wanted = await disk.aside(lambda: space_of(disk.folder), lambda _: None)
+                free, wanted = await disk.run_blocking(
+                    lambda: space_of(disk.folder), lambda _: None
+                )
                 if free < wanted and not is_low:
                     log.warning(
                         "%s: its disk is nearly full: %d MB are free, and the node may need %d MB. "

@@ -18,7 +18,7 @@ from typing import Any, Generic, TypeAlias, TypeVar
 
 from paxos.errors import FaultError
 from paxos.runtime._driver import watchdog as standstill
-from paxos.runtime._driver.watchdog import Standstill
+from paxos.runtime._driver.watchdog import Watchdog
 
 R = TypeVar("R")
 
@@ -31,7 +31,7 @@ SAMPLE = 100
 SLOW = 0.02
 """For how many seconds the event loop stands still at most. Then the disk is not quick any more."""
 
-PATIENCE = 3.0
+TIMEOUT = 3.0
 """How many seconds a cancelled call may go on before it is left alone."""
 
 WhenDone: TypeAlias = Callable[[Any, BaseException | None], object]
@@ -80,7 +80,7 @@ class DiskThread:
         self._handing_over = threading.Lock()
         self._is_quick = False
         self._seen, self._spent = 0, 0.0
-        self._standstill = Standstill(folder)
+        self._standstill = Watchdog(folder)
         _on_a_thread(self._run)
 
     def perform(self, work: Callable[[], object], done: WhenDone) -> None:
@@ -130,7 +130,7 @@ class DiskThread:
             self._seen, self._spent = 0, 0.0
 
     @staticmethod
-    async def aside(call: Callable[[], R], discard: Callable[[R], None]) -> R:
+    async def run_blocking(call: Callable[[], R], discard: Callable[[R], None]) -> R:
         """Return the result of a call that needs its own thread. See `off_the_loop`."""
         return await off_the_loop(call, discard)
 
@@ -193,14 +193,14 @@ async def off_the_loop(call: Callable[[], R], discard: Callable[[R], None]) -> R
     """Return the result of a call that may hang, on a thread that does not delay the exit.
 
     If the wait is cancelled, `discard` gets the late result, also on a thread. The cancellation
-    waits `PATIENCE` for the end of both, so that a node can start again at once in its folder.
+    waits `TIMEOUT` for the end of both, so that a node can start again at once in its folder.
     """
     working = _Call(call, discard)
     try:
         return await working.done
     except asyncio.CancelledError:
         working.drop()
-        await asyncio.wait([working.over], timeout=PATIENCE)
+        await asyncio.wait([working.over], timeout=TIMEOUT)
         raise
 
 

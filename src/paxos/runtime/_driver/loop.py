@@ -24,16 +24,16 @@ from paxos.messages import Identity, Stopped
 from paxos.runtime._driver.alarms import EarlyWarnings
 from paxos.runtime._driver.disk_thread import DiskThread
 from paxos.runtime._net.dial import is_trusted
-from paxos.runtime._net.hooks import AnyEnvelope, D, E, NodeKind
+from paxos.runtime._net.hooks import AnyEnvelope, D, E, ServerHooks
 from paxos.runtime._net.inbound import Connection, Connections
-from paxos.runtime._net.log_once import unrepeated
+from paxos.runtime._net.log_once import log_once
 from paxos.runtime._net.outbound import Peers
 from paxos.runtime.cluster_file import Address, Cluster
 from paxos.runtime.tls import TLS, watch_certificates
 from paxos.service import ENOUGH_OUTPUTS, Save, Service, World, perform
 from paxos.state_machine.errors import line_of, words
 
-DISK_PATIENCE = 3.0
+DISK_TIMEOUT = 3.0
 """How many seconds a stop waits for each save under way, which may sync more than once."""
 
 ROUTINE = (EntryChosen, ReadReady, ReadFailed, CommandsRefused, EntriesWanted)
@@ -85,7 +85,7 @@ class AsyncioWorld(World[D], Generic[D, E]):
         cluster: Cluster,
         identity: Identity,
         service: Served[D],
-        kind: NodeKind[D, E],
+        kind: ServerHooks[D, E],
         disk: DiskThread,
         tasks: asyncio.TaskGroup,
         tls: TLS | None,
@@ -125,8 +125,8 @@ class AsyncioWorld(World[D], Generic[D, E]):
         self._watching: list[asyncio.Task[None]] = []
         self._may_stop = asyncio.Event()
         self._early = EarlyWarnings(own, cluster.timing.window)
-        self._say = unrepeated(log.info)
-        self._warn = unrepeated(log.warning)
+        self._say = log_once(log.info)
+        self._warn = log_once(log.warning)
 
     # Start and stop.
 
@@ -188,7 +188,7 @@ class AsyncioWorld(World[D], Generic[D, E]):
         if self.late_failure is not None:
             raise self.late_failure.with_traceback(None)  # otherwise it grows each time
 
-    def demand_loop(self) -> None:
+    def check_loop(self) -> None:
         """Raise `MisuseError` in another event loop, where a wait might never end."""
         if asyncio.get_running_loop() is not self._loop:
             raise MisuseError(
@@ -198,7 +198,7 @@ class AsyncioWorld(World[D], Generic[D, E]):
 
     async def outcome(self, wanted: asyncio.Future[T]) -> T:
         """Wait for this. Raises `StoppedError` if the node stops before."""
-        self.demand_loop()
+        self.check_loop()
         either: list[asyncio.Future[T] | asyncio.Future[None]] = [wanted, self._closed]
         await asyncio.wait(either, return_when=asyncio.FIRST_COMPLETED)
         if not wanted.done():
@@ -335,7 +335,7 @@ class AsyncioWorld(World[D], Generic[D, E]):
 
     async def _restore(self, job: Restore[Any]) -> None:
         try:
-            result = await self._disk.aside(job.perform, lambda _: None)
+            result = await self._disk.run_blocking(job.perform, lambda _: None)
         except Exception as error:  # noqa: BLE001 - the service handles it
             self._worked(job, None, error)
         else:
@@ -434,7 +434,7 @@ async def running(disk: DiskThread, make: Callable[[asyncio.TaskGroup], S]) -> A
                     finally:  # a cancellation may interrupt that wait
                         world.stop()
     finally:
-        await disk.close(DISK_PATIENCE)
+        await disk.close(DISK_TIMEOUT)
         if world is not None and world.late_failure is not None:
             raise world.late_failure
 

@@ -25,7 +25,7 @@ NOT_THE_PROGRAM = tuple(map(str, (Path(paxos.__file__).parent, get_path("stdlib"
 log = logging.getLogger("paxos.runtime")
 
 
-class Standstill:
+class Watchdog:
     """Watches the event loop in which it is made."""
 
     def __init__(self, folder: Path) -> None:

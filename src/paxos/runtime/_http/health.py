@@ -27,7 +27,7 @@ if TYPE_CHECKING:  # which import this module
     from paxos.runtime._http.metrics import Metrics
     from paxos.runtime.log_server import LogServer
 
-PATIENCE = 5.0
+TIMEOUT = 5.0
 """How many seconds a request and its answer may take together."""
 
 MAX_HEAD_BYTES = 8 << 10
@@ -161,7 +161,7 @@ class _Pages:
             next(iter(self._open)).transport.abort()
         try:
             with suppress(OSError, asyncio.IncompleteReadError):  # such as `TimeoutError`
-                async with asyncio.timeout(PATIENCE):
+                async with asyncio.timeout(TIMEOUT):
                     writer.write(await self._answer(reader))
                     writer.close()
                     await writer.wait_closed()

@@ -30,7 +30,7 @@ from paxos.state_machine._typed.schemas import version_text
 if TYPE_CHECKING:  # which imports this module
     from paxos.runtime.log_server import LogServer
 
-DISK_PATIENCE = 0.5
+DISK_TIMEOUT = 0.5
 """How many seconds to wait for the size of the disk. If it hangs, its two figures are missing."""
 
 REFUSALS = {
@@ -169,7 +169,7 @@ class _DiskSize:
         """Look again, unless the last look still hangs."""
         if self._looking is None or self._looking.done():
             self._looking = asyncio.create_task(self._look())
-        done, _ = await asyncio.wait([self._looking], timeout=DISK_PATIENCE)
+        done, _ = await asyncio.wait([self._looking], timeout=DISK_TIMEOUT)
         if not done:
             self.found = None
 

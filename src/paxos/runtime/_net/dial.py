@@ -26,13 +26,13 @@ from paxos.runtime import protocol
 from paxos.runtime.cluster_file import Address
 from paxos.runtime.tls import host_in_certificate, problem_of
 
-CONNECT_PATIENCE = 3.0
+CONNECT_TIMEOUT = 3.0
 """Seconds for one attempt to connect. A dropped packet must not delay it for long."""
 
 NEXT_ADDRESS_DELAY = 0.25
 """After how many seconds without an answer from one address the next one is tried, too."""
 
-CLOSE_PATIENCE = 0.5
+CLOSE_TIMEOUT = 0.5
 """How many seconds closing may take, to send the rest and to end TLS."""
 
 MAX_UNREAD_BYTES = 8 << 20
@@ -54,9 +54,9 @@ _look_ups: dict[Address, Future[Sequence[Found]]] = {}
 async def connect(
     make: Callable[[], P], address: Address, tls: ssl.SSLContext | None
 ) -> tuple[asyncio.Transport, P]:
-    """Connect a protocol. Raises `OSError`, also after `CONNECT_PATIENCE`."""
+    """Connect a protocol. Raises `OSError`, also after `CONNECT_TIMEOUT`."""
     loop, name = asyncio.get_running_loop(), host_in_certificate(address.host) if tls else None
-    async with asyncio.timeout(CONNECT_PATIENCE):
+    async with asyncio.timeout(CONNECT_TIMEOUT):
         sock = await _connected_socket(address)
         return await loop.create_connection(make, sock=sock, ssl=tls, server_hostname=name)
 
@@ -64,7 +64,7 @@ async def connect(
 async def open_streams(
     address: Address, tls: ssl.SSLContext | None
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-    """Connect a pair of streams. Raises `OSError`, also after `CONNECT_PATIENCE`."""
+    """Connect a pair of streams. Raises `OSError`, also after `CONNECT_TIMEOUT`."""
     reader = asyncio.StreamReader()
     transport, stream = await connect(lambda: asyncio.StreamReaderProtocol(reader), address, tls)
     return reader, asyncio.StreamWriter(transport, stream, reader, asyncio.get_running_loop())
@@ -92,7 +92,7 @@ async def close(writer: asyncio.StreamWriter) -> None:
     writer.close()
     try:
         with suppress(OSError):
-            async with asyncio.timeout(CLOSE_PATIENCE):
+            async with asyncio.timeout(CLOSE_TIMEOUT):
                 await writer.wait_closed()
     finally:
         writer.transport.abort()

@@ -27,7 +27,7 @@ E = TypeVar("E")
 
 
 @dataclass(frozen=True, slots=True)
-class NodeKind(Generic[D, E]):
+class ServerHooks(Generic[D, E]):
     """The functions of a server that its links, connections and world call.
 
     Those that get data from others raise `MalformedError` to hang up.

@@ -19,7 +19,7 @@ from paxos.runtime import protocol
 from paxos.runtime._net import listen as listening
 from paxos.runtime._net import log_protocol as wire
 from paxos.runtime._net.dial import Relay
-from paxos.runtime._net.hooks import AnyEnvelope, Greeting, NodeKind, PeerGreeting
+from paxos.runtime._net.hooks import AnyEnvelope, Greeting, PeerGreeting, ServerHooks
 from paxos.runtime._net.http import refusal
 from paxos.runtime._net.listen import (
     TOO_MANY,
@@ -54,7 +54,7 @@ class Connections:
         self,
         cluster: Cluster,
         name: str,
-        kind: NodeKind[Any, Any],
+        kind: ServerHooks[Any, Any],
         peers: Peers,
         tls: TLS | None,
         leader: Callable[[], str],
@@ -238,7 +238,7 @@ class Connection(asyncio.Protocol):
         if not self._connections.opened(self):
             self.transport.abort()
             return
-        self._patience = self._loop.call_later(listening.GREETING_PATIENCE, self.abort)
+        self._patience = self._loop.call_later(listening.HANDSHAKE_TIMEOUT, self.abort)
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Forget the connection."""

@@ -21,10 +21,10 @@ from paxos.runtime._net.dial import look_up, set_tcp_options
 from paxos.runtime.cluster_file import Address, Cluster, warn_of_unreachable
 from paxos.runtime.tls import TLS, problem_of, warning_of_end
 
-GREETING_PATIENCE = 5.0
+HANDSHAKE_TIMEOUT = 5.0
 """How many seconds a new connection may take to send its greeting."""
 
-LOST_PATIENCE = 30
+LOST_TIMEOUT = 30
 """After how many seconds a connection ends whose other side acknowledges nothing, because a
 computer that loses power closes none. The same holds for one that does not read what waits for it.
 """
@@ -179,7 +179,7 @@ async def listen_at(
     tls: ssl.SSLContext | None = None,
 ) -> asyncio.Server:
     """Listen at an address, in this process and not in those that it forks. Raises `OSError`."""
-    patience = None if tls is None else GREETING_PATIENCE
+    patience = None if tls is None else HANDSHAKE_TIMEOUT
     listener = await asyncio.get_running_loop().create_server(
         connected,
         await _hosts(bind),
@@ -227,10 +227,10 @@ def _notice_who_is_lost(listener: socket.socket) -> None:
     listener.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     set_tcp_options(
         listener,
-        TCP_KEEPIDLE=LOST_PATIENCE // 3,
-        TCP_KEEPALIVE=LOST_PATIENCE // 3,  # the same on macOS
-        TCP_KEEPINTVL=LOST_PATIENCE // 3,
-        TCP_USER_TIMEOUT=LOST_PATIENCE * 1000,  # also while data is under way
+        TCP_KEEPIDLE=LOST_TIMEOUT // 3,
+        TCP_KEEPALIVE=LOST_TIMEOUT // 3,  # the same on macOS
+        TCP_KEEPINTVL=LOST_TIMEOUT // 3,
+        TCP_USER_TIMEOUT=LOST_TIMEOUT * 1000,  # also while data is under way
     )
 
 

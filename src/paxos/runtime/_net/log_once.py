@@ -3,7 +3,7 @@
 from collections.abc import Callable
 
 
-def unrepeated(say: Callable[[str], None]) -> Callable[[str], None]:
+def log_once(say: Callable[[str], None]) -> Callable[[str], None]:
     """Wrap `say` so that it skips a text that equals the last one.
 
     For example, a member that lost its disk is refused with each of its envelopes, twenty times a

@@ -36,7 +36,7 @@ members, each with two names of 64 letters and an address of 255."""
 LARGEST_PEER_FRAME: Final = MAX_MESSAGE_BYTES + 1
 
 
-class Common(Wire, frozen=True):
+class SharedSettings(Wire, frozen=True):
     """Settings that all nodes of a log must share, because they give messages their meaning."""
 
     machine: Name
@@ -57,7 +57,7 @@ class Common(Wire, frozen=True):
         """Collect the settings of a node."""
         return cls(machine, window, *dataclasses.astuple(limits))
 
-    def differs_from(self, other: Common) -> str:
+    def differs_from(self, other: SharedSettings) -> str:
         """Name the settings that differ, with both values; or return an empty text."""
         pairs = zip(self.__struct_fields__, astuple(self), astuple(other), strict=True)
         return ", ".join(f"{name} {one} and {two}" for name, one, two in pairs if one != two)
@@ -75,7 +75,7 @@ class LogPeerGreeting(Wire, tag="log peer", frozen=True):
     recipient: Name
     """The node that the sender expects, because another one may listen there now."""
 
-    common: Common
+    common: SharedSettings
     version: Number
     """The newest version of the commands that the sender's code knows."""
 

@@ -29,14 +29,14 @@ from paxos.messages import Envelope, Identity
 from paxos.runtime import protocol
 from paxos.runtime._net import log_protocol as wire
 from paxos.runtime._net.dial import (
-    CONNECT_PATIENCE,
+    CONNECT_TIMEOUT,
     close,
     open_streams,
     reason_of,
     set_tcp_options,
 )
-from paxos.runtime._net.hooks import AnyEnvelope, NodeKind
-from paxos.runtime._net.log_once import unrepeated
+from paxos.runtime._net.hooks import AnyEnvelope, ServerHooks
+from paxos.runtime._net.log_once import log_once
 from paxos.runtime.cluster_file import Address
 
 MAX_STRANGERS = 8
@@ -74,7 +74,7 @@ FIRST_RETRY = 0.02
 LAST_RETRY = 1.0
 """Seconds between attempts to connect, which double from the first to the last."""
 
-LOST_PATIENCE = 2.5
+LOST_TIMEOUT = 2.5
 """Seconds between two looks at all links. Those that are not connected twice are reported."""
 
 JITTER: Final = SystemRandom().random
@@ -91,7 +91,7 @@ class Peers:
         self,
         identity: Identity,
         addresses: Mapping[str, Address],
-        kind: NodeKind[Any, Any],
+        kind: ServerHooks[Any, Any],
         tasks: asyncio.TaskGroup,
         jitter: Callable[[], float],
         tls: ssl.SSLContext | None,
@@ -384,7 +384,7 @@ class Link:
         self._jitter = jitter
         self._tls = tls
         self._problem = "no answer yet"
-        self._warn = unrepeated(log.warning)
+        self._warn = log_once(log.warning)
 
     def __str__(self) -> str:
         """Return the peer's address, and why there is no connection."""
@@ -471,7 +471,7 @@ class Link:
         # should wait here, where they have an order, and not in the system, which takes megabytes.
         set_tcp_options(
             writer.get_extra_info("socket"),
-            TCP_USER_TIMEOUT=int(CONNECT_PATIENCE * 1000),
+            TCP_USER_TIMEOUT=int(CONNECT_TIMEOUT * 1000),
             TCP_NOTSENT_LOWAT=PIECE_BYTES,
         )
         writer.transport.set_write_buffer_limits(high=0)
@@ -515,7 +515,7 @@ async def report_lost(node_id: str, links: Mapping[str, Link]) -> None:
     """Log which nodes have been out of reach for a while, each time once. Never returns."""
     lost, reported = set[str](), set[str]()
     while True:
-        await asyncio.sleep(LOST_PATIENCE)
+        await asyncio.sleep(LOST_TIMEOUT)
         before, lost = lost, {peer for peer, link in links.items() if not link.is_connected}
         unreached = before & lost
         if not unreached <= reported:

@@ -437,22 +437,22 @@ WITH_OBJECTS: Final = 1 << 62
 """From here on, a version is that of an application and of the library's objects beside it. An
 application alone has a lower one, however it counts: by years, or by nanoseconds."""
 
-MOST_BESIDE_OBJECTS: Final = 1 << 52
+MAX_BESIDE_OBJECTS: Final = 1 << 52
 """An application with objects has a version below this one."""
 
 
 def version_of(objects: int, own: int) -> int:
     """Return the version of an application with these objects, or alone (0)."""
-    if objects and own >= MOST_BESIDE_OBJECTS:
+    if objects and own >= MAX_BESIDE_OBJECTS:
         raise MisuseError(f"version {own} is too high beside objects: count from 1")
-    return WITH_OBJECTS + objects * MOST_BESIDE_OBJECTS + own if objects else own
+    return WITH_OBJECTS + objects * MAX_BESIDE_OBJECTS + own if objects else own
 
 
 def parts_of(version: int) -> tuple[int, int]:
     """Return the version of the objects, or 0 without any, and that of the application."""
     if version < WITH_OBJECTS:
         return 0, version
-    return divmod(version - WITH_OBJECTS, MOST_BESIDE_OBJECTS)
+    return divmod(version - WITH_OBJECTS, MAX_BESIDE_OBJECTS)
 
 
 def knows(own: int, version: int) -> bool:

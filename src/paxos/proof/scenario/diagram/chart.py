@@ -35,7 +35,6 @@ from paxos.proof.scenario.happenings import (
     Broke,
     Commanded,
     Crashed,
-    Happening,
     Left,
     Lost,
     Restarted,
@@ -44,6 +43,7 @@ from paxos.proof.scenario.happenings import (
     SaveFailed,
     StayedDown,
     Told,
+    TraceEvent,
 )
 from paxos.proof.scenario.words import (
     split_words,
@@ -117,7 +117,7 @@ class Chart:
     Raises `MisuseError` if a message arrives that never left, or a persist ends that never began.
     """
 
-    def __init__(self, cluster: ClusterModel, happenings: Iterable[Happening]) -> None:
+    def __init__(self, cluster: ClusterModel, happenings: Iterable[TraceEvent]) -> None:
         """Read the run once."""
         self.cluster = cluster
         self.happenings = tuple(happenings)
@@ -152,7 +152,7 @@ class Chart:
         """Return the step to which this place belongs."""
         return self.steps[bisect_right(self.steps, place, key=lambda step: step.first) - 1]
 
-    def _read(self, place: int, happening: Happening) -> None:
+    def _read(self, place: int, happening: TraceEvent) -> None:
         match happening:
             case Commanded(command) if type(command) in _INPUTS:
                 tone, about = _INPUTS[type(command)]
@@ -181,7 +181,7 @@ class Chart:
             case _:
                 self._read_trouble(place, happening)
 
-    def _read_trouble(self, place: int, happening: Happening) -> None:
+    def _read_trouble(self, place: int, happening: TraceEvent) -> None:
         """Read something that happens to a node or its disk."""
         match happening:
             case SaveFailed(node_id, error):
@@ -223,7 +223,7 @@ class Chart:
         self.notes.append(Remark(place, node_id, text, tone, full, detail))
 
 
-def _steps(happenings: tuple[Happening, ...]) -> list[ChartStep]:
+def _steps(happenings: tuple[TraceEvent, ...]) -> list[ChartStep]:
     """Return the steps of a run. Consecutive commands that make disks wait are one step."""
     starts = [at for at, each in enumerate(happenings) if at == 0 or isinstance(each, Commanded)]
     steps: list[ChartStep] = []

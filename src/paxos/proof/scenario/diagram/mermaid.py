@@ -12,14 +12,14 @@ from operator import itemgetter
 from paxos.proof.scenario.cluster import ClusterModel
 from paxos.proof.scenario.diagram.chart import DONE, Chart
 from paxos.proof.scenario.diagram.svg import shortened
-from paxos.proof.scenario.happenings import Happening, TimePassed
+from paxos.proof.scenario.happenings import TimePassed, TraceEvent
 from paxos.proof.scenario.words import text_of_message
 
 _PLAIN = frozenset(" .,:=+-/>()'|→✕")
 """Characters that mean nothing to Mermaid within a text, besides letters and digits."""
 
 
-def mermaid(cluster: ClusterModel, happenings: Iterable[Happening], title: str) -> str:
+def mermaid(cluster: ClusterModel, happenings: Iterable[TraceEvent], title: str) -> str:
     """Write a run down. `title` says in a few words what it shows.
 
     The same happenings give the same text. Raises `MisuseError` if they are not a complete run.

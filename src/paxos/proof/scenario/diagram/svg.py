@@ -33,11 +33,11 @@ from paxos.proof.scenario.happenings import (
     Arrived,
     Broke,
     Commanded,
-    Happening,
     Left,
     SaveEnded,
     SaveFailed,
     TimePassed,
+    TraceEvent,
 )
 from paxos.proof.scenario.words import text_of_message
 
@@ -81,7 +81,7 @@ Element = ET.Element
 Point: TypeAlias = tuple[float, float]
 
 
-def svg(cluster: ClusterModel, happenings: Iterable[Happening], title: str) -> str:
+def svg(cluster: ClusterModel, happenings: Iterable[TraceEvent], title: str) -> str:
     """Draw a run. `title` says in a few words what it shows.
 
     The same happenings give the same text. Raises `MisuseError` if they are not a complete run.

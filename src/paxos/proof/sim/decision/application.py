@@ -37,7 +37,7 @@ from paxos.proof.sim.watchers import Handlers
 WINDOWS_ONCE_ASKED = 20.0
 """With heartbeats: from the request for a value to the decision.
 
-The asked node begins at once, unless its challenge is under way, which lasts at most `MAX_PATIENCE`
+The asked node begins at once, unless its challenge is under way, which lasts at most `MAX_CHALLENGE_WINDOWS`
 windows (7), and longer after slow saves. Of a thousand seeds, all but one took less than 8.
 """
 
@@ -148,7 +148,7 @@ class Application:
 
     # The end of a run.
 
-    def demand_progress(self) -> None:
+    def check_progress(self) -> None:
         """Heal a part of the cluster, and let time pass until all demands are met."""
         run, plan = self._run, self.plan
         run.heal([node_id for node_id, what in plan.unwell if what is Unwell.DOWN])
@@ -158,15 +158,15 @@ class Application:
             self.propose(node_id, f"late{number}")
         knew = self._all_know()
         if plan.cluster.kind is Kind.HEARTBEAT:
-            self._demand_by_heartbeats()
+            self._check_by_heartbeats()
         else:
-            self._demand_by_asking()
+            self._check_by_asking()
         if not run.verdicts.broken and not knew:
             run.verdicts.reach(PROGRESS)
         if not run.verdicts.broken and not plan.unwell:
-            self._demand_silence()
+            self._check_silence()
 
-    def _demand_by_heartbeats(self) -> None:
+    def _check_by_heartbeats(self) -> None:
         run = self._run
         if not self.plan.afterwards:
             if not run.within("leader", WINDOWS_TO_SETTLE, self._is_settled):
@@ -181,7 +181,7 @@ class Application:
             sentence = f"{ignorant} know no decision {WINDOWS_ONCE_ASKED:.0f} windows later"
             run.verdicts.find(PROGRESS, sentence)
 
-    def _demand_by_asking(self) -> None:
+    def _check_by_asking(self) -> None:
         """Let one proposer after the other begin a ballot, so that there is no duel.
 
         The one with the highest promise comes first, because its next ballot exceeds all promises.
@@ -218,7 +218,7 @@ class Application:
                 return
             run.tick(node_id)
 
-    def _demand_silence(self) -> None:
+    def _check_silence(self) -> None:
         run = self._run
         run.time.go_on(run.time.now + WINDOWS_OF_ECHO * self._window)
         before = run.messages

@@ -88,7 +88,7 @@ class DecisionJudge:
         acknowledged: DurableState[str],
         cut_off: Sequence[Work],
     ) -> Iterator[str]:
-        """See `Judge`."""
+        """See `Checker`."""
         if found not in (acknowledged, *(work.state for work in cut_off if isinstance(work, Save))):
             yield (
                 f"{text_of_durable(acknowledged)}, and its disk gives back {text_of_durable(found)}"
@@ -128,7 +128,7 @@ class FactJudge:
         self._verdicts = verdicts
         self._facts = happenings.Values[Fact, None]()
 
-    def __call__(self, happening: happenings.Happening) -> None:
+    def __call__(self, happening: happenings.TraceEvent) -> None:
         """Note an event."""
         fact = _fact_in(happening)
         if fact is None:
@@ -147,7 +147,7 @@ class FactJudge:
         self._facts[fact] = None
 
 
-def _fact_in(happening: happenings.Happening) -> Fact | None:
+def _fact_in(happening: happenings.TraceEvent) -> Fact | None:
     match happening:
         case happenings.Left(envelope, disk) if not isinstance(envelope.message, _DECIDE_NOTHING):
             return Sent(_member(envelope.sender), envelope.message, disk)

@@ -17,7 +17,7 @@ from paxos.node import DurableState
 from paxos.proof.scenario.abstract_time import at_rest
 from paxos.proof.scenario.cluster import ClusterModel, folder_of
 from paxos.proof.scenario.commands import Deliver, Lose
-from paxos.proof.scenario.happenings import AnyEnvelope, Happening, Values
+from paxos.proof.scenario.happenings import AnyEnvelope, TraceEvent, Values
 from paxos.proof.scenario.words import text_of_durable, text_of_envelope, text_of_node
 from paxos.proof.sim.disk_state import DiskState
 from paxos.proof.sim.process import Serving
@@ -84,7 +84,7 @@ class StateFile:
         self.store.save(encode_state(_with_value(state, str.encode)))
         self.state = state
 
-    def start(self, now: float, _: Callable[[Happening], object]) -> Serving:
+    def start(self, now: float, _: Callable[[TraceEvent], object]) -> Serving:
         """Start a machine. It reports everything as events."""
         return cast("Serving", self.cluster.start(self.identity, self.state, now))
 

@@ -92,7 +92,7 @@ class LogJudge:
 
     @property
     def reached(self) -> set[str]:
-        """See `Judge`."""
+        """See `Checker`."""
         known = claims.TESTED_BY
         return {known[each].id for each in self.witness.reached if each in known}
 
@@ -107,7 +107,7 @@ class LogJudge:
     def lost(
         self, found: LogState[bytes], acknowledged: LogState[bytes], cut_off: Sequence[Work]
     ) -> Iterator[str]:
-        """See `Judge`."""
+        """See `Checker`."""
         saved = [
             each.state for each in cut_off if isinstance(each, Save | FinishSnapshot | CloseStore)
         ]

@@ -49,7 +49,7 @@ WINDOWS_OF_ECHO = WINDOWS_TO_READ + 1.0
 """Within this time, nodes answer all earlier calls."""
 
 
-class LogLife:
+class LogWorkload:
     """Keeps the nodes of a run busy. A `Run` calls it."""
 
     def __init__(self, run: Run, plan: LogPlan) -> None:
@@ -109,7 +109,7 @@ class LogLife:
         is_connected = process is not None and sender in process.connected
         return commands.HangUp((sender, recipient)) if is_connected else None
 
-    def demand_progress(self) -> None:
+    def check_progress(self) -> None:
         """End all faults, and let time pass until the log has made progress."""
         LogHealing(self).demand()
 
@@ -179,7 +179,7 @@ class LogLife:
 class LogHealing:
     """The end of a run: all faults end, quorums work, and the log must make progress soon."""
 
-    def __init__(self, life: LogLife) -> None:
+    def __init__(self, life: LogWorkload) -> None:
         self.well: list[str] = []
         self.unwell: dict[str, Unwell] = {}
         self._run = life.run
@@ -212,7 +212,7 @@ class LogHealing:
             self._miss(f"{who}, {WINDOWS_TO_APPLY:.0f} windows after the write")
             return
         self._run.verdicts.reach(PROGRESS)
-        self._demand_answers()
+        self._check_answers()
         self._compare()
         for node_id in self._judge.heeded:
             sentence = f"{node_id} came back with an older copy of its folder, and is listened to"
@@ -291,7 +291,7 @@ class LogHealing:
         written = self._written or 0
         return all(self._applied(node_id) >= written for node_id in self._members_well())
 
-    def _demand_answers(self) -> None:
+    def _check_answers(self) -> None:
         run, began = self._run, self._run.time.now
         run.time.go_on(began + WINDOWS_OF_ECHO * self._window)
         for question, (since, _, _) in self._judge.waiting.items():

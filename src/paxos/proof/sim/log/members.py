@@ -36,7 +36,7 @@ from paxos.proof.sim.swarm import dice
 from paxos.state_machine.sessions import ActivateVersion, encode_request
 from paxos.store.jobs import KeepNote
 
-MOST_MEMBERS = 5
+MAX_MEMBERS = 5
 
 
 class Administrator:
@@ -170,7 +170,7 @@ class Administrator:
         others = [each for each in there if each not in present]
         lost = [each for each in present if each not in there]
         match what:
-            case "add" if others and len(present) < MOST_MEMBERS:
+            case "add" if others and len(present) < MAX_MEMBERS:
                 return [*present, rng.choice(others)]
             case "remove" if len(present) > 1:
                 gone = rng.choice(lost or present)
@@ -181,7 +181,7 @@ class Administrator:
             case "renew":
                 return others
             case "shuffle" if there:
-                count = rng.randint(min(2, len(there)), min(MOST_MEMBERS, len(there)))
+                count = rng.randint(min(2, len(there)), min(MAX_MEMBERS, len(there)))
                 return rng.sample(there, count)
             case _:
                 return []

@@ -32,7 +32,7 @@ from paxos.proof.rules.mutants import log_node_without
 from paxos.proof.scenario import happenings
 from paxos.proof.scenario.cluster import folder_of
 from paxos.proof.scenario.commands import Link
-from paxos.proof.scenario.happenings import AnyEnvelope, Happening
+from paxos.proof.scenario.happenings import AnyEnvelope, TraceEvent
 from paxos.proof.sim.disk_state import DiskState
 from paxos.proof.sim.log.cluster import LogCluster
 from paxos.proof.sim.log.commands import Applied, Arrive, CopyRefused, LoseNewest, TookOn
@@ -220,7 +220,9 @@ class KeptLog:
         """See `Archive.perform`."""
         return self.archive.perform(work)
 
-    def start(self, now: float, tell: Callable[[Happening], object]) -> LogService[KeyValueMachine]:
+    def start(
+        self, now: float, tell: Callable[[TraceEvent], object]
+    ) -> LogService[KeyValueMachine]:
         """Start a service. Raises `StorageError` if its store turns out to be damaged."""
         cluster, store, broken = self.cluster, self.archive.store, self.cluster.breakage
         mutant: Any = broken.part(Replica[KeyValueMachine])

@@ -9,7 +9,7 @@ from paxos.engine.rpc import LogReply, Submit
 from paxos.heartbeat import NEVER
 from paxos.objects.combined import MARK
 from paxos.objects.machine import Objects
-from paxos.objects.ticking import PATIENCE, TICK, Ticker
+from paxos.objects.ticking import TICK, TIMEOUT, Ticker
 from paxos.proof.sim.log.calls import Calls
 from paxos.proof.sim.log.nodes import service_of
 from paxos.proof.sim.run import Run
@@ -56,7 +56,7 @@ class TimeKeepers:
         call = None if objects is None else process.ticker.due(objects, now)
         if call is None or now < process.next_at or not service.leads:
             return
-        process.next_at = now + PATIENCE
+        process.next_at = now + TIMEOUT
 
         def answered(_: LogReply) -> None:
             """Look at the time again, because what passes from now on counts."""

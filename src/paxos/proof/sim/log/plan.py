@@ -49,7 +49,7 @@ SPARES = "XYZ"
 
 
 @dataclass(frozen=True)
-class LogWish(swarm.Wish):
+class LogWish(swarm.SimOptions):
     """The options of a simulation of a log."""
 
     faults: tuple[Fault, ...] = LOG_FAULTS
@@ -76,7 +76,7 @@ class Turn:
 
 
 @dataclass(frozen=True, slots=True)
-class Habits:
+class ClientProfile:
     """The behaviour of clients."""
 
     clients: int
@@ -141,7 +141,7 @@ class LogPlan(swarm.AnyPlan):
     """Whether a node is switched off for good once it reports that it is not needed."""
 
     turns: tuple[Turn, ...]
-    habits: Habits
+    habits: ClientProfile
     sharing: Sharing | None = None
     """None if the log has no objects."""
 
@@ -284,8 +284,8 @@ def _draw_kinds(rng: random.Random, seed: int, faults: tuple[Fault, ...]) -> tup
     return tuple(fault for fault in faults if own.get(fault, rng).random() < share)
 
 
-def _draw_habits(rng: random.Random, faults: tuple[Fault, ...]) -> Habits:
-    return Habits(
+def _draw_habits(rng: random.Random, faults: tuple[Fault, ...]) -> ClientProfile:
+    return ClientProfile(
         clients=rng.randint(2, 4),
         pipeline=rng.choice((1, 2, 3)),
         keys=rng.randint(1, 3),

@@ -17,7 +17,7 @@ from paxos.engine.long_poll import CHANGED, when_changed
 from paxos.engine.rpc import Answered, Ask
 from paxos.heartbeat import NEVER
 from paxos.objects.combined import MARK
-from paxos.objects.lease_client import PAUSE, Holder, Order, Wanted
+from paxos.objects.lease_client import RETRY_DELAY, Holder, LockRequest, Order
 from paxos.objects.machine import Objects
 from paxos.proof.sim.clock import Clock
 from paxos.proof.sim.log.calls import Calls
@@ -38,7 +38,7 @@ class LockedBlock:
     """The work of a program while it has a lock, or an item of a queue."""
 
     def __init__(
-        self, lock: str, wanted: Wanted, clock: Clock, calls: Calls, leave_at: float
+        self, lock: str, wanted: LockRequest, clock: Clock, calls: Calls, leave_at: float
     ) -> None:
         """Wait for the lock, and leave it at this time at the latest. An item has no name yet."""
         self.lock = lock
@@ -114,7 +114,7 @@ class Program:
             self._paused_until = round(time.now + rng.uniform(0.0, LONGEST_PAUSE), 6)
         if not self.is_stopped and rng.random() < sharing.deaths:
             self._die()
-        time.put(max(round(time.now + PAUSE, 6), self._paused_until), self.act)
+        time.put(max(round(time.now + RETRY_DELAY, 6), self._paused_until), self.act)
         if time.now < self._paused_until:
             return
         if len(self._blocks) < 2 and not self.is_stopped and rng.random() < 0.3:

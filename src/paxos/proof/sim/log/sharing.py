@@ -17,7 +17,7 @@ from paxos.proof.sim.log.workloads import ObjectWorkload
 from paxos.proof.sim.swarm import dice
 
 if TYPE_CHECKING:
-    from paxos.proof.sim.log.life import LogLife
+    from paxos.proof.sim.log.life import LogWorkload
 
 WINDOWS_TO_LOCK = 80.0
 """Until a program has a lock that nobody else wants, in liveness windows. Its dead holder may have
@@ -25,9 +25,9 @@ had a lease of 2 s, and a client may first ask nodes that are gone."""
 
 
 class SharedLife:
-    """The users of a log's objects. A `LogLife` calls it."""
+    """The users of a log's objects. A `LogWorkload` calls it."""
 
-    def __init__(self, life: LogLife, sharing: Sharing) -> None:
+    def __init__(self, life: LogWorkload, sharing: Sharing) -> None:
         run, plan, calls = life.run, life.plan, life.calls
         self._run = run
         self._sharing = sharing

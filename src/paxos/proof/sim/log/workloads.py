@@ -20,7 +20,7 @@ from paxos.objects.machine import ONLY, Objects
 from paxos.proof.histories.history import Json
 from paxos.proof.sim.faults import Fault
 from paxos.proof.sim.log.key_value import KeyValueAsk, decode_answer, encode_ask
-from paxos.proof.sim.log.plan import Habits
+from paxos.proof.sim.log.plan import ClientProfile
 from paxos.state_machine.application import Call
 from paxos.state_machine.sessions import Outcome, Verdict
 
@@ -57,7 +57,7 @@ class KeyValueWorkload:
     """Keys and values of the log's own state machine."""
 
     def __init__(
-        self, number: int, habits: Habits, rng: random.Random, happened: Counter[Fault]
+        self, number: int, habits: ClientProfile, rng: random.Random, happened: Counter[Fault]
     ) -> None:
         self._letter = "abcdefgh"[number]
         self._habits = habits
