@@ -113,10 +113,6 @@ format: $(DEV) ## put the code into its standard form, and mend what can be mend
 	@$(BIN)/ruff check --quiet --fix-only
 	@$(BIN)/ruff format
 
-.PHONY: blocking
-blocking: $(DEV) ## write paxos/blocking anew from the asynchronous classes of paxos/objects
-	@$(BIN)/python tools/write_blocking.py
-
 .PHONY: mutants
 mutants: $(DEV) ## small changes that no test notices; ONLY='paxos.node*' tries a part
 	@$(BIN)/mutmut run $(if $(ONLY),'$(ONLY)')

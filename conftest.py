@@ -5,6 +5,7 @@ example copies all of it.
 """
 
 import signal
+from inspect import unwrap
 
 import pytest
 from sybil import Sybil
@@ -28,4 +29,4 @@ def small_segments(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPat
     Long tests keep the true size.
     """
     if request.node.get_closest_marker("long") is None:
-        monkeypatch.setitem(create_log_store.__kwdefaults__, "segment_bytes", 1 << 20)
+        monkeypatch.setitem(unwrap(create_log_store).__kwdefaults__, "segment_bytes", 1 << 20)

@@ -26,7 +26,7 @@ async def watch(cluster: ObjectCluster, number: int) -> None:
 
 async def main(cluster_file: str, count: str) -> None:
     """Watch until the process is killed."""
-    async with connect(cluster_file, within=60) as cluster, asyncio.TaskGroup() as tasks:
+    async with connect(cluster_file, timeout=60) as cluster, asyncio.TaskGroup() as tasks:
         for number in range(int(count)):
             tasks.create_task(watch(cluster, number))
 

@@ -119,7 +119,7 @@ class Writer:
         async with LogClient(self.cluster) as client:
             last = time.monotonic()
             while True:
-                await client.command(self.key + VALUE, within=30)
+                await client.command(self.key + VALUE, timeout=30)
                 now = time.monotonic()
                 self.gap, last = max(self.gap, now - last), now
                 self.answered.set()

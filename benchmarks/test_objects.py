@@ -54,7 +54,7 @@ def test_writes(benchmark: Any, file: Path) -> None:
     rounds, count = (1, 1) if benchmark.disabled else (15, 20)
 
     async def run() -> list[Row]:
-        async with connect(file, within=60) as cluster:
+        async with connect(file, timeout=60) as cluster:
             stock = cluster.dict[str, str]("stock")
             plain = KeyValues.put.call("bolt", "x" * 80)
             ratios = list[float]()
@@ -93,7 +93,7 @@ def test_idle_holders(benchmark: Any, file: Path) -> None:
         cluster = read_cluster_file(file)
         async with AsyncExitStack() as stack:
             for number in range(programs):
-                program = await stack.enter_async_context(connect(cluster, within=60))
+                program = await stack.enter_async_context(connect(cluster, timeout=60))
                 await stack.enter_async_context(program.lock(f"lock {number}"))
             before = await log_status(cluster, "A")
             await asyncio.sleep(lasts)
@@ -109,7 +109,7 @@ def test_watchers(benchmark: Any, log: commits.Target, file: Path) -> None:
     changes = 5 if benchmark.disabled else 200
 
     async def run() -> list[Row]:
-        async with connect(file, within=60) as cluster:
+        async with connect(file, timeout=60) as cluster:
             for number in range(WATCHED):
                 await cluster.counter(name_of(number)).add()
             _, _, without = await changed(cluster, log, changes, [])

@@ -50,7 +50,7 @@ async def get(item: str) -> int:
 @app.get("/readyz")
 async def ready() -> str:
     """Tell a load balancer whether to send requests here."""
-    obstacle = app.state.node.obstacle()
-    if obstacle:
-        raise HTTPException(503, obstacle)
+    not_ready_reason = app.state.node.not_ready_reason()
+    if not_ready_reason:
+        raise HTTPException(503, not_ready_reason)
     return "ok"

@@ -4,7 +4,7 @@ Run as `python tools/check_source.py FOLDER ...`; prints `file:line: what is wro
 status 1 if there is any.
 
 - A function is 70 lines at most, its docstring included, and a module 600: both fit in a head.
-- No two modules of `src` have a public class of the same name, but for those that a tool writes.
+- No two modules of `src` have a public class of the same name, except in `paxos.blocking`.
 - A comment that silences a tool (`type: ignore`, `pragma: no cover`, `noqa`, ...) is followed by
   its reason, on the same line.
 """
@@ -68,7 +68,7 @@ def shared_names(paths: Iterable[Path]) -> Iterator[str]:
     first: dict[str, Path] = {}
     for path in paths:
         source = path.read_text(encoding="utf-8")
-        if "# Written by tools/" in source:
+        if "blocking" in path.parts:  # it mirrors the classes of `paxos.objects`
             continue
         for node in ast.parse(source).body:
             if isinstance(node, ast.ClassDef) and node.name[0] != "_":

@@ -92,7 +92,7 @@ def test_one_thread_at_a_time_holds_a_lock(paxos_cluster: LocalCluster) -> None:
     def work(_: int) -> None:
         with lock as held:
             assert inside.acquire(blocking=False)
-            tokens.append(held.token)
+            tokens.append(held.fencing_token)
             paxos_cluster.counter("hits").add(holding=held)
             inside.release()
 

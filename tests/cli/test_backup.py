@@ -51,20 +51,20 @@ async def test_a_folder_needs_the_class_of_its_state_machine(
     file, folder = str(shop.root / "backup"), str(shop.folder("A"))
     async with shop.serve("A"), shop.client() as client:
         await client.call(Ledger.add.call("tea"))
-    assert main(["backup", file, "--folder", folder]) == 1
+    assert main(["backup", file, "--data-dir", folder]) == 1
     assert "--with my.py:Ledger" in capsys.readouterr().err
     own = shop.root / "own.py"
     own.write_text("from runtime.log_loopback import Ledger\n")
-    assert main(["backup", file, "--folder", folder, "--with", f"{own}:Ledger"]) == 0
+    assert main(["backup", file, "--data-dir", folder, "--with", f"{own}:Ledger"]) == 0
     assert "Commands that only other nodes had are missing" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize(
     ("arguments", "reason"),
     [
-        (["--folder", ".", "--node", "A"], "a folder belongs to one node"),
+        (["--data-dir", ".", "--node", "A"], "a folder belongs to one node"),
         (["--with", "own.py:Own"], "a running node knows its class"),
-        (["--folder", "."], "is not the folder of a node of a log"),
+        (["--data-dir", "."], "is not the folder of a node of a log"),
     ],
 )
 def test_wrong_arguments_of_backup_are_refused(
@@ -84,7 +84,7 @@ async def test_a_backup_is_restored_under_a_new_name(shop: LogLoopback, capsys: 
         LogClient(shop.cluster) as client,
     ):
         await client.call(KeyValues.put.call("tea", "hot"))
-    assert main(["backup", file, "--folder", str(shop.folder("A"))]) == 0
+    assert main(["backup", file, "--data-dir", str(shop.folder("A"))]) == 0
     capsys.readouterr()
     command = ["restore", file, str(shop.root / "new"), "--node", "A", "--cluster", str(cluster)]
     assert main([*command, "--json"]) == 1

@@ -136,7 +136,7 @@ async def test_paxos_node_serves_the_folder_of_a_program_that_joined(folder: Pat
     async with join(file, "A") as program:
         await program.dict[str, int]("stock").set("bolt", 3)
     with running(folder, "A"):
-        async with connect(file, within=60) as client:
+        async with connect(file, timeout=60) as client:
             assert await client.dict[str, int]("stock").get("bolt") == 3
 
 

@@ -29,8 +29,8 @@ def ask(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Ask:
     write_cluster_file(path, Cluster("shop", addresses, Quorums.majority("ABC"), is_log=True))
 
     def run(*answering: LogStatus) -> int:
-        async def log_status(_: Cluster, node_id: str, *, within: float) -> LogStatus:
-            assert within > 0
+        async def log_status(_: Cluster, node_id: str, *, timeout: float) -> LogStatus:
+            assert timeout > 0
             for status in answering:
                 if status.node_id == node_id:
                     return status

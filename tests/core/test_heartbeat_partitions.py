@@ -77,9 +77,9 @@ def partitioned(seed: int, links: Links, *, led_before: bool) -> World:
     return world
 
 
-def all_decide(world: World, nodes: Iterable[str], *, within: float) -> bool:
+def all_decide(world: World, nodes: Iterable[str], *, timeout: float) -> bool:
     """Whether all these nodes know the decision before so many windows have passed."""
-    return world.run(within, until=lambda: world.know(nodes))
+    return world.run(timeout, until=lambda: world.know(nodes))
 
 
 class StillUndecidedError(AssertionError):
@@ -89,7 +89,7 @@ class StillUndecidedError(AssertionError):
 def agree_once_healed(world: World) -> bool:
     """Whether all come to know the one decision when every link works again."""
     world.cut_links.clear()
-    return all_decide(world, world.servers, within=3)
+    return all_decide(world, world.servers, timeout=3)
 
 
 # All partial partitions of three nodes.
@@ -100,7 +100,7 @@ def test_with_any_links_among_three_the_hubs_decide_within_3_windows(*, led_befo
     for seed, links in itertools.product(SEEDS, ALL_LINK_SETS):
         world = partitioned(seed, links, led_before=led_before)
         world.propose(*"ABC")
-        assert all_decide(world, neighbours(world, hubs(world)), within=3), (world, sorted(links))
+        assert all_decide(world, neighbours(world, hubs(world)), timeout=3), (world, sorted(links))
         assert agree_once_healed(world), (world, sorted(links))
 
 
@@ -151,7 +151,7 @@ def assert_lone_proposals_are_decided(*, led_before: bool) -> None:
         for proposer in hubs(partitioned(seed, links, led_before=False)):
             world = partitioned(seed, links, led_before=led_before)
             world.propose(proposer)
-            assert all_decide(world, hubs(world), within=3), (world, proposer, sorted(links))
+            assert all_decide(world, hubs(world), timeout=3), (world, proposer, sorted(links))
 
 
 # Values that do not reach the leader: the shortest runs.
@@ -193,7 +193,7 @@ def test_a_value_is_decided_though_its_node_promised_more_than_the_working_leade
 
 
 def demand_decision(world: World, *nodes: str) -> None:
-    if not all_decide(world, nodes, within=50):
+    if not all_decide(world, nodes, timeout=50):
         raise StillUndecidedError(world)
 
 
@@ -212,11 +212,11 @@ def test_whichever_node_is_cut_off_the_others_decide_within_2_windows(
             world.cut(isolated, other)
         world.propose(*nodes)
         rest = set(nodes) - {isolated}
-        assert all_decide(world, rest, within=2), (world, isolated)
+        assert all_decide(world, rest, timeout=2), (world, isolated)
         world.run(2)
         assert not world.know(isolated), (world, isolated)
         world.cut_links.clear()
-        assert all_decide(world, nodes, within=0.5), (world, isolated)
+        assert all_decide(world, nodes, timeout=0.5), (world, isolated)
 
 
 # One-way links.
@@ -246,7 +246,7 @@ def test_with_any_single_one_way_link_all_decide_within_2_windows(
         world.run(2 if led_before else 0)
         world.cut_links = {link}
         world.propose(*nodes)
-        assert all_decide(world, nodes, within=2), (world, link)
+        assert all_decide(world, nodes, timeout=2), (world, link)
 
 
 def test_a_node_that_hears_nobody_does_not_disturb_the_leader() -> None:
@@ -282,9 +282,9 @@ def test_a_bridge_node_causes_no_churn_for_50_windows() -> None:
             world.run(2)
 
 
-def assert_hubs_decide(world: World, within: float) -> None:
+def assert_hubs_decide(world: World, timeout: float) -> None:
     world.propose(*world.servers)
-    assert all_decide(world, neighbours(world, hubs(world)), within=within), world
+    assert all_decide(world, neighbours(world, hubs(world)), timeout=timeout), world
 
 
 @WHEN
@@ -297,7 +297,7 @@ def test_the_five_servers_of_howard_and_abraham_decide_within_2_windows(
         world.run(2 if led_before else 0)
         world.connect_only("12", "13", "23", "42", "53")
         assert hubs(world) == ["1", "2", "3"]
-        assert_hubs_decide(world, within=2)
+        assert_hubs_decide(world, timeout=2)
 
 
 def test_the_five_servers_of_howard_and_abraham_have_a_stable_leader_within_3_windows() -> None:
@@ -321,7 +321,7 @@ def test_quorum_loss(*, led_before: bool) -> None:
         hub = follower_in(world)
         world.connect_only(*star(hub, "ABCDE"))
         assert hubs(world) == [hub]
-        assert_hubs_decide(world, within=3)
+        assert_hubs_decide(world, timeout=3)
 
 
 def test_constrained_election() -> None:
@@ -339,7 +339,7 @@ def test_constrained_election() -> None:
         world.connect_only(*star(hub, set("ABCDE") - {leader}))
         world.propose(hub)
         assert world.node(hub).durable.accepted is NOTHING_ACCEPTED
-        assert all_decide(world, set("ABCDE") - {leader}, within=3), world
+        assert all_decide(world, set("ABCDE") - {leader}, timeout=3), world
         assert set(world.witness.chosen.values()) == {repr(f"of {leader}")}, world
 
 
@@ -357,7 +357,7 @@ def test_chained() -> None:
         assert world.told(LeadershipLost, since) == [], world
         assert list(world.leaders) == [leader], world
         world.propose(leader)
-        assert all_decide(world, "ABC", within=0.5), world
+        assert all_decide(world, "ABC", timeout=0.5), world
 
 
 def follower_in(world: World) -> str:
@@ -382,7 +382,7 @@ def test_with_random_links_among_five_the_hubs_decide_within_4_windows(
         world = World("ABCDE", seed=seed)
         world.run(2 if led_before else 0)
         cut_at_random(world, share, directed=directed)
-        assert_hubs_decide(world, within=4)
+        assert_hubs_decide(world, timeout=4)
 
 
 def cut_at_random(world: World, share: float, *, directed: bool) -> None:
@@ -426,4 +426,4 @@ def assert_flexible_quorums_decide(quorums: Quorums) -> None:
     for seed in MORE_SEEDS:
         world = World(quorums, seed=seed)
         cut_at_random(world, 0.15, directed=True)
-        assert_hubs_decide(world, within=3)
+        assert_hubs_decide(world, timeout=3)

@@ -43,25 +43,25 @@ MANY_SEEDS = range(100)
 def settled(nodes: str, seed: int) -> tuple[World, str]:
     """A world in which one node has led for a window and all others follow it, and that node."""
     world = World(nodes, seed=seed)
-    assert follow_one_leader(world, within=2)
+    assert follow_one_leader(world, timeout=2)
     world.run(1)
     (leader,) = world.leaders
     return world, leader
 
 
-def follow_one_leader(world: World, *, within: float) -> bool:
+def follow_one_leader(world: World, *, timeout: float) -> bool:
     """Whether all that are up follow the same node before so many windows have passed."""
 
     def follow() -> bool:
         followed = {world.node(node_id).heartbeats.leader for node_id in world.up}
         return len(world.leaders) == 1 and followed == set(world.leaders.values())
 
-    return world.run(within, until=follow)
+    return world.run(timeout, until=follow)
 
 
-def all_decide(world: World, nodes: Iterable[str], *, within: float) -> bool:
+def all_decide(world: World, nodes: Iterable[str], *, timeout: float) -> bool:
     """Whether all these nodes know the decision before so many windows have passed."""
-    return world.run(within, until=lambda: world.know(nodes))
+    return world.run(timeout, until=lambda: world.know(nodes))
 
 
 def without(nodes: str, *some: str) -> str:
@@ -75,7 +75,7 @@ def without(nodes: str, *some: str) -> str:
 def test_nodes_elect_a_leader_within_2_windows(nodes: str) -> None:
     for seed in SEEDS:
         world = World(nodes, seed=seed)
-        assert follow_one_leader(world, within=2)
+        assert follow_one_leader(world, timeout=2)
 
 
 @pytest.mark.long
@@ -93,7 +93,7 @@ def test_a_lone_proposal_is_decided_within_half_a_window(nodes: str) -> None:
     for seed in SEEDS:
         world = World(nodes, seed=seed)
         world.propose("A")
-        assert all_decide(world, nodes, within=0.5)
+        assert all_decide(world, nodes, timeout=0.5)
 
 
 @NODES
@@ -101,7 +101,7 @@ def test_duelling_proposers_end_within_half_a_window(nodes: str) -> None:
     for seed in SEEDS:
         world = World(nodes, seed=seed)
         world.propose(*nodes)
-        assert all_decide(world, nodes, within=0.5)
+        assert all_decide(world, nodes, timeout=0.5)
 
 
 @pytest.mark.long
@@ -114,7 +114,7 @@ def test_duels_over_slow_links_end_within_3_windows(
     for seed in SEEDS:
         world = World(nodes, seed=seed, latency=latency)
         world.propose(*nodes)
-        assert all_decide(world, nodes, within=3)
+        assert all_decide(world, nodes, timeout=3)
 
 
 @NODES
@@ -122,7 +122,7 @@ def test_decided_nodes_fall_silent(nodes: str) -> None:
     for seed in FEW_SEEDS:
         world = World(nodes, seed=seed)
         world.propose(*nodes)
-        assert all_decide(world, nodes, within=0.5)
+        assert all_decide(world, nodes, timeout=0.5)
         world.run(0.5)
         left = all_that_leaves(world)
         world.run(50)
@@ -149,7 +149,7 @@ def test_when_the_leader_crashes_another_leads_within_2_windows(nodes: str) -> N
     for seed in SEEDS:
         world, leader = settled(nodes, seed)
         world.crash(leader)
-        assert follow_one_leader(world, within=2)
+        assert follow_one_leader(world, timeout=2)
 
 
 @NODES
@@ -160,7 +160,7 @@ def test_wherever_a_proposer_crashes_the_rest_decide_within_2_windows(nodes: str
             world = World(nodes, seed=seed)
             crash_after(world, "A", position)
             world.propose(*nodes)
-            assert all_decide(world, without(nodes, "A"), within=2), f"A crashed after {position}"
+            assert all_decide(world, without(nodes, "A"), timeout=2), f"A crashed after {position}"
             if "A" in world.up:
                 break
         assert position > 4
@@ -192,7 +192,7 @@ def test_when_the_disk_of_the_leader_hangs_the_others_decide_within_3_windows(no
         world.hang(leader)
         lose_accepts_of(world, leader)
         world.propose(*nodes)
-        assert all_decide(world, without(nodes, leader), within=3)
+        assert all_decide(world, without(nodes, leader), timeout=3)
         loser, event = world.told(LeadershipLost, since)[0]
         assert (loser, event.reason) == (leader, "its disk takes too long"), world
 
@@ -215,7 +215,7 @@ def test_when_the_disk_of_the_leader_is_full_the_others_decide_within_2_windows(
         world.disks[leader].is_full = True
         lose_accepts_of(world, leader)
         world.propose(*nodes)
-        assert all_decide(world, without(nodes, leader), within=2)
+        assert all_decide(world, without(nodes, leader), timeout=2)
         assert [node_id for node_id, _ in world.told(Stopped)] == [leader], world
 
 
@@ -227,7 +227,7 @@ def test_hung_disks_of_a_minority_delay_no_decision(nodes: str) -> None:
             for node_id in hung:
                 world.hang(node_id)
             world.propose(*nodes)
-            assert all_decide(world, without(nodes, *hung), within=0.5), f"{hung} hang"
+            assert all_decide(world, without(nodes, *hung), timeout=0.5), f"{hung} hang"
 
 
 # Nodes that come back.
@@ -286,10 +286,10 @@ def test_a_node_that_restarts_learns_the_decision_within_one_window_and_a_half(n
     for seed in SEEDS:
         world = World(nodes, seed=seed)
         world.propose(*nodes)
-        assert all_decide(world, nodes, within=0.5)
+        assert all_decide(world, nodes, timeout=0.5)
         world.crash("B")
         world.start("B")
-        assert all_decide(world, nodes, within=1.5)
+        assert all_decide(world, nodes, timeout=1.5)
 
 
 @NODES
@@ -297,11 +297,11 @@ def test_a_node_that_restarts_with_a_proposal_learns_the_decision_at_once(nodes:
     for seed in SEEDS:
         world = World(nodes, seed=seed)
         world.propose(*nodes)
-        assert all_decide(world, nodes, within=0.5)
+        assert all_decide(world, nodes, timeout=0.5)
         world.crash("B")
         world.start("B")
         world.propose("B")
-        assert all_decide(world, nodes, within=0.5)
+        assert all_decide(world, nodes, timeout=0.5)
 
 
 @NODES
@@ -310,13 +310,13 @@ def test_after_all_have_crashed_at_once_the_decision_is_learned_anew(nodes: str)
     for seed in SEEDS:
         world = World(nodes, seed=seed)
         world.propose(*nodes)
-        assert all_decide(world, nodes, within=0.5)
+        assert all_decide(world, nodes, timeout=0.5)
         for node_id in nodes:
             world.crash(node_id)
         for node_id in nodes:
             world.start(node_id)
         world.propose(*nodes)
-        assert all_decide(world, nodes, within=1.5)
+        assert all_decide(world, nodes, timeout=1.5)
 
 
 # Ballots that nobody follows up.
@@ -338,7 +338,7 @@ def test_the_last_ballot_of_a_node_that_died_delays_a_decision_by_3_windows_at_m
                 for node_id in reached:
                     world.hear(node_id, dead, Prepare(ProposalID(number, dead)))
                 world.propose(*rest)
-                assert all_decide(world, rest, within=3), (
+                assert all_decide(world, rest, timeout=3), (
                     f"{dead} died, {reached} heard of its ballot"
                 )
 
@@ -364,7 +364,7 @@ def test_whichever_single_message_is_lost_all_decide_within_2_windows(nodes: str
             world.run(idle)
             dropped = lose_one(world, position)
             world.propose(*proposers)
-            assert all_decide(world, nodes, within=2), f"lost {dropped}"
+            assert all_decide(world, nodes, timeout=2), f"lost {dropped}"
             if not dropped:
                 break
             lost |= {type(envelope.message) for envelope in dropped}
@@ -393,7 +393,7 @@ def test_with_a_fifth_of_messages_lost_and_a_fifth_repeated_all_decide_within_4_
     for seed in MANY_SEEDS:
         world = World(nodes, seed=seed, loss=0.2, repeats=0.2)
         world.propose(*nodes)
-        assert all_decide(world, nodes, within=4)
+        assert all_decide(world, nodes, timeout=4)
 
 
 @NODES
@@ -403,7 +403,7 @@ def test_with_such_a_network_all_learn_of_a_lone_proposal_within_4_windows(
     for seed in MANY_SEEDS:
         world = World(nodes, seed=seed, loss=0.2, repeats=0.2)
         world.propose("A")
-        assert all_decide(world, nodes, within=4)
+        assert all_decide(world, nodes, timeout=4)
 
 
 @NODES
@@ -411,7 +411,7 @@ def test_with_half_of_the_messages_lost_all_decide_within_6_windows(nodes: str) 
     for seed in SEEDS:
         world = World(nodes, seed=seed, loss=0.5, repeats=0.2)
         world.propose(*nodes)
-        assert all_decide(world, nodes, within=6)
+        assert all_decide(world, nodes, timeout=6)
 
 
 # Slow disks.
@@ -422,7 +422,7 @@ def test_with_disks_that_take_a_third_of_a_window_all_decide_within_4_windows(no
     for seed in SEEDS:
         world = World(nodes, seed=seed, sync=(0.09, 0.1))
         world.propose(*nodes)
-        assert all_decide(world, nodes, within=4)
+        assert all_decide(world, nodes, timeout=4)
 
 
 @NODES
@@ -431,7 +431,7 @@ def test_with_disks_that_take_two_thirds_of_a_window_all_decide_in_the_end(nodes
     for seed in FEW_SEEDS:
         world = World(nodes, seed=seed, sync=(0.2, 0.2))
         world.propose(*nodes)
-        assert all_decide(world, nodes, within=50)
+        assert all_decide(world, nodes, timeout=50)
 
 
 # Everything at once.
@@ -444,7 +444,7 @@ def test_after_any_chaos_all_decide_within_2_windows(nodes: str) -> None:
         world = World(nodes, seed=seed, loss=0.1, repeats=0.1)
         chaos(world, rounds=40)
         calm_down(world)
-        assert all_decide(world, nodes, within=2)
+        assert all_decide(world, nodes, timeout=2)
 
 
 def chaos(world: World, rounds: int) -> None:

@@ -46,11 +46,11 @@ def test_flexible_quorums_are_built_exactly_when_the_phases_must_meet(
     members: tuple[str, ...],
 ) -> None:
     for phase1, phase2 in product(range(-1, len(members) + 2), repeat=2):
-        within = 1 <= phase1 <= len(members) and 1 <= phase2 <= len(members)
-        if within and phase1 + phase2 > len(members):
+        timeout = 1 <= phase1 <= len(members) and 1 <= phase2 <= len(members)
+        if timeout and phase1 + phase2 > len(members):
             assert_phases_meet(Quorums.flexible(members, phase1=phase1, phase2=phase2))
         else:
-            with pytest.raises(MisuseError, match="miss each other" if within else "must weigh"):
+            with pytest.raises(MisuseError, match="miss each other" if timeout else "must weigh"):
                 Quorums.flexible(members, phase1=phase1, phase2=phase2)
 
 

@@ -77,13 +77,13 @@ def test_only_a_node_holds_the_state_in_memory_and_only_once(tmp_path: Path) -> 
         write_cluster_file(tmp_path / "cluster.toml", cluster)
         commands = [peak_of(tmp_path, "restore", "old", "--node", "A", "A")]
 
-        def back_up() -> None:
+        def create_backup() -> None:
             (tmp_path / "elsewhere").mkdir()
             cluster_file = str(tmp_path / "cluster.toml")
             words = "backup", "new", "--cluster", cluster_file
             commands.append(peak_of(tmp_path / "elsewhere", *words))
 
         founding = peak_of(tmp_path, "node", "A", meanwhile=lambda: None)
-        starting = peak_of(tmp_path, "node", "A", meanwhile=back_up)
+        starting = peak_of(tmp_path, "node", "A", meanwhile=create_backup)
     assert max(commands) < STATE * 3 / 4
     assert founding < starting + STATE / 2

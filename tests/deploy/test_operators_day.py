@@ -137,7 +137,7 @@ class Writer:
         async with LogClient(self._cluster) as client:
             while True:
                 key, began = f"key {len(self.written)}", time.monotonic()
-                await client.call(KeyValues.put.call(key, "written"), within=TIMEOUT)
+                await client.call(KeyValues.put.call(key, "written"), timeout=TIMEOUT)
                 self.longest = max(self.longest, time.monotonic() - began)
                 self.written.append(key)
 

@@ -8,6 +8,7 @@ from pathlib import Path
 import msgspec
 
 from docs.pages import ROOT, code_in, tables
+from paxos._compat import ATTRIBUTES
 from paxos.proof.scenario import commands, opening, words
 from paxos.runtime import LogClient, LogServer, cluster_file
 from paxos.runtime._net.log_protocol import LogStatus
@@ -65,7 +66,7 @@ def test_every_option_of_a_scenarios_cluster_is_listed() -> None:
 
 def public(thing: type) -> set[str]:
     """The methods and properties that it offers."""
-    return {name for name in vars(thing) if not name.startswith("_")}
+    return {name for name in vars(thing) if not name.startswith("_")} - {*ATTRIBUTES.values()}
 
 
 def names_in(heading: str) -> set[str]:
@@ -75,7 +76,7 @@ def names_in(heading: str) -> set[str]:
 
 
 def test_every_method_of_a_log_client_is_listed() -> None:
-    called_by_the_library = {"demand_loop", "heard", "lost"}
+    called_by_the_library = {"check_loop", "heard", "lost"}
     assert public(LogClient) - called_by_the_library <= names_in("`LogClient`")
 
 

@@ -14,14 +14,16 @@ from docs.pages import ROOT, code_in, tables
 from paxos.durable import errors as storage
 from paxos.durable.errors import StorageError
 
-SPEAKING = {
-    "runtime": "beginning connections disk_thread early_warnings founding health listening "
-    "log_server peers recovering server store tls world",
-    "state_machine": "answering catching_up founding lost_state peer_disks",
-}
+SPEAKING = (
+    "runtime/_bootstrap/first_start runtime/_bootstrap/from_backup runtime/_data_dir/create "
+    "runtime/_data_dir/recover runtime/_driver/alarms runtime/_driver/disk_thread "
+    "runtime/_driver/loop runtime/_http/health runtime/_net/inbound runtime/_net/listen "
+    "runtime/_net/outbound runtime/log_server runtime/server runtime/tls engine/bootstrap "
+    "engine/catch_up engine/requests engine/rollback_detection state_machine/_typed/lint"
+)
 """The modules whose errors end in a node's log, or end the node. Others may warn, too."""
 
-ROOMS = ("runtime/*.py", "state_machine/*.py", "objects/*.py", "cli/logs.py")
+ROOMS = ("runtime/**/*.py", "engine/*.py", "state_machine/**/*.py", "objects/*.py", "cli/logs.py")
 LOGGING = {"warning", "error", "critical", "_warn"}
 FEWEST_WORDS = 3
 """Shorter texts are parts of others, unless they are logged."""
@@ -85,7 +87,7 @@ def count_words(text: str) -> int:
 def said_by_nodes() -> set[str]:
     found: set[str] = set()
     for path in (path for room in ROOMS for path in (ROOT / "src/paxos").glob(room)):
-        is_speaking = path.stem in SPEAKING.get(path.parent.name, "").split()
+        is_speaking = any(path.match(f"{module}.py") for module in SPEAKING.split())
         for node in ast.walk(ast.parse(path.read_text())):
             found.update(filter(count_words, logged_in(node)))
             if is_speaking:

@@ -29,9 +29,9 @@ def follower_in(world: LogWorld) -> str:
     return next(node_id for node_id in world.servers if node_id not in world.leaders)
 
 
-def assert_stable_and_committing(world: LogWorld, *, within: float, count: int = 8) -> None:
+def assert_stable_and_committing(world: LogWorld, *, timeout: float, count: int = 8) -> None:
     """Within so many windows there is one leader, which stays, and commits all the while."""
-    world.run(within)
+    world.run(timeout)
     since, leaders = world.now, world.leaders
     assert len(leaders) == 1, world
     append_often(world, count, f"at {since:.3f} ")

@@ -46,7 +46,7 @@ class Storm:
                     happens()
             self.world.run(draw.choice([0.05, 0.2, 0.5, 1.5]))
 
-    def calm(self, *, within: float) -> None:
+    def calm(self, *, timeout: float) -> None:
         """Everything works again: all members come to know what is appended last."""
         world = self.world
         world.cut_links.clear()
@@ -55,7 +55,7 @@ class Storm:
             if server.machine is None:
                 world.start(node_id)
             world.free_disk(node_id)
-        assert world.run(within, until=self._is_settled), self.picture()
+        assert world.run(timeout, until=self._is_settled), self.picture()
 
     def _is_settled(self) -> bool:
         world = self.world
@@ -139,5 +139,5 @@ def weather(nodes: str, newcomers: str, seed: int, *, turns: int = 40, **more: A
     world = LogWorld(nodes, newcomers=newcomers, seed=seed, loss=0.05, repeats=0.05, **more)
     storm = Storm(world, newcomers)
     storm.rage(turns)
-    storm.calm(within=40)
+    storm.calm(timeout=40)
     return storm

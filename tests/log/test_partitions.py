@@ -50,7 +50,7 @@ def test_a_bridge_node_causes_no_churn(seed: int) -> None:
         world.elect()
         one, other = sorted({"A", "B", "C"} - {bridge})
         world.connect_only(one + bridge, bridge + other)
-        assert_stable_and_committing(world, within=3, count=6)
+        assert_stable_and_committing(world, timeout=3, count=6)
 
 
 @pytest.mark.long
@@ -60,7 +60,7 @@ def test_the_five_servers_of_howard_and_abraham_are_stable_within_3_windows(seed
     world = LogWorld("12345", seed=seed)
     world.elect()
     world.connect_only("12", "13", "23", "42", "53")
-    assert_stable_and_committing(world, within=3)
+    assert_stable_and_committing(world, timeout=3)
 
 
 @pytest.mark.no_cover
@@ -70,7 +70,7 @@ def test_quorum_loss_is_mended_by_the_hub_within_4_windows(seed: int) -> None:
     world.elect()
     hub = follower_in(world)
     world.connect_only(*(hub + other for other in "ABCDE" if other != hub))
-    assert_stable_and_committing(world, within=4)
+    assert_stable_and_committing(world, timeout=4)
     assert list(world.leaders) == [hub]
 
 
@@ -91,7 +91,7 @@ def test_constrained_election_is_won_by_the_hub_though_its_log_is_short_within_5
     world.loses = lambda _: False
     rest = sorted(set("ABCDE") - {leader})
     world.connect_only(*(hub + other for other in rest if other != hub))
-    assert_stable_and_committing(world, within=5)
+    assert_stable_and_committing(world, timeout=5)
     assert list(world.leaders) == [hub]
     assert "missed3" in world.commands(hub)
 
@@ -104,5 +104,5 @@ def test_in_a_chain_the_leader_stays(seed: int) -> None:
         leader = world.elect()
         cut_off = [node_id for node_id in "ABC" if node_id != leader][end]
         world.cut(leader, cut_off)
-        assert_stable_and_committing(world, within=0, count=6)
+        assert_stable_and_committing(world, timeout=0, count=6)
         assert list(world.leaders) == [leader]

@@ -75,7 +75,7 @@ def test_after_storms_on_other_networks_and_disks_all_agree_and_go_on(
     for seed in range(200, 205):
         storm = Storm(LogWorld("ABC", newcomers="DE", seed=seed, latency=latency, sync=sync), "DE")
         storm.rage(30)
-        storm.calm(within=200)
+        storm.calm(timeout=200)
 
 
 # Histories that Hypothesis makes up, and shrinks when one fails.
@@ -148,7 +148,7 @@ class LogHistory(RuleBasedStateMachine):
         self.world.run(windows)
 
     def teardown(self) -> None:
-        self.storm.calm(within=40)
+        self.storm.calm(timeout=40)
         self.reached["chosen"] += len(self.world.slot_of)
 
 

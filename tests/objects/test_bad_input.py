@@ -118,7 +118,7 @@ async def test_a_forgotten_block_is_named(local: AsyncLocalCluster) -> None:
             await block
         with pytest.raises(AttributeError, match=rf"write `async with {how}\("):
             block.acquire()
-    assert await local.line("invoices") == []
+    assert await local.contenders("invoices") == []
 
 
 def test_a_forgotten_with_is_named() -> None:
@@ -133,15 +133,18 @@ async def test_a_time_limit_is_a_number_and_a_refused_one_leaves_no_claim(
     local: AsyncLocalCluster,
 ) -> None:
     limit: Any = timedelta(seconds=5)
-    for use in (local.lock("invoices", within=limit), local.queue[str]("jobs").take(within=limit)):
-        with pytest.raises(MisuseError, match="`within` is a number of seconds"):
+    for use in (
+        local.lock("invoices", timeout=limit),
+        local.queue[str]("jobs").take(timeout=limit),
+    ):
+        with pytest.raises(MisuseError, match="`timeout` is a number of seconds"):
             await use.__aenter__()
-    for open_one in (join("cluster.toml", "A", within=limit), connect("", within=limit)):
-        with pytest.raises(MisuseError, match="`within` is a number of seconds"):
+    for open_one in (join("cluster.toml", "A", timeout=limit), connect("", timeout=limit)):
+        with pytest.raises(MisuseError, match="`timeout` is a number of seconds"):
             await open_one.__aenter__()
-    async with local.lock("invoices", within=5):
+    async with local.lock("invoices", timeout=5):
         with pytest.raises(TimeoutError, match="the lock 'invoices' was not granted in time"):
-            await local.lock("invoices", within=0).__aenter__()
+            await local.lock("invoices", timeout=0).__aenter__()
 
 
 def test_code_that_waits_for_its_own_lock_is_warned(caplog: pytest.LogCaptureFixture) -> None:
@@ -171,8 +174,10 @@ def test_code_that_waits_for_its_own_lock_is_warned(caplog: pytest.LogCaptureFix
 @on_local_nodes
 async def test_only_a_claim_can_be_freed(local: AsyncLocalCluster) -> None:
     name: Any = "invoices"
-    with pytest.raises(MisuseError, match="`free` takes a claim that `line` has returned"):
-        await local.free(name)
+    with pytest.raises(
+        MisuseError, match="`force_release` takes a claim that `contenders` has returned"
+    ):
+        await local.force_release(name)
 
 
 def test_a_machine_is_a_class_of_its_own_kind() -> None:

@@ -42,8 +42,8 @@ async def test_three_programs_share_a_dict(cluster: AsyncLocalCluster) -> None:
     a, b, c = (cluster.program(node).dict[str, int]("stock") for node in "ABC")
     await a.set("bolt", 3)
     assert await b.get("bolt") == 3
-    assert await b.replace("bolt", 3, 2)
-    assert not await c.replace("bolt", 3, 1)
+    assert await b.compare_and_set("bolt", 3, 2)
+    assert not await c.compare_and_set("bolt", 3, 1)
     assert await c.copy() == {"bolt": 2}
     assert [key async for key in c] == ["bolt"]
     assert await c.pop("bolt") == 2
@@ -55,7 +55,11 @@ async def test_each_kind_of_object_works(cluster: AsyncLocalCluster) -> None:
     hits, seen = cluster.counter("hits"), cluster.set[str]("seen")
     jobs = cluster.queue[tuple[int, str]]("jobs")
     assert [await hits.get(), await hits.add(-3), await hits.get()] == [0, -3, -3]
-    assert [await seen.add("a"), await seen.add("a"), await seen.has("a")] == [True, False, True]
+    assert [await seen.add("a"), await seen.add("a"), await seen.contains("a")] == [
+        True,
+        False,
+        True,
+    ]
     assert await seen.copy() == {item async for item in seen} == {"a"}
     assert [await seen.discard("a"), await seen.discard("a"), await seen.size()] == [True, False, 0]
     await jobs.put((1, "wash"))
@@ -109,7 +113,7 @@ async def test_an_existing_log_takes_up_objects_once_all_nodes_know_them(
     three: LogLoopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(calling, "RETRY_DELAY", 0.01)
-    async with three.serve("C"), joined(three, "AB", machine=Ledger, within=0.5) as (a, _):
+    async with three.serve("C"), joined(three, "AB", machine=Ledger, timeout=0.5) as (a, _):
         assert await a.call(Ledger.add.call("tea")) == 1
         with pytest.raises(RefusedError, match=r"C knows version 1$"):
             await a.counter("hits").add()
@@ -215,7 +219,7 @@ async def test_a_program_that_has_had_a_leader_waits_ten_seconds(
 
 @in_event_loop
 async def test_a_given_time_binds_from_the_start(three: LogLoopback) -> None:
-    async with joined(three, "A", within=0.1) as (a,):
+    async with joined(three, "A", timeout=0.1) as (a,):
         with pytest.raises(UnreachableError):
             await a.counter("hits").add()
 

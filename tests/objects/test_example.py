@@ -51,7 +51,7 @@ def hear(program: subprocess.Popen[str], *lines: str) -> None:
 
 def test_three_processes_share_a_dict_and_go_on_when_one_is_killed(tmp_path: Path) -> None:
     async def set_bolts(cluster: Cluster) -> None:
-        async with connect(cluster, within=60) as client:
+        async with connect(cluster, timeout=60) as client:
             await client.dict[str, int]("stock").set("bolt", 7)
 
     with free_addresses(3) as addresses, ExitStack() as stack:

@@ -33,7 +33,7 @@ def cut_off_during(local: AsyncLocalCluster, command: bytes, *, seconds: float) 
     def cutting(request: bytes) -> bytes:
         if command in request:
             local.cut("a")
-            asyncio.get_running_loop().call_later(seconds, local.mend)
+            asyncio.get_running_loop().call_later(seconds, local.heal)
             machine.apply = apply
         return apply(request)
 
@@ -50,21 +50,21 @@ async def test_one_program_at_a_time_holds_a_lock(local: AsyncLocalCluster) -> N
             inside.add(number)
             await cluster.counter("hits").add(holding=held)
             inside.remove(number)
-            tokens.append(held.token)
+            tokens.append(held.fencing_token)
 
     async with programs(local, "a", "b") as (a, b):
         await asyncio.gather(work(1, a), work(2, a), work(3, b))
         assert sorted(tokens) == tokens == [1, 2, 3]
-        assert await a.line("invoices") == []
+        assert await a.contenders("invoices") == []
 
 
 @on_one_node
 async def test_who_waits_too_long_leaves_the_line(local: AsyncLocalCluster) -> None:
     async with programs(local, "a", "b") as (a, b), a.lock("invoices", note="a"):
         with pytest.raises(TimeoutError):
-            async with b.lock("invoices", note="b", within=0.2):
+            async with b.lock("invoices", note="b", timeout=0.2):
                 raise AssertionError
-        assert [claim.note for claim in await b.line("invoices")] == ["a"]
+        assert [claim.note for claim in await b.contenders("invoices")] == ["a"]
 
 
 @on_one_node
@@ -74,7 +74,7 @@ async def test_errors_of_a_block_pass_and_free_the_lock(local: AsyncLocalCluster
             with pytest.raises(error):
                 async with a.lock("invoices"):
                     raise error
-        assert await a.line("invoices") == []
+        assert await a.contenders("invoices") == []
 
 
 @on_one_node
@@ -99,7 +99,7 @@ async def test_a_silent_program_loses_its_lock_before_another_gets_it(
         await until(lambda: told)
         async with b.lock("invoices") as held:
             assert told[1:] == ["lost"]
-            assert held.token > told[0].token
+            assert held.fencing_token > told[0].token
             with pytest.raises(CommandError, match="no longer held with token 1"):
                 await b.dict[str, int]("stock").set("bolt", 3, holding=told[0])
             assert await b.dict[str, int]("stock").size() == 0
@@ -109,15 +109,15 @@ async def test_a_silent_program_loses_its_lock_before_another_gets_it(
 async def test_a_lock_can_be_taken_away_by_hand(local: AsyncLocalCluster) -> None:
     async def hold(a: ObjectCluster, b: ObjectCluster) -> None:
         async with a.lock("invoices", note="10.0.0.5"):
-            (claim,) = await b.line("invoices")
+            (claim,) = await b.contenders("invoices")
             assert claim.note == "10.0.0.5"
-            assert await b.free(claim)
+            assert await b.force_release(claim)
             await asyncio.Event().wait()
 
     async with programs(local, "a", "b") as (a, b):
         with pytest.raises(LockLostError):
             await hold(a, b)
-        assert await b.line("invoices") == []
+        assert await b.contenders("invoices") == []
 
 
 @on_one_node
@@ -128,7 +128,7 @@ async def test_a_lock_that_cannot_be_asked_for_harms_no_other(local: AsyncLocalC
         with pytest.raises(MisuseError, match="raise value_bytes"):
             await a.lock("other", note="n" * 4000).__aenter__()
         async with a.lock("other"):
-            assert len(await a.line("invoices")) == 1
+            assert len(await a.contenders("invoices")) == 1
 
 
 @on_one_node
@@ -138,7 +138,7 @@ async def test_who_waits_for_a_lock_hears_that_the_cluster_is_closed(
     async with programs(local, "b") as (b,), b.lock("invoices"):
         async with local.connect("a") as a:
             waiting = asyncio.create_task(a.lock("invoices").__aenter__())
-            while len(await b.line("invoices")) < 2:
+            while len(await b.contenders("invoices")) < 2:
                 pass
         with pytest.raises(MisuseError, match="closed before this lock was free"):
             await waiting
@@ -180,8 +180,8 @@ async def test_a_dead_program_loses_its_lock_on_nodes_of_paxos_node(one: LogLoop
             a.locks = locks.Locks(a, 1.0)
             with pytest.raises(LockLostError):
                 await hold_and_fall_silent(a)
-            async with b.lock("invoices", within=60) as held:
-                assert held.token == 2
+            async with b.lock("invoices", timeout=60) as held:
+                assert held.fencing_token == 2
     finally:
         await node.end(signal.SIGTERM)
 
@@ -249,7 +249,7 @@ async def test_the_item_of_a_silent_program_goes_to_another(local: AsyncLocalClu
 @on_one_node
 async def test_an_item_is_done_although_the_answer_is_late(local: AsyncLocalCluster) -> None:
     async with programs(local, "a") as (a,):
-        a.within = 2.0
+        a.timeout = 2.0
         await a.queue[int]("jobs").put(7)
         async with a.queue[int]("jobs").take():
             cut_off_during(local, b"finish", seconds=4)
@@ -283,7 +283,7 @@ async def test_a_queue_of_another_type_gives_nothing(local: AsyncLocalCluster) -
         with pytest.raises(CommandError, match=r"'jobs' is a queue\[int\], not a queue\[str\]"):
             await a.queue[str]("jobs").take().__aenter__()
         async with a.lock("other"):
-            assert len(await a.line("invoices")) == 1
+            assert len(await a.contenders("invoices")) == 1
 
 
 # Ephemeral keys.
@@ -310,7 +310,7 @@ async def test_a_program_that_was_cut_off_sets_its_ephemeral_keys_again(
         assert await anext(heard) == Changed("a", 1)
         local.cut("a")
         assert await anext(heard) == Changed("a", None)
-        local.mend()
+        local.heal()
         assert await anext(heard) == Changed("a", 1)
         await heard.aclose()
 
@@ -333,10 +333,10 @@ async def test_a_key_that_was_set_anew_is_no_longer_ephemeral(local: AsyncLocalC
 async def test_the_name_of_the_node_is_the_default_note(local: AsyncLocalCluster) -> None:
     a, b = local.program("A"), local.program("B")
     async with a.lock("invoices"), b.election("scheduler").lead():
-        assert [claim.note for claim in await b.line("invoices")] == ["A"]
+        assert [claim.note for claim in await b.contenders("invoices")] == ["A"]
         assert await a.election("scheduler").leader() == "B"
     async with a.lock("invoices", note=""), local.lock("other"):
-        lines = await a.line("invoices") + await a.line("other")
+        lines = await a.contenders("invoices") + await a.contenders("other")
         assert [claim.note for claim in lines] == ["", ""]
 
 
@@ -349,9 +349,9 @@ async def test_a_program_whose_node_starts_later_waits_for_the_lock(
         await local.start("C")
         c = local.program("C")
         with pytest.raises(TimeoutError):
-            async with c.lock("invoices", within=0.2):
+            async with c.lock("invoices", timeout=0.2):
                 raise AssertionError
-        assert [claim.note for claim in await c.line("invoices")] == ["a"]
+        assert [claim.note for claim in await c.contenders("invoices")] == ["a"]
 
 
 @on_one_node
@@ -451,7 +451,7 @@ async def test_a_key_stays_ephemeral_if_it_is_not_changed(local: AsyncLocalClust
             else:
                 with pytest.raises(result):
                     await change()
-                local.mend()
+                local.heal()
             await asyncio.sleep(15)
             assert await alive.copy() in ({"a": 1}, {"a": 2})
     assert await local.dict[str, int]("alive").size() == 0
@@ -465,7 +465,7 @@ async def test_one_lock_serves_several_tasks_again_and_again(local: AsyncLocalCl
         for _ in range(2):
             async with lock as held:
                 held.check()
-                tokens.append(held.token)
+                tokens.append(held.fencing_token)
 
     await asyncio.gather(work(), work())
     assert tokens == [1, 2, 3, 4]
@@ -473,10 +473,10 @@ async def test_one_lock_serves_several_tasks_again_and_again(local: AsyncLocalCl
 
 @on_one_node
 async def test_a_program_that_does_not_wait_gets_a_free_lock(local: AsyncLocalCluster) -> None:
-    async with local.lock("invoices", within=0):
+    async with local.lock("invoices", timeout=0):
         began = local.now
         with pytest.raises(TimeoutError):
-            async with local.lock("invoices", within=0):
+            async with local.lock("invoices", timeout=0):
                 pass
         assert local.now < began + 0.1
 
@@ -490,8 +490,8 @@ async def test_who_lost_a_shared_lock_does_not_free_that_of_the_next(
 
     lock = local.lock("invoices")
     await asyncio.wait_for(enter(), 1)  # in a task of its own
-    assert await local.free((await local.line("invoices"))[0])
+    assert await local.force_release((await local.contenders("invoices"))[0])
     token = await asyncio.wait_for(enter(), 10)
     await lock.__aexit__(None, None, None)
-    assert [claim.token for claim in await local.line("invoices")] == [token]
+    assert [claim.token for claim in await local.contenders("invoices")] == [token]
     await lock.__aexit__(None, None, None)

@@ -22,7 +22,7 @@ class Direct(ObjectCluster):
     """Has one copy of the state, which `meanwhile` may change before each read."""
 
     def __init__(self) -> None:
-        client = SimpleNamespace(draw=random.Random(1), check_loop=lambda: None)
+        client = SimpleNamespace(rng=random.Random(1), check_loop=lambda: None)
         super().__init__(None, client)
         self.state = Objects()
 

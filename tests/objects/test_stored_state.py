@@ -57,11 +57,11 @@ async def test_a_node_of_the_first_version_goes_on_with_its_folder(one: LogLoopb
     """It takes up the present version by itself."""
     with tarfile.open(FIXTURES / "node-1.tar.xz") as packed:
         packed.extractall(one.root, filter="data")
-    async with join(one.cluster, "A", folder=one.root / "shop-A", within=60) as cluster:
+    async with join(one.cluster, "A", folder=one.root / "shop-A", timeout=60) as cluster:
         assert await cluster.dict[str, int]("stock").copy() == {"bolt": 3, "nut": 1}
         assert await cluster.counter("hits").add() == 8
         assert await cluster.set[str]("seen").copy() == {"a"}
         async with cluster.queue[str]("jobs").take() as job:
             assert job == "wash"
         async with cluster.lock("invoices") as held:
-            assert held.token > 1
+            assert held.fencing_token > 1

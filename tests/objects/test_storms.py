@@ -35,7 +35,7 @@ async def disturb(local: AsyncLocalCluster, draw: random.Random) -> None:
         if crashes:
             await local.start(target)
         else:
-            local.mend()
+            local.heal()
 
 
 @asynccontextmanager
@@ -46,7 +46,7 @@ async def storm(local: AsyncLocalCluster, seed: int) -> AsyncGenerator[list[Obje
         yield clusters
         disturbing.cancel()
         await asyncio.gather(disturbing, return_exceptions=True)
-        local.mend()
+        local.heal()
         if missing := {*local.nodes} - {*local.running}:
             await local.start(*missing)
 
@@ -89,7 +89,7 @@ def test_each_job_is_done_and_by_one_program_at_a_time(seed: int) -> None:
         async def work(cluster: ObjectCluster) -> None:
             while len(done) < COUNT:
                 with suppress(FaultError, TimeoutError):
-                    async with cluster.queue[tuple[int, int]]("jobs").take(within=2.0) as job:
+                    async with cluster.queue[tuple[int, int]]("jobs").take(timeout=2.0) as job:
                         assert job not in held
                         held.add(job)
                         try:

@@ -126,7 +126,7 @@ async def test_a_stopped_program_frees_its_locks(
         assert process.communicate()[0] == "tidied up\n"
         assert process.returncode == code
     async with join(cluster, "A", folder=tmp_path / "shop-A") as again:
-        assert await again.line("invoices") == []
+        assert await again.contenders("invoices") == []
 
 
 @pytest.mark.long

@@ -19,9 +19,9 @@ def version_in(cluster: ObjectCluster) -> int:
 
 @in_event_loop
 async def test_a_log_takes_up_new_objects_once_all_its_nodes_know_them(three: LogLoopback) -> None:
-    async with joined(three, "AB", within=60) as (a, _):
+    async with joined(three, "AB", timeout=60) as (a, _):
         await a.counter("hits").add()
-        a.within = 0.5
+        a.timeout = 0.5
         with pytest.raises(RefusedError, match=r"version 1 with objects 2 .* C is not connected"):
             await a.dict[str, int]("alive").set("a", 1, ephemeral=True)
         async with joined(three, "C") as (c,):

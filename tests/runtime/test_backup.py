@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from paxos.runtime import UnreachableError
-from paxos.runtime._backup.create import back_up, back_up_folder
+from paxos.runtime._backup.create import create_backup, create_backup_from_dir
 from paxos.runtime._backup.format import BackupChunks, read_backup
 from paxos.state_machine.snapshots import machine_parts
 from runtime.event_loop import in_event_loop
@@ -37,7 +37,7 @@ async def test_a_backup_under_load_has_all_that_was_acknowledged_before(
         loading = asyncio.create_task(add_for_ever())
         for _ in range(5):
             before = seen
-            written = await back_up(log_of_three.cluster, file)
+            written = await create_backup(log_of_three.cluster, file)
             assert written == read_backup(file)
             assert before <= counts_in(file).get("tea", 0) <= seen + 1
         loading.cancel()
@@ -48,7 +48,7 @@ async def test_a_follower_gives_a_backup_too(log_of_three: LogLoopback, tmp_path
     async with log_of_three.serving("ABC") as servers, log_of_three.client() as client:
         await client.call(Ledger.add.call("tea"))
         follower = next(name for name, server in servers.items() if not server.leads)
-        written = await back_up(log_of_three.cluster, tmp_path / "backup", node_id=follower)
+        written = await create_backup(log_of_three.cluster, tmp_path / "backup", node_id=follower)
         assert (written.node_id, counts_in(tmp_path / "backup")) == (follower, {"tea": 1})
 
 
@@ -60,7 +60,9 @@ async def test_the_folder_of_a_running_node_can_be_backed_up(
     async with log_of_three.serving("ABC"), log_of_three.client() as client:
         for _ in range(5):
             await client.call(Ledger.add.call("tea"))
-        found = await asyncio.to_thread(back_up_folder, log_of_three.folder("A"), file, Ledger)
+        found = await asyncio.to_thread(
+            create_backup_from_dir, log_of_three.folder("A"), file, Ledger
+        )
     assert counts_in(file)["tea"] in {4, 5}  # the leader does not wait for everybody
     assert found.undecided
 
@@ -71,5 +73,5 @@ async def test_without_a_quorum_the_folders_are_still_there(
 ) -> None:
     async with log_of_three.serve("A"):
         with pytest.raises(UnreachableError, match="back up each folder that is left"):
-            await back_up(log_of_three.cluster, tmp_path / "backup", within=0.5)
+            await create_backup(log_of_three.cluster, tmp_path / "backup", timeout=0.5)
     assert not (tmp_path / "backup").exists()

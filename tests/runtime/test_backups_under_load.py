@@ -15,7 +15,7 @@ import pytest
 from paxos.durable import Owner
 from paxos.engine.bootstrap import Founding
 from paxos.log.entries import Configuration, Member
-from paxos.runtime import BackupError, back_up_folder, read_backup
+from paxos.runtime import BackupError, create_backup_from_dir, read_backup
 from paxos.runtime._bootstrap.first_start import FOUNDING
 from paxos.runtime._bootstrap.from_backup import begin_restored
 from runtime.event_loop import in_event_loop
@@ -55,14 +55,14 @@ async def test_a_copied_folder_is_backed_up_and_restored_or_refused_with_the_rea
     """One client adds the names in turn. So a copy is whole if no name is a round ahead."""
     file, copy, refused = place / "backup", place / "copy", list[str]()
 
-    def back_up(number: int) -> None:
+    def create_backup(number: int) -> None:
         folder = busy.folder("ABC"[number % 3])
         if number % 2:  # somebody has copied it by hand
             with suppress(shutil.Error):  # a file is gone
                 shutil.copytree(folder, copy)
             folder = copy
         try:
-            back_up_folder(folder, file, Ledger)
+            create_backup_from_dir(folder, file, Ledger)
         except BackupError as error:
             refused.append(str(error))
         else:
@@ -83,7 +83,7 @@ async def test_a_copied_folder_is_backed_up_and_restored_or_refused_with_the_rea
 
             loading = asyncio.create_task(add_for_ever())
             for number in range(again, again + COPIES):
-                await asyncio.to_thread(back_up, number)
+                await asyncio.to_thread(create_backup, number)
             loading.cancel()
     assert all("damaged at byte" in reason for reason in refused), refused
     assert len(refused) < COPIES / 2, refused

@@ -182,9 +182,9 @@ async def test_new_certificates_are_used_without_a_restart(pair_of_log: LogLoopb
 
 async def demand_reason(reason: str, cluster: Cluster, node_id: str) -> None:
     """A client is told why it cannot reach a node. On a busy machine, a handshake takes long."""
-    for within in (0.1, 1, 10, 60):
+    for timeout in (0.1, 1, 10, 60):
         with pytest.raises(UnreachableError) as error:
-            await log_status(cluster, node_id, within=within)
+            await log_status(cluster, node_id, timeout=timeout)
         if reason in str(error.value):
             return
     raise error.value

@@ -55,7 +55,7 @@ async def started(
 
 async def add(log: LogLoopback, name: str) -> int:
     async with LogClient(log.cluster) as client:
-        return await client.call(Ledger.add.call(name), within=60)
+        return await client.call(Ledger.add.call(name), timeout=60)
 
 
 @in_event_loop
@@ -246,7 +246,7 @@ async def test_founders_with_certificates_find_each_other(three: LogLoopback, tl
     async with AsyncExitStack() as stack:
         await started(stack, three, "ABC", tls=tls)
         async with three.client(tls=tls.connecting) as client:
-            assert await client.call(Ledger.add.call("tea"), within=60) == 1
+            assert await client.call(Ledger.add.call("tea"), timeout=60) == 1
 
 
 @pytest.mark.long

@@ -68,7 +68,7 @@ async def figures(made: LogLoopback, node_id: str = "A") -> dict[str, float]:
 
 
 def is_ready(server: LogServer) -> bool:
-    return not server.obstacle()
+    return not server.not_ready_reason()
 
 
 # What the pages say.
@@ -128,7 +128,7 @@ async def test_a_node_that_the_others_refuse_lives_and_is_not_ready(three: LogLo
     async with three.serving("AB") as servers, three.serve("C") as refused:
         await until(lambda: all(map(is_ready, servers.values())))
         await until(lambda: refused.node.heartbeats.follows(refused.world.now()).node_id)
-        await until(lambda: refused.obstacle() == "no leader counts its votes")
+        await until(lambda: refused.not_ready_reason() == "no leader counts its votes")
         assert await get(three, "/livez", "C") == (200, "ok\n")
         assert (await get(three, "/readyz", "C"))[0] == 503
 
@@ -145,7 +145,7 @@ async def test_a_node_that_has_ended_says_why(
                 async with one.client() as client:
                     await client.call(Ledger.add.call("tea"))
             with pytest.raises(DiskError):
-                servers["A"].obstacle()
+                servers["A"].not_ready_reason()
             for path in ("/livez", "/readyz", "/metrics"):
                 status, why = await get(one, path)
                 assert (status, "sync failed" in why) == (503, True)

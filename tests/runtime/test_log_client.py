@@ -131,7 +131,7 @@ async def test_an_answer_that_comes_as_time_runs_out_is_not_called_a_refusal() -
 
     async with node_that(says) as address, LogClient(cluster_at(address)) as client:
         with suppress(UnknownOutcomeError):
-            assert await client.command(b"tea", within=10) == b""
+            assert await client.command(b"tea", timeout=10) == b""
 
 
 @in_event_loop
@@ -174,8 +174,8 @@ async def test_who_gives_up_while_a_session_is_opened_leaves_none_behind() -> No
     async with node_that(says) as address, LogClient(cluster_at(address)) as client:
         for _ in range(2):
             with pytest.raises(UnreachableError):
-                await client.command(b"tea", within=10)
-        assert await client.command(b"tea", within=10) == b""
+                await client.command(b"tea", timeout=10)
+        assert await client.command(b"tea", timeout=10) == b""
     assert len(numbers) >= 3
     assert len(set(numbers)) == 1
 
@@ -205,7 +205,7 @@ async def test_without_any_node_no_call_is_told_that_there_is_too_much_to_do(
 ) -> None:
     """Only the first of them asks for a session."""
     async with log_of_three.client() as client:
-        calls = [client.command(b"tea", within=0.05) for _ in range(5)]
+        calls = [client.command(b"tea", timeout=0.05) for _ in range(5)]
         errors = await asyncio.gather(*calls, return_exceptions=True)
     assert {type(error) for error in errors} == {UnreachableError}
 
@@ -228,7 +228,7 @@ async def test_a_call_that_no_node_can_read_is_a_misuse_and_is_not_sent(
     log_of_three: LogLoopback,
 ) -> None:
     async with log_of_three.client() as client:
-        for wrong in (client.change_members([]), client.hand_over("A" * 65)):
+        for wrong in (client.change_members([]), client.transfer_leadership("A" * 65)):
             with pytest.raises(MisuseError, match="no node can read"):
                 await wrong
 
@@ -244,12 +244,12 @@ async def test_nobody_waits_for_a_client_that_is_closed() -> None:
 
     async with node_that(says) as address:
         async with LogClient(cluster_at(address)) as client:
-            waiting = asyncio.create_task(client.command(b"tea", within=1000))
+            waiting = asyncio.create_task(client.command(b"tea", timeout=1000))
             await until(lambda: commands)
         with pytest.raises(UnknownOutcomeError):
             await waiting
         with pytest.raises(MisuseError, match="the client is not open"):
-            await client.command(b"tea", within=1000)
+            await client.command(b"tea", timeout=1000)
 
 
 @in_event_loop
@@ -276,7 +276,7 @@ async def test_two_nodes_that_name_each_other_are_not_asked_without_a_pause() ->
 
     async with node_that(naming(1)) as one, node_that(naming(0)) as other:
         places += [one, other]
-        async with LogClient(cluster_at(one, other), node_id="A", draw=Draws()) as client:
+        async with LogClient(cluster_at(one, other), node_id="A", rng=Draws()) as client:
             waiting = asyncio.create_task(client.command(b"tea"))
             await until(lambda: asked == 6)
             waiting.cancel()
@@ -293,7 +293,7 @@ async def test_a_leader_at_an_address_that_is_none_is_not_waited_for() -> None:
         node_that(done) as other,
         LogClient(cluster_at(one, other), node_id="A") as client,
     ):
-        assert await client.command(b"tea", within=25) == b""
+        assert await client.command(b"tea", timeout=25) == b""
 
 
 class FirstLateThenSoon(random.Random):
@@ -328,7 +328,7 @@ async def test_a_request_is_never_twice_on_one_connection() -> None:
 
     async with (
         node_that(says) as address,
-        LogClient(cluster_at(address), draw=FirstLateThenSoon()) as client,
+        LogClient(cluster_at(address), rng=FirstLateThenSoon()) as client,
     ):
         waiting = asyncio.create_task(client.command(b"tea"))
         await until(lambda: copies == 1)
@@ -346,7 +346,7 @@ async def test_a_client_goes_on_when_all_members_that_it_knew_were_replaced() ->
         async with LogClient(cluster_at(address)) as client:
             await client.command(b"tea")
             await old.aclose()
-            assert await client.command(b"tea", within=25) == b""
+            assert await client.command(b"tea", timeout=25) == b""
 
 
 @in_event_loop
@@ -359,4 +359,4 @@ async def test_a_node_that_is_connected_and_says_nothing_is_left(
     async with node_that(lambda call: None) as mute, node_that(done) as other:
         cluster = replace(cluster_at(mute, other), timing=soon)
         async with LogClient(cluster, node_id="A") as client:
-            assert await client.command(b"tea", within=25) == b""
+            assert await client.command(b"tea", timeout=25) == b""

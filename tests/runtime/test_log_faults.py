@@ -51,7 +51,7 @@ async def test_a_leader_that_stops_hands_over_first(log_of_three: LogLoopback) -
         assert leader is not None
         said: list[object] = []
         servers[leader].watch(said.append)
-        await servers[leader].world.hand_over()
+        await servers[leader].world.transfer_leadership()
         assert [event.id.node_id for event in said if isinstance(event, LeadershipLost)] == [leader]
         heir = servers[leader].node.log.promised
         assert heir.node_id != leader  # it left because it had promised another's ballot
@@ -65,7 +65,7 @@ async def test_a_leader_that_hands_over_can_still_be_reached(log_of_three: LogLo
     async with log_of_three.serving("AB") as servers:
         leader = leader_of(servers)
         assert leader is not None
-        await servers[leader].world.hand_over()
+        await servers[leader].world.transfer_leadership()
         async with log_of_three.serve("C"):
             await until(lambda: servers[leader]._service.is_connected("C"))
 
@@ -84,7 +84,7 @@ async def test_a_query_does_not_wait_for_slots_that_were_lost_with_their_leader(
         servers[follower]._service._answering.answer_at(
             1000, query
         )  # which nobody else has heard of
-        await servers[leader].world.hand_over()
+        await servers[leader].world.transfer_leadership()
         await until(lambda: bool(replies))
 
 
@@ -102,7 +102,7 @@ async def test_a_leader_that_stops_finds_a_member_that_can_lead(
         with disks[hung].hanging():
             while not servers[able].leads:  # on a slow machine one window may be too short
                 await until(lambda: servers[leader].leads or servers[able].leads)
-                await servers[leader].world.hand_over()
+                await servers[leader].world.transfer_leadership()
                 await turns(1)  # it returns at once if an earlier one has come to nothing
 
 
@@ -117,7 +117,7 @@ async def test_a_leader_stops_also_if_no_member_can_lead(
         assert leader is not None
         one, other = servers.keys() - {leader}
         with disks[one].hanging(), disks[other].hanging():
-            await servers[leader].world.hand_over()
+            await servers[leader].world.transfer_leadership()
             assert leader_of({one: servers[one], other: servers[other]}) is None
 
 

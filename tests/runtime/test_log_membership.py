@@ -172,7 +172,7 @@ async def test_a_client_with_an_old_file_is_sent_to_where_the_leader_is(
             await until(lambda: leader_of(servers) is not None)
             async with log_of_three.client("A") as client:
                 await client.call(TEA)
-                await client.hand_over("C")
+                await client.transfer_leadership("C")
                 await until(lambda: leader_of(servers) == "C")
                 assert await client.call(TEA) == 2
 
@@ -196,7 +196,7 @@ async def test_a_newcomer_is_found_by_a_member_whose_file_does_not_name_it(
             await change_members(client, [joined, *stay])
             await until(lambda: servers["C"].node.log.voters == ("A", "C", "D"))
         async with old.serve("C"), old.client("C") as client:
-            assert await client.call(TEA, within=20) == 2  # of A, C and D, A does not run
+            assert await client.call(TEA, timeout=20) == 2  # of A, C and D, A does not run
 
 
 @in_event_loop

@@ -37,7 +37,7 @@ async def leader(cluster: Cluster) -> str:
     while True:
         for name in cluster.addresses:
             with suppress(FaultError):
-                if (await log_status(cluster, name, within=0.5)).leads:
+                if (await log_status(cluster, name, timeout=0.5)).leads:
                     return name
         await asyncio.sleep(0.01)
 
@@ -62,7 +62,7 @@ class Load:
             key = f"{writer}-{number}"
             number += 1
             try:
-                await client.call(KeyValues.put.call(key, "x" * 100), within=20)
+                await client.call(KeyValues.put.call(key, "x" * 100), timeout=20)
             except UnknownOutcomeError:
                 self.unknown.append(key)
             else:
@@ -75,7 +75,7 @@ class Load:
 
 async def keys_of(cluster: Cluster, name: str) -> tuple[set[str], int]:
     """What this node has, by its own word, and how many writes that were."""
-    async with LogClient(cluster, node_id=name, stays=True) as client:
+    async with LogClient(cluster, node_id=name, pinned=True) as client:
         count, writes = await client.ask(KeyValues.count.call(), stale=True)
         keys: set[str] = set()
         for start in range(0, count, 1000):
@@ -87,7 +87,7 @@ async def until_equal(cluster: Cluster) -> None:
     """Return when all nodes have applied the same."""
     while True:
         with suppress(FaultError):
-            told = [await log_status(cluster, name, within=1.0) for name in cluster.addresses]
+            told = [await log_status(cluster, name, timeout=1.0) for name in cluster.addresses]
             if len({(each.digest, each.applied_below) for each in told}) == 1:
                 return
         await asyncio.sleep(0.02)
@@ -227,7 +227,7 @@ async def test_a_leader_that_nobody_reaches_any_more_gives_way(log_of_three: Log
             async with others.client("B") as client:
                 assert await client.call(Ledger.add.call("tea")) == 1
                 if leader_of(servers) != "A":
-                    await client.hand_over("A")
+                    await client.transfer_leadership("A")
                 await until(lambda: a.leads)
                 wires.cut = True
                 await until(lambda: leader_of(rest) is not None)
@@ -254,7 +254,7 @@ async def test_a_follower_that_hears_nobody_unseats_no_leader(log_of_three: LogL
             async with others.client("B") as client:
                 await client.call(Ledger.add.call("tea"))
                 if a.leads:
-                    await client.hand_over("B")
+                    await client.transfer_leadership("B")
                 await until(lambda: leader_of(servers) is not None)
                 led = leader_of(servers)
                 promised = servers[led or "B"].node.log.promised

@@ -96,7 +96,7 @@ async def test_a_follower_answers_queries_with_all_that_was_acknowledged(
 ) -> None:
     async with log_of_three.serving("ABC") as servers, log_of_three.client() as client:
         follower = follower_of(servers)
-        async with log_of_three.client(follower, stays=True) as reader:
+        async with log_of_three.client(follower, pinned=True) as reader:
             for count in range(1, 6):
                 await client.call(Ledger.add.call("tea"))
                 assert await reader.ask(Ledger.count.call("tea")) == count
@@ -108,15 +108,15 @@ async def test_a_stale_query_is_answered_without_a_leader(log_of_three: LogLoopb
         async with log_of_three.client() as client:
             await client.call(Ledger.add.call("tea"))
         await until(lambda: servers["A"].replica.machine.counts == {"tea": 1})
-    async with log_of_three.serve("A"), log_of_three.client("A", stays=True) as client:
+    async with log_of_three.serve("A"), log_of_three.client("A", pinned=True) as client:
         assert await client.ask(Ledger.count.call("tea"), stale=True) == 1
 
 
 @in_event_loop
 async def test_without_a_leader_no_other_query_is_answered(log_of_three: LogLoopback) -> None:
-    async with log_of_three.serve("A"), log_of_three.client("A", stays=True) as client:
+    async with log_of_three.serve("A"), log_of_three.client("A", pinned=True) as client:
         with pytest.raises(UnreachableError, match="nothing was done: no node leads"):
-            await client.ask(Ledger.count.call("tea"), within=1)
+            await client.ask(Ledger.count.call("tea"), timeout=1)
 
 
 @in_event_loop
@@ -210,7 +210,7 @@ async def test_without_a_quorum_the_outcome_is_unknown(
     async with log_of_three.serving("ABC"), log_of_three.client() as client:
         await client.call(Ledger.add.call("tea"))
         with disks["A"].hanging(), disks["B"].hanging(), pytest.raises(UnknownOutcomeError):
-            await client.call(Ledger.add.call("tea"), within=0.2)
+            await client.call(Ledger.add.call("tea"), timeout=0.2)
 
 
 @in_event_loop
@@ -225,7 +225,7 @@ async def test_too_much_at_once_is_pushed_back(
             waiting = [asyncio.create_task(client.call(Ledger.add.call("tea"))) for _ in range(2)]
             with pytest.raises(OverloadedError) as pushed_back:
                 async with log_of_one.client() as another:
-                    await another.query(Ledger.count.call("tea").payload, within=0.2)
+                    await another.query(Ledger.count.call("tea").payload, timeout=0.2)
         assert isinstance(pushed_back.value, FaultError), "who tries again after faults misses it"
         assert sorted(await asyncio.gather(*waiting)) == [2, 3]
 
@@ -244,7 +244,7 @@ async def test_a_command_that_is_too_large_is_refused(log_of_one: LogLoopback) -
 async def test_leadership_can_be_handed_over(log_of_three: LogLoopback) -> None:
     async with log_of_three.serving("ABC") as servers, log_of_three.client() as client:
         heir = follower_of(servers)
-        await client.hand_over(heir)
+        await client.transfer_leadership(heir)
         await until(lambda: servers[heir].leads)
         assert await client.call(Ledger.add.call("tea")) == 1
 
@@ -253,13 +253,13 @@ async def test_leadership_can_be_handed_over(log_of_three: LogLoopback) -> None:
 async def test_leadership_goes_to_members_only(log_of_three: LogLoopback) -> None:
     async with log_of_three.serving("ABC"), log_of_three.client() as client:
         with pytest.raises(RefusedError, match="Z is not a member"):
-            await client.hand_over("Z")
+            await client.transfer_leadership("Z")
 
 
 @in_event_loop
 async def test_a_node_that_is_not_there_is_unreachable(log_of_three: LogLoopback) -> None:
     with pytest.raises(UnreachableError, match="does not answer"):
-        await log_status(log_of_three.cluster, "A", within=0.2)
+        await log_status(log_of_three.cluster, "A", timeout=0.2)
 
 
 @in_event_loop

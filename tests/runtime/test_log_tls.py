@@ -46,7 +46,7 @@ async def test_a_client_without_tls_is_not_heard(
     async with serve_log(log_of_one.cluster, log_of_one.folder("A"), Ledger, tls=tls) as server:
         await until(lambda: server.leads)
         with pytest.raises(UnreachableError):
-            await log_status(log_of_one.cluster, "A", within=0.1)
+            await log_status(log_of_one.cluster, "A", timeout=0.1)
 
 
 @pytest.mark.parametrize("has_tls", [False, True])
@@ -68,5 +68,5 @@ async def test_a_client_with_another_certificate_changes_nothing(
         await until(lambda: server.leads)
         async with log_of_one.client(tls=foreign.connecting(ours)) as client:
             with pytest.raises(Exception, match=r"nothing was done|no answer in time"):
-                await client.call(TEA, within=0.1)
+                await client.call(TEA, timeout=0.1)
         assert server.replica.machine.counts == {}

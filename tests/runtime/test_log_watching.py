@@ -49,9 +49,9 @@ async def test_a_watcher_of_a_node_without_others_says_that_it_has_no_news(
         assert leader is not None
         async with log_of_three.client(leader) as client:
             answer = await client.ask_when_changed(TEA.payload, None)
-    async with log_of_three.serve("A"), log_of_three.client("A", stays=True) as client:
+    async with log_of_three.serve("A"), log_of_three.client("A", pinned=True) as client:
         with pytest.raises(log_client.UnreachableError):
-            await client.ask_when_changed(TEA.payload, answer, within=1.0)
+            await client.ask_when_changed(TEA.payload, answer, timeout=1.0)
 
 
 @in_event_loop

@@ -51,12 +51,12 @@ async def test_a_majority_with_older_folders_serves_nothing_outdated(
         assert "A runs from an older copy of its folder, so it neither votes" in caplog.text
         await until(lambda: not any(server.leads for server in (a, b, c)))
         assert a.status().leader == ""
-        async with made.client("A", stays=True) as client:
+        async with made.client("A", pinned=True) as client:
             assert await client.ask(Ledger.count.call("tea"), stale=True) == 1
             with pytest.raises(UnreachableError):
-                await client.ask(Ledger.count.call("tea"), within=0.5)
+                await client.ask(Ledger.count.call("tea"), timeout=0.5)
             with pytest.raises(UnreachableError):  # and no watcher hears "no news" for ever
-                await client.ask_when_changed(Ledger.count.call("tea").payload, b"\1", within=0.5)
+                await client.ask_when_changed(Ledger.count.call("tea").payload, b"\1", timeout=0.5)
     async with AsyncExitStack() as running:  # C, which knew better, is gone
         a, b = [await running.enter_async_context(made.serve(name)) for name in "AB"]
         await asyncio.sleep(0)

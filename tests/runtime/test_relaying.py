@@ -32,9 +32,9 @@ def outside(log_of_three: LogLoopback, monkeypatch: pytest.MonkeyPatch) -> Calla
     return lambda: LogClient(replace(log_of_three.cluster, addresses={"A": a}))
 
 
-async def hand_over(client: LogClient, servers: dict[str, LogServer], heir: str) -> None:
+async def transfer_leadership(client: LogClient, servers: dict[str, LogServer], heir: str) -> None:
     while not servers[heir].leads:
-        await client.hand_over(heir)
+        await client.transfer_leadership(heir)
         with suppress(TimeoutError):
             async with asyncio.timeout(1):  # it may come otherwise: ask once more
                 await until(lambda: servers[heir].leads)
@@ -47,7 +47,7 @@ async def test_a_client_is_served_through_a_node_that_it_reaches_whoever_leads(
     async with log_of_three.serving("ABC") as servers:
         async with outside() as client:
             for number, leader in enumerate("BCAB", 1):
-                await hand_over(client, servers, leader)
+                await transfer_leadership(client, servers, leader)
                 assert await client.call(TEA) == number
         open_ones = [server.world._connections._open for server in servers.values()]
         await until(lambda: all(each.peer for those in open_ones for each in those))

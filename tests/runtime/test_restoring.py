@@ -20,7 +20,13 @@ from paxos.errors import FaultError, MisuseError
 from paxos.objects import connect
 from paxos.objects.combined import Combined, Nothing, with_objects
 from paxos.objects.machine import Objects
-from paxos.runtime import LogServer, UnreachableError, back_up, back_up_folder, serve_log
+from paxos.runtime import (
+    LogServer,
+    UnreachableError,
+    create_backup,
+    create_backup_from_dir,
+    serve_log,
+)
 from paxos.runtime._bootstrap.restore import SLOTS_A_SECOND, restore
 from paxos.state_machine import StateMachine
 from paxos.state_machine.replica import Make
@@ -87,7 +93,7 @@ async def test_a_log_is_restored_on_three_machines_and_goes_on(
     async with log_of_three.serving("ABC"), log_of_three.client() as client:
         for _ in range(3):
             await client.call(Ledger.add.call("tea"))
-        await back_up(log_of_three.cluster, file)
+        await create_backup(log_of_three.cluster, file)
         await client.call(Ledger.add.call("tea"))
     new = restored(log_of_three, file, "AB")
     later = restored(log_of_three, file, "C", NOW + 2)
@@ -111,7 +117,7 @@ async def test_the_only_folder_that_is_left_becomes_a_log(
         known = servers["C"].status().applied_below
     shutil.rmtree(log_of_three.folder("A"))
     shutil.rmtree(log_of_three.folder("B"))
-    found = back_up_folder(log_of_three.folder("C"), tmp_path / "backup", Ledger)
+    found = create_backup_from_dir(log_of_three.folder("C"), tmp_path / "backup", Ledger)
     assert found.chosen_below >= known
     count = counts_in(tmp_path / "backup")["tea"]
     assert 0 < count <= 20
@@ -127,13 +133,13 @@ async def test_clients_and_nodes_of_the_lost_log_are_refused(
 ) -> None:
     async with log_of_three.serving("ABC"), log_of_three.client() as client:
         await client.call(Ledger.add.call("tea"))
-        await back_up(log_of_three.cluster, tmp_path / "backup")
+        await create_backup(log_of_three.cluster, tmp_path / "backup")
     new = restored(log_of_three, tmp_path / "backup")
     await begin(new, "ABC")
     async with new.serving("AC"), log_of_three.serve("B") as old:
-        async with log_of_three.client("A", stays=True) as client:
+        async with log_of_three.client("A", pinned=True) as client:
             with pytest.raises(UnreachableError, match="this is cluster shop-2, not shop"):
-                await client.call(Ledger.add.call("tea"), within=1)
+                await client.call(Ledger.add.call("tea"), timeout=1)
         assert not old.status().leader
 
 
@@ -152,7 +158,7 @@ async def test_every_object_comes_back(own: Any, log_of_one: LogLoopback, tmp_pa
         if own is KeyValues:
             await cluster.call(KeyValues.put.call("tea", "hot"))
         async with cluster.lock("invoices") as held:
-            await back_up(log_of_one.cluster, tmp_path / "backup")
+            await create_backup(log_of_one.cluster, tmp_path / "backup")
         before = server.replica.machine
     new = restored(log_of_one, tmp_path / "backup", "A")
     async with (
@@ -166,8 +172,8 @@ async def test_every_object_comes_back(own: Any, log_of_one: LogLoopback, tmp_pa
         entries = {name: each.entries for name, each in before.objects.objects.items()}
         assert {name: each.entries for name, each in after.objects.objects.items()} == entries
         assert not await cluster.line("invoices")
-        async with cluster.lock("invoices", within=5) as again:
-            assert again.token > max(held.token, FIRST_SLOT)
+        async with cluster.lock("invoices", timeout=5) as again:
+            assert again.fencing_token > max(held.fencing_token, FIRST_SLOT)
         stock = cluster.dict[str, int]("stock")
         known = Objects.since.call("stock", stock.kind, before.objects.last)
         assert await cluster.read(known) is None  # a watcher would read the dict anew
@@ -183,7 +189,7 @@ async def test_a_machine_of_bytes_comes_back_and_hears_that_a_log_begins(
         log_of_one.client() as client,
     ):
         assert await client.command(b"one") == b""
-    back_up_folder(log_of_one.folder("A"), tmp_path / "backup", Plain)
+    create_backup_from_dir(log_of_one.folder("A"), tmp_path / "backup", Plain)
     new = restored(log_of_one, tmp_path / "backup", "A")
     async with starting(new, "A", Plain) as (server,), new.client() as client:
         assert await client.command(b"two") == str(FIRST_SLOT).encode()
@@ -195,7 +201,7 @@ async def test_a_machine_of_bytes_comes_back_and_hears_that_a_log_begins(
 @in_event_loop
 async def test_another_state_machine_is_refused(log_of_one: LogLoopback, tmp_path: Path) -> None:
     async with log_of_one.serving("A"):
-        await back_up(log_of_one.cluster, tmp_path / "backup")
+        await create_backup(log_of_one.cluster, tmp_path / "backup")
     new = restored(log_of_one, tmp_path / "backup", "A")
     with pytest.raises(MisuseError, match="the state of Ledger, not of Plain"):
         await begin(new, "A", Plain)
@@ -209,7 +215,7 @@ async def test_a_beginning_that_was_cut_off_is_repeated(
 ) -> None:
     async with log_of_one.serving("A"), log_of_one.client() as client:
         await client.call(Ledger.add.call("tea"))
-        await back_up(log_of_one.cluster, tmp_path / "backup")
+        await create_backup(log_of_one.cluster, tmp_path / "backup")
     new = restored(log_of_one, tmp_path / "backup", "A")
     renamed, rename = 0, Path.replace
 
@@ -236,9 +242,9 @@ async def test_founders_with_different_backups_begin_nothing(
     log_of_three: LogLoopback, tmp_path: Path
 ) -> None:
     async with log_of_three.serving("ABC"), log_of_three.client() as client:
-        await back_up(log_of_three.cluster, tmp_path / "one")
+        await create_backup(log_of_three.cluster, tmp_path / "one")
         await client.call(Ledger.add.call("tea"))
-        await back_up(log_of_three.cluster, tmp_path / "other")
+        await create_backup(log_of_three.cluster, tmp_path / "other")
     restored(log_of_three, tmp_path / "one", "AB")
     new = restored(log_of_three, tmp_path / "other", "C")
     starts = [asyncio.create_task(begin(new, name)) for name in "ABC"]
@@ -255,7 +261,7 @@ async def test_a_restore_is_refused_where_it_would_do_harm(
     log_of_three: LogLoopback, tmp_path: Path
 ) -> None:
     async with log_of_three.serving("ABC"):
-        await back_up(log_of_three.cluster, tmp_path / "backup")
+        await create_backup(log_of_three.cluster, tmp_path / "backup")
     new = restored(log_of_three, tmp_path / "backup")
     for changes, node_id, folder, reason in (
         ({"name": "shop"}, "A", new.folder("other"), 'cluster = "shop-2"'),
@@ -275,7 +281,7 @@ async def test_a_power_cut_leaves_a_restored_folder_and_those_above_it(
     log_of_one: LogLoopback, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with log_of_one.serving("A"):
-        await back_up(log_of_one.cluster, tmp_path / "backup")
+        await create_backup(log_of_one.cluster, tmp_path / "backup")
     synced, sync = set[Path](), Directory.sync
 
     def noting(folder: Directory) -> None:
@@ -293,7 +299,7 @@ async def test_a_power_cut_leaves_a_restored_folder_and_those_above_it(
 @in_event_loop
 async def test_two_starts_at_once_build_one_log(log_of_one: LogLoopback, tmp_path: Path) -> None:
     async with log_of_one.serving("A"):
-        await back_up(log_of_one.cluster, tmp_path / "backup")
+        await create_backup(log_of_one.cluster, tmp_path / "backup")
     new = restored(log_of_one, tmp_path / "backup", "A")
     with Directory(real_disk(), new.folder("A")) as earlier:
         assert earlier.lock()
@@ -318,7 +324,7 @@ async def test_a_copy_that_does_not_fit_takes_no_space_and_no_node_starts_withou
     log_of_one: LogLoopback, tmp_path: Path
 ) -> None:
     async with log_of_one.serving("A"):
-        made = await back_up(log_of_one.cluster, tmp_path / "backup")
+        made = await create_backup(log_of_one.cluster, tmp_path / "backup")
     new = log_of_one.with_cluster(name="shop-2")
     folder = tmp_path / "new"
     with files_of_at_most(made.size), pytest.raises(MisuseError, match=r"cannot .*: File too"):
@@ -338,7 +344,7 @@ async def test_the_copy_of_an_earlier_try_survives_one_that_fails(
     copy = tmp_path / "new" / "founding" / "backup"
     copy.parent.mkdir(parents=True)
     async with log_of_one.serving("A"):
-        made = await back_up(log_of_one.cluster, copy)
+        made = await create_backup(log_of_one.cluster, copy)
     cluster, whole = log_of_one.with_cluster(name="shop-2").cluster, copy.read_bytes()
     with files_of_at_most(made.size), pytest.raises(MisuseError, match="File too large"):
         restore(copy, cluster, "A", tmp_path / "new")

@@ -68,7 +68,7 @@ async def watch(cluster: Cluster, latest: list[tuple[int, int]]) -> None:
 
 
 async def use_objects(cluster: Cluster) -> None:
-    async with connect(cluster, within=60) as objects:
+    async with connect(cluster, timeout=60) as objects:
         assert await objects.counter("hits").add() == 1
 
 

@@ -37,10 +37,10 @@ class Dice:
         return 0
 
 
-def caller(*, stays=False):
+def caller(*, pinned=False):
     """Make a client of three nodes that is connected to A."""
     targets = {"A": "A", "B": "B", "C": "C"}
-    made = Caller(targets, "A", stays=stays, silence=3.0, draw=Dice())
+    made = Caller(targets, "A", pinned=pinned, silence=3.0, rng=Dice())
     assert made.ready(0.0).connect == "A"
     made.connected()
     return made
@@ -210,7 +210,7 @@ def test_commands_that_were_refused_together_were_not_done():
 
 
 def test_a_client_that_stays_is_not_redirected():
-    made = caller(stays=True)
+    made = caller(pinned=True)
     made.begin(query())
     (sent,) = sent_by(made, 0.0)
     made.heard(NotLeader(sent.number, "C", "C"), 1.0)

@@ -74,7 +74,7 @@ def test_a_founder_alone_needs_nobody() -> None:
 def test_a_founder_alone_waits_for_nobody() -> None:
     card = BootstrapRecord("A", "disk-A", ("A",))
     file = Configuration((Member("A", ""),))
-    assert Bootstrapper(card, file).obstacle == "A prepares its log"
+    assert Bootstrapper(card, file).not_ready_reason == "A prepares its log"
 
 
 def test_a_new_disk_does_not_begin_anew_with_one_that_has_joined() -> None:

@@ -60,18 +60,18 @@ def test_a_duration_counts_up_to_its_bound() -> None:
 
 
 def test_a_commit_lasts_from_its_proposal_until_it_is_chosen() -> None:
-    measures = Stats(1.0)
-    measures.proposed([b"one", b"two"], now=0.0)
-    measures.proposed([b"three"], now=1.0)
-    measures.chosen(NoOp(), now=1.5)
-    measures.chosen(Commands((b"one", b"two", b"three")), now=2.0)
-    assert measures.commands == 3
-    assert (sum(measures.commits.counts), measures.commits.total) == (2, 3.0)
+    stats = Stats(1.0)
+    stats.proposed([b"one", b"two"], now=0.0)
+    stats.proposed([b"three"], now=1.0)
+    stats.chosen(NoOp(), now=1.5)
+    stats.chosen(Commands((b"one", b"two", b"three")), now=2.0)
+    assert stats.commands == 3
+    assert (sum(stats.commits.counts), stats.commits.total) == (2, 3.0)
 
 
 def test_commits_of_an_earlier_leadership_are_not_measured() -> None:
-    measures = Stats(1.0)
-    measures.proposed([b"one"], now=0.0)
-    measures.gave_up()
-    measures.chosen(Commands((b"one",)), now=100.0)
-    assert sum(measures.commits.counts) == 0
+    stats = Stats(1.0)
+    stats.proposed([b"one"], now=0.0)
+    stats.gave_up()
+    stats.chosen(Commands((b"one",)), now=100.0)
+    assert sum(stats.commits.counts) == 0

@@ -63,7 +63,7 @@ def test_a_leader_that_is_cut_off_is_replaced(paxos_cluster: LocalCluster) -> No
     paxos_cluster.cut(first)
     assert paxos_cluster.leader != first
     assert paxos_cluster.counter("hits").add() == 1
-    paxos_cluster.mend()
+    paxos_cluster.heal()
     paxos_cluster.stop(paxos_cluster.leader)
     assert paxos_cluster.counter("hits").get() == 1
 
@@ -82,14 +82,14 @@ def test_a_program_that_is_cut_off_loses_its_lock_to_another(paxos_cluster: Loca
             paxos_cluster.cut("other")
             began = paxos_cluster.now
             with paxos_cluster.lock("invoices") as mine:
-                assert mine.token > held.token
+                assert mine.fencing_token > held.fencing_token
             assert 10 < paxos_cluster.now - began < 20
             with pytest.raises(FaultError):
                 other.counter("hits").add()
 
     with pytest.raises(LockLostError):
         hold()
-    paxos_cluster.mend()
+    paxos_cluster.heal()
     assert other.counter("hits").add() == 1
 
 
@@ -237,7 +237,9 @@ def story(seed: int, crashes: int = 1) -> list[tuple[str, int, int, float]]:
         for _ in range(crashes):
             leader = cluster.leader
             with cluster.lock("invoices") as held:
-                told.append((leader, held.token, cluster.counter("hits").add(), cluster.now))
+                told.append(
+                    (leader, held.fencing_token, cluster.counter("hits").add(), cluster.now)
+                )
             cluster.crash(leader)
             cluster.start(leader)
     return told

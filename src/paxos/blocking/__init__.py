@@ -8,7 +8,6 @@ The names are those of `paxos.objects`, without `await`. One thread with an even
 others.
 """
 
-# Written by tools/write_blocking.py: change paxos/objects, and run `make blocking`.
 # mypy: disable-error-code="no-any-return"
 
 from __future__ import annotations
@@ -19,6 +18,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import Generic, TypeVar, overload
 
+from paxos._compat import compatible
 from paxos.blocking.loop_thread import Blocking, ClosedError, Connected, Making, ThreadBlock
 from paxos.objects import base, client, containers, locks
 from paxos.objects import cluster as async_cluster
@@ -54,25 +54,26 @@ V = TypeVar("V")
 D = TypeVar("D")
 
 
+@compatible
 class Calling(Blocking):
     """A client of a log that has objects, perhaps with a node of the log beside it."""
 
     asynchronous = client.Calling
 
-    def call(self, call: Call[R], *, within: float | None = None) -> R:
+    def call(self, call: Call[R], *, timeout: float | None = None) -> R:
         """Have your own state machine carry out a command. See `LogClient.call`.
 
         By default, it may take 10 seconds. After a start, it first waits as objects do.
         """
-        return self._wait(self._inner.call(call, within=within))
+        return self._wait(self._inner.call(call, timeout=timeout))
 
-    def ask(self, call: Call[R], *, stale: bool = False, within: float | None = None) -> R:
+    def ask(self, call: Call[R], *, stale: bool = False, timeout: float | None = None) -> R:
         """Return your own state machine's answer to a query. See `LogClient.ask`.
 
         By default, it may take 10 seconds. After a start, it first waits as objects do, unless it
         is `stale`.
         """
-        return self._wait(self._inner.ask(call, stale=stale, within=within))
+        return self._wait(self._inner.ask(call, stale=stale, timeout=timeout))
 
     def watch(self, call: Call[R]) -> Generator[R, None, None]:
         """Yield your own state machine's answer to a query, and again whenever it has changed.
@@ -82,6 +83,7 @@ class Calling(Blocking):
         return self._each(self._inner.watch(call))
 
 
+@compatible
 class ObjectCluster(Calling, Connected):
     """The objects of a cluster, by name, and your own state machine beside them."""
 
@@ -107,32 +109,32 @@ class ObjectCluster(Calling, Connected):
         return Counter.around(self._inner.counter(name), self._thread)
 
     def lock(
-        self, name: str, *, note: str | None = None, within: float | None = None
+        self, name: str, *, note: str | None = None, timeout: float | None = None
     ) -> ThreadBlock[HeldLock]:
         """Wait for a lock, and hold it as long as the block lasts.
 
-        Raises `TimeoutError` if that takes longer than `within` seconds. If the lock is lost, the
-        block is cancelled, and `LockLostError` raised. Others see the `note` in `line`. By default,
-        it is the name of this program's node, if it runs one.
+        Raises `TimeoutError` if that takes longer than `timeout` seconds. If the lock is lost, the
+        block is cancelled, and `LockLostError` raised. Others see the `note` in `contenders`. By
+        default, it is the name of this program's node, if it runs one.
 
         A thread cannot be cancelled: see `ThreadBlock`.
         """
-        return self._block(self._inner.lock(name, note=note, within=within))
+        return self._block(self._inner.lock(name, note=note, timeout=timeout))
 
     def election(self, name: str) -> Election:
         """Return the election of this name. It uses the lock of the same name."""
         return Election.around(self._inner.election(name), self._thread)
 
-    def line(self, lock: str) -> list[Claim]:
+    def contenders(self, lock: str) -> list[Claim]:
         """Return who holds a lock, and then who waits for it. Empty if it is free."""
-        return self._wait(self._inner.line(lock))
+        return self._wait(self._inner.contenders(lock))
 
-    def free(self, claim: Claim) -> bool:
-        """Take a lock away from a program that `line` has returned. Return whether it was there.
+    def force_release(self, claim: Claim) -> bool:
+        """Revoke a claim that `contenders` returned. Return whether it still existed.
 
         That program is told within some seconds. Until then, it believes that it holds the lock.
         """
-        return self._wait(self._inner.free(claim))
+        return self._wait(self._inner.force_release(claim))
 
 
 class Shared(Blocking):
@@ -181,6 +183,7 @@ class Counter(Shared):
         return self._each(self._inner.watch())
 
 
+@compatible
 class Election(Blocking):
     """An election. Its leader holds a lock, and may leave a note for others: its address, say."""
 
@@ -196,13 +199,13 @@ class Election(Blocking):
         return self._inner.name
 
     def lead(
-        self, note: str | None = None, *, within: float | None = None
+        self, note: str | None = None, *, timeout: float | None = None
     ) -> ThreadBlock[HeldLock]:
         """Wait until this program leads, and lead as long as the block lasts. See `Locks.hold`.
 
         A thread cannot be cancelled: see `ThreadBlock`.
         """
-        return self._block(self._inner.lead(note, within=within))
+        return self._block(self._inner.lead(note, timeout=timeout))
 
     def leader(self) -> str | None:
         """Return the note of the leader, or None if nobody leads."""
@@ -223,6 +226,7 @@ class DictMaker(Making):
         return self._making(Dict, self._inner[types])
 
 
+@compatible
 class Dict(Shared, Generic[K, V]):
     """A dict. One key changes at a time. For more, write a command of your own."""
 
@@ -247,14 +251,14 @@ class Dict(Shared, Generic[K, V]):
         """
         self._wait(self._inner.set(key, value, holding=holding, ephemeral=ephemeral))
 
-    def replace(
+    def compare_and_set(
         self, key: K, old: V | None, new: V | None, *, holding: HeldLock | None = None
     ) -> bool:
         """Change a key if it still has the old value, and return whether it had.
 
         None stands for no value.
         """
-        return self._wait(self._inner.replace(key, old, new, holding=holding))
+        return self._wait(self._inner.compare_and_set(key, old, new, holding=holding))
 
     @overload
     def pop(self, key: K, default: None = None, *, holding: HeldLock | None = None) -> V | None: ...
@@ -290,6 +294,7 @@ class SetMaker(Making):
         return self._making(Set, self._inner[item])
 
 
+@compatible
 class Set(Shared, Generic[V]):
     """A set."""
 
@@ -303,9 +308,9 @@ class Set(Shared, Generic[V]):
         """Remove an item, and return whether it was there."""
         return self._wait(self._inner.discard(item, holding=holding))
 
-    def has(self, item: V, *, stale: bool = False) -> bool:
+    def contains(self, item: V, *, stale: bool = False) -> bool:
         """Return whether it has this item."""
-        return self._wait(self._inner.has(item, stale=stale))
+        return self._wait(self._inner.contains(item, stale=stale))
 
     def copy(self, *, stale: bool = False) -> set[V]:
         """Return everything in it, as it was at one moment."""
@@ -329,6 +334,7 @@ class QueueMaker(Making):
         return self._making(Queue, self._inner[item])
 
 
+@compatible
 class Queue(Shared, Generic[V]):
     """A queue: first in, first out."""
 
@@ -345,7 +351,7 @@ class Queue(Shared, Generic[V]):
         """
         return self._wait(self._inner.pop(holding=holding))
 
-    def take(self, *, within: float | None = None) -> ThreadBlock[V]:
+    def take(self, *, timeout: float | None = None) -> ThreadBlock[V]:
         """Wait for the first item, and work on it in a block.
 
         When the block ends well, the item is gone. If the block fails, or this program dies, the
@@ -354,43 +360,45 @@ class Queue(Shared, Generic[V]):
 
         A thread cannot be cancelled: see `ThreadBlock`.
         """
-        return self._block(self._inner.take(within=within))
+        return self._block(self._inner.take(timeout=timeout))
 
     def copy(self, *, stale: bool = False) -> list[V]:
         """Return all items that nobody has taken, as they were at one moment."""
         return self._wait(self._inner.copy(stale=stale))
 
 
+@compatible
 def connect(
     cluster: Cluster | Path | str,
     *,
-    within: float = DEFAULT_TIMEOUT,
-    draw: random.Random | None = None,
+    timeout: float = DEFAULT_TIMEOUT,
+    rng: random.Random | None = None,
 ) -> ObjectCluster:
     """Use the objects of a cluster, without a node of your own.
 
     `cluster` is a cluster file, or what `read_cluster_file` returns. Each call of an object may
-    take `within` seconds, and then raises the errors of `LogClient`. `draw` provides its random
+    take `timeout` seconds, and then raises the errors of `LogClient`. `rng` provides its random
     numbers.
 
     Use it in a `with` block, or call its `close` at the end.
     """
-    return ObjectCluster.opened(async_cluster.connect(cluster, within=within, draw=draw))
+    return ObjectCluster.opened(async_cluster.connect(cluster, timeout=timeout, rng=rng))
 
 
+@compatible
 def join(
     cluster: Cluster | Path | str,
     node: str,
     *,
     machine: type[TypedStateMachine] = Nothing,
-    folder: Path | str | None = None,
-    within: float | None = None,
+    data_dir: Path | str | None = None,
+    timeout: float | None = None,
 ) -> ObjectCluster:
     """Run this node as long as the block lasts, and use the objects of the cluster.
 
     On their first start, the founders wait for each other, and begin the log together. After a
     later start, calls wait until enough nodes run. From then on, each may take 10 seconds. If you
-    give `within`, each call of an object may always take that many seconds.
+    give `timeout`, each call of an object may always take that many seconds.
 
     By default, the node's folder stands beside the cluster file, under the names of the cluster and
     the node: `shop-A`. All nodes must have the same `machine`, if any: your own state machine, for
@@ -402,5 +410,5 @@ def join(
     Use it in a `with` block, or call its `close` at the end.
     """
     return ObjectCluster.opened(
-        async_cluster.join(cluster, node, machine=machine, folder=folder, within=within)
+        async_cluster.join(cluster, node, machine=machine, data_dir=data_dir, timeout=timeout)
     )

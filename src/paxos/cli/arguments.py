@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any, NoReturn, TypeAlias
 
 import paxos
+from paxos._compat import FLAGS
 from paxos.errors import MisuseError
 
 MAX_SUGGESTED = 5
@@ -201,7 +202,11 @@ def name_in(known: Collection[str], wanted: str, what: str, listing: str) -> str
 def _add(arguments: Arguments, name: str, what: str, **settings: Any) -> None:
     """Add an argument, such as `--seed N` or `KEY`. In capitals is what stands for its value."""
     option, _, metavar = name.rpartition(" ")
-    arguments.add_argument(option or metavar.lower(), metavar=metavar, help=what, **settings)
+    added = arguments.add_argument(
+        option or metavar.lower(), metavar=metavar, help=what, **settings
+    )
+    for old in (old for old, new in FLAGS.items() if new == option):
+        arguments.add_argument(old, dest=added.dest, help=argparse.SUPPRESS, **settings)
 
 
 def _add_number(
@@ -252,7 +257,7 @@ def _add_node_commands(commands: Commands) -> None:
         (node, "the node's folder (default: beside the cluster file, such as shop-A)", "?"),
         (inspect, "a node's folder, or a backup", None),
     ):
-        command.add_argument("folder", type=file_name, metavar="DIR", help=what, nargs=number)
+        command.add_argument("data_dir", type=file_name, metavar="DIR", help=what, nargs=number)
 
 
 def _add_client_commands(commands: Commands) -> None:
@@ -305,8 +310,8 @@ def _add_backup_commands(commands: Commands) -> None:
     _add(backup, "FILE", "the backup. An earlier one of this name is replaced", type=file_to_write)
     _add(backup, "--node ID", "let this node give its state (default: any node)")
     what = "take the state from a node's folder instead, whether the node runs or not"
-    _add(backup, "--folder DIR", what, type=file_name)
-    what = "with --folder: the class of your state machine, such as shop.py:Inventory"
+    _add(backup, "--data-dir DIR", what, type=file_name)
+    what = "with --data-dir: the class of your state machine, such as shop.py:Inventory"
     _add(backup, "--with FILE.py:CLASS", what, dest="own")
     what = "how long the node may take for its snapshot (default: 300)"
     _add(backup, "--timeout SECONDS", what, type=above_0, default=300.0)
@@ -314,7 +319,7 @@ def _add_backup_commands(commands: Commands) -> None:
     what = "create the folder of a node for a new log that begins with a backup"
     restore = _command(commands, "restore", "backup:restore_node", what, "shop.backup --node A ./a")
     _add(restore, "FILE", "the backup: the same for all nodes", type=file_name)
-    restore.add_argument("folder", type=file_name, metavar="DIR", help="the folder to create")
+    restore.add_argument("data_dir", type=file_name, metavar="DIR", help="the folder to create")
     _add(restore, "--node ID", "the node's ID in the new cluster", required=True)
     _add_cluster(backup, restore)
 
@@ -322,7 +327,7 @@ def _add_backup_commands(commands: Commands) -> None:
 def _add_certificates(*commands: argparse.ArgumentParser) -> None:
     for command in commands:
         files = command.add_argument_group("certificates, instead of those in [tls] of the file")
-        _add(files, "--authority FILE", "the certificate that signed all others", type=file_name)
+        _add(files, "--cacert FILE", "the certificate that signed all others", type=file_name)
         _add(files, "--cert FILE", "your certificate", type=file_name)
         _add(files, "--private-key FILE", "the private key of your certificate", type=file_name)
 

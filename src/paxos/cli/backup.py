@@ -14,7 +14,7 @@ from paxos.cli.output import OK, Answer, Output
 from paxos.cli.status import cluster_of
 from paxos.errors import MisuseError
 from paxos.proof.rules.own_code import imported
-from paxos.runtime._backup.create import back_up, back_up_folder, machine_in
+from paxos.runtime._backup.create import create_backup, create_backup_from_dir, machine_in
 from paxos.runtime._backup.format import LogBackup, read_backup
 from paxos.runtime._bootstrap.restore import restore
 from paxos.runtime.cluster_file import read_cluster_file
@@ -25,33 +25,35 @@ from paxos.state_machine.replica import Make
 
 def backup(options: argparse.Namespace, out: Output) -> Answer:
     """Write a backup of a running cluster, or of the folder of one node."""
-    file, folder = options.file, options.folder
-    if folder is None:
+    file, data_dir = options.file, options.data_dir
+    if data_dir is None:
         if options.own is not None:
             raise MisuseError("a running node knows its class: leave out --with")
         cluster = cluster_of(options)
-        made = asyncio.run(back_up(cluster, file, node_id=options.node, within=options.timeout))
+        made = asyncio.run(
+            create_backup(cluster, file, node_id=options.node, timeout=options.timeout)
+        )
     else:
         if options.node is not None:
             raise MisuseError("a folder belongs to one node: leave out --node")
-        machine = _machine_named(machine_in(folder), folder, options.own)
-        made = back_up_folder(folder, file, machine)
+        machine = _machine_named(machine_in(data_dir), data_dir, options.own)
+        made = create_backup_from_dir(data_dir, file, machine)
     out.print(f"Wrote {file}: {_summary(made)}")
-    if folder is not None:
+    if data_dir is not None:
         out.print(_warning(made))
     return OK, _as_json(made)
 
 
 def restore_node(options: argparse.Namespace, out: Output) -> Answer:
     """Prepare the folder of a founder of a new log, which begins with a backup."""
-    file, folder, node_id = options.file, options.folder, options.node
+    file, data_dir, node_id = options.file, options.data_dir, options.node
     cluster = read_cluster_file(options.cluster)
-    found = restore(file, cluster, node_id, folder)
-    out.print(f'Created folder {folder} for node {node_id} of cluster "{cluster.name}"')
+    found = restore(file, cluster, node_id, data_dir)
+    out.print(f'Created folder {data_dir} for node {node_id} of cluster "{cluster.name}"')
     others = sorted(cluster.addresses.keys() - cluster.joining - {node_id})
     if others:
         out.print(f"Restore {', '.join(others)} from the same file, too. Then start all of them")
-    return OK, {"folder": str(folder), "backup": _as_json(found)}
+    return OK, {"folder": str(data_dir), "backup": _as_json(found)}
 
 
 def show(file: Path, out: Output) -> Answer:

@@ -107,7 +107,7 @@ async def _decide_at(
 def put(options: argparse.Namespace, out: Output) -> Answer:
     """Store a value under a key."""
     call = KeyValues.put.call(_utf8("KEY", options.key), _utf8("VALUE", options.value))
-    writes = _ask_log(options, lambda client: client.call(call, within=options.timeout))
+    writes = _ask_log(options, lambda client: client.call(call, timeout=options.timeout))
     out.print(f"Stored. This was write number {writes}")
     return OK, {"writes": writes}
 
@@ -117,7 +117,7 @@ def get(options: argparse.Namespace, out: Output) -> Answer:
 
     With `--stale`, it is what one node has applied so far, which needs no quorum.
     """
-    limits = {"stale": options.stale, "within": options.timeout}
+    limits = {"stale": options.stale, "timeout": options.timeout}
     answer: dict[str, object]
     if options.key is None:
         lines = _ask_log(options, lambda client: all_keys(partial(client.ask, **limits)))
@@ -165,7 +165,7 @@ def _utf8(name: str, argument: str) -> str:
 def activate(options: argparse.Namespace, out: Output) -> Answer:
     """Switch a log to a version of its commands."""
     version: int = options.version
-    _ask_log(options, lambda client: client.activate_version(version, within=options.timeout))
+    _ask_log(options, lambda client: client.activate_version(version, timeout=options.timeout))
     out.print(f"Version {version} of the commands is active")
     return OK, {"version": version}
 
@@ -249,10 +249,10 @@ async def change_members(
             try:
                 await log_client.change_members(
                     known,
-                    instead_of=present,
+                    expected=present,
                     phase1=phase1,
                     phase2=phase2,
-                    within=max(until - now(), RETRY_DELAY),
+                    timeout=max(until - now(), RETRY_DELAY),
                 )
             except UnknownOutcomeError as error:
                 doubt = error  # to ask again does no harm
@@ -297,7 +297,7 @@ async def _with_incarnation(cluster: Cluster, new: Member, seconds: float) -> Me
     address = Address.parse(new.address)
     alone = replace(cluster, addresses={new.node_id: address})
     try:
-        status = await log_status(alone, new.node_id, within=seconds)
+        status = await log_status(alone, new.node_id, timeout=seconds)
     except FaultError:
         return new
     return Member(new.node_id, status.incarnation, new.address)

@@ -30,7 +30,7 @@ from paxos.runtime import (
     serve_log,
 )
 from paxos.runtime._bootstrap.first_start import (
-    folder_of,
+    data_dir_of,
     forget_unjoined,
     inspect_founding,
     is_unused,
@@ -52,25 +52,25 @@ def init(options: argparse.Namespace, out: Output) -> Answer:
         )
     if cluster.is_log:
         asyncio.run(require_unknown(cluster, options.node))
-        forget_unjoined(options.folder)
-        if inspect_founding(options.folder) is not None:
+        forget_unjoined(options.data_dir)
+        if inspect_founding(options.data_dir) is not None:
             raise MisuseError(
-                f"{options.folder} founds a log without `paxos init`. Start it with: "
-                f"paxos node --node {options.node} {options.folder}"
+                f"{options.data_dir} founds a log without `paxos init`. Start it with: "
+                f"paxos node --node {options.node} {options.data_dir}"
             )
     try:
-        owner = create_store(cluster, options.node, options.folder)
+        owner = create_store(cluster, options.node, options.data_dir)
     except StorageError as error:
         if not isinstance(error.__cause__, OSError):
             raise
-        reason, parent = error.__cause__.strerror, options.folder.parent
+        reason, parent = error.__cause__.strerror, options.data_dir.parent
         if not parent.exists():
             reason = f"there is no folder {parent}. Create that first"
-        raise MisuseError(f"cannot create {options.folder}: {reason}") from error
+        raise MisuseError(f"cannot create {options.data_dir}: {reason}") from error
     out.print(
-        f'Created folder {options.folder} for node {owner.node_id} of cluster "{cluster.name}"'
+        f'Created folder {options.data_dir} for node {owner.node_id} of cluster "{cluster.name}"'
     )
-    return OK, {"folder": str(options.folder), "owner": owner}
+    return OK, {"folder": str(options.data_dir), "owner": owner}
 
 
 # Running.
@@ -82,28 +82,28 @@ def run_node(options: argparse.Namespace, out: Output) -> Answer:
     if options.log_format == "json" and not options.json:
         out = LoggedOutput(logging.INFO)
     cluster = read_cluster_file(options.cluster)
-    node_id, folder = options.node, options.folder
-    if folder is None:
+    node_id, data_dir = options.node, options.data_dir
+    if data_dir is None:
         if node_id is None:
             raise MisuseError("name the node, as in: paxos node --node A")
-        folder = folder_of(cluster, node_id, options.cluster.parent)
-    elif node_id is None and cluster.is_log and is_unused(folder):
-        is_node = str(folder) in cluster.addresses  # `paxos node A` means `--node A`
-        start = f"paxos node --node {folder if is_node else f'A {folder}'}"
+        data_dir = data_dir_of(cluster, node_id, options.cluster.parent)
+    elif node_id is None and cluster.is_log and is_unused(data_dir):
+        is_node = str(data_dir) in cluster.addresses  # `paxos node A` means `--node A`
+        start = f"paxos node --node {data_dir if is_node else f'A {data_dir}'}"
         raise MisuseError(
-            f"there is no node in {folder}. If it has run before, name the right folder. For its "
+            f"there is no node in {data_dir}. If it has run before, name the right folder. For its "
             f"first start, name the node, as in: {start}"
         )
     try:
         with asyncio.Runner(loop_factory=_new_loop) as runner:
-            status = runner.run(_serve_until_signal(cluster, node_id, folder, out))
+            status = runner.run(_serve_until_signal(cluster, node_id, data_dir, out))
     except LostError as error:
-        if cluster.is_log or not is_unused(folder):
+        if cluster.is_log or not is_unused(data_dir):
             raise
         raise MisuseError(
-            f"there is no node in {folder}. If it has run before, name the right folder. Before "
-            f"its first start, run: paxos init --node {node_id or 'A'} {folder}. If the cluster is "
-            f'to decide more than once, first write mode = "log" into {options.cluster}'
+            f"there is no node in {data_dir}. If it has run before, name the right folder. Before "
+            f"its first start, run: paxos init --node {node_id or 'A'} {data_dir}. If the cluster "
+            f'is to decide more than once, first write mode = "log" into {options.cluster}'
         ) from error
     return OK, {"node": status.node_id, **status_as_json(status)}
 
@@ -118,12 +118,12 @@ def _new_loop() -> asyncio.AbstractEventLoop:
 
 
 async def _serve_until_signal(
-    cluster: Cluster, node_id: str | None, folder: Path, out: Output
+    cluster: Cluster, node_id: str | None, data_dir: Path, out: Output
 ) -> protocol.Status | LogStatus:
     """Serve one decision; or a log of objects, with keys and values for `paxos put` and `get`."""
     stop = asyncio.Event()
     if not cluster.is_log:
-        async with serve(cluster, folder) as server:
+        async with serve(cluster, data_dir) as server:
             await _run_until(stop, server.identity.node_id, cluster, out)
             return server.status()
     # To import the objects takes long, and not every node needs them.
@@ -132,13 +132,13 @@ async def _serve_until_signal(
 
     async with AsyncExitStack() as stack:
         try:
-            serving = serve_log(cluster, folder, with_objects(KeyValues), node_id=node_id)
+            serving = serve_log(cluster, data_dir, with_objects(KeyValues), node_id=node_id)
             log = await stack.enter_async_context(serving)
         except OtherMachineError as error:
             if error.found != Nothing.machine_name:
                 raise
             # `join` has run this node, without keys and values.
-            serving = serve_log(cluster, folder, with_objects(), node_id=node_id)
+            serving = serve_log(cluster, data_dir, with_objects(), node_id=node_id)
             log = await stack.enter_async_context(serving)
         await stack.enter_async_context(ticking(log))
         tasks = await stack.enter_async_context(asyncio.TaskGroup())
@@ -185,14 +185,14 @@ WHEN_FULL = dict.fromkeys(("ext4", "xfs"), "the node can still stop cleanly") | 
 """What happens if a file system is full."""
 
 
-def file_system_of(folder: Path, mounts: Path = Path("/proc/self/mountinfo")) -> str:
+def file_system_of(data_dir: Path, mounts: Path = Path("/proc/self/mountinfo")) -> str:
     """Return the type of the file system, or an empty string where the system does not tell."""
-    folder, found, place = folder.resolve(), "", Path()
+    data_dir, found, place = data_dir.resolve(), "", Path()
     with suppress(OSError):
         for line in mounts.read_text(errors="surrogateescape").splitlines():
             mount, _, kind = line.partition(" - ")
             path = Path(mount.split()[4].replace("\\040", " "))
-            if folder.is_relative_to(path) and len(path.parts) >= len(place.parts):
+            if data_dir.is_relative_to(path) and len(path.parts) >= len(place.parts):
                 found, place = kind.split()[0], path  # a later mount hides an earlier one
     return found
 
@@ -206,19 +206,19 @@ def inspect(options: argparse.Namespace, out: Output) -> Answer:
 
     Show what a backup contains. The claim is that it is whole.
     """
-    if options.folder.is_file():
+    if options.data_dir.is_file():
         from paxos.cli.backup import show  # noqa: PLC0415 - folders do not need it
 
-        return show(options.folder, out)
-    found_log = inspect_log(options.folder)
+        return show(options.data_dir, out)
+    found_log = inspect_log(options.data_dir)
     if found_log is not None:
-        return _show_log(options.folder, found_log, out)
-    card = inspect_founding(options.folder)
+        return _show_log(options.data_dir, found_log, out)
+    card = inspect_founding(options.data_dir)
     if card is not None:
         return _show_founding(card, out)
-    found = inspect_store(options.folder)
+    found = inspect_store(options.data_dir)
     report, state = found.report, found.state
-    answer = _show_report(options.folder, report, report.answer.value, report.what, out)
+    answer = _show_report(options.data_dir, report, report.answer.value, report.what, out)
     if state is None:
         return FAILED, answer | {"error": found.problem}
     accepted = None if state.accepted is NOTHING_ACCEPTED else state.accepted
@@ -245,7 +245,7 @@ def _show_founding(card: BootstrapRecord, out: Output) -> Answer:
 
 
 def _show_report(
-    folder: Path,
+    data_dir: Path,
     report: durable.Report | write_ahead_log.Report,
     answer: str,
     what: str,
@@ -257,7 +257,7 @@ def _show_report(
     if report.owner is not None:
         who = report.owner
         out.print(f'node {who.node_id} of cluster "{who.cluster}", incarnation {who.incarnation}')
-    kind = file_system_of(folder)
+    kind = file_system_of(data_dir)
     if kind in WHEN_FULL:
         out.print(f"disk     {kind}: if it is full, {WHEN_FULL[kind]}")
     return {
@@ -271,14 +271,14 @@ def _show_report(
     }
 
 
-def _show_log(folder: Path, found: LogInspection, out: Output) -> Answer:
+def _show_log(data_dir: Path, found: LogInspection, out: Output) -> Answer:
     """Show the folder of a node of a log. The claim is that the node can start from it."""
     report = found.report
     answer = report.answer.value
     if found.problem and answer in SOUND:
         answer = "corrupt"
     what = found.problem or report.what
-    described = _show_report(folder, report, answer, what, out)
+    described = _show_report(data_dir, report, answer, what, out)
     out.print(f"records  {found.records} are readable; the last is {found.last}")
     if report.torn:
         out.print("torn     the last write is incomplete. It was never acknowledged: ignored")

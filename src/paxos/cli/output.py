@@ -134,15 +134,15 @@ def plural(number: int, noun: str) -> str:
 # Files.
 
 
-def create_folder(folder: Path, *, exist_ok: bool = False) -> Path:
+def create_folder(data_dir: Path, *, exist_ok: bool = False) -> Path:
     """Create a folder and those above it. Raises `MisuseError` with the system's reason."""
     try:
-        folder.mkdir(parents=True, exist_ok=exist_ok)
+        data_dir.mkdir(parents=True, exist_ok=exist_ok)
     except OSError as error:
         raise MisuseError(
-            f"cannot create {folder}: {error.strerror}. Name another folder"
+            f"cannot create {data_dir}: {error.strerror}. Name another folder"
         ) from error
-    return folder
+    return data_dir
 
 
 def write_text(path: Path, text: str, out: Console) -> None:

@@ -126,11 +126,11 @@ def _describe(outcome: RunOutcome) -> tuple[str, tuple[str, ...], str]:
     return cluster.kind.value, cluster.node_ids, plural(len(outcome.commands), "command")
 
 
-def _save_history(outcome: RunOutcome, folder: Path | None, out: Output) -> None:
+def _save_history(outcome: RunOutcome, data_dir: Path | None, out: Output) -> None:
     """Save the clients' history, for `paxos check`."""
-    if folder is not None:
+    if data_dir is not None:
         text = b"".join(encode_history(outcome.events)).decode()
-        path = create_folder(folder, exist_ok=True) / f"history-{outcome.plan.seed}.jsonl"
+        path = create_folder(data_dir, exist_ok=True) / f"history-{outcome.plan.seed}.jsonl"
         write_text(path, text, out)
 
 

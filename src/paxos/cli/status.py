@@ -35,7 +35,7 @@ def cluster_of(options: argparse.Namespace) -> Cluster:
     """Read the cluster file. Certificates on the command line replace those in the file."""
     cluster = read_cluster_file(options.cluster)
     given = {
-        "authority": options.authority,
+        "authority": options.cacert,
         "certificate": options.cert,
         "key": options.private_key,
     }
@@ -43,7 +43,7 @@ def cluster_of(options: argparse.Namespace) -> Cluster:
     files = in_file | {name: path for name, path in given.items() if path is not None}
     if files and len(files) < len(given):
         raise MisuseError(
-            "without [tls] in the cluster file, give all of --authority, --cert and --private-key"
+            "without [tls] in the cluster file, give all of --cacert, --cert and --private-key"
         )
     return replace(cluster, tls=TLSFiles(**files) if files else None)
 
@@ -135,7 +135,7 @@ async def status_of(
 ) -> protocol.Status | LogStatus:
     """Ask a node for its status. Raises `UnreachableError` or another `FaultError`."""
     if cluster.is_log:
-        return await log_status(cluster, node_id, within=seconds)
+        return await log_status(cluster, node_id, timeout=seconds)
     try:
         async with asyncio.timeout(seconds):
             return await client.status(cluster, node_id)
@@ -192,9 +192,9 @@ async def _different_states(cluster: Cluster, statuses: Mapping[str, Described])
     """The pairs of nodes whose whole states differed after the same slots. Old nodes tell none."""
 
     async def ask(node_id: str) -> dict[int, bytes]:
-        async with LogClient(cluster, node_id=node_id, stays=True) as one:
+        async with LogClient(cluster, node_id=node_id, pinned=True) as one:
             with suppress(PaxosError):
-                return await one.ask(STATE_DIGESTS, stale=True, within=CONNECT_TIMEOUT)
+                return await one.ask(STATE_DIGESTS, stale=True, timeout=CONNECT_TIMEOUT)
         return {}
 
     nodes = [each for each in cluster.addresses if isinstance(statuses.get(each), LogStatus)]

@@ -134,10 +134,10 @@ async def _look(cluster: Cluster, nodes: list[str], *, everybody: bool) -> Look:
 async def _ask(cluster: Cluster, nodes: Collection[str]) -> dict[str, tuple[Described, Figures]]:
     async def ask(node_id: str) -> tuple[Described, Figures]:
         try:
-            async with LogClient(cluster, node_id=node_id, stays=True) as client:
-                status = await client.status(within=TIMEOUT)
+            async with LogClient(cluster, node_id=node_id, pinned=True) as client:
+                status = await client.status(timeout=TIMEOUT)
                 try:
-                    figures = await client.ask(NODE_FIGURES, stale=True, within=TIMEOUT)
+                    figures = await client.ask(NODE_FIGURES, stale=True, timeout=TIMEOUT)
                 except RefusedError:  # an older node
                     return status, {}
                 return status, figures

@@ -2,8 +2,8 @@
 
 `Disk` is the interface that comes in from outside: `PosixDisk` is the real disk, and tests and
 simulators bring their own. Its methods fail with `OSError`, as the operating system does, and never
-retry. `Directory` and `File` wrap a disk, and turn every failure into a `StorageError` that names the
-operation, the path and the remedy. `Guard` allows no further call after a failure.
+retry. `Directory` and `File` wrap a disk, and turn every failure into a `StorageError` that names
+the operation, the path and the remedy. `Guard` allows no further call after a failure.
 """
 
 from __future__ import annotations

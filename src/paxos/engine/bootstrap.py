@@ -126,7 +126,7 @@ class Bootstrapper:
         return tuple(each for each in asked.members if each.node_id != self.card.node_id)
 
     @property
-    def obstacle(self) -> str:
+    def not_ready_reason(self) -> str:
         """For what this founder waits, and what people can do about it."""
         own, joined = self.card, self.card.founding
         if not self.others:

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.structs import replace
 
+from paxos._compat import compatible
 from paxos.codec.decision import MAX_NUMBER
 from paxos.engine.rpc import (
     Answered,
@@ -121,6 +122,7 @@ class CallerReady(NamedTuple):
     """Operations that have a reply, or will never have one: see `PendingOperation.problem`."""
 
 
+@compatible
 class Caller:
     """One client of a log, with one session. Belongs to one thread."""
 
@@ -129,15 +131,15 @@ class Caller:
         targets: Mapping[str, str],
         first: str,
         *,
-        stays: bool,
+        pinned: bool,
         silence: float,
-        draw: Random,
+        rng: Random,
     ) -> None:
         """Begin with the node `first`. `targets` gives the addresses of all known nodes.
 
-        If `stays` is true, only that node is asked. If a node that owes an answer is silent for
+        If `pinned` is true, only that node is asked. If a node that owes an answer is silent for
         `silence` seconds, the caller tries another: a node that hangs or has lost power closes no
-        connection. Each time it waits twice as long, because the whole cluster may be slow. `draw`
+        connection. Each time it waits twice as long, because the whole cluster may be slow. `rng`
         provides the random number of the session and the length of pauses.
         """
         self.target = targets[first]
@@ -156,9 +158,9 @@ class Caller:
         self._unreachable: dict[str, str] = {}
         """Addresses that did not answer, and why, if that is known."""
 
-        self._stays = stays
+        self._pinned = pinned
         self._silence = self._shortest_silence = silence
-        self._draw = draw
+        self._rng = rng
         self._numbers = numbers_from(1)
         self._operations: dict[int, PendingOperation] = {}
         """Operations that were begun, by the number of their call."""
@@ -225,7 +227,7 @@ class Caller:
         self._is_connecting, self._is_connected = False, True
         self._unreachable.pop(self.target, None)
         self._silent_since = NEVER
-        self._ask_at = NEVER if self._stays else -NEVER
+        self._ask_at = NEVER if self._pinned else -NEVER
 
     def lost(self, now: float, reason: str = "") -> None:
         """Note that the connection has ended or failed, and the reason, if it is known."""
@@ -379,7 +381,7 @@ class Caller:
     def _use_session(self) -> None:
         """Give waiting commands their numbers, or open a session for them."""
         if self._waiting and self._session is None and self._opening is None:
-            request = encode_request(OpenSession(self._draw.randrange(MAX_NUMBER)))
+            request = encode_request(OpenSession(self._rng.randrange(MAX_NUMBER)))
             self._opening = PendingOperation(Submit(0, request), changes=False)
             self._add(self._opening)
         session = self._session
@@ -420,7 +422,7 @@ class Caller:
         if not self._is_connected:
             return  # an earlier answer of this node has already redirected us
         self._leave()
-        if not address or address == self.target or self._stays:
+        if not address or address == self.target or self._pinned:
             self._try_another(now)
             return
         own = self._own.get(node_id, address)
@@ -458,7 +460,7 @@ class Caller:
         self._known = [*dict.fromkeys([*own, *members.values(), *others])]
 
     def _try_another(self, now: float) -> None:
-        if not self._stays:
+        if not self._pinned:
             index = self._known.index(self.target) if self.target in self._known else -1
             self.target = self._known[(index + 1) % len(self._known)]
         self._rest(now)
@@ -468,4 +470,4 @@ class Caller:
         self._pause = min(1.25 * self._pause, MAX_RETRY_DELAY)
 
     def _some_pause(self) -> float:
-        return self._pause * (0.5 + self._draw.random())
+        return self._pause * (0.5 + self._rng.random())

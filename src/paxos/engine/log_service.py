@@ -10,6 +10,7 @@ from __future__ import annotations
 from itertools import chain
 from typing import Any, Generic, TypeVar, assert_never
 
+from paxos._compat import compatible
 from paxos.engine.catch_up import CatchUp
 from paxos.engine.events import (
     Called,
@@ -29,7 +30,7 @@ from paxos.engine.events import (
 from paxos.engine.leader_transfer import LeaderTransfer
 from paxos.engine.long_poll import Query
 from paxos.engine.membership import MemberChanges
-from paxos.engine.readiness import obstacle
+from paxos.engine.readiness import not_ready_reason
 from paxos.engine.requests import Batcher, PendingRequests, read_numbers
 from paxos.engine.rollback_detection import OlderCopyError, PeerDisks
 from paxos.engine.rpc import (
@@ -96,6 +97,7 @@ NOTHING = Ready[LogState[bytes], bytes](None, (), (), ())
 M = TypeVar("M", bound=StateMachine)
 
 
+@compatible
 class LogService(Generic[M]):
     """One node of a log, its replica, and the calls of its clients. Belongs to one thread."""
 
@@ -156,7 +158,7 @@ class LogService(Generic[M]):
         """
 
         self._handing_over = LeaderTransfer(machine, self._connected)
-        self.measures = Stats(machine.node.heartbeats.timing.window)
+        self.stats = Stats(machine.node.heartbeats.timing.window)
         self._disks = disks or PeerDisks()
         self._refused: dict[str, float] = {}
         """The nodes that refuse to hear this one, and when each did so last."""
@@ -221,12 +223,12 @@ class LogService(Generic[M]):
         """Why it stopped, or None while it runs. A node with an outdated folder answers clients."""
         return None if self.is_outdated else self._machine.stopped
 
-    def obstacle(self, now: float) -> str:
+    def not_ready_reason(self, now: float) -> str:
         """Return why this node is not ready to serve clients, or an empty text."""
         if self.is_stopping:
             return "it stops"
-        applied_below, reports = self.replica.applied_below, self.measures.reports
-        return obstacle(self.node, self._leader(now), reports, applied_below, now)
+        applied_below, reports = self.replica.applied_below, self.stats.reports
+        return not_ready_reason(self.node, self._leader(now), reports, applied_below, now)
 
     def _leader(self, now: float) -> str:
         """Return the node that leads and hears this one, or an empty text."""
@@ -318,7 +320,7 @@ class LogService(Generic[M]):
     def _hear_node(self, envelope: Envelope[LogMessage[bytes]]) -> bool:
         """Pass a message to the machine. Return whether it may have effects: few votes do."""
         machine, message, now = self._machine, envelope.message, self._now
-        self.measures.heard(message, self.node.heartbeats, now)
+        self.stats.heard(message, self.node.heartbeats, now)
         if isinstance(message, AcceptedIn) and message.slot < machine.node.log.slots.chosen_below:
             return False  # it comes late
         machine.receive(envelope, now)
@@ -495,7 +497,7 @@ class LogService(Generic[M]):
             is_under_way = log.leads and log.proposer.next_slot > log.chosen_below
             commands = self._proposing.next_batch(now, is_under_way=is_under_way)
             if commands:
-                self.measures.proposed(commands, now)
+                self.stats.proposed(commands, now)
                 machine.receive(Append(tuple(commands)), now)
             queries = self._reading.next_batch(now, is_under_way=bool(self._asked))
             if queries:
@@ -521,7 +523,7 @@ class LogService(Generic[M]):
     def _hear(self, event: LogEvent[bytes]) -> None:
         match event:
             case EntryChosen(slot, proposal):
-                self.measures.chosen(proposal.value, self._now)
+                self.stats.chosen(proposal.value, self._now)
                 self._answering.chosen(slot, proposal.value)
             case ReadReady(number, slot):
                 queries = self._asked.pop(number, [])
@@ -532,7 +534,7 @@ class LogService(Generic[M]):
                 for query in self._asked.pop(number, ()):
                     self._reply(query.client, self._not_leader(query.number))
             case CommandsRefused(commands):
-                self.measures.gave_up()
+                self.stats.gave_up()
                 self._answering.give_up(commands, Overloaded if self.leads else self._not_leader)
             case EntriesWanted(recipient, slot):
                 self._catching_up.read_for(recipient, slot, self._now)
@@ -543,12 +545,12 @@ class LogService(Generic[M]):
         match event:
             case LeaderChanged(leader):
                 self._leaderless_since = self._now
-                self.measures.leaders += leader != NO_PROPOSAL
+                self.stats.leaders += leader != NO_PROPOSAL
                 # Perhaps only the old leader knew the read point.
                 self._reading.waiting += self._answering.withdraw_queries()
             case LeadershipLost():
                 self._lost_leadership = True
-                self.measures.gave_up()
+                self.stats.gave_up()
             case MembersChanged(configuration):
                 self._members.answer(configuration, Done)
             case ChangeRefused(configuration, reason):
@@ -577,7 +579,7 @@ class LogService(Generic[M]):
         if deadline is not None and now >= deadline:
             self._machine.receive(Tick(), now)
             if self.leads:
-                self.measures.reports.hear(self.node.log.chosen_below, now)
+                self.stats.reports.hear(self.node.log.chosen_below, now)
         if now >= self._handing_over.due:
             self._handing_over.ask_next(now, leads=self.leads)
 

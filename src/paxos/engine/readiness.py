@@ -56,7 +56,7 @@ class LeaderReports:
             self._reports.popleft()
 
 
-def obstacle(
+def not_ready_reason(
     node: LogNode[Any], leader: str, reports: LeaderReports, applied_below: int, now: float
 ) -> str:
     """Return why this node is not ready, or an empty text.

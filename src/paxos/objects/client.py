@@ -11,6 +11,7 @@ from typing import Any, Final, TypeVar
 
 from msgspec.msgpack import encode
 
+from paxos._compat import compatible
 from paxos.errors import FaultError, MisuseError, PaxosError
 from paxos.objects.combined import MARK
 from paxos.objects.lock_handle import HeldLock
@@ -42,47 +43,50 @@ class OlderNodeError(FaultError):
     """The asked node runs a release of the library that lacks this."""
 
 
+@compatible
 class Calling:
     """A client of a log that has objects, perhaps with a node of the log beside it."""
+
+    timeout: float
 
     def __init__(
         self,
         settings: Cluster,
         client: LogClient,
         server: LogServer | None = None,
-        within: float | None = None,
+        timeout: float | None = None,
     ) -> None:
         """Use this client for all calls, and this node for reads of its own copy.
 
-        A call of an object may take `within` seconds. By default, that is 10 seconds, but before
+        A call of an object may take `timeout` seconds. By default, that is 10 seconds, but before
         the first leader since the start of this node, calls wait for as long as it takes.
         """
         self.client = client
         self.server = server
         self._settings = settings
-        self.within = DEFAULT_TIMEOUT if within is None else within
-        self._awaits_leader = server is not None and within is None
+        self.timeout = DEFAULT_TIMEOUT if timeout is None else timeout
+        self._awaits_leader = server is not None and timeout is None
         self._awaiting = asyncio.Lock()
 
-    async def call(self, call: Call[R], *, within: float | None = None) -> R:
+    async def call(self, call: Call[R], *, timeout: float | None = None) -> R:
         """Have your own state machine carry out a command. See `LogClient.call`.
 
         By default, it may take 10 seconds. After a start, it first waits as objects do.
         """
-        if within is None:
+        if timeout is None:
             await self._patience()
-        return await self.client.call(call, within=DEFAULT_TIMEOUT if within is None else within)
+        return await self.client.call(call, timeout=DEFAULT_TIMEOUT if timeout is None else timeout)
 
-    async def ask(self, call: Call[R], *, stale: bool = False, within: float | None = None) -> R:
+    async def ask(self, call: Call[R], *, stale: bool = False, timeout: float | None = None) -> R:
         """Return your own state machine's answer to a query. See `LogClient.ask`.
 
         By default, it may take 10 seconds. After a start, it first waits as objects do, unless it
         is `stale`.
         """
-        if within is None and not stale:
+        if timeout is None and not stale:
             await self._patience()
-        within = DEFAULT_TIMEOUT if within is None else within
-        return await self.client.ask(call, stale=stale, within=within)
+        timeout = DEFAULT_TIMEOUT if timeout is None else timeout
+        return await self.client.ask(call, stale=stale, timeout=timeout)
 
     def watch(self, call: Call[R]) -> AsyncGenerator[R]:
         """Yield your own state machine's answer to a query, and again whenever it has changed.
@@ -98,7 +102,7 @@ class Calling:
         """
         if holding is not None:
             try:
-                guarded = Objects.guarded.call(holding.lock, holding.token, call.payload)
+                guarded = Objects.guarded.call(holding.lock, holding.fencing_token, call.payload)
             except AttributeError:
                 raise MisuseError(
                     "`holding` takes what `async with cluster.lock(name) as held` returns, not "
@@ -107,19 +111,19 @@ class Calling:
             return call.decode(await self.change(guarded))
         marked = self.marked(call)
         try:
-            return await self.client.call(marked, within=await self._patience())
+            return await self.client.call(marked, timeout=await self._patience())
         except UnknownCommandError:
             await self._activate_objects()
-            return await self.client.call(marked, within=self.within)
+            return await self.client.call(marked, timeout=self.timeout)
 
     async def read(self, call: Call[R], *, stale: bool = False) -> R:
         """Return the objects' answer to a query. A stale one comes from this program's own node."""
         marked = self.marked(call)
         if stale and self.server is not None:
             return call.decode(self.server.replica.query(marked.payload).value())
-        within = self.within if stale else await self._patience()
+        timeout = self.timeout if stale else await self._patience()
         try:
-            return await self.client.ask(marked, stale=stale, within=within)
+            return await self.client.ask(marked, stale=stale, timeout=timeout)
         except UnknownCommandError:
             await self._check_no_objects()
             return call.decode(Objects().query(call.payload))
@@ -130,9 +134,9 @@ class Calling:
         Returns None if there is no news for a moment: ask again. That moment may be longer than a
         call may take.
         """
-        question, within = MARK + call.payload, max(DEFAULT_TIMEOUT, await self._patience())
+        question, timeout = MARK + call.payload, max(DEFAULT_TIMEOUT, await self._patience())
         try:
-            return await self.client.ask_when_changed(question, known, within=within)
+            return await self.client.ask_when_changed(question, known, timeout=timeout)
         except UnknownCommandError:
             await self._check_no_objects()
         answer = Objects().query(call.payload)
@@ -175,14 +179,14 @@ class Calling:
         if self._awaits_leader:
             async with self._awaiting:
                 await self._until_led()
-        return self.within
+        return self.timeout
 
     async def _until_led(self) -> None:
         """Return once this node has had a leader since its start, or another one answers."""
         server, has_warned = self.server, False
-        while self._awaits_leader and server is not None and not server.measures.leaders:
+        while self._awaits_leader and server is not None and not server.stats.leaders:
             try:  # a query, because it may be repeated
-                await self.client.ask(self.marked(Objects.line.call("")), within=WARN_AFTER)
+                await self.client.ask(self.marked(Objects.line.call("")), timeout=WARN_AFTER)
             except UnreachableError:
                 if not has_warned:
                     has_warned = True
@@ -205,7 +209,7 @@ class Calling:
         Older code without objects answers no query of theirs: then the log has none yet.
         """
         try:
-            await self.client.ask(self.marked(Objects.line.call("")), within=self.within)
+            await self.client.ask(self.marked(Objects.line.call("")), timeout=self.timeout)
         except UnknownCommandError:
             return
         raise OlderNodeError("an older release of the library leads: start this one on all nodes")
@@ -217,7 +221,7 @@ class Calling:
         the start, nodes are not connected yet, so this waits for a while.
         """
         loop, version = asyncio.get_running_loop(), version_of(Objects.version, 1)
-        patient_until = loop.time() + self.within
+        patient_until = loop.time() + self.timeout
         while True:
             try:
                 return await self.client.activate_version(version)

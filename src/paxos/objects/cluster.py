@@ -14,6 +14,7 @@ from functools import cached_property, partial
 from pathlib import Path
 from typing import Any, Never, TypeVar
 
+from paxos._compat import compatible
 from paxos.errors import MisuseError
 from paxos.objects.base import Shared
 from paxos.objects.client import Calling
@@ -27,7 +28,7 @@ from paxos.objects.records import Claim
 from paxos.objects.serializers import check_seconds
 from paxos.objects.signals import ending_by_sigterm
 from paxos.objects.ticking import ticking
-from paxos.runtime._bootstrap.first_start import folder_of
+from paxos.runtime._bootstrap.first_start import data_dir_of
 from paxos.runtime.cluster_file import Cluster, read_cluster_file
 from paxos.runtime.log_client import DEFAULT_TIMEOUT, LogClient
 from paxos.runtime.log_server import serve_log
@@ -93,6 +94,7 @@ class QueueMaker(Maker):
         return self._make(item)
 
 
+@compatible
 class ObjectCluster(Calling):
     """The objects of a cluster, by name, and your own state machine beside them."""
 
@@ -105,26 +107,28 @@ class ObjectCluster(Calling):
         return Counter(self, name)
 
     def lock(
-        self, name: str, *, note: str | None = None, within: float | None = None
+        self, name: str, *, note: str | None = None, timeout: float | None = None
     ) -> AbstractAsyncContextManager[HeldLock]:
         """Wait for a lock, and hold it as long as the block lasts.
 
-        Raises `TimeoutError` if that takes longer than `within` seconds. If the lock is lost, the
-        block is cancelled, and `LockLostError` raised. Others see the `note` in `line`. By default,
-        it is the name of this program's node, if it runs one.
+        Raises `TimeoutError` if that takes longer than `timeout` seconds. If the lock is lost, the
+        block is cancelled, and `LockLostError` raised. Others see the `note` in `contenders`. By
+        default, it is the name of this program's node, if it runs one.
         """
-        return Repeatable(partial(self.locks.hold, name, note, within), "cluster.lock(...) as held")
+        return Repeatable(
+            partial(self.locks.hold, name, note, timeout), "cluster.lock(...) as held"
+        )
 
     def election(self, name: str) -> Election:
         """Return the election of this name. It uses the lock of the same name."""
         return Election(self, name)
 
-    async def line(self, lock: str) -> list[Claim]:
+    async def contenders(self, lock: str) -> list[Claim]:
         """Return who holds a lock, and then who waits for it. Empty if it is free."""
         return await self.read(Objects.line.call(lock))
 
-    async def free(self, claim: Claim) -> bool:
-        """Take a lock away from a program that `line` has returned. Return whether it was there.
+    async def force_release(self, claim: Claim) -> bool:
+        """Revoke a claim that `contenders` returned. Return whether it still existed.
 
         That program is told within some seconds. Until then, it believes that it holds the lock.
         """
@@ -132,7 +136,7 @@ class ObjectCluster(Calling):
             call = Objects.release.call(claim.lease, claim.number)
         except AttributeError:
             raise MisuseError(
-                f"`free` takes a claim that `line` has returned, not {claim!r:.100}"
+                f"`force_release` takes a claim that `contenders` has returned, not {claim!r:.100}"
             ) from None
         return await self.change(call)
 
@@ -142,43 +146,45 @@ class ObjectCluster(Calling):
         await self.news.close()
 
 
+@compatible
 @block
 async def connect(
     cluster: Cluster | Path | str,
     *,
-    within: float = DEFAULT_TIMEOUT,
-    draw: random.Random | None = None,
+    timeout: float = DEFAULT_TIMEOUT,
+    rng: random.Random | None = None,
 ) -> AsyncGenerator[ObjectCluster]:
     """Use the objects of a cluster, without a node of your own.
 
     `cluster` is a cluster file, or what `read_cluster_file` returns. Each call of an object may
-    take `within` seconds, and then raises the errors of `LogClient`. `draw` provides its random
+    take `timeout` seconds, and then raises the errors of `LogClient`. `rng` provides its random
     numbers.
     """
-    check_seconds(within)
+    check_seconds(timeout)
     settings = _settings(cluster)
     with ending_by_sigterm():
         async with (
-            LogClient(settings, draw=draw) as client,
-            _closing(ObjectCluster(settings, client, None, within)) as made,
+            LogClient(settings, rng=rng) as client,
+            _closing(ObjectCluster(settings, client, None, timeout)) as made,
         ):
             yield made
 
 
+@compatible
 @block
 async def join(
     cluster: Cluster | Path | str,
     node: str,
     *,
     machine: type[TypedStateMachine] = Nothing,
-    folder: Path | str | None = None,
-    within: float | None = None,
+    data_dir: Path | str | None = None,
+    timeout: float | None = None,
 ) -> AsyncGenerator[ObjectCluster]:
     """Run this node as long as the block lasts, and use the objects of the cluster.
 
     On their first start, the founders wait for each other, and begin the log together. After a
     later start, calls wait until enough nodes run. From then on, each may take 10 seconds. If you
-    give `within`, each call of an object may always take that many seconds.
+    give `timeout`, each call of an object may always take that many seconds.
 
     By default, the node's folder stands beside the cluster file, under the names of the cluster and
     the node: `shop-A`. All nodes must have the same `machine`, if any: your own state machine, for
@@ -187,12 +193,12 @@ async def join(
     In a program with asyncio, SIGTERM cancels the task of the block, and then ends the process. If
     the program handles the signal itself, that stays as it is.
     """
-    check_seconds(within)
+    check_seconds(timeout)
     settings = _settings(cluster)
     beside = Path() if isinstance(cluster, Cluster) else Path(cluster).parent
-    place = folder_of(settings, node, beside) if folder is None else Path(folder)
+    place = data_dir_of(settings, node, beside) if data_dir is None else Path(data_dir)
     with ending_by_sigterm():
-        async with running_node(settings, node, place, machine=machine, within=within) as made:
+        async with running_node(settings, node, place, machine=machine, timeout=timeout) as made:
             yield made
 
 
@@ -203,20 +209,20 @@ async def running_node(
     place: Path,
     *,
     machine: type[TypedStateMachine] = Nothing,
-    within: float | None = None,
-    draw: random.Random | None = None,
+    timeout: float | None = None,
+    rng: random.Random | None = None,
     **serving: Any,
 ) -> AsyncGenerator[ObjectCluster]:
     """Do what `join` does once it knows the folder.
 
-    `draw` provides the random numbers of the client. `serving` goes to `serve_log`.
+    `rng` provides the random numbers of the client. `serving` goes to `serve_log`.
     """
     machine_of_all = with_objects(machine)
     async with serve_log(settings, place, machine_of_all, node_id=node, **serving) as server:
         tls = settings.load_tls(node)  # there may be no certificate of a client here
         connecting = None if tls is None else tls.connecting
-        async with LogClient(settings, node_id=node, tls=connecting, draw=draw) as client:
-            made = ObjectCluster(settings, client, server, within)
+        async with LogClient(settings, node_id=node, tls=connecting, rng=rng) as client:
+            made = ObjectCluster(settings, client, server, timeout)
             async with _closing(made), ticking(server):
                 yield made
 

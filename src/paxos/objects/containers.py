@@ -17,6 +17,7 @@ from dataclasses import dataclass
 from functools import cached_property, partial
 from typing import ClassVar, Final, Generic, TypeVar, overload
 
+from paxos._compat import compatible
 from paxos.errors import MisuseError
 from paxos.objects.base import Shared
 from paxos.objects.contexts import Repeatable
@@ -40,6 +41,7 @@ class Changed(Generic[K, V]):
     value: V | None
 
 
+@compatible
 class Dict(Shared, Generic[K, V]):
     """A dict. One key changes at a time. For more, write a command of your own."""
 
@@ -73,7 +75,7 @@ class Dict(Shared, Generic[K, V]):
         self._cluster.marked(put(LARGEST, [LARGEST]))  # or it is refused
         await self._cluster.locks.keep(self.name, place, put)
 
-    async def replace(
+    async def compare_and_set(
         self, key: K, old: V | None, new: V | None, *, holding: HeldLock | None = None
     ) -> bool:
         """Change a key if it still has the old value, and return whether it had.
@@ -132,6 +134,7 @@ class Dict(Shared, Generic[K, V]):
         return self._coders[1]
 
 
+@compatible
 class Set(Shared, Generic[V]):
     """A set."""
 
@@ -148,7 +151,7 @@ class Set(Shared, Generic[V]):
         call = Objects.remove.call(self.name, self.kind, self._item.encode(item))
         return await self._cluster.change(call, holding) is not None
 
-    async def has(self, item: V, *, stale: bool = False) -> bool:
+    async def contains(self, item: V, *, stale: bool = False) -> bool:
         """Return whether it has this item."""
         call = Objects.get.call(self.name, self.kind, self._item.encode(item))
         return await self._cluster.read(call, stale=stale) is not None
@@ -195,6 +198,7 @@ class Counter(Shared):
             yield 0 if value is None else self._number.decode(value)
 
 
+@compatible
 class Queue(Shared, Generic[V]):
     """A queue: first in, first out."""
 
@@ -216,18 +220,18 @@ class Queue(Shared, Generic[V]):
         back = Objects.append.call(self.name, self.kind, found)
         return await self._read_removed(self._item, found, back)
 
-    def take(self, *, within: float | None = None) -> AbstractAsyncContextManager[V]:
+    def take(self, *, timeout: float | None = None) -> AbstractAsyncContextManager[V]:
         """Wait for the first item, and work on it in a block.
 
         When the block ends well, the item is gone. If the block fails, or this program dies, the
         item returns, and somebody else gets it. Raises `TimeoutError` if none comes in time, and
         `LockLostError` if the item was lost meanwhile.
         """
-        return Repeatable(partial(self._take, within), "queue.take(...) as item")
+        return Repeatable(partial(self._take, timeout), "queue.take(...) as item")
 
     @asynccontextmanager
-    async def _take(self, within: float | None) -> AsyncGenerator[V]:
-        async with self._cluster.locks.take(self.name, self.kind, within) as item:
+    async def _take(self, timeout: float | None) -> AsyncGenerator[V]:
+        async with self._cluster.locks.take(self.name, self.kind, timeout) as item:
             yield self._item.decode(item)
 
     async def copy(self, *, stale: bool = False) -> list[V]:

@@ -100,13 +100,13 @@ class Order:
 class Holder:
     """Decides for one program. Belongs to one thread. Times are in seconds, monotonic."""
 
-    def __init__(self, length: float, draw: random.Random) -> None:
+    def __init__(self, length: float, rng: random.Random) -> None:
         """Begin without a lease. `length` is that of each one, in seconds."""
         self.good_until = -NEVER
         """When the locks are lost, unless a renewal is answered before."""
 
         self._length = length
-        self._draw = draw
+        self._rng = rng
         self._lease = 0
         self._is_opening = self._is_renewing = False
         self._next_call = -NEVER
@@ -201,7 +201,7 @@ class Holder:
     # The lease.
 
     def _open(self, now: float) -> Order:
-        lease, self._is_opening = self._draw.getrandbits(62) + 1, True
+        lease, self._is_opening = self._rng.getrandbits(62) + 1, True
 
         def answered(_: None, heard_at: float) -> None:
             self._is_opening = False

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
+from paxos._compat import compatible
 from paxos.errors import FaultError
 
 
@@ -12,12 +13,13 @@ class LockLostError(FaultError):
     """This program lost a lock while it used it. Somebody else may have it by now."""
 
 
+@compatible
 @dataclass(frozen=True, slots=True)
 class HeldLock:
     """A lock that this program holds."""
 
     lock: str
-    token: int
+    fencing_token: int
     """Higher than that of each earlier holder of any lock. Let other services refuse lower ones."""
 
     _is_lost: Callable[[], bool] = field(default=lambda: False, repr=False, compare=False)

@@ -14,6 +14,7 @@ from contextvars import ContextVar
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
+from paxos._compat import compatible
 from paxos.errors import FaultError, MisuseError, PaxosError
 from paxos.heartbeat import NEVER
 from paxos.objects.contexts import Repeatable
@@ -55,7 +56,7 @@ class Locks:
     def __init__(self, cluster: Calling, length: float = LENGTH) -> None:
         """Begin without any lock. After `length` seconds of silence, all are lost."""
         self._cluster = cluster
-        self._holder = Holder(length, cluster.client.draw)
+        self._holder = Holder(length, cluster.client.rng)
         self._waiting: dict[LockRequest | Ephemeral, asyncio.Future[None]] = {}
         self._guards: dict[LockRequest, asyncio.Timeout] = {}
         """Timeouts that cancel blocks whose locks are lost."""
@@ -78,7 +79,7 @@ class Locks:
 
     @asynccontextmanager
     async def hold(
-        self, lock: str, note: str | None, within: float | None
+        self, lock: str, note: str | None, timeout: float | None
     ) -> AsyncGenerator[HeldLock]:
         """Wait for a lock, and hold it as long as the block lasts.
 
@@ -92,11 +93,11 @@ class Locks:
         check_text("a note", note)
         self._cluster.marked(Objects.claim.call(lock, LARGEST, LARGEST, note))  # or it is refused
         self._check_room()
-        check_seconds(within)
+        check_seconds(timeout)
         asking = ASKING.get() or asyncio.current_task()
-        if within is None and self._holders.get(lock) is asking:
+        if timeout is None and self._holders.get(lock) is asking:
             log.warning("the lock %r is held by the code that waits for it: use one block", lock)
-        async with self._holding(self._holder.want(lock, note), lock, within) as held:
+        async with self._holding(self._holder.want(lock, note), lock, timeout) as held:
             self._holders[lock] = asking
             try:
                 yield held
@@ -104,15 +105,15 @@ class Locks:
                 self._holders.pop(lock, None)
 
     @asynccontextmanager
-    async def take(self, queue: str, kind: str, within: float | None) -> AsyncGenerator[bytes]:
+    async def take(self, queue: str, kind: str, timeout: float | None) -> AsyncGenerator[bytes]:
         """Wait for an item of a queue. It is gone when the block ends well.
 
         Otherwise, it returns. Raises the errors of `hold`.
         """
         self._check_room()
-        check_seconds(within)
+        check_seconds(timeout)
         wanted = self._holder.take(queue, kind)
-        async with self._holding(wanted, queue, within, ITEM) as held:
+        async with self._holding(wanted, queue, timeout, ITEM) as held:
             lease = self._holder.lease
             item = await self._cluster.read(Objects.item.call(lease, wanted.number))
             if item is None:
@@ -131,7 +132,7 @@ class Locks:
         marked = self._cluster.marked(call)
         while True:
             try:
-                return await self._cluster.client.call(marked, within=NEVER)
+                return await self._cluster.client.call(marked, timeout=NEVER)
             except FaultError as error:
                 log.warning("no answer to %s, and trying again: %s", call.name, error)
                 await asyncio.sleep(RETRY_DELAY)
@@ -195,17 +196,17 @@ class Locks:
 
     @asynccontextmanager
     async def _holding(
-        self, wanted: LockRequest, name: str, within: float | None, what: str = "the lock"
+        self, wanted: LockRequest, name: str, timeout: float | None, what: str = "the lock"
     ) -> AsyncGenerator[HeldLock]:
         loop = asyncio.get_running_loop()
         granted = self._waiting[wanted] = loop.create_future()
         now = loop.time
-        if within is not None:
-            wanted.patient_until = now() + within
-            within = max(within, ASKING_TIMEOUT)
+        if timeout is not None:
+            wanted.patient_until = now() + timeout
+            timeout = max(timeout, ASKING_TIMEOUT)
         try:
             self._turn()
-            await _until_granted(granted, within, f"{what} {name!r}")
+            await _until_granted(granted, timeout, f"{what} {name!r}")
 
             def is_lost() -> bool:
                 return not wanted.token or now() >= self._holder.good_until
@@ -255,7 +256,7 @@ class Locks:
         if end is not None:
             with suppress(PaxosError):  # then it ends by itself, but later
                 client = self._cluster.client
-                await client.call(self._cluster.marked(end), within=RELEASE_TIMEOUT)
+                await client.call(self._cluster.marked(end), timeout=RELEASE_TIMEOUT)
 
     def _turn(self) -> list[asyncio.Task[None]]:
         """Do what the holder orders now, and tell those who wait for a lock, or have lost one."""
@@ -340,15 +341,16 @@ class Locks:
         return None if self._heard is None else call.decode(self._heard)
 
 
-async def _until_granted(granted: asyncio.Future[None], within: float | None, what: str) -> None:
+async def _until_granted(granted: asyncio.Future[None], timeout: float | None, what: str) -> None:
     """Wait until somebody gets this. Raises `TimeoutError` if that takes too long."""
     try:
-        async with asyncio.timeout(within):
+        async with asyncio.timeout(timeout):
             await granted
     except TimeoutError:
         raise TimeoutError(f"{what} was not granted in time") from None
 
 
+@compatible
 class Election:
     """An election. Its leader holds a lock, and may leave a note for others: its address, say."""
 
@@ -358,11 +360,12 @@ class Election:
         self._cluster = cluster
 
     def lead(
-        self, note: str | None = None, *, within: float | None = None
+        self, note: str | None = None, *, timeout: float | None = None
     ) -> AbstractAsyncContextManager[HeldLock]:
         """Wait until this program leads, and lead as long as the block lasts. See `Locks.hold`."""
         return Repeatable(
-            partial(self._cluster.locks.hold, self.name, note, within), "election.lead(...) as held"
+            partial(self._cluster.locks.hold, self.name, note, timeout),
+            "election.lead(...) as held",
         )
 
     async def leader(self) -> str | None:

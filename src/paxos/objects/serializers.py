@@ -68,12 +68,12 @@ def check_text(what: str, text: str) -> str:
     return text
 
 
-def check_seconds(within: float | None) -> None:
+def check_seconds(timeout: float | None) -> None:
     """Raise `MisuseError` if this is no time limit."""
     try:
-        _ = within is None or 0.0 + within
+        _ = timeout is None or 0.0 + timeout
     except TypeError:
-        raise MisuseError(f"`within` is a number of seconds, not {within!r:.100}") from None
+        raise MisuseError(f"`timeout` is a number of seconds, not {timeout!r:.100}") from None
 
 
 def _encode(value: Any) -> bytes:

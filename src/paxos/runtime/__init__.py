@@ -3,8 +3,9 @@
 `serve` runs a node; `decide`, `status` and `watch` talk to one; `create_store` creates its folder.
 """
 
+from paxos._compat import old_exports
 from paxos.runtime import client, protocol
-from paxos.runtime._backup.create import back_up, back_up_folder
+from paxos.runtime._backup.create import create_backup, create_backup_from_dir
 from paxos.runtime._backup.format import BackupError, read_backup
 from paxos.runtime._bootstrap.restore import restore
 from paxos.runtime._data_dir.create import create_store, inspect_store
@@ -33,9 +34,9 @@ __all__ = [
     "TLSFiles",
     "UnknownOutcomeError",
     "UnreachableError",
-    "back_up",
-    "back_up_folder",
     "client",
+    "create_backup",
+    "create_backup_from_dir",
     "create_store",
     "decide",
     "inspect_store",
@@ -50,3 +51,5 @@ __all__ = [
     "watch",
     "write_cluster_file",
 ]
+
+old_exports(globals())

@@ -26,6 +26,7 @@ from functools import partial
 from types import TracebackType
 from typing import Self, TypeVar, cast
 
+from paxos._compat import compatible
 from paxos.codec.decision import MAX_NUMBER, MalformedError
 from paxos.codec.log import MAX_ENTRY_BYTES
 from paxos.engine import rpc as calls
@@ -119,31 +120,34 @@ class NodeConnection(asyncio.Protocol):
             self.transport.abort()
 
 
+@compatible
 class LogClient:
     """A client with one session. Used in one event loop at a time, by any number of tasks.
 
     A `Caller` decides what to do about leaders, silence and sessions.
     """
 
+    rng: random.Random
+
     def __init__(
         self,
         cluster: Cluster,
         *,
         node_id: str | None = None,
-        stays: bool = False,
+        pinned: bool = False,
         tls: ssl.SSLContext | None = None,
-        draw: random.Random | None = None,
+        rng: random.Random | None = None,
     ) -> None:
         """Talk to this cluster, beginning with the node `node_id`, if given.
 
-        If `stays` is true, only that node is asked: for stale queries, and for `status`. `draw`
+        If `pinned` is true, only that node is asked: for stale queries, and for `status`. `rng`
         provides the random number of the session, and the length of pauses.
         """
         self._cluster = cluster
         self._first = cluster.require(node_id) if node_id else None
-        self._stays = stays
+        self._pinned = pinned
         self._tls = tls or cluster.load_client_tls()
-        self.draw = random.SystemRandom() if draw is None else draw
+        self.rng = random.SystemRandom() if rng is None else rng
         """Provides the random numbers of this program."""
 
         self._caller: Caller | None = None
@@ -164,10 +168,10 @@ class LogClient:
         if self._caller is not None:
             raise MisuseError("this client is open already: use it, or make another")
         targets = {node_id: str(each) for node_id, each in self._cluster.addresses.items()}
-        first = self._first or self.draw.choice(list(targets))
+        first = self._first or self.rng.choice(list(targets))
         silence = WINDOWS_OF_SILENCE * self._cluster.timing.window
         self._loop, self._context = asyncio.get_running_loop(), copy_context()
-        self._caller = Caller(targets, first, stays=self._stays, silence=silence, draw=self.draw)
+        self._caller = Caller(targets, first, pinned=self._pinned, silence=silence, rng=self.rng)
         self._perform()
         return self
 
@@ -192,30 +196,30 @@ class LogClient:
                 caller.give_up(operation)
                 answer.set_result(None)
 
-    async def call(self, call: Call[R], *, within: float = DEFAULT_TIMEOUT) -> R:
+    async def call(self, call: Call[R], *, timeout: float = DEFAULT_TIMEOUT) -> R:
         """Have the cluster carry out this command of a typed machine; return its answer."""
         _demand("command", call)
-        return call.decode(await self.command(call.payload, within=within))
+        return call.decode(await self.command(call.payload, timeout=timeout))
 
     async def ask(
-        self, call: Call[R], *, stale: bool = False, within: float = DEFAULT_TIMEOUT
+        self, call: Call[R], *, stale: bool = False, timeout: float = DEFAULT_TIMEOUT
     ) -> R:
         """Return the answer to this query of a typed machine: see `query`."""
         _demand("query", call)
-        return call.decode(await self.query(call.payload, stale=stale, within=within))
+        return call.decode(await self.query(call.payload, stale=stale, timeout=timeout))
 
-    async def command(self, command: bytes, *, within: float = DEFAULT_TIMEOUT) -> bytes:
+    async def command(self, command: bytes, *, timeout: float = DEFAULT_TIMEOUT) -> bytes:
         """Have the cluster apply this command once; return the machine's answer.
 
-        `within` is in seconds. Raises the errors that the module's docstring lists, and
+        `timeout` is in seconds. Raises the errors that the module's docstring lists, and
         `MisuseError` for a command that this cluster does not allow.
         """
         self._cluster.require_value(command)
         operation = PendingOperation(calls.Submit(0, b""), command)
-        return _outcome(await self._done(operation, within)).value()
+        return _outcome(await self._done(operation, timeout)).value()
 
     async def query(
-        self, query: bytes, *, stale: bool = False, within: float = DEFAULT_TIMEOUT
+        self, query: bytes, *, stale: bool = False, timeout: float = DEFAULT_TIMEOUT
     ) -> bytes:
         """Return the machine's answer to this query.
 
@@ -225,7 +229,7 @@ class LogClient:
         """
         self._cluster.require_value(query)
         operation = PendingOperation(calls.Ask(0, query, bool(stale)), changes=False)
-        return _outcome(await self._done(operation, within)).value()
+        return _outcome(await self._done(operation, timeout)).value()
 
     async def watch(self, call: Call[R]) -> AsyncGenerator[R]:
         """Yield the answer to this query of a typed machine, and again whenever it has changed.
@@ -240,7 +244,7 @@ class LogClient:
                 yield call.decode(answer)
 
     async def ask_when_changed(
-        self, query: bytes, known: bytes | None, *, within: float = DEFAULT_TIMEOUT
+        self, query: bytes, known: bytes | None, *, timeout: float = DEFAULT_TIMEOUT
     ) -> bytes | None:
         """Return the answer to this query as soon as it is not `known`.
 
@@ -254,14 +258,14 @@ class LogClient:
         if loop.time() >= self._polls_until:
             asked = calls.Ask(0, when_changed(query, known), stale=False)
             with suppress(RefusedError):  # an earlier release may fail here; then ask as before
-                reply = await self._done(PendingOperation(asked, changes=False), within)
+                reply = await self._done(PendingOperation(asked, changes=False), timeout)
                 outcome = _outcome(reply)
                 if outcome.sequence == UNCHANGED:
                     return None
                 if outcome.sequence == CHANGED:
                     return outcome.value()
         asked = calls.Ask(0, query, stale=False)
-        reply = await self._done(PendingOperation(asked, changes=False), within)
+        reply = await self._done(PendingOperation(asked, changes=False), timeout)
         answer = _outcome(reply).value()
         if loop.time() >= self._polls_until:
             self._polls_until = loop.time() + POLLS_FOR
@@ -274,35 +278,35 @@ class LogClient:
         self,
         members: Iterable[Member],
         *,
-        instead_of: Iterable[Member] = (),
+        expected: Iterable[Member] = (),
         phase1: int = 0,
         phase2: int = 0,
-        within: float = DEFAULT_TIMEOUT,
+        timeout: float = DEFAULT_TIMEOUT,
     ) -> None:
         """Replace the members; return when the change is chosen.
 
         Removed nodes are still needed for a while. Switch each one off when it reports that it is
         free (`LogServer.removed`; `paxos node` ends by itself).
 
-        If `instead_of` is given, the change is made only if those are the current members. A new
+        If `expected` is given, the change is made only if those are the current members. A new
         member is refused (`RefusedError`) until it runs and has caught up with the log. To change a
         member's address, give the member with the new one; it keeps its incarnation.
 
         Majorities stay majorities. For other quorums, a different number of members needs new
         sizes: `phase1` promises, `phase2` votes.
         """
-        wanted, before = _written(members), _written(instead_of)
+        wanted, before = _written(members), _written(expected)
         call = calls.AskForMembers(0, wanted, before, phase1, phase2)
-        await self._order(call, within)
+        await self._order(call, timeout)
 
-    async def hand_over(self, node_id: str, *, within: float = DEFAULT_TIMEOUT) -> None:
+    async def transfer_leadership(self, node_id: str, *, timeout: float = DEFAULT_TIMEOUT) -> None:
         """Ask the leader to hand its leadership over to this member.
 
         Another member may lead in the end.
         """
-        await self._order(calls.AskForTransfer(0, node_id), within, changes=False)
+        await self._order(calls.AskForTransfer(0, node_id), timeout, changes=False)
 
-    async def activate_version(self, version: int, *, within: float = DEFAULT_TIMEOUT) -> None:
+    async def activate_version(self, version: int, *, timeout: float = DEFAULT_TIMEOUT) -> None:
         """Activate this version of the commands; return when it is active.
 
         Raises `RefusedError`, and does nothing, if some members are not connected to the leader or
@@ -311,23 +315,23 @@ class LogClient:
         """
         if not 1 <= version <= MAX_NUMBER:
             raise MisuseError(f"{version} is not a version of commands: they begin at 1")
-        await self._order(calls.AskToActivate(0, version), within)
+        await self._order(calls.AskToActivate(0, version), timeout)
 
-    async def status(self, *, within: float = DEFAULT_TIMEOUT) -> calls.LogStatus:
+    async def status(self, *, timeout: float = DEFAULT_TIMEOUT) -> calls.LogStatus:
         """Return the status of the node to which this client is connected."""
         operation = PendingOperation(calls.AskLogStatus(0), changes=False)
-        return protocol.expected(calls.LogStatus, await self._done(operation, within))
+        return protocol.expected(calls.LogStatus, await self._done(operation, timeout))
 
     async def snapshot_part(
-        self, reader: int, below: int, offset: int, *, within: float = DEFAULT_TIMEOUT
+        self, reader: int, below: int, offset: int, *, timeout: float = DEFAULT_TIMEOUT
     ) -> calls.SnapshotPart:
-        """Return a part of a snapshot that holds all slots below `below`: see `back_up`.
+        """Return a part of a snapshot that holds all slots below `below`: see `create_backup`.
 
         `reader` is a random number, the same for all parts.
         """
         call = calls.AskForSnapshot(0, reader, below, offset)
         operation = PendingOperation(call, changes=False)
-        return protocol.expected(calls.SnapshotPart, await self._done(operation, within))
+        return protocol.expected(calls.SnapshotPart, await self._done(operation, timeout))
 
     def check_loop(self) -> None:
         """Raise `MisuseError` in another event loop than that in which the client was opened."""
@@ -339,7 +343,7 @@ class LogClient:
 
     # One operation.
 
-    async def _order(self, call: calls.LogCall, within: float, *, changes: bool = True) -> None:
+    async def _order(self, call: calls.LogCall, timeout: float, *, changes: bool = True) -> None:
         """Have the leader do this.
 
         Raises `MisuseError` for a call that no node can read: it would end the connection, which
@@ -349,9 +353,9 @@ class LogClient:
             wire.decode_call(wire.encode(call)[protocol.FRAME.size :])
         except MalformedError as error:
             raise MisuseError(f"no node can read {call}: {error}") from error
-        await self._done(PendingOperation(call, changes=changes), within)
+        await self._done(PendingOperation(call, changes=changes), timeout)
 
-    async def _done(self, operation: PendingOperation, within: float) -> calls.LogReply:
+    async def _done(self, operation: PendingOperation, timeout: float) -> calls.LogReply:
         """Wait for the answer to an operation, or raise what is known about its outcome."""
         caller = self._caller
         if caller is None:
@@ -364,7 +368,7 @@ class LogClient:
         caller.begin(operation)
         self._perform_soon()
         try:
-            async with asyncio.timeout(within):
+            async with asyncio.timeout(timeout):
                 await answer
         except TimeoutError:
             pass  # the operation records what is known
@@ -475,19 +479,20 @@ async def answers(
             yield answer
 
 
+@compatible
 async def log_status(
     cluster: Cluster,
     node_id: str,
     *,
     tls: ssl.SSLContext | None = None,
-    within: float = CONNECT_TIMEOUT,
+    timeout: float = CONNECT_TIMEOUT,
 ) -> calls.LogStatus:
     """Return the status of this node of a log.
 
     Raises `UnreachableError` or another `FaultError`.
     """
-    async with LogClient(cluster, node_id=node_id, stays=True, tls=tls) as client:
-        return await client.status(within=within)
+    async with LogClient(cluster, node_id=node_id, pinned=True, tls=tls) as client:
+        return await client.status(timeout=timeout)
 
 
 def _demand(kind: str, call: object) -> None:

@@ -21,6 +21,7 @@ import msgspec
 from msgspec.structs import astuple, replace
 
 from paxos import durable
+from paxos._compat import compatible
 from paxos.codec.decision import MalformedError
 from paxos.codec.log import decode_envelope, encode_unchecked
 from paxos.engine import rpc as calls
@@ -64,10 +65,11 @@ class StoppedLogStatus(LogStatus, tag="stopped log state", frozen=True):
     """The status of a node after it has stopped."""
 
 
+@compatible
 @asynccontextmanager
 async def serve_log(
     cluster: Cluster,
-    folder: Path,
+    data_dir: Path,
     make: Make[StateMachine],
     *,
     node_id: str | None = None,
@@ -95,29 +97,30 @@ async def serve_log(
     """
     cluster.require_log()
     if node_id is None:
-        card = await worker.run_blocking(lambda: founder_in(folder, disk), lambda _: None)
+        card = await worker.run_blocking(lambda: founder_in(data_dir, disk), lambda _: None)
         node_id = None if card is None else card.node_id
     name = node_id or ""
     if node_id is None and cluster.http is not None:
         report = await worker.run_blocking(
-            lambda: durable.inspect(folder, disk=disk), lambda _: None
+            lambda: durable.inspect(data_dir, disk=disk), lambda _: None
         )
         name = "" if report.owner is None else report.owner.node_id
     async with answering(cluster, name) as health:
         if node_id is not None:
-            await found_log(cluster, node_id, folder, make, tls=tls, disk=disk, worker=worker)
+            await found_log(cluster, node_id, data_dir, make, tls=tls, disk=disk, worker=worker)
         found = await worker.run_blocking(
-            lambda: recover(folder, cluster, make, sessions, disk),
+            lambda: recover(data_dir, cluster, make, sessions, disk),
             lambda late: late.archive.close(),
         )
-        works = worker(found.archive.close, folder)
+        works = worker(found.archive.close, data_dir)
         async with running(
             works, lambda tasks: LogServer(cluster, found, works, tasks, tls, jitter)
         ) as server:
-            health.serves(server, folder)
+            health.serves(server, data_dir)
             yield server
 
 
+@compatible
 class LogServer:
     """A running node of a log. `serve_log` makes it."""
 
@@ -228,7 +231,7 @@ class LogServer:
             self.world.raise_what_ended_it()
             raise
 
-    def obstacle(self) -> str:
+    def not_ready_reason(self) -> str:
         """Return why this node is not ready to serve clients, or an empty text if it is.
 
         It is ready if the leader counts its votes, and if it has applied what was chosen a liveness
@@ -236,13 +239,15 @@ class LogServer:
         """
         self.world.raise_what_ended_it()
         return (
-            "it has stopped" if self.world.is_closed else self._service.obstacle(self.world.now())
+            "it has stopped"
+            if self.world.is_closed
+            else self._service.not_ready_reason(self.world.now())
         )
 
     @property
-    def measures(self) -> Stats:
+    def stats(self) -> Stats:
         """The counts and durations of this node since its start."""
-        return self._service.measures
+        return self._service.stats
 
     def watch(self, told: Callable[[LogEvent[bytes]], object]) -> Callable[[], None]:
         """Call `told` with each event from now on. Call the returned function to stop that.
@@ -269,7 +274,7 @@ class LogServer:
         """Save a state on the disk's thread."""
         began = perf_counter()
         self._store.save(state)
-        self.measures.saves.add(perf_counter() - began)
+        self.stats.saves.add(perf_counter() - began)
 
     def _members(self) -> dict[str, str]:
         deciding = [each.members for _, each in self.node.log.configurations.steps]
@@ -359,7 +364,7 @@ class LogServer:
         """Answer `NODE_FIGURES`."""
         tls = self.world.tls
         ends = {} if tls is None else {"certificate_end": float(first_end(tls))}
-        return self.measures.figures() | ends
+        return self.stats.figures() | ends
 
     def _lost(self, connection: Connection) -> None:
         if connection.peer is not None:

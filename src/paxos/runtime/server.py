@@ -17,6 +17,7 @@ from pathlib import Path
 from msgspec.structs import astuple, replace
 
 from paxos import durable
+from paxos._compat import compatible
 from paxos.codec.decision import MalformedError, decode_envelope, encode_envelope, encode_state
 from paxos.codec.recovery import NodeMachine, recover_machine
 from paxos.engine.decision_service import ClientLost, Decide, DecisionService, Status, Watch
@@ -52,15 +53,16 @@ class StoppedStatus(Status, tag="stopped state", frozen=True):
     """The status of a node after it has stopped."""
 
 
+@compatible
 @asynccontextmanager
 async def serve(
     cluster: Cluster,
-    folder: Path,
+    data_dir: Path,
     *,
     tls: TLS | None = None,
     jitter: Callable[[], float] = JITTER,
 ) -> AsyncGenerator[NodeServer]:
-    """Run the node whose store is in `folder`, as long as the block lasts.
+    """Run the node whose store is in `data_dir`, as long as the block lasts.
 
     Before the block, it raises the errors of `durable.open`; `MisuseError` if the store does not
     belong to a node of this cluster, or has no room for its values; `MalformedError` if it does not
@@ -68,8 +70,8 @@ async def serve(
     left, it raises the error that ended the node, or an `ExceptionGroup` if there are several; and
     `SyncHungError` if its disk still hangs. Runs on the event loops of asyncio and uvloop.
     """
-    store = await off_the_loop(lambda: open_store(folder, cluster), durable.Store.close)
-    disk = DiskThread(store.close, folder)
+    store = await off_the_loop(lambda: open_store(data_dir, cluster), durable.Store.close)
+    disk = DiskThread(store.close, data_dir)
 
     def save(state: DurableState[bytes]) -> None:
         store.save(encode_state(state))
@@ -79,7 +81,7 @@ async def serve(
         try:
             machine = recover_machine(store, cluster.quorums, timing=cluster.timing, now=now)
         except FaultError as fault:
-            raise MalformedError(f"{folder}: {fault}") from fault
+            raise MalformedError(f"{data_dir}: {fault}") from fault
         return NodeServer(cluster, machine, save, disk, tasks, tls, jitter)
 
     async with running(disk, start) as server:

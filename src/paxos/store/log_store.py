@@ -19,6 +19,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Self
 
+from paxos._compat import compatible
 from paxos.codec.decision import MAX_NUMBER
 from paxos.codec.log import MAX_PAGE, RECORD_HEADER_BYTES, Encoder, decode_proposal
 from paxos.durable import Disk, FullError, Owner, write_ahead_log
@@ -514,8 +515,9 @@ def _beginning_with(snapshot: SnapshotInfo, state: LogState[bytes]) -> LogState[
     )
 
 
+@compatible
 def create_log_store(
-    folder: str | Path,
+    data_dir: str | Path,
     owner: Owner,
     configurations: Configurations,
     *,
@@ -534,7 +536,7 @@ def create_log_store(
     """
     anchor = Anchor(window, configurations, 0, None)
     write_ahead_log.init(
-        folder,
+        data_dir,
         owner,
         secret=secret,
         label=encode_anchor(anchor),

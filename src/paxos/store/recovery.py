@@ -25,6 +25,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TypeAlias
 
+from paxos._compat import compatible
 from paxos.codec.decision import MalformedError
 from paxos.codec.log import (
     CHOSEN,
@@ -51,8 +52,8 @@ damaged."""
 class Records:
     """Collects the records of a log, batch by batch. `recovered` interprets them."""
 
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
+    def __init__(self, data_dir: Path) -> None:
+        self.data_dir = data_dir
         self.ballot = 0
         self.promised = NO_PROPOSAL
         self.marked_below = 0
@@ -89,7 +90,7 @@ class Records:
     def corrupt(self, position: int, what: str) -> CorruptError:
         """Return the error that names the file and the offset."""
         name, offset = place_of(position)
-        return CorruptError(self.folder / name, offset, f"no node wrote this: {what}")
+        return CorruptError(self.data_dir / name, offset, f"no node wrote this: {what}")
 
 
 Read: TypeAlias = Callable[[int, int], bytes]
@@ -165,8 +166,9 @@ def _slots_of_changes(records: Records, index: SlotIndex) -> list[int]:
     return sorted([slot for slot, at in newest.items() if index.place(slot)[0] == at])
 
 
+@compatible
 def open_log_store(
-    folder: str | Path,
+    data_dir: str | Path,
     *,
     cluster: str | None = None,
     node_id: str | None = None,
@@ -178,7 +180,7 @@ def open_log_store(
     You need not pass an `encoder`. Raises the errors of `write_ahead_log.open`, and `CorruptError`
     for records that no node could have written.
     """
-    path = Path(folder)
+    path = Path(data_dir)
     records = Records(path)
     log = write_ahead_log.open(
         path, cluster=cluster, node_id=node_id, replay=records.replay, disk=disk

@@ -21,6 +21,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Final, Never, Self
 
 from paxos import blocking
+from paxos._compat import compatible
 from paxos.blocking.task_block import TaskBlock
 from paxos.durable import Owner
 from paxos.errors import FaultError, MisuseError
@@ -52,6 +53,7 @@ TIMEOUT: Final = 10.0
 """How many seconds a test waits until a node leads."""
 
 
+@compatible
 class AsyncLocalCluster(ObjectCluster):
     """Nodes in one process, and a client that uses their objects."""
 
@@ -104,7 +106,7 @@ class AsyncLocalCluster(ObjectCluster):
                 text += " before its block: write `async with AsyncLocalCluster() as cluster:`"
             raise AttributeError(text)
 
-    def _draw(self, purpose: object) -> random.Random:
+    def _rng(self, purpose: object) -> random.Random:
         """Return random numbers that nothing else uses."""
         return random.Random(f"{self.seed} {purpose}")  # noqa: S311 - they must be repeatable
 
@@ -113,7 +115,7 @@ class AsyncLocalCluster(ObjectCluster):
         if not isinstance(loop, VirtualLoop):
             raise MisuseError("local nodes need virtual time: call run_in_virtual_time(main())")
         self._network = loop.network
-        self._network.draw = self._draw("network")
+        self._network.rng = self._rng("network")
         segments = 1 + 2 * self._own_settings.value_bytes // SEGMENT_BYTES
         for node in self.nodes:
             self._disks[node] = SimulatedDisk()
@@ -123,7 +125,7 @@ class AsyncLocalCluster(ObjectCluster):
                 Owner("local", node, f"disk of {node}"),
                 founders,
                 window=self._own_settings.log_limits.window,
-                secret=self._draw(node).randbytes(16),
+                secret=self._rng(node).randbytes(16),
                 segment_bytes=segments * SEGMENT_BYTES,
                 disk=self._disks[node],
             )
@@ -140,7 +142,7 @@ class AsyncLocalCluster(ObjectCluster):
     ) -> None:
         if error is not None:
             error.add_note(f"To repeat this run, give the cluster the seed {self.seed}")
-        self.mend()
+        self.heal()
         await self.close()
         await self._client.aclose()
         await self.stop(*self._running)
@@ -168,15 +170,15 @@ class AsyncLocalCluster(ObjectCluster):
         await asyncio.gather(*map(self._start, nodes))
 
     async def _start(self, node: str) -> None:
-        draw = self._draw((node, self._network.loop.time()))
+        rng = self._rng((node, self._network.loop.time()))
         self._hosts[node] = host = Host(node)
         program = running_node(
             self._own_settings,
             node,
             Path("/", node),
             machine=self._machine,
-            draw=draw,
-            jitter=draw.random,
+            rng=rng,
+            jitter=rng.random,
             disk=self._disks[node],
             worker=VirtualDiskThread,
         )
@@ -193,7 +195,7 @@ class AsyncLocalCluster(ObjectCluster):
         for node in nodes:
             block = self._block(node)
             self._network.switch_off(self._hosts[node])
-            left = self._disks[node].state.power_cut(Drawn(self._draw((node, "power cut"))))
+            left = self._disks[node].state.power_cut(Drawn(self._rng((node, "power cut"))))
             self._disks[node] = SimulatedDisk(left)
             task = block.cancel()
             if task is not None:
@@ -234,9 +236,9 @@ class AsyncLocalCluster(ObjectCluster):
         pairs = [frozenset({name, other}) for other in others] or [frozenset({name})]
         self._network.cuts.update(pairs)
 
-    def mend(self) -> None:
+    def heal(self) -> None:
         """Let all links work again."""
-        self._network.mend([*self._network.cuts])
+        self._network.heal([*self._network.cuts])
 
     # Programs.
 
@@ -249,7 +251,7 @@ class AsyncLocalCluster(ObjectCluster):
         try:
             async with AsyncExitStack() as stack:
                 with on(host):  # and not what the block starts
-                    program = connect(self._own_settings, draw=self._draw(name))
+                    program = connect(self._own_settings, rng=self._rng(name))
                     made = await stack.enter_async_context(program)
                 yield made
         finally:
@@ -261,6 +263,7 @@ class AsyncLocalCluster(ObjectCluster):
         return self._running[node][1]
 
 
+@compatible
 class LocalCluster(blocking.ObjectCluster):
     """Nodes in one process for tests without asyncio, and the objects that they serve."""
 
@@ -319,9 +322,9 @@ class LocalCluster(blocking.ObjectCluster):
         """Cut the links of a node or client: those to the others, or all if none is given."""
         self._call(partial(self._nodes.cut, name, *others))
 
-    def mend(self) -> None:
+    def heal(self) -> None:
         """Let all links work again."""
-        self._call(self._nodes.mend)
+        self._call(self._nodes.heal)
 
     @property
     def now(self) -> float:

@@ -66,7 +66,7 @@ class VirtualNetwork:
     """The machines of a cluster, and the links between them."""
 
     loop: asyncio.AbstractEventLoop
-    draw: random.Random = field(default_factory=lambda: random.Random(0))  # noqa: S311 - no secret
+    rng: random.Random = field(default_factory=lambda: random.Random(0))  # noqa: S311 - no secret
     """Decides how long each message takes."""
 
     listeners: dict[int, Listener] = field(default_factory=dict[int, "Listener"])
@@ -94,7 +94,7 @@ class VirtualNetwork:
             map(frozenset, ([one], [other], [one, other]))
         )
 
-    def mend(self, cuts: Iterable[frozenset[str]]) -> None:
+    def heal(self, cuts: Iterable[frozenset[str]]) -> None:
         """Let these links work again."""
         self.cuts.difference_update([*cuts])
         self.changed.set()
@@ -228,7 +228,7 @@ class Pipe(asyncio.Transport):
     def _after_a_moment(self, call: Callable[..., object], *arguments: object) -> None:
         """Let something reach the other side, behind all that was sent before."""
         network = self._network
-        arrives_at = network.loop.time() + LATENCY * (0.5 + network.draw.random())
+        arrives_at = network.loop.time() + LATENCY * (0.5 + network.rng.random())
         self._free_at = max(arrives_at, self._free_at + 1e-7)
         network.loop.call_at(self._free_at, call, *arguments, context=self.other.context)
 

@@ -27,9 +27,9 @@ LONGEST: Final = 100.0
 class VirtualDiskThread(DiskThread):
     """Does the work of a disk's thread in the event loop. Each piece takes a moment."""
 
-    def __init__(self, close: Callable[[], None], folder: Path) -> None:
+    def __init__(self, close: Callable[[], None], data_dir: Path) -> None:
         """See `DiskThread`."""
-        self.folder = Path(os.devnull, folder.name)  # there is none whose free space counts
+        self.data_dir = Path(os.devnull, data_dir.name)  # there is none whose free space counts
         self._finish = close
         self._clock = asyncio.get_running_loop()
         self._free_at = 0.0

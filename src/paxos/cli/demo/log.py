@@ -68,7 +68,7 @@ class Writer:
             key = f"key-{next(self._numbers)}"
             call = KeyValues.put.call(key, f"written as {key}")
             try:
-                await client.call(call, within=WRITE_TIMEOUT)
+                await client.call(call, timeout=WRITE_TIMEOUT)
             except UnknownOutcomeError:
                 self.unknown.append(key)
             except (MisuseError, FaultError):
@@ -171,7 +171,7 @@ class LogDemo(Demo[LogStatus]):
 
     async def _read(self, name: str) -> NodeContent:
         """Read the content of a node by stale queries, which the node answers alone."""
-        async with LogClient(self.cluster, node_id=name, stays=True) as client:
+        async with LogClient(self.cluster, node_id=name, pinned=True) as client:
             size, writes = await client.ask(KeyValues.count.call(), stale=True)
             keys: set[str] = set()
             for start in range(0, size, PAGE_KEYS):

@@ -4,8 +4,8 @@ A run changes its stage only by the primitive commands of scenarios, and records
 run *is* a scenario: playing `Run.commands` on another stage gives the same events. All instants are
 multiples of a microsecond, so that their text is short and exact.
 
-Clusters for one decision and for a log share this loop. `Application` and `LogWorkload` add what only
-one of them has.
+Clusters for one decision and for a log share this loop. `Application` and `LogWorkload` add what
+only one of them has.
 """
 
 from __future__ import annotations

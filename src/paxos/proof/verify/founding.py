@@ -3,10 +3,10 @@
     found = explore_founding(FoundingBounds(lost=2))
     found.states, found.way
 
-It drives `Bootstrapper`, which users run. Messages have any age: a founder may act on any combination of
-what the others ever said. So lost, delayed and repeated messages are included, and restarts. A
-crash may come between any two effects: what was not saved has not happened, and what was saved may
-be heard at any later time.
+It drives `Bootstrapper`, which users run. Messages have any age: a founder may act on any
+combination of what the others ever said. So lost, delayed and repeated messages are included, and
+restarts. A crash may come between any two effects: what was not saved has not happened, and what
+was saved may be heard at any later time.
 
 A second log must never decide anything while a disk exists that founded the first one. That disk is
 the witness that there is something to lose.

@@ -11,6 +11,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final, TypeVar
 
+from paxos._compat import compatible
 from paxos.durable.errors import CorruptError, StorageError
 from paxos.durable.segment_files import Manifest, is_of_a_log
 from paxos.durable.store import STATE_FILE, inspect
@@ -57,25 +58,26 @@ class _ReplacedError(FaultError):
     """The node sends another snapshot than before."""
 
 
-async def back_up(
+@compatible
+async def create_backup(
     cluster: Cluster,
     file: Path,
     *,
     node_id: str | None = None,
     tls: ssl.SSLContext | None = None,
-    within: float = SNAPSHOT_TIMEOUT,
+    timeout: float = SNAPSHOT_TIMEOUT,
 ) -> LogBackup:
     """Write a backup of a running cluster, which goes on meanwhile.
 
     It holds the effects of all commands that were acknowledged before this call. The state comes
-    from `node_id`, or else from any node. That node takes a snapshot, which may last `within`
+    from `node_id`, or else from any node. That node takes a snapshot, which may last `timeout`
     seconds. Raises the errors of `LogClient` and `write_stream`.
     """
     if not cluster.is_log:
         raise MisuseError("this cluster makes one decision: only a log has backups")
     async with LogClient(cluster, tls=tls) as client:
         try:
-            below = await client.ask(APPLIED_BELOW, within=min(within, DEFAULT_TIMEOUT))
+            below = await client.ask(APPLIED_BELOW, timeout=min(timeout, DEFAULT_TIMEOUT))
         except UnknownCommandError as error:
             raise MisuseError(
                 "this cluster runs an older version of the library, which gives no backups: "
@@ -84,21 +86,21 @@ async def back_up(
         except UnreachableError as error:
             raise UnreachableError(
                 f"{error}. Start the missing nodes. If too many disks are lost, back up each "
-                "folder that is left: `paxos backup --folder DIR FILE`"
+                "folder that is left: `paxos backup --data-dir DIR FILE`"
             ) from error
         if node_id is None:
-            return await _fetch(client, cluster, file, below, within)
-    async with LogClient(cluster, node_id=node_id, stays=True, tls=tls) as client:
-        return await _fetch(client, cluster, file, below, within)
+            return await _fetch(client, cluster, file, below, timeout)
+    async with LogClient(cluster, node_id=node_id, pinned=True, tls=tls) as client:
+        return await _fetch(client, cluster, file, below, timeout)
 
 
 async def _fetch(
-    client: LogClient, cluster: Cluster, file: Path, below: int, within: float
+    client: LogClient, cluster: Cluster, file: Path, below: int, timeout: float
 ) -> LogBackup:
     """Have a node send its snapshot, and write it as it comes."""
     reader = secrets.randbits(62)
     while True:
-        first = await client.snapshot_part(reader, below, 0, within=within)
+        first = await client.snapshot_part(reader, below, 0, timeout=timeout)
         found = decode_description(first.description)
         about = LogBackup(
             cluster=cluster.name,
@@ -142,19 +144,20 @@ def _chunks(client: LogClient, first: SnapshotPart, reader: int, below: int) -> 
     return chunks()
 
 
-def machine_in(folder: Path) -> str:
+def machine_in(data_dir: Path) -> str:
     """Return the name of the state machine whose log is in this folder, or "" before it has run.
 
     Raises `MisuseError` if it is not the folder of a node of a log.
     """
-    state = inspect(folder).state
+    state = inspect(data_dir).state
     if state is None or not is_of_a_log(state):
-        raise MisuseError(f"{folder} is not the folder of a node of a log: name one")
-    return decode_anchor(folder, Manifest.decode(folder, state).label).machine
+        raise MisuseError(f"{data_dir} is not the folder of a node of a log: name one")
+    return decode_anchor(data_dir, Manifest.decode(data_dir, state).label).machine
 
 
-def back_up_folder(
-    folder: Path, file: Path, make: Make[M], *, sessions: SessionLimits = DEFAULT_LIMITS
+@compatible
+def create_backup_from_dir(
+    data_dir: Path, file: Path, make: Make[M], *, sessions: SessionLimits = DEFAULT_LIMITS
 ) -> LogBackup:
     """Write a backup of what is in a node's folder, whether the node runs or not. Blocks.
 
@@ -167,11 +170,11 @@ def back_up_folder(
 
     Raises the errors of `open_log_store`, `Replica.apply` and `write_stream`.
     """
-    with _copied(folder, file.parent) as store:
+    with _copied(data_dir, file.parent) as store:
         replica = Replica(make, limits=_limits_of(store) or sessions, window=store.window)
         machine = name_of(replica.machine)
         if store.machine not in {machine, ""}:
-            raise MisuseError(f"{folder} holds the state of {store.machine}, not of {machine}")
+            raise MisuseError(f"{data_dir} holds the state of {store.machine}, not of {machine}")
         catch_up(replica, store, Archive(store).stored_chunks(CHUNK_BYTES))
         undecided = _apply_votes(replica, store.state)
         about = LogBackup(
@@ -201,39 +204,39 @@ def _apply_votes(replica: Replica[M], state: LogState[bytes]) -> int:
 
 
 @contextmanager
-def _copied(folder: Path, beside: Path) -> Generator[LogStore]:
+def _copied(data_dir: Path, beside: Path) -> Generator[LogStore]:
     """Open a copy of a node's folder.
 
     If its node runs, it may replace its snapshot while the copy is made. Then another copy is made.
     """
     from tempfile import TemporaryDirectory  # noqa: PLC0415 - it is slow to import
 
-    if not (folder / STATE_FILE).is_file():
-        raise MisuseError(f"{folder} is not the folder of a node: name one")
+    if not (data_dir / STATE_FILE).is_file():
+        raise MisuseError(f"{data_dir} is not the folder of a node: name one")
     for attempt in range(1, MAX_COPIES + 1):
-        with TemporaryDirectory(dir=beside, prefix=f"{folder.name}.", suffix=".copy") as place:
+        with TemporaryDirectory(dir=beside, prefix=f"{data_dir.name}.", suffix=".copy") as place:
             try:
-                _copy(folder, Path(place))
+                _copy(data_dir, Path(place))
                 store = open_log_store(place)
             except (StorageError, FileNotFoundError) as error:
                 if attempt < MAX_COPIES and isinstance(error, (CorruptError, FileNotFoundError)):
                     continue
-                reason = str(error).replace(place, str(folder))
+                reason = str(error).replace(place, str(data_dir))
                 raise BackupError(f"nothing was written, because {reason}") from error
             with store:
                 yield store
                 return
 
 
-def _copy(folder: Path, to: Path) -> None:
+def _copy(data_dir: Path, to: Path) -> None:
     """Copy a node's folder while the node may write.
 
     The node appends to its log. So the newest bytes are copied first: whatever the copy lacks is at
     its end. The state file comes before all others, because it names them.
     """
-    names = sorted((each.name for each in folder.iterdir() if each.is_file()), reverse=True)
+    names = sorted((each.name for each in data_dir.iterdir() if each.is_file()), reverse=True)
     for name in sorted(names, key=STATE_FILE.__ne__):
-        with (folder / name).open("rb") as old, (to / name).open("wb") as new:
+        with (data_dir / name).open("rb") as old, (to / name).open("wb") as new:
             size = old.seek(0, 2)
             for start in reversed(range(0, size, PIECE_BYTES)):
                 old.seek(start)

@@ -57,7 +57,7 @@ _encode = Encoder().encode
 _cards: Decoder[BootstrapRecord] = Decoder(BootstrapRecord)
 
 
-def folder_of(cluster: Cluster, node_id: str, beside: Path) -> Path:
+def data_dir_of(cluster: Cluster, node_id: str, beside: Path) -> Path:
     """Return the default folder of a node: beside the cluster file, named `shop-A`."""
     return beside / f"{cluster.name}-{cluster.require(node_id)}"
 
@@ -68,7 +68,7 @@ def folder_of(cluster: Cluster, node_id: str, beside: Path) -> Path:
 def prepare(
     cluster: Cluster,
     node_id: str,
-    folder: Path,
+    data_dir: Path,
     *,
     state: str = "",
     first_slot: int = 0,
@@ -81,87 +81,87 @@ def prepare(
     """
     owner = durable.Owner(cluster.name, cluster.require(node_id), secrets.token_hex(8))
     card = BootstrapRecord(node_id, owner.incarnation, state=state, first_slot=first_slot)
-    if not is_unused(folder, disk):
-        raise MisuseError(f"{folder} is in use: name an empty folder, or one that does not exist")
-    if disk is None and not folder.absolute().parent.exists():
-        raise MisuseError(f"there is no folder {folder.absolute().parent}: create that first")
-    Directory.make(disk or real_disk(), folder)
+    if not is_unused(data_dir, disk):
+        raise MisuseError(f"{data_dir} is in use: name an empty folder, or one that does not exist")
+    if disk is None and not data_dir.absolute().parent.exists():
+        raise MisuseError(f"there is no folder {data_dir.absolute().parent}: create that first")
+    Directory.make(disk or real_disk(), data_dir)
     durable.init(
-        folder / FOUNDING, owner, initial=_encode(card), slot_bytes=MANIFEST_BYTES, disk=disk
+        data_dir / FOUNDING, owner, initial=_encode(card), slot_bytes=MANIFEST_BYTES, disk=disk
     )
 
 
-def is_unused(folder: Path, disk: durable.Disk | None = None) -> bool:
+def is_unused(data_dir: Path, disk: durable.Disk | None = None) -> bool:
     """Whether a folder is missing or empty, apart from a `founding` without a card."""
-    names = _names(folder, disk)
-    return not names - {FOUNDING} and durable.STATE_FILE not in _names(folder / FOUNDING, disk)
+    names = _names(data_dir, disk)
+    return not names - {FOUNDING} and durable.STATE_FILE not in _names(data_dir / FOUNDING, disk)
 
 
-def _names(folder: Path, disk: durable.Disk | None) -> set[str]:
+def _names(data_dir: Path, disk: durable.Disk | None) -> set[str]:
     """Return the names in a folder. None if it is missing."""
-    with suppress(durable.LostError), Directory(disk or real_disk(), folder) as opened:
+    with suppress(durable.LostError), Directory(disk or real_disk(), data_dir) as opened:
         return {name for name in opened.names() if name not in IGNORED and name[0] != "."}
     return set()
 
 
 def _open(
-    cluster: Cluster, node_id: str, folder: Path, disk: durable.Disk | None
+    cluster: Cluster, node_id: str, data_dir: Path, disk: durable.Disk | None
 ) -> durable.Store | None:
     """Open what a founder has saved. Return None if there is a log already.
 
     Prepares an empty folder. Raises `MisuseError` if the log must have begun without this disk.
     """
-    owner = durable.inspect(folder, disk=disk).owner
+    owner = durable.inspect(data_dir, disk=disk).owner
     if owner is not None and owner.node_id != node_id:
-        raise MisuseError(f"{folder} belongs to node {owner.node_id}, not {node_id}")
-    drawn_for = durable.inspect(folder / FOUNDING, disk=disk).owner
+        raise MisuseError(f"{data_dir} belongs to node {owner.node_id}, not {node_id}")
+    drawn_for = durable.inspect(data_dir / FOUNDING, disk=disk).owner
     if drawn_for is not None and (drawn_for.cluster, drawn_for.node_id) != (cluster.name, node_id):
-        forget_unjoined(folder, disk)
-    names, prepared = _names(folder, disk), _names(folder / FOUNDING, disk)
+        forget_unjoined(data_dir, disk)
+    names, prepared = _names(data_dir, disk), _names(data_dir / FOUNDING, disk)
     is_founding = durable.STATE_FILE in prepared  # a crash may leave parts of a restored log
     if durable.STATE_FILE in names:
-        _forget_card(folder, disk)
+        _forget_card(data_dir, disk)
         return None
     if names - {FOUNDING} and not is_founding:
         return None  # its opening will refuse it
     if not is_founding:
         if prepared:
-            raise MisuseError(f"{folder} is incomplete: run `paxos restore` again")
+            raise MisuseError(f"{data_dir} is incomplete: run `paxos restore` again")
         if cluster.joining:
             raise MisuseError(
-                f"{node_id} has no folder {folder}, but the log has begun: its cluster.toml has a "
-                f"node with joins = true. Bring the folder back. If it is lost, replace {node_id}"
+                f"{node_id} has no folder {data_dir}, but the log has begun: its cluster.toml has "
+                f"a node with joins = true. Bring the folder back. If it is lost, replace {node_id}"
             )
-        prepare(cluster, node_id, folder, disk=disk)
-    return durable.open(folder / FOUNDING, cluster=cluster.name, node_id=node_id, disk=disk)
+        prepare(cluster, node_id, data_dir, disk=disk)
+    return durable.open(data_dir / FOUNDING, cluster=cluster.name, node_id=node_id, disk=disk)
 
 
-def inspect_founding(folder: Path, disk: durable.Disk | None = None) -> BootstrapRecord | None:
+def inspect_founding(data_dir: Path, disk: durable.Disk | None = None) -> BootstrapRecord | None:
     """Return what a founder has saved if its log has not begun. Changes nothing."""
-    if durable.STATE_FILE in _names(folder, disk):
+    if durable.STATE_FILE in _names(data_dir, disk):
         return None
-    state = durable.inspect(folder / FOUNDING, disk=disk).state
+    state = durable.inspect(data_dir / FOUNDING, disk=disk).state
     return None if state is None else decoded(_cards, state)
 
 
-def founder_in(folder: Path, disk: durable.Disk | None = None) -> BootstrapRecord | None:
+def founder_in(data_dir: Path, disk: durable.Disk | None = None) -> BootstrapRecord | None:
     """Return what a founder has saved. If its log has begun, remove what is left of that."""
-    if durable.STATE_FILE in _names(folder, disk):
-        _forget_card(folder, disk)
-    return inspect_founding(folder, disk)
+    if durable.STATE_FILE in _names(data_dir, disk):
+        _forget_card(data_dir, disk)
+    return inspect_founding(data_dir, disk)
 
 
-def forget_unjoined(folder: Path, disk: durable.Disk | None = None) -> None:
+def forget_unjoined(data_dir: Path, disk: durable.Disk | None = None) -> None:
     """Empty a folder with the card of a disk that has joined nothing, and so promised nothing.
 
     A first start that was refused or stopped leaves such a card. Raises `LockedError` if a node
     waits in this folder.
     """
-    card = inspect_founding(folder, disk)
+    card = inspect_founding(data_dir, disk)
     if card is not None and _is_free(card):
-        with durable.open(folder / FOUNDING, disk=disk) as store:  # it may have joined meanwhile
+        with durable.open(data_dir / FOUNDING, disk=disk) as store:  # it may have joined meanwhile
             if _is_free(decoded(_cards, store.state)):
-                _remove_card(folder, disk)
+                _remove_card(data_dir, disk)
 
 
 def _is_free(card: BootstrapRecord) -> bool:
@@ -169,39 +169,39 @@ def _is_free(card: BootstrapRecord) -> bool:
     return card.founding is None and not card.state
 
 
-def _remove_card(folder: Path, disk: durable.Disk | None) -> None:
-    with Directory(disk or real_disk(), folder / FOUNDING) as opened:
+def _remove_card(data_dir: Path, disk: durable.Disk | None) -> None:
+    with Directory(disk or real_disk(), data_dir / FOUNDING) as opened:
         opened.remove(durable.STATE_FILE)
         opened.sync()
 
 
-def _forget_card(folder: Path, disk: durable.Disk | None) -> None:
+def _forget_card(data_dir: Path, disk: durable.Disk | None) -> None:
     """Remove the card of a disk that has a log, before it votes, and what else stands beside it.
 
     Somebody may delete the log's files, and not the subfolder. With the card, this disk would then
     vote again, and know nothing of its promises.
     """
-    if durable.STATE_FILE in _names(folder / FOUNDING, disk):
-        _remove_card(folder, disk)
+    if durable.STATE_FILE in _names(data_dir / FOUNDING, disk):
+        _remove_card(data_dir, disk)
     if disk is None:
-        shutil.rmtree(folder / FOUNDING, ignore_errors=True)
+        shutil.rmtree(data_dir / FOUNDING, ignore_errors=True)
 
 
 def _begin(
     cluster: Cluster,
     card: BootstrapRecord,
     founding: Founding,
-    folder: Path,
+    data_dir: Path,
     make: Make[StateMachine],
     disk: durable.Disk | None,
 ) -> None:
     """Create the log: this disk may vote from now on."""
     owner = durable.Owner(cluster.name, card.node_id, card.incarnation(founding.round))
     if founding.state:
-        begin_restored(folder, folder / FOUNDING, owner, founding, cluster, make)
+        begin_restored(data_dir, data_dir / FOUNDING, owner, founding, cluster, make)
         return
     create_log_store(
-        folder,
+        data_dir,
         owner,
         Configurations.fixed(founding.configuration),
         window=cluster.log_limits.window,
@@ -210,13 +210,13 @@ def _begin(
     )
 
 
-def _has_no_log(folder: Path, disk: durable.Disk | None) -> bool:
+def _has_no_log(data_dir: Path, disk: durable.Disk | None) -> bool:
     """Whether a folder is unused, or has only a founder's card."""
-    return is_unused(folder, disk) or inspect_founding(folder, disk) is not None
+    return is_unused(data_dir, disk) or inspect_founding(data_dir, disk) is not None
 
 
 def _join(
-    cluster: Cluster, node_id: str, folder: Path, disk: durable.Disk | None, *, has_begun: bool
+    cluster: Cluster, node_id: str, data_dir: Path, disk: durable.Disk | None, *, has_begun: bool
 ) -> None:
     """Create an empty log for a new member.
 
@@ -224,17 +224,17 @@ def _join(
     unused. `has_begun` says that the log has begun without this node: then a card that has joined a
     founding is worth nothing, either.
     """
-    forget_unjoined(folder, disk)
-    if not is_unused(folder, disk):
-        durable.open(folder / FOUNDING, cluster=cluster.name, node_id=node_id, disk=disk).close()
+    forget_unjoined(data_dir, disk)
+    if not is_unused(data_dir, disk):
+        durable.open(data_dir / FOUNDING, cluster=cluster.name, node_id=node_id, disk=disk).close()
         if not has_begun:
             raise MisuseError(
-                f"{folder} was prepared for a founder of a log. If {node_id} is one, remove "
+                f"{data_dir} was prepared for a founder of a log. If {node_id} is one, remove "
                 f"joins = true from [nodes.{node_id}] in the cluster.toml. If not, start the nodes "
                 "that have the log first"
             )
-        _remove_card(folder, disk)
-    create_store(cluster, node_id, folder, disk=disk)
+        _remove_card(data_dir, disk)
+    create_store(cluster, node_id, data_dir, disk=disk)
 
 
 # Founding.
@@ -243,7 +243,7 @@ def _join(
 async def found_log(
     cluster: Cluster,
     node_id: str,
-    folder: Path,
+    data_dir: Path,
     make: Make[StateMachine],
     *,
     tls: TLS | None = None,
@@ -258,12 +258,12 @@ async def found_log(
     """
     tls = tls or cluster.load_tls(cluster.require(node_id))
     if node_id in cluster.joining:
-        if await worker.run_blocking(partial(_has_no_log, folder, disk), lambda _: None):
+        if await worker.run_blocking(partial(_has_no_log, data_dir, disk), lambda _: None):
             has_begun = await require_unknown(cluster, node_id)
-            join = partial(_join, cluster, node_id, folder, disk, has_begun=has_begun)
+            join = partial(_join, cluster, node_id, data_dir, disk, has_begun=has_begun)
             await worker.run_blocking(join, lambda _: None)
         return
-    store = await worker.run_blocking(partial(_open, cluster, node_id, folder, disk), _close)
+    store = await worker.run_blocking(partial(_open, cluster, node_id, data_dir, disk), _close)
     if store is None:
         return
     try:
@@ -273,11 +273,11 @@ async def found_log(
         assert founding is not None  # noqa: S101 - it votes in one
         members = ", ".join(each.node_id for each in founding.configuration.members)
         log.warning("%s: a new log begins. Its founders are %s", node_id, members)
-        begin = partial(_begin, cluster, founder.card, founding, folder, make, disk)
+        begin = partial(_begin, cluster, founder.card, founding, data_dir, make, disk)
         await worker.run_blocking(begin, lambda _: None)
     finally:
         store.close()
-    await worker.run_blocking(partial(_forget_card, folder, disk), lambda _: None)
+    await worker.run_blocking(partial(_forget_card, data_dir, disk), lambda _: None)
 
 
 def _close(store: durable.Store | None) -> None:
@@ -300,7 +300,7 @@ async def _agree(
     own, known, since = founder.card.node_id, dict(founder.heard), loop.time()
     asking = dict[str, asyncio.Task[Answer]]()
     connecting = None if tls is None else tls.connecting
-    reception = BootstrapServer(cluster, lambda: founder.card, lambda: founder.obstacle)
+    reception = BootstrapServer(cluster, lambda: founder.card, lambda: founder.not_ready_reason)
     async with reception.listening(own, tls):
         try:
             while not founder.may_vote:
@@ -320,7 +320,7 @@ async def _agree(
                 if founder.heard != known:
                     known, since = dict(founder.heard), loop.time()
                 elif loop.time() - since > QUIET:
-                    warn(founder.obstacle)
+                    warn(founder.not_ready_reason)
         finally:
             for task in asking.values():
                 task.cancel()

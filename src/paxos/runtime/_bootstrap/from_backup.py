@@ -38,7 +38,7 @@ UNFINISHED: Final = "log"
 
 
 def begin_restored(
-    folder: Path, place: Path, owner: Owner, founding: Founding, cluster: Cluster,
+    data_dir: Path, place: Path, owner: Owner, founding: Founding, cluster: Cluster,
     make: Make[StateMachine],
 ) -> None:  # fmt: skip
     """Create the log of a founder in its folder. Blocks.
@@ -47,16 +47,16 @@ def begin_restored(
     crash, call it again: the folder gets its state file only when the whole log is there. Raises
     `MisuseError` and `FaultError` if this is another backup, or if the machine cannot load it.
     """
-    with Directory(real_disk(), folder) as opened:
+    with Directory(real_disk(), data_dir) as opened:
         # An earlier start may have been cancelled, while its thread still builds the log.
         if not opened.lock():
-            raise LockedError(folder, "another start of this node is still at work")
-        if not (folder / STATE_FILE).exists():
-            _build(folder, place, owner, founding, cluster, make)
+            raise LockedError(data_dir, "another start of this node is still at work")
+        if not (data_dir / STATE_FILE).exists():
+            _build(data_dir, place, owner, founding, cluster, make)
 
 
 def _build(
-    folder: Path, place: Path, owner: Owner, founding: Founding, cluster: Cluster,
+    data_dir: Path, place: Path, owner: Owner, founding: Founding, cluster: Cluster,
     make: Make[StateMachine],
 ) -> None:  # fmt: skip
     unfinished, backup = place / UNFINISHED, place / BACKUP
@@ -70,10 +70,10 @@ def _build(
     gc.collect()  # a machine refers to itself, and the node now loads the same state again
     for each in unfinished.iterdir():
         if each.name not in {STATE_FILE, LOCK_FILE}:
-            each.replace(folder / each.name)
-    sync_folder(folder)
-    (unfinished / STATE_FILE).replace(folder / STATE_FILE)
-    sync_folder(folder)
+            each.replace(data_dir / each.name)
+    sync_folder(data_dir)
+    (unfinished / STATE_FILE).replace(data_dir / STATE_FILE)
+    sync_folder(data_dir)
     shutil.rmtree(unfinished)
     backup.unlink()
 

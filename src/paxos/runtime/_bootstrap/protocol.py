@@ -100,12 +100,15 @@ class BootstrapServer:
     """Answers at a node's address until its log runs there."""
 
     def __init__(
-        self, cluster: Cluster, card: Callable[[], BootstrapRecord], obstacle: Callable[[], str]
+        self,
+        cluster: Cluster,
+        card: Callable[[], BootstrapRecord],
+        not_ready_reason: Callable[[], str],
     ) -> None:
-        """`card` returns what other founders may hear, and `obstacle` what clients do."""
+        """`card` returns what other founders may hear, and `not_ready_reason` what clients do."""
         self._cluster = cluster
         self._card = card
-        self._obstacle = obstacle
+        self._not_ready_reason = not_ready_reason
         self._most = connection_limit(cluster)
         self._open = set[asyncio.StreamWriter]()
 
@@ -160,5 +163,5 @@ class BootstrapServer:
         if isinstance(call, AskForCard):
             return self._card()
         if isinstance(call, calls.AskLogStatus):
-            return calls.Declined(call.number, self._obstacle()[:1000])
+            return calls.Declined(call.number, self._not_ready_reason()[:1000])
         return calls.NotLeader(call.number, "", "")

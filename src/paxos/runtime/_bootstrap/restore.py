@@ -9,6 +9,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
+from paxos._compat import compatible
 from paxos.durable.disk import Directory, real_disk
 from paxos.errors import MisuseError
 from paxos.runtime._backup.format import LogBackup, read_backup
@@ -25,11 +26,12 @@ UNFINISHED_COPY: Final = "backup.new"
 """The copy of the backup in the folder, until it is whole."""
 
 
+@compatible
 def restore(
     file: Path,
     cluster: Cluster,
     node_id: str,
-    folder: Path,
+    data_dir: Path,
     *,
     clock: Callable[[], float] = time.time,
 ) -> LogBackup:
@@ -44,20 +46,20 @@ def restore(
     """
     about = read_backup(file)
     _require_new_log(about, cluster, node_id)
-    forget_unjoined(folder)
-    if not is_unused(folder):
-        raise MisuseError(f"{folder} is in use: name an empty folder, or one that does not exist")
-    place = folder.absolute() / FOUNDING
+    forget_unjoined(data_dir)
+    if not is_unused(data_dir):
+        raise MisuseError(f"{data_dir} is in use: name an empty folder, or one that does not exist")
+    place = data_dir.absolute() / FOUNDING
     missing = [each for each in (place, *place.parents) if not each.exists()]
     try:
         place.mkdir(parents=True, exist_ok=True)
         _copy(file, place / BACKUP)
     except OSError as error:
-        raise MisuseError(f"cannot create {folder}: {error.strerror}") from error
+        raise MisuseError(f"cannot create {data_dir}: {error.strerror}") from error
     for each in missing:
         Directory.make(real_disk(), each)  # syncs its name
     first_slot = max(about.chosen_below + 1, int(clock()) * SLOTS_A_SECOND)
-    prepare(cluster, node_id, folder, state=about.id, first_slot=first_slot)
+    prepare(cluster, node_id, data_dir, state=about.id, first_slot=first_slot)
     return about
 
 

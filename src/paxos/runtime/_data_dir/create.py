@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from paxos import durable
+from paxos._compat import compatible
 from paxos.codec.decision import STATE_OVERHEAD, MalformedError, decode_state, encode_state
 from paxos.durable.segment_files import is_of_a_log
 from paxos.durable.segments import SECRET_BYTES
@@ -20,10 +21,11 @@ from paxos.runtime.cluster_file import Cluster
 from paxos.store import LogStore, create_log_store, open_log_store
 
 
+@compatible
 def create_store(
     cluster: Cluster,
     node_id: str,
-    folder: Path,
+    data_dir: Path,
     *,
     draw: Callable[[], str] = lambda: secrets.token_hex(8),
     draw_secret: Callable[[], bytes] = lambda: secrets.token_bytes(SECRET_BYTES),
@@ -37,17 +39,17 @@ def create_store(
     Raises the errors of `durable.init`.
     """
     if cluster.is_log:
-        return _create_log_store(cluster, node_id, folder, draw(), draw_secret(), disk)
+        return _create_log_store(cluster, node_id, data_dir, draw(), draw_secret(), disk)
     owner = durable.Owner(cluster.name, cluster.require(node_id), draw())
     initial = encode_state(DurableState())
-    durable.init(folder, owner, initial=initial, slot_bytes=cluster.slot_bytes, disk=disk)
+    durable.init(data_dir, owner, initial=initial, slot_bytes=cluster.slot_bytes, disk=disk)
     return owner
 
 
 def _create_log_store(
     cluster: Cluster,
     node_id: str,
-    folder: Path,
+    data_dir: Path,
     incarnation: str,
     secret: bytes,
     disk: durable.Disk | None,
@@ -56,7 +58,7 @@ def _create_log_store(
     owner = durable.Owner(cluster.name, cluster.require(node_id), incarnation)
     configurations = Configurations.fixed(cluster.founding)
     window = cluster.log_limits.window
-    create_log_store(folder, owner, configurations, window=window, secret=secret, disk=disk)
+    create_log_store(data_dir, owner, configurations, window=window, secret=secret, disk=disk)
     return owner
 
 
@@ -75,12 +77,13 @@ class Inspection:
         return self.state is not None
 
 
-def inspect_store(folder: Path) -> Inspection:
+@compatible
+def inspect_store(data_dir: Path) -> Inspection:
     """Inspect a node's folder without changing a byte of it.
 
     While its node runs, the folder may change during the inspection; `report.locked` tells.
     """
-    report = durable.inspect(folder)
+    report = durable.inspect(data_dir)
     if report.state is None:
         return Inspection(report, None, report.what)
     try:
@@ -89,32 +92,32 @@ def inspect_store(folder: Path) -> Inspection:
         return Inspection(report, None, str(fault))
 
 
-def open_store(folder: Path, cluster: Cluster) -> durable.Store:
+def open_store(data_dir: Path, cluster: Cluster) -> durable.Store:
     """Open the store of a node of this cluster.
 
     Raises the errors of `durable.open`, and `MisuseError` for a store of another cluster, or of a
     node that this cluster does not have.
     """
-    store = durable.open(folder)
+    store = durable.open(data_dir)
     owner = store.owner
     try:
         if owner.cluster != cluster.name:
             raise MisuseError(
-                f"{folder} belongs to cluster {owner.cluster}, not {cluster.name}: name another"
+                f"{data_dir} belongs to cluster {owner.cluster}, not {cluster.name}: name another"
             )
         cluster.require(owner.node_id)
         if is_of_a_log(store.state):
             raise MisuseError(
-                f'{folder} belongs to a node of a log: write mode = "log" in the cluster.toml'
+                f'{data_dir} belongs to a node of a log: write mode = "log" in the cluster.toml'
             )
-        _require_room(store, folder, cluster)
+        _require_room(store, data_dir, cluster)
     except MisuseError:
         store.close()
         raise
     return store
 
 
-def open_log_memory(folder: Path, cluster: Cluster, disk: durable.Disk | None = None) -> LogStore:
+def open_log_memory(data_dir: Path, cluster: Cluster, disk: durable.Disk | None = None) -> LogStore:
     """Open the store of a node of a log.
 
     Raises the errors of `open_log_store`, and `MisuseError` for a store of another cluster, of a
@@ -122,7 +125,7 @@ def open_log_memory(folder: Path, cluster: Cluster, disk: durable.Disk | None = 
     """
     cluster.require_log()
     try:
-        store = open_log_store(folder, cluster=cluster.name, disk=disk)
+        store = open_log_store(data_dir, cluster=cluster.name, disk=disk)
     except durable.LockedError as error:  # perhaps by a notebook whose cell runs again
         error.add_note("If this program has started the node before, first end that block")
         raise
@@ -130,7 +133,7 @@ def open_log_memory(folder: Path, cluster: Cluster, disk: durable.Disk | None = 
         cluster.require(store.owner.node_id)
         if store.window != cluster.log_limits.window:
             raise MisuseError(
-                f"{folder} has a window of {store.window} slots, which can never change"
+                f"{data_dir} has a window of {store.window} slots, which can never change"
             )
     except MisuseError:
         store.close()
@@ -138,16 +141,16 @@ def open_log_memory(folder: Path, cluster: Cluster, disk: durable.Disk | None = 
     return store
 
 
-def _require_room(store: durable.Store, folder: Path, cluster: Cluster) -> None:
+def _require_room(store: durable.Store, data_dir: Path, cluster: Cluster) -> None:
     """Refuse a store without room for the largest value, before such a value stops the node."""
     if store.capacity < cluster.value_bytes + STATE_OVERHEAD:
         raise MisuseError(
-            f"{folder} has no room for values of {cluster.value_bytes} bytes: keep value_bytes"
+            f"{data_dir} has no room for values of {cluster.value_bytes} bytes: keep value_bytes"
         )
     with suppress(MalformedError):  # the caller reads the state, and reports this error
         accepted = decode_state(store.state).accepted
         if accepted is not NOTHING_ACCEPTED and len(accepted.value) > cluster.value_bytes:
             raise MisuseError(
-                f"{folder} holds a value of {len(accepted.value)} bytes, and this cluster allows"
+                f"{data_dir} holds a value of {len(accepted.value)} bytes, and this cluster allows"
                 f" {cluster.value_bytes}: do not lower value_bytes"
             )

@@ -45,8 +45,8 @@ class LogInspection:
 class _Reading(Records):
     """Records that keep their batches, so that they can be read again."""
 
-    def __init__(self, folder: Path) -> None:
-        super().__init__(folder)
+    def __init__(self, data_dir: Path) -> None:
+        super().__init__(data_dir)
         self.begins: list[int] = []
         self.batches: list[bytes] = []
         self.records = 0
@@ -69,21 +69,21 @@ class _Reading(Records):
         return self.batches[index][start : start + length]
 
 
-def inspect_log(folder: Path) -> LogInspection | None:
+def inspect_log(data_dir: Path) -> LogInspection | None:
     """Inspect the folder of a node of a log. Returns None if it is not that of a log.
 
     While its node runs, the folder may change during the inspection; `report.locked` tells. Raises
     `StorageError` if the disk fails.
     """
-    found = durable.inspect(folder)
+    found = durable.inspect(data_dir)
     if found.state is None or not is_of_a_log(found.state):
         return None
-    reading, anchor, state, problem = _Reading(folder), None, None, None
-    report = write_ahead_log.inspect(folder, replay=reading.replay)
+    reading, anchor, state, problem = _Reading(data_dir), None, None, None
+    report = write_ahead_log.inspect(data_dir, replay=reading.replay)
     if report.answer not in {durable.Answer.SOUND, durable.Answer.FRESH}:
         problem = report.what
     try:
-        anchor = decode_anchor(folder, Manifest.decode(folder, found.state).label)
+        anchor = decode_anchor(data_dir, Manifest.decode(data_dir, found.state).label)
         if problem is None:
             state = recovered(reading, anchor, reading.read).state
     except (CorruptError, ForeignError, MalformedError) as fault:

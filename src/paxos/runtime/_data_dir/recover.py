@@ -29,10 +29,10 @@ log = logging.getLogger("paxos.runtime")
 class OtherMachineError(MisuseError):
     """A folder holds the state of another state machine."""
 
-    def __init__(self, folder: Path, found: str, wanted: str) -> None:
+    def __init__(self, data_dir: Path, found: str, wanted: str) -> None:
         """Name the machine that was found, and the one that was to run."""
         super().__init__(
-            f"{folder} holds the state of {found}, not of {wanted}: run its own program; or, if "
+            f"{data_dir} holds the state of {found}, not of {wanted}: run its own program; or, if "
             f'the class has a new name, write machine_name = "{found}" in the class'
         )
         self.found = found
@@ -48,20 +48,20 @@ class Recovered:
 
 
 def recover(
-    folder: Path,
+    data_dir: Path,
     cluster: Cluster,
     make: Make[StateMachine],
     sessions: SessionLimits,
     disk: Disk | None = None,
 ) -> Recovered:
     """Open a node's folder and apply what it holds. Blocks."""
-    store = open_log_memory(folder, cluster, disk)
+    store = open_log_memory(data_dir, cluster, disk)
     archive = Archive(store)
     try:
         replica: Replica[StateMachine] = Replica(
             make, limits=sessions, window=store.window, clock=time.monotonic
         )
-        _require_own(store, folder, name_of(replica.machine))
+        _require_own(store, data_dir, name_of(replica.machine))
         if isinstance(replica.machine, TypedStateMachine):
             for warning in warnings_of(type(replica.machine)):
                 log.warning(warning)
@@ -74,7 +74,7 @@ def recover(
     return Recovered(archive, replica, peer_disks)
 
 
-def _require_own(store: LogStore, folder: Path, machine: str) -> None:
+def _require_own(store: LogStore, data_dir: Path, machine: str) -> None:
     """Make sure that the log's commands are for this machine, which could misread others.
 
     As long as it has no commands, a node that was started with the wrong program may be started
@@ -87,5 +87,5 @@ def _require_own(store: LogStore, folder: Path, machine: str) -> None:
         for vote in store.state.votes
     )
     if store.machine and (store.chosen_below or has_commands):
-        raise OtherMachineError(folder, store.machine, machine)
+        raise OtherMachineError(data_dir, store.machine, machine)
     store.belong_to(machine)

@@ -107,7 +107,7 @@ class EarlyWarnings:
         while True:
             with suppress(RuntimeError):  # no thread is free at the moment: look again later
                 free, wanted = await disk.run_blocking(
-                    lambda: space_of(disk.folder), lambda _: None
+                    lambda: space_of(disk.data_dir), lambda _: None
                 )
                 if free < wanted and not is_low:
                     log.warning(
@@ -121,13 +121,13 @@ class EarlyWarnings:
             await asyncio.sleep(LOOK_EVERY)
 
 
-def space_of(folder: Path) -> tuple[int, int]:
+def space_of(data_dir: Path) -> tuple[int, int]:
     """Return how many bytes are free on the disk of a node's folder, and how many it may need.
 
     Where the system does not tell, nothing is needed.
     """
     try:
-        used = sum(file.stat().st_size for file in folder.iterdir())
-        return shutil.disk_usage(folder).free, ROOM + used
+        used = sum(file.stat().st_size for file in data_dir.iterdir())
+        return shutil.disk_usage(data_dir).free, ROOM + used
     except OSError:  # a file may vanish meanwhile
         return 0, 0

@@ -67,10 +67,10 @@ class DiskThread:
     took = 0.0
     """How many seconds the last piece of work took."""
 
-    def __init__(self, close: Callable[[], None], folder: Path) -> None:
+    def __init__(self, close: Callable[[], None], data_dir: Path) -> None:
         """Take over the open store of this folder, and the function that closes it."""
         self._close_store = close
-        self.folder = folder
+        self.data_dir = data_dir
         self._loop = asyncio.get_running_loop()
         self._closed = asyncio.Event()
         self._close_error: BaseException | None = None
@@ -80,7 +80,7 @@ class DiskThread:
         self._handing_over = threading.Lock()
         self._is_quick = False
         self._seen, self._spent = 0, 0.0
-        self._standstill = Watchdog(folder)
+        self._standstill = Watchdog(data_dir)
         _on_a_thread(self._run)
 
     def perform(self, work: Callable[[], object], done: WhenDone) -> None:
@@ -148,7 +148,7 @@ class DiskThread:
             if now >= patient_until:
                 hung = now - (self._busy_since or began)
                 raise SyncHungError(
-                    f"saving to {self.folder} has hung for {hung:.1f} seconds. What was not "
+                    f"saving to {self.data_dir} has hung for {hung:.1f} seconds. What was not "
                     "acknowledged may be lost. Check the disk before you start this node again"
                 )
             with suppress(TimeoutError):

@@ -152,7 +152,7 @@ class AsyncioWorld(World[D], Generic[D, E]):
                 self._kind.give_way()
                 return
 
-    async def hand_over(self) -> None:
+    async def transfer_leadership(self) -> None:
         """Before a stop: let another member lead at once, if this node leads and one can."""
         self.feed(Stop())
         if not self.is_closed:
@@ -427,7 +427,7 @@ async def running(disk: DiskThread, make: Callable[[asyncio.TaskGroup], S]) -> A
                 try:
                     await world.start()
                     yield server
-                    await world.hand_over()
+                    await world.transfer_leadership()
                 finally:
                     try:
                         await world.stop_listening()

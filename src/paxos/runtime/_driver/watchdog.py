@@ -28,9 +28,9 @@ log = logging.getLogger("paxos.runtime")
 class Watchdog:
     """Watches the event loop in which it is made."""
 
-    def __init__(self, folder: Path) -> None:
-        """`folder` names the node in the warning."""
-        self._folder = folder
+    def __init__(self, data_dir: Path) -> None:
+        """`data_dir` names the node in the warning."""
+        self._data_dir = data_dir
         self._loop = asyncio.get_running_loop()
         self._thread = threading.get_ident()
         self._asked_at: float | None = None
@@ -47,7 +47,7 @@ class Watchdog:
             log.warning(
                 "the node in %s has stood still for %.0f s%s. Until that ends, it answers nobody. "
                 "If a command does not end, it stops all nodes: correct it, and start them again",
-                self._folder,
+                self._data_dir,
                 monotonic() - self._asked_at,
                 self._place(),
             )

@@ -3,7 +3,7 @@
 | page | answer |
 |---|---|
 | `/livez` | 200 as long as the event loop runs, unless an error has ended the node |
-| `/readyz` | 200 if the node is ready to serve clients: see `LogServer.obstacle` |
+| `/readyz` | 200 if the node is ready to serve clients: see `LogServer.not_ready_reason` |
 | `/metrics` | the node's figures, in the format of Prometheus |
 """
 
@@ -48,11 +48,11 @@ class Health:
         self._server: LogServer | None = None
         self._metrics: Metrics | None = None
 
-    def serves(self, server: LogServer, folder: Path) -> None:
+    def serves(self, server: LogServer, data_dir: Path) -> None:
         """Report on this server and its folder from now on."""
         self._server = server
         if self._make_metrics is not None:
-            self._metrics = self._make_metrics(server, folder)
+            self._metrics = self._make_metrics(server, data_dir)
 
     @property
     def failure(self) -> str:
@@ -65,11 +65,11 @@ class Health:
         return ""
 
     @property
-    def obstacle(self) -> str:
+    def not_ready_reason(self) -> str:
         """Why the node is not ready, or an empty text."""
         if self._server is None:
             return "it starts"
-        return self.failure or self._server.obstacle()
+        return self.failure or self._server.not_ready_reason()
 
     async def page(self, path: str) -> Page:
         """Return the page at this path."""
@@ -77,10 +77,10 @@ class Health:
             case "/livez":
                 return _verdict(self.failure)
             case "/readyz":
-                return _verdict(self.obstacle)
+                return _verdict(self.not_ready_reason)
             case "/metrics":
                 if self._metrics is None or self.failure:
-                    return _verdict(self.obstacle)
+                    return _verdict(self.not_ready_reason)
                 return 200, *await self._metrics.page()
             case _:
                 return 404, TEXT, b"there are /livez, /readyz and /metrics\n"

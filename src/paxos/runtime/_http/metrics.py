@@ -45,10 +45,10 @@ REFUSALS = {
 class Metrics(Collector):
     """Publishes the figures of one node, in a registry of its own."""
 
-    def __init__(self, server: LogServer, folder: Path) -> None:
+    def __init__(self, server: LogServer, data_dir: Path) -> None:
         """Read the figures of this server, which has this folder."""
         self._server = server
-        self._disk = _DiskSize(folder)
+        self._disk = _DiskSize(data_dir)
         self._registry = CollectorRegistry()
         self._registry.register(self)
         ProcessCollector(registry=self._registry)
@@ -77,14 +77,14 @@ class Metrics(Collector):
         )  # fmt: skip
         node.add_metric((server.identity.cluster, status.node_id, version_text(status.version)), 1)
         yield node
-        is_ready = not server.obstacle()
+        is_ready = not server.not_ready_reason()
         yield _gauge("paxos_node_ready", "Whether /readyz answers 200.", is_ready)
         yield _gauge("paxos_leads", "Whether this node leads.", status.leads)
         has_leader = status.leads or bool(status.leader)
         yield _gauge("paxos_has_leader", "Whether this node leads or follows a leader.", has_leader)
         yield CounterMetricFamily(
             "paxos_leader_changes", "How often this node has followed another leader, or led.",
-            value=server.measures.leaders,
+            value=server.stats.leaders,
         )  # fmt: skip
         yield _gauge("paxos_members", "How many members the log has.", len(status.members))
         peers = GaugeMetricFamily(
@@ -98,11 +98,11 @@ class Metrics(Collector):
         server, status = self._server, self._server.status()
         yield _gauge("paxos_chosen_slots", "Slots known to be chosen.", status.chosen_below)
         yield _gauge("paxos_applied_slots", "Slots applied.", status.applied_below)
-        lag = max(0, server.measures.reports.chosen_below - status.applied_below)
+        lag = max(0, server.stats.reports.chosen_below - status.applied_below)
         yield _gauge("paxos_lag_slots", "Slots chosen, by the leader's word, but not applied.", lag)
         yield CounterMetricFamily(
             "paxos_commands", "Chosen commands, also those of the library itself.",
-            value=server.measures.commands,
+            value=server.stats.commands,
         )  # fmt: skip
         refused = CounterMetricFamily(
             "paxos_refused_calls", "Clients' calls that were not carried out, or perhaps not.",
@@ -113,18 +113,18 @@ class Metrics(Collector):
         yield refused
 
     def _durations(self) -> Iterator[Metric]:
-        measures = self._server.measures
+        stats = self._server.stats
         yield _histogram(
             "paxos_disk_sync_duration_seconds", "Time to save votes and promises.",
-            measures.saves,
+            stats.saves,
         )  # fmt: skip
         yield _histogram(
             "paxos_commit_duration_seconds", "Time until commands are chosen, on the leader.",
-            measures.commits,
+            stats.commits,
         )  # fmt: skip
         yield _histogram(
             "paxos_heartbeat_duration_seconds", "Time until a member answers a heartbeat.",
-            measures.heartbeats,
+            stats.heartbeats,
         )  # fmt: skip
 
     def _surroundings(self) -> Iterator[Metric]:
@@ -158,11 +158,11 @@ def _histogram(name: str, text: str, durations: Durations) -> Metric:
 class _DiskSize:
     """The size of a node's disk, and the space that is free. To ask may hang."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, data_dir: Path) -> None:
         self.found: tuple[int, int] | None = None
         """Both in bytes, or None if the disk does not answer."""
 
-        self._folder = folder
+        self._data_dir = data_dir
         self._looking: asyncio.Task[None] | None = None
 
     async def look(self) -> None:
@@ -176,7 +176,7 @@ class _DiskSize:
     async def _look(self) -> None:
         try:
             size, _, free = await off_the_loop(
-                lambda: shutil.disk_usage(self._folder), lambda _: None
+                lambda: shutil.disk_usage(self._data_dir), lambda _: None
             )
         except OSError:
             self.found = None

@@ -37,8 +37,9 @@ from paxos.proof.sim.watchers import Handlers
 WINDOWS_ONCE_ASKED = 20.0
 """With heartbeats: from the request for a value to the decision.
 
-The asked node begins at once, unless its challenge is under way, which lasts at most `MAX_CHALLENGE_WINDOWS`
-windows (7), and longer after slow saves. Of a thousand seeds, all but one took less than 8.
+The asked node begins at once, unless its challenge is under way, which lasts at most
+`MAX_CHALLENGE_WINDOWS` windows (7), and longer after slow saves. Of a thousand seeds, all but one
+took less than 8.
 """
 
 WINDOWS_TO_SETTLE = 60.0

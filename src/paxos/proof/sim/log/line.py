@@ -53,9 +53,9 @@ class ClientLine:
         self._caller = plan.cluster.breakage.part(Caller)(
             {each: each for each in plan.cluster.members},
             rng.choice(plan.cluster.members),
-            stays=False,
+            pinned=False,
             silence=plan.habits.silence,
-            draw=rng,
+            rng=rng,
         )
         self._connection: ClientConnection | None = None
         self._wakes_at = math.inf

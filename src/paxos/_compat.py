@@ -1,0 +1,101 @@
+"""Names of earlier releases. They keep working without a warning: see docs/renamed.md."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import wraps
+from inspect import iscoroutinefunction, isfunction, unwrap
+from operator import attrgetter
+from typing import Any, Final, TypeVar, cast
+
+from paxos.errors import MisuseError
+
+T = TypeVar("T")
+
+KEYWORDS: Final = {
+    "data_dir": "folder",
+    "directory": "folder",
+    "expected": "instead_of",
+    "fencing_token": "token",
+    "pinned": "stays",
+    "rng": "draw",
+    "timeout": "within",
+}
+"""The old name of each renamed parameter."""
+
+ATTRIBUTES: Final = {
+    "check_loop": "demand_loop",
+    "compare_and_set": "replace",
+    "contains": "has",
+    "contenders": "line",
+    "fencing_token": "token",
+    "force_release": "free",
+    "heal": "mend",
+    "not_ready_reason": "obstacle",
+    "rng": "draw",
+    "stats": "measures",
+    "timeout": "within",
+    "transfer_leadership": "hand_over",
+}
+"""The old name of each renamed method or attribute."""
+
+EXPORTS: Final = {
+    "paxos.runtime": {"back_up": "create_backup", "back_up_folder": "create_backup_from_dir"},
+}
+"""For each package, the new name of each renamed export."""
+
+FLAGS: Final = {"--authority": "--cacert", "--folder": "--data-dir"}
+"""The new name of each renamed command-line option."""
+
+
+def compatible(target: T) -> T:
+    """Let a public function or class also accept the old names of its parameters and attributes.
+
+    Attributes that exist only on instances need an annotation in the class.
+    """
+    if not isinstance(target, type):
+        return cast("T", _with_old_keywords(target))
+    for name, member in tuple(vars(target).items()):
+        if isfunction(member) and (name == "__init__" or not name.startswith("_")):
+            setattr(target, name, _with_old_keywords(member))
+    for new in ATTRIBUTES.keys() & {*vars(target), *target.__annotations__}:
+        member = vars(target).get(new)
+        setattr(target, ATTRIBUTES[new], member if isfunction(member) else _alias(new))
+    if fields := vars(target).get("__match_args__"):
+        setattr(target, "__match_args__", tuple(ATTRIBUTES.get(name, name) for name in fields))  # noqa: B010 - mypy forbids the assignment
+    return target
+
+
+def old_exports(package: dict[str, Any]) -> None:
+    """Add the old names of a package's exports to its globals."""
+    package.update({old: package[new] for old, new in EXPORTS[package["__name__"]].items()})
+
+
+def _alias(name: str) -> property:
+    return property(attrgetter(name), lambda self, value: setattr(self, name, value))
+
+
+def _with_old_keywords(function: Any) -> Any:
+    code = unwrap(function).__code__
+    parameters = code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]
+    renamed = {KEYWORDS[new]: new for new in parameters if new in KEYWORDS}
+    if not renamed:
+        return function
+
+    def translate(keywords: dict[str, Any]) -> dict[str, Any]:
+        for old, new in renamed.items():
+            if old in keywords:
+                if new in keywords:
+                    raise MisuseError(f"`{old}` is the old name of `{new}`: pass only `{new}`")
+                keywords[new] = keywords.pop(old)
+        return keywords
+
+    def call(*args: Any, **keywords: Any) -> Any:
+        return function(*args, **translate(keywords))
+
+    async def call_async(*args: Any, **keywords: Any) -> Any:
+        return await function(*args, **translate(keywords))
+
+    wrapper: Callable[..., Any] = call_async if iscoroutinefunction(function) else call
+    wrapper.__dict__["__renamed__"] = renamed
+    return wraps(function)(wrapper)
