@@ -40,15 +40,9 @@ from paxos.codec.decision import MAX_NAME_LENGTH, UNREADABLE, MalformedError
 from paxos.errors import MisuseError
 from paxos.state_machine._typed.chunking import Value, join_parts
 from paxos.state_machine._typed.lint import refuse_lost_state
-from paxos.state_machine._typed.schemas import (
-    Since,
-    VersionedCodec,
-    arguments_of,
-    attributes_of,
-    decoder_of,
-    loses,
-)
+from paxos.state_machine._typed.schemas import arguments_of, attributes_of, decoder_of
 from paxos.state_machine._typed.undo import Changes, Shape, State
+from paxos.state_machine._typed.versions import Since, VersionedCodec, loses
 from paxos.state_machine.errors import (
     MAX_REASON_LENGTH,
     CommandError,

@@ -23,7 +23,7 @@ from paxos.state_machine._typed.chunking import Container, Value, parts_of
 from paxos.state_machine.errors import CommandError, MachineError, TooEarlyError, shown
 
 if TYPE_CHECKING:
-    from paxos.state_machine._typed.schemas import VersionedCodec
+    from paxos.state_machine._typed.versions import VersionedCodec
 
 K = TypeVar("K")
 V = TypeVar("V")

@@ -1,0 +1,239 @@
+"""Versions of a state machine: `Since` marks, and encoding a value as older code would."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from operator import ge
+from types import UnionType
+from typing import Annotated, Final, Generic, TypeVar, Union, get_args, get_origin, get_type_hints
+
+import msgspec
+from msgspec import NODEFAULT, Struct
+from msgspec.structs import FieldInfo
+from msgspec.structs import fields as fields_of
+
+from paxos.codec.decision import UNREADABLE
+from paxos.errors import MisuseError
+from paxos.state_machine._typed.chunking import Annotation, Value, origin_of
+from paxos.state_machine.errors import TooEarlyError, shown
+
+T = TypeVar("T")
+
+_encode = msgspec.msgpack.Encoder().encode
+
+
+@dataclass(frozen=True, slots=True)
+class Since:
+    """Annotation for an attribute or field: the version that added it."""
+
+    version: int
+
+
+class VersionedCodec(Generic[T]):
+    """Encodes values of one type as code of any version does."""
+
+    def __init__(self, annotation: Annotation) -> None:
+        """Read the `Since` marks in a type. Raises `MisuseError` for a mark that cannot work."""
+        self.annotation = annotation
+        self.newest = max(_versions_in(annotation), default=1)
+        """The version that added the newest field. From this version on, values are encoded in
+        full."""
+
+        self.decoder = msgspec.msgpack.Decoder[T](annotation)
+        self.decode = self.decoder.decode
+        self._decoders: dict[tuple[int, bool], msgspec.msgpack.Decoder[Value]] = {}
+
+    def encode(self, value: T, version: int) -> bytes:
+        """Encode a value as code of this version does.
+
+        Raises `MisuseError` if that code would lose a part of the value.
+        """
+        data = _encode(value)
+        if version >= self.newest:
+            return data
+        older = _encode(self._older(version).decode(data))
+        if _encode(self.decode(older)) != _encode(self.decode(data)):
+            raise TooEarlyError(
+                f"{shown(value)} has a field that nodes with old code would lose: leave it at its "
+                f"default until the log has activated version {self.newest}"
+            )
+        return older
+
+    def encode_for_all(self, value: T) -> bytes:
+        """Encode a value for the oldest code that reads it without loss."""
+        for version in range(1, self.newest):
+            try:
+                return self.encode(value, version)
+            except MisuseError:
+                pass
+        return _encode(value)
+
+    def is_known(self, data: bytes, version: int) -> bool:
+        """Whether code of this version can read these bytes."""
+        if version >= self.newest:
+            return True
+        try:
+            self._older(version, strict=True).decode(data)
+        except UNREADABLE:
+            return False
+        return True
+
+    def _older(self, version: int, *, strict: bool = False) -> msgspec.msgpack.Decoder[Value]:
+        key = (version, strict)
+        if key not in self._decoders:
+            older = _older_type(self.annotation, version, strict=strict)
+            self._decoders[key] = msgspec.msgpack.Decoder(older)
+        return self._decoders[key]
+
+
+WITH_OBJECTS: Final = 1 << 62
+"""From here on, a version is that of an application and of the library's objects beside it. An
+application alone has a lower one, however it counts: by years, or by nanoseconds."""
+
+MAX_BESIDE_OBJECTS: Final = 1 << 52
+"""An application with objects has a version below this one."""
+
+
+def version_of(objects: int, own: int) -> int:
+    """Return the version of an application with these objects, or alone (0)."""
+    if objects and own >= MAX_BESIDE_OBJECTS:
+        raise MisuseError(f"version {own} is too high beside objects: count from 1")
+    return WITH_OBJECTS + objects * MAX_BESIDE_OBJECTS + own if objects else own
+
+
+def parts_of(version: int) -> tuple[int, int]:
+    """Return the version of the objects, or 0 without any, and that of the application."""
+    if version < WITH_OBJECTS:
+        return 0, version
+    return divmod(version - WITH_OBJECTS, MAX_BESIDE_OBJECTS)
+
+
+def knows(own: int, version: int) -> bool:
+    """Whether code of the version `own` understands everything of this version."""
+    return all(map(ge, parts_of(own), parts_of(version)))
+
+
+def joined(one: int, other: int) -> int:
+    """Return the version that has the higher number of each part."""
+    return version_of(*map(max, parts_of(one), parts_of(other)))
+
+
+def version_text(version: int) -> str:
+    """Return a version in words: "2", or "2 with objects 1"."""
+    objects, own = parts_of(version)
+    return f"{own} with objects {objects}" if objects else str(own)
+
+
+def since_in(annotation: Annotation) -> int:
+    """Return the version that is marked on an attribute or field itself, or 1."""
+    marks = get_args(annotation)[1:] if origin_of(annotation) is Annotated else ()
+    return next((mark.version for mark in marks if isinstance(mark, Since)), 1)
+
+
+def without_since(annotation: Annotation) -> Annotation:
+    """Return the type without its own `Since` mark."""
+    if since_in(annotation) == 1:
+        return annotation
+    plain, *marks = get_args(annotation)
+    others = tuple(mark for mark in marks if not isinstance(mark, Since))
+    return Annotated[(plain, *others)] if others else plain
+
+
+def _versions_in(annotation: Annotation) -> Iterator[int]:
+    """Yield the marks on all fields inside a type."""
+    for inside in get_args(annotation):
+        yield from _versions_in(inside)
+    record = origin_of(annotation)
+    if not _is_struct(record):
+        for name, inside in _hints_of(record).items():
+            if since_in(inside) > 1:
+                raise MisuseError(f"{record.__name__}.{name}: only fields of a Struct have Since")
+            yield from _versions_in(inside)
+        return
+    fields = fields_of(record)
+    for number, field in enumerate(fields):
+        yield from _versions_in(field.type)
+        since = since_in(field.type)
+        if since == 1:
+            continue
+        where = f"{record.__name__}.{field.name}"
+        if field.required:
+            raise MisuseError(f"{where}: give it a default, which stands for it in older snapshots")
+        if record is not annotation:
+            raise MisuseError(f"{where}: a field of a generic type cannot have Since")
+        if record.__struct_config__.array_like and any(
+            since_in(later.type) < since for later in fields[number:]
+        ):
+            raise MisuseError(f"{where}: where fields have no names, new ones come last")
+        yield since
+
+
+def _hints_of(record: Annotation) -> dict[str, Annotation]:
+    try:
+        return get_type_hints(record, include_extras=True) if isinstance(record, type) else {}
+    except NameError:  # msgspec resolves these names itself
+        return {}
+
+
+def _is_struct(annotation: Annotation) -> bool:
+    return isinstance(annotation, type) and issubclass(annotation, Struct)
+
+
+def _older_type(annotation: Annotation, version: int, *, strict: bool) -> Annotation:
+    """Return the type as code of this version has it: without the fields that came later.
+
+    If `strict`, the type refuses unknown fields; otherwise it skips them.
+    """
+    if max(_versions_in(annotation), default=1) <= version:
+        return annotation
+    origin: Annotation = get_origin(annotation)
+    inside = get_args(annotation)
+    if origin is Annotated:
+        return Annotated[(_older_type(inside[0], version, strict=strict), *inside[1:])]
+    if inside:
+        older = tuple(_older_type(each, version, strict=strict) for each in inside)
+        return Union[older] if origin in {Union, UnionType} else origin[older]  # noqa: UP007 - `|` takes no tuple
+    if not _is_struct(annotation):
+        raise MisuseError(f"{annotation.__name__}: make it a Struct, as a field inside has Since")
+    known = [each for each in fields_of(annotation) if since_in(each.type) <= version]
+    config = annotation.__struct_config__
+    return msgspec.defstruct(
+        annotation.__name__,
+        [
+            (each.name, _older_type(each.type, version, strict=strict), *_default_of(each))
+            for each in known
+        ],
+        rename={each.name: each.encode_name for each in known},
+        kw_only=True,
+        frozen=True,
+        tag=config.tag,
+        tag_field=config.tag_field,
+        array_like=config.array_like,
+        omit_defaults=config.omit_defaults,
+        forbid_unknown_fields=strict and config.forbid_unknown_fields,
+    )
+
+
+def _default_of(field: FieldInfo) -> tuple[Value, ...]:
+    if field.required:
+        return ()
+    if field.default is NODEFAULT:
+        return (msgspec.field(default_factory=field.default_factory),)
+    return (field.default,)
+
+
+def loses(before: Value, after: Value) -> bool:
+    """Whether data lacks anything after other code has decoded and encoded it.
+
+    That code skips the fields that it does not know. A missing empty value does not count, because
+    it is probably the default.
+    """
+    if before.__class__ is after.__class__ is dict:
+        return any(
+            loses(value, after[key]) if key in after else bool(value)
+            for key, value in before.items()
+        )
+    if before.__class__ is after.__class__ is list:
+        return any(map(loses, before, after)) or any(before[len(after) :])
+    return bool(before != after)
