@@ -46,7 +46,7 @@ from paxos.quorum import Quorums
 
 keep_old_paths()
 
-__version__ = "0.1.0"
+__version__ = "0.4.0"
 
 __all__ = [
     "FORMAT_VERSION",

@@ -15,6 +15,8 @@ from paxos.errors import FaultError, MisuseError
 from paxos.machine import Ready
 from paxos.messages import Envelope
 
+__all__ = ["ClientService", "Save", "Service", "World", "perform"]
+
 ENOUGH_OUTPUTS = 256
 """At this many outputs, take them before the next input: a machine limits how many it keeps."""
 

@@ -7,7 +7,6 @@ from paxos.codec.decision import (
     MAX_VALUE_BYTES,
     STATE_OVERHEAD,
     STATE_VERSION,
-    UNREADABLE,
     MalformedError,
     Name,
     Number,
@@ -20,6 +19,7 @@ from paxos.codec.decision import (
     envelope_from_json,
     envelope_to_json,
 )
+from paxos.codec.decision import UNREADABLE as UNREADABLE
 from paxos.codec.recovery import NodeMachine, recover_machine
 
 __all__ = [
@@ -29,7 +29,6 @@ __all__ = [
     "MAX_VALUE_BYTES",
     "STATE_OVERHEAD",
     "STATE_VERSION",
-    "UNREADABLE",
     "MalformedError",
     "Name",
     "NodeMachine",

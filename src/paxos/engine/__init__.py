@@ -1,1 +1,52 @@
-"""The sans-I/O server and client that run a state machine on a replicated log."""
+"""The sans-I/O server and client that run a state machine on a replicated log.
+
+`LogService` is a node and `Caller` is a client. Use them to run a cluster on your own network and
+storage; `paxos.runtime` drives them with asyncio, TCP and files.
+"""
+
+from paxos.engine.client import Caller, CallerReady, PendingOperation, Problem
+from paxos.engine.events import Called, JobDone, Note, PartReceived, PeerConnected, PeerLost, Stop
+from paxos.engine.log_service import LogService
+from paxos.engine.rpc import (
+    Answered,
+    Ask,
+    AskForMembers,
+    AskForTransfer,
+    AskLogStatus,
+    AskToActivate,
+    Declined,
+    Done,
+    LogStatus,
+    NotLeader,
+    Overloaded,
+    Submit,
+    Unclear,
+)
+
+__all__ = [
+    "Answered",
+    "Ask",
+    "AskForMembers",
+    "AskForTransfer",
+    "AskLogStatus",
+    "AskToActivate",
+    "Called",
+    "Caller",
+    "CallerReady",
+    "Declined",
+    "Done",
+    "JobDone",
+    "LogService",
+    "LogStatus",
+    "NotLeader",
+    "Note",
+    "Overloaded",
+    "PartReceived",
+    "PeerConnected",
+    "PeerLost",
+    "PendingOperation",
+    "Problem",
+    "Stop",
+    "Submit",
+    "Unclear",
+]

@@ -1,1 +1,70 @@
-"""Simulators, explorers and checkers that try to break Paxos. No service needs them."""
+"""The simulator, the model checker and the linearizability checker. No service needs them."""
+
+from typing import TYPE_CHECKING
+
+from paxos._lazy import lazy_exports
+
+if TYPE_CHECKING:
+    from paxos.proof.scenario.cluster import ClusterModel, Kind
+    from paxos.proof.sim.player import Player, play
+    from paxos.proof.sim.simulated_disk import SimulatedDisk
+    from paxos.proof.verify import (
+        Bounds,
+        Counterexample,
+        Hint,
+        History,
+        HistoryError,
+        KeyValue,
+        Linearizability,
+        Missing,
+        Model,
+        Operation,
+        Plan,
+        Register,
+        Result,
+        check_history,
+        explore,
+        read_history,
+        separate_roles,
+        specification,
+    )
+    from paxos.proof.verify.log_bounds import LogBounds
+    from paxos.proof.verify.log_explore import explore_log
+else:
+    __getattr__ = lazy_exports(
+        __name__,
+        "scenario.cluster",
+        "sim.simulated_disk",
+        "sim.player",
+        "verify",
+        "verify.log_bounds",
+        "verify.log_explore",
+    )
+
+__all__ = [
+    "Bounds",
+    "ClusterModel",
+    "Counterexample",
+    "Hint",
+    "History",
+    "HistoryError",
+    "KeyValue",
+    "Kind",
+    "Linearizability",
+    "LogBounds",
+    "Missing",
+    "Model",
+    "Operation",
+    "Plan",
+    "Player",
+    "Register",
+    "Result",
+    "SimulatedDisk",
+    "check_history",
+    "explore",
+    "explore_log",
+    "play",
+    "read_history",
+    "separate_roles",
+    "specification",
+]

@@ -4,9 +4,11 @@
 """
 
 from paxos._compat import old_exports
+from paxos.engine.rpc import LogStatus
+from paxos.log import Member
 from paxos.runtime import client, protocol
 from paxos.runtime._backup.create import create_backup, create_backup_from_dir
-from paxos.runtime._backup.format import BackupError, read_backup
+from paxos.runtime._backup.format import BackupError, LogBackup, read_backup
 from paxos.runtime._bootstrap.restore import restore
 from paxos.runtime._data_dir.create import create_store, inspect_store
 from paxos.runtime._driver.disk_thread import SyncHungError
@@ -17,6 +19,7 @@ from paxos.runtime.log_client import LogClient, OverloadedError, UnknownOutcomeE
 from paxos.runtime.log_server import LogServer, serve_log
 from paxos.runtime.server import NodeServer, StoppedError, serve
 from paxos.runtime.tls import TLS, TLSFiles
+from paxos.state_machine.sessions import SessionExpiredError
 
 __all__ = [
     "TLS",
@@ -24,11 +27,15 @@ __all__ = [
     "AddressTakenError",
     "BackupError",
     "Cluster",
+    "LogBackup",
     "LogClient",
     "LogServer",
+    "LogStatus",
+    "Member",
     "NodeServer",
     "OverloadedError",
     "RefusedError",
+    "SessionExpiredError",
     "StoppedError",
     "SyncHungError",
     "TLSFiles",

@@ -1,4 +1,4 @@
-"""Replicated state machines: the base classes for applications, and the service around them."""
+"""Replicated state machines: the base classes for applications, and the replica that runs them."""
 
 from paxos.state_machine.application import (
     MAX_REASON_LENGTH,
@@ -8,9 +8,6 @@ from paxos.state_machine.application import (
     MachineMethod,
     MalformedCommandError,
     Operation,
-    P,
-    R,
-    S,
     Since,
     StateMachine,
     TypedStateMachine,
@@ -19,23 +16,46 @@ from paxos.state_machine.application import (
     name_of,
     query,
 )
+from paxos.state_machine.application import P as P
+from paxos.state_machine.application import R as R
+from paxos.state_machine.application import S as S
+from paxos.state_machine.replica import OutdatedError, Replica
+from paxos.state_machine.sessions import (
+    ActivateVersion,
+    ClientRequest,
+    OpenSession,
+    RequestError,
+    SessionClient,
+    SessionExpiredError,
+    SessionLimits,
+    encode_request,
+)
+from paxos.state_machine.snapshots import SnapshotError
 
 __all__ = [
     "MAX_REASON_LENGTH",
+    "ActivateVersion",
     "Call",
+    "ClientRequest",
     "CommandError",
     "MachineError",
     "MachineMethod",
     "MalformedCommandError",
+    "OpenSession",
     "Operation",
-    "P",
-    "R",
-    "S",
+    "OutdatedError",
+    "Replica",
+    "RequestError",
+    "SessionClient",
+    "SessionExpiredError",
+    "SessionLimits",
     "Since",
+    "SnapshotError",
     "StateMachine",
     "TypedStateMachine",
     "UnknownCommandError",
     "command",
+    "encode_request",
     "name_of",
     "query",
 ]

@@ -19,9 +19,10 @@ Each test of a suite checks one sentence of the contract at the top of `paxos.te
 `paxos.testing.transport`. They need pytest: install the extra `testing`.
 """
 
-from importlib import import_module
 from importlib.util import find_spec
 from typing import TYPE_CHECKING
+
+from paxos._lazy import lazy_exports
 
 if TYPE_CHECKING:
     from paxos.testing.contract import ContractError
@@ -45,32 +46,20 @@ __all__ = [
     "run_in_virtual_time",
 ]
 
-_PLACES = {
-    "AsyncLocalCluster": "local_cluster",
-    "ContractError": "contract",
-    "Endpoint": "transport",
-    "LocalCluster": "local_cluster",
-    "LogUnderTest": "log_suite",
-    "StoreSuite": "store",
-    "StoreUnderTest": "store",
-    "TransportSuite": "transport",
-    "VirtualLoop": "virtual_loop",
-    "WriteAheadLogSuite": "log_suite",
-    "run_in_virtual_time": "virtual_loop",
-}
-"""The module of each name. It is loaded when the name is first used, since some need pytest."""
-
-_SUITES = ("log_suite", "store", "transport")
+_SUITES = (
+    "LogUnderTest",
+    "WriteAheadLogSuite",
+    "StoreSuite",
+    "StoreUnderTest",
+    "Endpoint",
+    "TransportSuite",
+)
+_find = lazy_exports(
+    __name__, "contract", "virtual_loop", "local_cluster", "store", "log_suite", "transport"
+)
 
 
 def __getattr__(name: str) -> object:
-    if name not in _PLACES:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    place = _PLACES[name]
-    if place in _SUITES and find_spec("pytest") is None:
-        raise ImportError(
-            f"{name} runs under pytest: install it by pip install 'plain-paxos[testing]'"
-        )
-    found: object = getattr(import_module(f"{__name__}.{place}"), name)
-    globals()[name] = found
-    return found
+    if name in _SUITES and find_spec("pytest") is None:
+        raise ImportError(f"{name} needs pytest: pip install 'plain-paxos[testing]'")
+    return _find(name)
