@@ -47,6 +47,14 @@ demo: $(RUNTIME) ## run the demonstration
 lab: $(RUNTIME) ## play with Paxos in the browser
 	@$(BIN)/paxos lab
 
+.PHONY: docs
+docs: $(DEV) ## build the website, with the lab, into site/ (the lab needs npm)
+	@rm -rf site
+	@$(BIN)/sphinx-build --quiet --fail-on-warning --conf-dir docs --doctree-dir site/.doctrees . site
+	@rm -rf site/.doctrees
+	@$(BIN)/paxos lab --site site/lab > /dev/null
+	@echo "built site/. To read it: python3 -m http.server --bind 127.0.0.1 --directory site"
+
 ##@ Work on it
 
 # Pyright takes as long as a third of the tests, and seldom finds what mypy does not.
@@ -157,7 +165,7 @@ LOCK_PEERS = $(BIN)/uv pip compile --group peers --no-annotate $(LOCK_OPTIONS)
 .PHONY: clean
 clean: ## remove all that was made, the set-up included
 	@rm -rf $(VENV) .coverage .coverage.* .benchmarks .hypothesis .import_linter_cache .mypy_cache \
-	    .pytest_cache .ruff_cache dist htmlcov mutants
+	    .pytest_cache .ruff_cache dist docs/api htmlcov mutants site
 	@find src tests tools -name __pycache__ -type d -prune -exec rm -rf {} +
 
 .PHONY: help
