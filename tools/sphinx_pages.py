@@ -5,6 +5,7 @@ from the tables in README.md, and generates the API and command-line references.
 """
 
 import argparse
+import builtins
 import re
 import shutil
 from contextlib import redirect_stdout, suppress
@@ -14,6 +15,7 @@ from operator import attrgetter
 from pathlib import Path
 from typing import Any, cast
 
+from sphinx.addnodes import pending_xref
 from sphinx.application import Sphinx
 
 from paxos._compat import ATTRIBUTES
@@ -31,6 +33,7 @@ def setup(app: Sphinx) -> None:
         "autodoc-process-docstring": markdown_to_rst,
         "autodoc-process-signature": hide_private_constructor,
         "autodoc-skip-member": skip_old_name,
+        "doctree-read": unlink_builtins,
         "build-finished": write_index,
     }
     for event, hook in hooks.items():
@@ -137,6 +140,13 @@ def skip_old_name(*event: Any) -> bool | None:
     name, member = event[2:4]
     is_alias = isinstance(getattr(member, "fget", None), attrgetter)
     return True if is_alias or ATTRIBUTES.get(getattr(member, "__name__", "")) == name else None
+
+
+def unlink_builtins(_: Sphinx, page: Any) -> None:
+    """Keep `dict` in an annotation from linking to a method of that name."""
+    for link in list(page.findall(pending_xref)):
+        if link.get("refdomain") == "py" and hasattr(builtins, link["reftarget"]):
+            link.replace_self(link.next_node(str))  # the first text node
 
 
 def write_index(app: Sphinx, error: Exception | None) -> None:
