@@ -5,7 +5,8 @@ restore. Learn: demo, lab, rules, replay. Prove: sim, explore. Check clients' hi
 
 With `--json`, a command prints one JSON document on standard output and no text. An object in it
 has `ok`, which tells whether the exit code is 0. (`rules` prints a list, and `status --watch` one
-document after the other.)
+document after the other.) If a file goes to standard output, as with `backup -`, all text goes to
+standard error.
 
 Exit codes: 0 if what the command claims holds; 1 if it does not, with the reason on standard error;
 2 for wrong arguments; 3 if the outcome is unknown.
@@ -16,12 +17,14 @@ from __future__ import annotations
 import argparse
 import io
 import logging
+import os
 import signal
 import sys
 from collections.abc import Callable, Sequence
+from contextlib import redirect_stdout
 from importlib import import_module
 
-from paxos.cli.arguments import program
+from paxos.cli.arguments import files_on_stdout, program
 from paxos.cli.output import (
     FAILED,
     MISUSED,
@@ -34,6 +37,7 @@ from paxos.cli.output import (
     encode_json,
     write_line,
 )
+from paxos.cli.terminal import PrintableFormatter
 from paxos.errors import PaxosError
 
 __all__ = ["main"]
@@ -41,9 +45,7 @@ __all__ = ["main"]
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run one command line; return its exit code."""
-    for stream in (sys.stdout, sys.stderr):
-        if isinstance(stream, io.TextIOWrapper):  # escape characters that the terminal cannot show
-            stream.reconfigure(errors="backslashreplace")
+    _prepare_standard_streams()
     parser = program()
     words = sys.argv[1:] if arguments is None else [*arguments]
     if words[:1] == ["help"]:  # `paxos help` and `paxos help get` are typed first
@@ -58,7 +60,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
         errors = LoggedOutput(logging.ERROR)
     try:
-        code, answer = _perform(options, Output(quiet=options.json))
+        with redirect_stdout(sys.stderr if files_on_stdout(options) else sys.stdout):
+            code, answer = _perform(options, Output(quiet=options.json))
         if isinstance(answer, dict):
             answer = {"ok": code == OK, **answer}
             if "error" in answer:
@@ -70,6 +73,18 @@ def main(arguments: Sequence[str] | None = None) -> int:
         errors.print(f"paxos: {error}")
         return FAILED
     return code
+
+
+def _prepare_standard_streams() -> None:
+    for stream in (sys.stdout, sys.stderr):
+        if isinstance(stream, io.TextIOWrapper):  # escape characters that the terminal cannot show
+            stream.reconfigure(errors="backslashreplace")
+    if logging.lastResort is not None:  # it prints warnings, which may quote what a peer has sent
+        logging.lastResort.setFormatter(PrintableFormatter())
+    # Keep files and sockets off a closed descriptor 0, 1 or 2. libuv aborts if it gets one.
+    while (descriptor := os.open(os.devnull, os.O_RDWR)) <= 2:
+        os.set_inheritable(descriptor, True)
+    os.close(descriptor)
 
 
 def _perform(options: argparse.Namespace, out: Output) -> Answer:

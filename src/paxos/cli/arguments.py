@@ -3,6 +3,8 @@
 Each command names the function that performs it. `paxos.cli.main` imports that when it is needed.
 """
 
+# ruff: noqa: PTH110, PTH112 - `Path.exists` and `is_dir` raise for a path that is not accessible
+
 from __future__ import annotations
 
 import argparse
@@ -11,13 +13,15 @@ import json
 import math
 import os
 import re
+import sys
 from collections.abc import Callable, Collection
 from importlib import import_module
 from pathlib import Path
-from typing import Any, NoReturn, TypeAlias
+from typing import IO, Any, NoReturn, TypeAlias
 
 import paxos
 from paxos._compat import FLAGS
+from paxos.cli.terminal import printable
 from paxos.errors import MisuseError
 
 MAX_SUGGESTED = 5
@@ -83,6 +87,8 @@ class Command(argparse.ArgumentParser):
         options, unknown = super().parse_known_args(*given, **named)
         if unknown:
             self.error(f"unknown: {' '.join(unknown)}")
+        if getattr(options, "json", False) + files_on_stdout(options) > 1:
+            self.error("standard output can take one file, or the answer of --json: name a file")
         return options, unknown
 
     def error(self, message: str) -> NoReturn:
@@ -95,7 +101,7 @@ class Command(argparse.ArgumentParser):
         reason = f"{self.prog}: {message}{hint}. `{self.prog} --help` explains it"
         if self.is_for_programs:
             print(json.dumps({"ok": False, "error": reason}))
-        self.exit(2, f"{reason}\n")
+        self.exit(2, f"{printable(reason)}\n")
 
 
 def _command(commands: Commands, name: str, function: str, what: str, example: str) -> Command:
@@ -140,23 +146,45 @@ def file_name(argument: str) -> Path:
     """The type of a file or folder. An unset variable of a shell must not mean this folder."""
     if not argument:
         raise argparse.ArgumentTypeError("the name is empty")
+    if argument == "-":
+        raise argparse.ArgumentTypeError("this cannot be a standard stream: name a path, or ./-")
     return Path(argument)
 
 
-def file_to_write(argument: str) -> Path:
-    """The type of a file that the command writes at its end. Its folder must be there before."""
+def file_to_read(argument: str) -> Path | IO[bytes]:
+    """The type of a file that the command reads once. `-` is standard input."""
+    return _standard_stream("stdin") if argument == "-" else file_name(argument)
+
+
+def file_to_write(argument: str) -> Path | IO[bytes]:
+    """The type of a file that the command writes at its end. `-` is standard output."""
+    if argument in {"-", "/dev/stdout", "/dev/fd/1", "/proc/self/fd/1"}:
+        return _standard_stream("stdout")
     path = file_name(argument)
-    if path.is_dir():
+    if os.path.isdir(path):
         raise argparse.ArgumentTypeError(f"{path} is a folder: name a file in it")
-    if not path.parent.is_dir():
+    if not os.path.isdir(path.parent):
         raise argparse.ArgumentTypeError(f"there is no folder {path.parent}: create it first")
-    return _writable(path, path if path.exists() else path.parent)
+    return _writable(path, path if os.path.exists(path) else path.parent)
+
+
+def _standard_stream(name: str) -> IO[bytes]:
+    if getattr(sys, name) is None:
+        raise argparse.ArgumentTypeError(f"{name} is closed: name a file")
+    stream: IO[bytes] = getattr(sys, name).buffer
+    return stream
+
+
+def files_on_stdout(options: argparse.Namespace) -> int:
+    """Count the files that the command is to write to standard output."""
+    stdout = getattr(sys.stdout, "buffer", object())
+    return sum(value is stdout for value in vars(options).values())
 
 
 def folder_to_write(argument: str) -> Path:
     """The type of a folder in which the command writes at its end. It may be created then."""
     path = file_name(argument)
-    there = next(each for each in (path, *path.absolute().parents) if each.exists())
+    there = next(each for each in (path, *path.absolute().parents) if os.path.exists(each))
     if not there.is_dir():
         raise argparse.ArgumentTypeError(f"{there} is no folder: name another one")
     return _writable(path, there)
@@ -255,9 +283,10 @@ def _add_node_commands(commands: Commands) -> None:
     for command, what, number in (
         (init, "the folder to create", None),
         (node, "the node's folder (default: beside the cluster file, such as shop-A)", "?"),
-        (inspect, "a node's folder, or a backup", None),
     ):
         command.add_argument("data_dir", type=file_name, metavar="DIR", help=what, nargs=number)
+    what = "a node's data directory, or a backup; - reads a backup from standard input"
+    inspect.add_argument("data_dir", type=file_to_read, metavar="DIR", help=what)
 
 
 def _add_client_commands(commands: Commands) -> None:
@@ -307,7 +336,8 @@ def _add_client_commands(commands: Commands) -> None:
 def _add_backup_commands(commands: Commands) -> None:
     what = "write the state of a log into a file"
     backup = _command(commands, "backup", "backup:backup", what, "shop.backup")
-    _add(backup, "FILE", "the backup. An earlier one of this name is replaced", type=file_to_write)
+    what = "the backup, which replaces an earlier one of this name; - is standard output"
+    _add(backup, "FILE", what, type=file_to_write)
     _add(backup, "--node ID", "let this node give its state (default: any node)")
     what = "take the state from a node's folder instead, whether the node runs or not"
     _add(backup, "--data-dir DIR", what, type=file_name)
@@ -318,7 +348,12 @@ def _add_backup_commands(commands: Commands) -> None:
     _add_certificates(backup)
     what = "create the folder of a node for a new log that begins with a backup"
     restore = _command(commands, "restore", "backup:restore_node", what, "shop.backup --node A ./a")
-    _add(restore, "FILE", "the backup: the same for all nodes", type=file_name)
+    _add(
+        restore,
+        "FILE",
+        "the same backup for all nodes; - is standard input",
+        type=file_to_read,
+    )
     restore.add_argument("data_dir", type=file_name, metavar="DIR", help="the folder to create")
     _add(restore, "--node ID", "the node's ID in the new cluster", required=True)
     _add_cluster(backup, restore)
@@ -350,7 +385,7 @@ def _add_rules(commands: Commands) -> None:
 def _add_replay(commands: Commands) -> None:
     what = "play a scenario step by step, or list the scenarios"
     replay = _command(commands, "replay", "replay:replay", what, "02 --svg run.svg")
-    what = "a file, or the name or number of a scenario in the list"
+    what = "a file, - for standard input, or the name or number of a scenario in the list"
     _add(replay, "SCENARIO", what, nargs="?")
     _add_flag(replay, "--rewrite", "write the present output into the file")
     _add_own_code(replay)
@@ -370,7 +405,7 @@ def _add_lab(commands: Commands) -> None:
     _add_number(lab, "--port", 1, "the port of the page (default: 8023, or a free one)")
     _add_flag(lab, "--no-browser", "only print the address")
     what = "write the lab as a web site that needs no server (uses npm and pip)"
-    _add(lab, "--site DIR", what, type=file_name)
+    _add(lab, "--site DIR", what, type=folder_to_write)
 
 
 def _add_sim(commands: Commands) -> None:
@@ -419,7 +454,7 @@ def _add_check(commands: Commands) -> None:
     what = "check whether a recorded history is linearizable"
     check = _command(commands, "check", "check:check", what, "history.jsonl --model register")
     what = "the history, as JSON lines; - is standard input"
-    check.add_argument("history", metavar="FILE", help=what)
+    check.add_argument("history", type=file_to_read, metavar="FILE", help=what)
     what = "what the clients used: a register, keys and values, a counter or a queue"
     models = "register", "kv", "counter", "queue"
     check.add_argument("--model", required=True, choices=models, help=what)

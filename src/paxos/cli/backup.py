@@ -10,12 +10,12 @@ from pathlib import Path
 from typing import Any
 
 from paxos.cli.key_values import KeyValues
-from paxos.cli.output import OK, Answer, Output
+from paxos.cli.output import OK, Answer, Output, name_of_file
 from paxos.cli.status import cluster_of
 from paxos.errors import MisuseError
 from paxos.proof.rules.own_code import imported
 from paxos.runtime._backup.create import create_backup, create_backup_from_dir, machine_in
-from paxos.runtime._backup.format import LogBackup, read_backup
+from paxos.runtime._backup.format import File, LogBackup, read_backup
 from paxos.runtime._bootstrap.restore import restore
 from paxos.runtime.cluster_file import read_cluster_file
 from paxos.state_machine._typed.schemas import version_text
@@ -38,7 +38,7 @@ def backup(options: argparse.Namespace, out: Output) -> Answer:
             raise MisuseError("a folder belongs to one node: leave out --node")
         machine = _machine_named(machine_in(data_dir), data_dir, options.own)
         made = create_backup_from_dir(data_dir, file, machine)
-    out.print(f"Wrote {file}: {_summary(made)}")
+    out.print(f"Wrote {name_of_file(file)}: {_summary(made)}")
     if data_dir is not None:
         out.print(_warning(made))
     return OK, _as_json(made)
@@ -56,7 +56,7 @@ def restore_node(options: argparse.Namespace, out: Output) -> Answer:
     return OK, {"folder": str(data_dir), "backup": _as_json(found)}
 
 
-def show(file: Path, out: Output) -> Answer:
+def show(file: File, out: Output) -> Answer:
     """Show what a backup contains. The claim is that it is whole."""
     found = read_backup(file)
     taken = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(found.taken_at))

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import argparse
-import sys
 import time
 from collections.abc import Sequence
-from typing import Any, cast
+from pathlib import Path
+from typing import Any, BinaryIO, cast
 
 from msgspec.structs import asdict
 
-from paxos.cli.output import FAILED, MISUSED, OK, UNKNOWN, Answer, Output, plural
+from paxos.cli.output import FAILED, MISUSED, OK, UNKNOWN, Answer, Output, name_of_file, plural
 from paxos.errors import MisuseError, PaxosError
 from paxos.proof.histories.linearizability import MAX_STATES, check_history
 from paxos.proof.histories.sequential import MODELS
@@ -43,7 +43,7 @@ def check(options: argparse.Namespace, out: Output) -> Answer:
         if not any(operation.known for operation in history.operations):
             raise MisuseError("nothing to check: no operation has an answer. Did the recorder run?")
     except PaxosError as error:
-        return MISUSED, {"error": f"{options.history}: {error}"}
+        return MISUSED, {"error": f"{name_of_file(options.history)}: {error}"}
     spent = time.monotonic() - began
     if history.ignored:
         out.print(f"ignored fields: {', '.join(history.ignored)}")
@@ -57,9 +57,9 @@ def check(options: argparse.Namespace, out: Output) -> Answer:
     return verdict, _as_json(result, spent) | _error(result)
 
 
-def _read(name: str) -> History:
+def _read(file: Path | BinaryIO) -> History:
     try:
-        return read_history(sys.stdin.buffer if name == "-" else name)
+        return read_history(file)
     except OSError as error:
         raise MisuseError(f"cannot be read: {error.strerror}") from error
 

@@ -47,6 +47,11 @@ R = TypeVar("R")
 RETRY_DELAY = 0.1
 """Seconds before a new node that has not caught up is proposed again."""
 
+OBJECTS_HINT = (
+    "`paxos get` shows only what `paxos put` has stored. Read shared objects, such as dicts and "
+    "queues, with `connect` of paxos.objects"
+)
+
 
 def _run(asking: Coroutine[object, None, R]) -> R:
     """Run to the end. Raises `InconclusiveError` if the outcome is unknown."""
@@ -118,20 +123,24 @@ def get(options: argparse.Namespace, out: Output) -> Answer:
     With `--stale`, it is what one node has applied so far, which needs no quorum.
     """
     limits = {"stale": options.stale, "timeout": options.timeout}
+    notes = Output(stderr=True, quiet=out.quiet)
     answer: dict[str, object]
     if options.key is None:
         lines = _ask_log(options, lambda client: all_keys(partial(client.ask, **limits)))
         answer = {"keys": lines}
+        if not lines:
+            notes.print(f"There are no keys. {OBJECTS_HINT}")
     else:
         call = KeyValues.get.call(_utf8("KEY", options.key))
         value = _ask_log(options, lambda client: client.ask(call, **limits))
         if value is None:
+            notes.print(OBJECTS_HINT)
             return FAILED, {"value": None, "error": f"there is no key {options.key!r}"}
         lines = [value]
         answer = {"value": value}
     if not out.quiet:
         for line in lines:
-            write_line(line)
+            write_line(line, keep="" if options.key is None else "\n\t")
     return OK, answer
 
 

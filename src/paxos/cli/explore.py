@@ -17,6 +17,7 @@ from paxos.cli.output import (
     UNKNOWN,
     Answer,
     Output,
+    name_of_file,
     plural,
     print_transcript,
     write_diagrams,
@@ -67,7 +68,9 @@ def explore(options: argparse.Namespace, out: Output) -> Answer:
     if found.played is not None:
         if options.save is not None:
             write_text(options.save, found.played.text, out)
-            out.print(f"see it in the browser: {lab_command(options.save, options.own)}")
+            out.print(
+                f"see it in the browser: {lab_command(name_of_file(options.save), options.own)}"
+            )
         cluster = found.played.cluster
         write_diagrams(options, out, cluster, found.happenings, found.title)
     code, error = found.conclude()

@@ -9,6 +9,7 @@ from datetime import UTC, datetime
 from typing import Any
 
 from paxos.cli.output import Output
+from paxos.cli.terminal import PrintableFormatter
 
 log = logging.getLogger("paxos.node")
 
@@ -50,5 +51,5 @@ def begin_log(form: str) -> None:
             "a bug has ended this node", exc_info=error
         )
     else:
-        handler.setFormatter(logging.Formatter("%(asctime)s %(levelname)s %(message)s"))
+        handler.setFormatter(PrintableFormatter("%(asctime)s %(levelname)s %(message)s"))
     logging.basicConfig(level=logging.INFO, handlers=[handler])

@@ -29,6 +29,7 @@ from paxos.runtime import (
     serve,
     serve_log,
 )
+from paxos.runtime._backup.format import regular_path
 from paxos.runtime._bootstrap.first_start import (
     data_dir_of,
     forget_unjoined,
@@ -40,6 +41,9 @@ from paxos.runtime._data_dir.inspect import LogInspection, inspect_log
 from paxos.runtime._data_dir.recover import OtherMachineError
 from paxos.runtime._net.log_protocol import LogStatus
 from paxos.runtime.protocol import text
+
+DESCRIPTORS = Path("/dev"), Path("/dev/fd"), Path("/proc/self/fd")
+"""Where open files have names, such as /dev/stdin. No data directory belongs there."""
 
 
 def init(options: argparse.Namespace, out: Output) -> Answer:
@@ -86,6 +90,11 @@ def run_node(options: argparse.Namespace, out: Output) -> Answer:
     if data_dir is None:
         if node_id is None:
             raise MisuseError("name the node, as in: paxos node --node A")
+        if not options.cluster.is_file() or options.cluster.parent in DESCRIPTORS:
+            raise MisuseError(
+                f"the cluster file is a stream, so name the data directory, as in: paxos node "
+                f"--node {node_id} --cluster {options.cluster} ./{cluster.name}-{node_id}"
+            )
         data_dir = data_dir_of(cluster, node_id, options.cluster.parent)
     elif node_id is None and cluster.is_log and is_unused(data_dir):
         is_node = str(data_dir) in cluster.addresses  # `paxos node A` means `--node A`
@@ -206,7 +215,7 @@ def inspect(options: argparse.Namespace, out: Output) -> Answer:
 
     Show what a backup contains. The claim is that it is whole.
     """
-    if options.data_dir.is_file():
+    if regular_path(options.data_dir) is None or options.data_dir.is_file():
         from paxos.cli.backup import show  # noqa: PLC0415 - folders do not need it
 
         return show(options.data_dir, out)

@@ -10,13 +10,15 @@ import sys
 import textwrap
 from collections.abc import Iterable
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import IO, TYPE_CHECKING, Any, TypeAlias
 
 import msgspec
-from rich.console import Console
+from rich.console import Console, ConsoleOptions, RenderableType
 from rich.live import Live
+from rich.segment import Segment
 from rich.text import Text
 
+from paxos.cli.terminal import CONTROL, printable
 from paxos.errors import FaultError, MisuseError
 
 if TYPE_CHECKING:
@@ -40,7 +42,7 @@ class InconclusiveError(FaultError):
 
 
 class Output(Console):
-    """A console that prints text unchanged: no markup, no emoji codes, no highlighting."""
+    """A console without markup, emoji codes or highlighting. It escapes control characters."""
 
     def __init__(self, *, stderr: bool = False, quiet: bool = False) -> None:
         super().__init__(
@@ -48,6 +50,13 @@ class Output(Console):
         )
         if not self.is_terminal:
             self.width = WIDTH_IN_A_PIPE
+
+    def render(
+        self, renderable: RenderableType, options: ConsoleOptions | None = None
+    ) -> Iterable[Segment]:
+        """See `Console`. Everything that is printed passes through here."""
+        for segment in super().render(renderable, options):
+            yield segment if segment.control else Segment(printable(segment.text), segment.style)
 
     def on_broken_pipe(self) -> None:
         """Go on in silence: a node must not stop because nobody reads its output."""
@@ -92,15 +101,22 @@ def stop_if_killed(live: Live) -> None:
 
 def discard_output() -> None:
     """Discard all further standard output, because nobody reads it."""
+    if getattr(sys, "stdout", None) is None:  # it was closed
+        return
     nowhere = os.open(os.devnull, os.O_WRONLY)
     os.dup2(nowhere, sys.stdout.fileno())
     os.close(nowhere)
 
 
-def write_line(text: str) -> bool:
-    """Write a line to standard output exactly as it is. Return whether anybody reads it."""
+def write_line(text: str, keep: str = "") -> bool:
+    """Write a line to standard output. Return whether anybody reads it.
+
+    A pipe or a file gets the exact text. A terminal gets no control characters but those in `keep`.
+    """
+    if getattr(sys, "stdout", None) is None:  # it was closed
+        return False
     try:
-        print(text, flush=True)
+        print(printable(text, keep) if sys.stdout.isatty() else text, flush=True)
     except BrokenPipeError:
         discard_output()
         return False
@@ -115,7 +131,7 @@ def encode_json(answer: object) -> str:
             text.encode(sys.stdout.encoding or "utf-8")
     except UnicodeEncodeError:  # another encoding, or a file name that is not UTF-8
         return json.dumps(msgspec.to_builtins(answer, str_keys=True))
-    return text
+    return CONTROL.sub(lambda found: f"\\u{ord(found[0]):04x}", text)
 
 
 def json_value(value: bytes) -> str | dict[str, str]:
@@ -145,8 +161,17 @@ def create_folder(data_dir: Path, *, exist_ok: bool = False) -> Path:
     return data_dir
 
 
-def write_text(path: Path, text: str, out: Console) -> None:
+def name_of_file(file: Path | IO[bytes]) -> str:
+    """Name a file or a standard stream in a message."""
+    return str(file) if isinstance(file, Path) else "-"
+
+
+def write_text(path: Path | IO[bytes], text: str, out: Console) -> None:
     """Write a file, and report it. Raises `MisuseError` with the system's reason."""
+    if not isinstance(path, Path):
+        path.write((printable(text) if path.isatty() else text).encode())
+        path.flush()
+        return
     try:
         path.write_text(text, encoding="utf-8")
     except OSError as error:

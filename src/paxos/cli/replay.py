@@ -37,7 +37,7 @@ def replay(options: argparse.Namespace, out: Output) -> Answer:
     if options.own is not None:
         text = with_own_code(text, options.own)
     if options.rewrite and path is None:
-        raise MisuseError(f"{options.scenario} comes with paxos: --rewrite needs your own file")
+        raise MisuseError(f"{options.scenario} cannot be changed: --rewrite needs your own file")
     try:
         played = play(text)
     except MisuseError as error:
@@ -119,17 +119,19 @@ def _steps(commands: Iterable[object]) -> int:
 def find_scenario(scenario: str) -> tuple[Path | None, str]:
     """The text of a scenario, and its path if it is the user's own file."""
     path = Path(scenario)
-    if path.is_file():
-        return path, _read(path)
+    if scenario == "-" or (path.exists() and not path.is_dir()):
+        file = None if scenario == "-" else path
+        return (file if path.is_file() else None), _read(file)
     known, name = shipped(), scenario.removesuffix(SUFFIX)
     return None, known[name_in(known, name, "file and no scenario", "replay")]
 
 
-def _read(path: Path) -> str:
-    """The text of a scenario file. Raises an error that names the cause if there is none."""
+def _read(file: Path | None) -> str:
+    """The text of a scenario file, or of standard input. An error names the cause."""
+    path = file or "standard input"
     try:
-        with path.open("rb") as file:
-            content = file.read(MAX_SCENARIO_BYTES + 1)
+        with file.open("rb") if file else open(0, "rb", closefd=False) as opened:
+            content = opened.read(MAX_SCENARIO_BYTES + 1)
     except OSError as error:
         raise MisuseError(f"cannot read {path}: {error.strerror}") from error
     if len(content) > MAX_SCENARIO_BYTES:

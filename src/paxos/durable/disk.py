@@ -13,6 +13,7 @@ import os
 import sys
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
+from importlib.util import find_spec
 from pathlib import Path
 from threading import Lock
 from typing import ParamSpec, Protocol, Self, TypeVar
@@ -200,7 +201,7 @@ class PosixDisk:
 
 def real_disk(platform: str = sys.platform) -> Disk:
     """Return this computer's disk. Raises `MisuseError` where nothing can be made durable."""
-    if platform == "win32":
+    if platform == "win32" or find_spec("fcntl") is None:
         raise MisuseError(
             "Windows cannot sync a folder, so a store could vanish after a power cut. Run this"
             " node on Linux or macOS, for instance under WSL 2; a simulated disk works anywhere."

@@ -69,7 +69,7 @@ class StoppedLogStatus(LogStatus, tag="stopped log state", frozen=True):
 @asynccontextmanager
 async def serve_log(
     cluster: Cluster,
-    data_dir: Path,
+    data_dir: Path | str,
     make: Make[StateMachine],
     *,
     node_id: str | None = None,
@@ -96,6 +96,7 @@ async def serve_log(
     asyncio and uvloop.
     """
     cluster.require_log()
+    data_dir = Path(data_dir)
     if node_id is None:
         card = await worker.run_blocking(lambda: founder_in(data_dir, disk), lambda _: None)
         node_id = None if card is None else card.node_id

@@ -57,7 +57,7 @@ class StoppedStatus(Status, tag="stopped state", frozen=True):
 @asynccontextmanager
 async def serve(
     cluster: Cluster,
-    data_dir: Path,
+    data_dir: Path | str,
     *,
     tls: TLS | None = None,
     jitter: Callable[[], float] = JITTER,
@@ -70,6 +70,7 @@ async def serve(
     left, it raises the error that ended the node, or an `ExceptionGroup` if there are several; and
     `SyncHungError` if its disk still hangs. Runs on the event loops of asyncio and uvloop.
     """
+    data_dir = Path(data_dir)
     store = await off_the_loop(lambda: open_store(data_dir, cluster), durable.Store.close)
     disk = DiskThread(store.close, data_dir)
 

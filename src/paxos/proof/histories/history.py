@@ -161,11 +161,14 @@ def _read_events(file: BinaryIO, ignored: set[str]) -> Iterator[tuple[int, Event
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
             if number == 1 and _is_header(line):
                 continue
-            yield from _read_foreign(number, line + file.read(MAX_FOREIGN_BYTES), ignored)
+            content = bytearray(line)  # in pieces, because `read(n)` allocates all n bytes
+            while len(content) <= MAX_FOREIGN_BYTES and (piece := file.read(MAX_LINE_BYTES)):
+                content += piece
+            yield from _read_foreign(number, content, ignored)
             return
 
 
-def _read_foreign(first: int, content: bytes, ignored: set[str]) -> Iterator[tuple[int, Event]]:
+def _read_foreign(first: int, content: bytearray, ignored: set[str]) -> Iterator[tuple[int, Event]]:
     """Yield the events of a file, or of its rest, that other tools may have written.
 
     An event that begins on the same line as another one counts as a line of its own.

@@ -7,7 +7,7 @@ import secrets
 import ssl
 import time
 from collections.abc import Generator, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -22,11 +22,14 @@ from paxos.log.slots import LogState
 from paxos.messages import NOTHING_ACCEPTED
 from paxos.runtime._backup.format import (
     BackupError,
+    File,
     LogBackup,
+    regular_path,
     without_sessions,
     write_backup,
     write_stream,
 )
+from paxos.runtime._backup.scratch import scratch_dir
 from paxos.runtime.client import UnreachableError
 from paxos.runtime.cluster_file import Cluster
 from paxos.runtime.log_client import DEFAULT_TIMEOUT, LogClient
@@ -61,7 +64,7 @@ class _ReplacedError(FaultError):
 @compatible
 async def create_backup(
     cluster: Cluster,
-    file: Path,
+    file: File,
     *,
     node_id: str | None = None,
     tls: ssl.SSLContext | None = None,
@@ -71,7 +74,8 @@ async def create_backup(
 
     It holds the effects of all commands that were acknowledged before this call. The state comes
     from `node_id`, or else from any node. That node takes a snapshot, which may last `timeout`
-    seconds. Raises the errors of `LogClient` and `write_stream`.
+    seconds. `file` is a path or an open binary stream. Raises the errors of `LogClient` and
+    `write_stream`.
     """
     if not cluster.is_log:
         raise MisuseError("this cluster makes one decision: only a log has backups")
@@ -95,7 +99,7 @@ async def create_backup(
 
 
 async def _fetch(
-    client: LogClient, cluster: Cluster, file: Path, below: int, timeout: float
+    client: LogClient, cluster: Cluster, file: File, below: int, timeout: float
 ) -> LogBackup:
     """Have a node send its snapshot, and write it as it comes."""
     reader = secrets.randbits(62)
@@ -115,8 +119,12 @@ async def _fetch(
         stream = without_sessions(_chunks(client, first, reader, below))
         try:
             return await asyncio.to_thread(write_stream, file, about, stream)
-        except _ReplacedError:  # the connection was lost, or too slow: begin again
-            continue
+        except _ReplacedError as error:  # the connection was lost, or too slow: start again
+            if regular_path(file) is None:
+                raise BackupError(
+                    "the node replaced its snapshot meanwhile, so the output is incomplete. Back "
+                    "up again; if the reader of the pipe is slow, write a file instead"
+                ) from error
 
 
 def _chunks(client: LogClient, first: SnapshotPart, reader: int, below: int) -> Iterator[bytes]:
@@ -157,12 +165,12 @@ def machine_in(data_dir: Path) -> str:
 
 @compatible
 def create_backup_from_dir(
-    data_dir: Path, file: Path, make: Make[M], *, sessions: SessionLimits = DEFAULT_LIMITS
+    data_dir: Path | str, file: File, make: Make[M], *, sessions: SessionLimits = DEFAULT_LIMITS
 ) -> LogBackup:
     """Write a backup of what is in a node's folder, whether the node runs or not. Blocks.
 
     `make` makes the state machine, as for `serve_log`. The folder stays as it is: a copy beside
-    `file` is read, and then removed.
+    `file` is read, and then removed. For a stream, the copy is in the temporary directory.
 
     The last entries for which the node has voted are included, though nobody may know whether they
     were decided. Without them, acknowledged commands could be lost. `undecided` counts them.
@@ -170,7 +178,7 @@ def create_backup_from_dir(
 
     Raises the errors of `open_log_store`, `Replica.apply` and `write_stream`.
     """
-    with _copied(data_dir, file.parent) as store:
+    with _copied(Path(data_dir), regular_path(file)) as store:
         replica = Replica(make, limits=_limits_of(store) or sessions, window=store.window)
         machine = name_of(replica.machine)
         if store.machine not in {machine, ""}:
@@ -204,24 +212,31 @@ def _apply_votes(replica: Replica[M], state: LogState[bytes]) -> int:
 
 
 @contextmanager
-def _copied(data_dir: Path, beside: Path) -> Generator[LogStore]:
+def _copied(data_dir: Path, beside: Path | None) -> Generator[LogStore]:
     """Open a copy of a node's folder.
 
     If its node runs, it may replace its snapshot while the copy is made. Then another copy is made.
     """
-    from tempfile import TemporaryDirectory  # noqa: PLC0415 - it is slow to import
+    from tempfile import gettempdir  # noqa: PLC0415 - it is slow to import
 
     if not (data_dir / STATE_FILE).is_file():
         raise MisuseError(f"{data_dir} is not the folder of a node: name one")
     for attempt in range(1, MAX_COPIES + 1):
-        with TemporaryDirectory(dir=beside, prefix=f"{data_dir.name}.", suffix=".copy") as place:
+        with ExitStack() as stack:
             try:
-                _copy(data_dir, Path(place))
+                parent = Path(gettempdir()) if beside is None else beside.parent
+                place = stack.enter_context(scratch_dir(parent))
+            except OSError as error:
+                raise BackupError(
+                    f"cannot copy {data_dir} beside {beside or 'TMPDIR'}: {error.strerror}"
+                ) from error
+            try:
+                _copy(data_dir, place)
                 store = open_log_store(place)
             except (StorageError, FileNotFoundError) as error:
                 if attempt < MAX_COPIES and isinstance(error, (CorruptError, FileNotFoundError)):
                     continue
-                reason = str(error).replace(place, str(data_dir))
+                reason = str(error).replace(str(place), str(data_dir))
                 raise BackupError(f"nothing was written, because {reason}") from error
             with store:
                 yield store

@@ -9,19 +9,18 @@
 | the BLAKE2b digest of the first part and the last two | 32 |
 
 A backup is written under another name, and read again, before it gets its own. So a file with that
-name is whole.
+name is whole. Both writing and reading take one pass, so a backup can go through a pipe.
 """
 
 from __future__ import annotations
 
 import os
 import struct
-from collections.abc import Iterable, Iterator
-from contextlib import suppress
+from collections.abc import Generator, Iterable, Iterator
+from contextlib import contextmanager, suppress
 from hashlib import blake2b
 from pathlib import Path
-from secrets import token_hex
-from typing import IO, Final
+from typing import IO, Final, TypeAlias
 
 import msgspec
 from msgspec.structs import replace
@@ -29,6 +28,7 @@ from msgspec.structs import replace
 from paxos.codec.decision import UNREADABLE, Name, Number
 from paxos.errors import FaultError, MisuseError
 from paxos.immutable import Immutable
+from paxos.runtime._backup.scratch import scratch_dir
 from paxos.state_machine.sessions import SessionLimits
 from paxos.state_machine.snapshots import (
     CHUNK_BYTES,
@@ -36,7 +36,6 @@ from paxos.state_machine.snapshots import (
     Digest,
     PartKind,
     chunks_of,
-    digest_of,
 )
 
 FORMAT_VERSION: Final = 1
@@ -48,6 +47,9 @@ _PART: Final = struct.Struct(">BI")
 
 _MAX_END_BYTES: Final = 1 << 16
 """The most that may follow the state."""
+
+File: TypeAlias = Path | str | IO[bytes]
+"""The path of a backup, or an open binary stream."""
 
 
 class BackupError(FaultError):
@@ -126,42 +128,89 @@ def without_sessions(snapshot: Iterable[bytes]) -> Iterator[bytes]:
             del begun[: _PART.size + length]
 
 
-def write_backup(path: Path, about: LogBackup, state: Iterable[bytes]) -> LogBackup:
+def regular_path(file: File) -> Path | None:
+    """Return the path of a file, or None for a stream, a pipe or a device."""
+    if not isinstance(file, str | os.PathLike):
+        return None
+    path = Path(file)
+    with suppress(OSError):  # opening it reports the error
+        if path.is_fifo() or path.is_char_device():
+            return None
+    return path
+
+
+def write_backup(target: File, about: LogBackup, state: Iterable[bytes]) -> LogBackup:
     """Write a backup with the chunks that a machine's `snapshot` yields: see `write_stream`."""
-    return write_stream(path, about, chunks_of((PartKind.MACHINE, part) for part in state))
+    return write_stream(target, about, chunks_of((PartKind.MACHINE, part) for part in state))
 
 
-def write_stream(path: Path, about: LogBackup, stream: Iterable[bytes]) -> LogBackup:
-    """Write a backup, read it again, and give it its name. Returns it with its size and digest.
+def write_stream(target: File, about: LogBackup, stream: Iterable[bytes]) -> LogBackup:
+    """Write a backup, and return its description with its size and digest.
 
-    `stream` is a snapshot without sessions. It is written as it comes. Raises `MisuseError` if
-    `path` holds anything but an earlier backup, `BackupError` if the disk fails.
+    `stream` is a snapshot without sessions. It is written as it comes. A regular file is read
+    again before it gets its name. Raises `MisuseError` if the target is a terminal, or holds
+    anything but an earlier backup; `BackupError` if the disk fails; and the errors of a stream.
     """
-    _require_free(path)
-    unfinished = path.with_name(f"{path.name}.{token_hex(4)}.partial")
+    if not isinstance(target, str | os.PathLike):
+        return _write(target, about, stream)
     try:
+        if (path := regular_path(target)) is not None:
+            return _replace(path, about, stream)
+        with Path(target).open("wb") as pipe:
+            return _write(pipe, about, stream)
+    except OSError as error:
+        raise BackupError(f"cannot write {target}: {error.strerror}") from error
+
+
+def _replace(path: Path, about: LogBackup, stream: Iterable[bytes]) -> LogBackup:
+    _require_free(path)
+    real = Path(os.path.realpath(path))  # keep a symlink, and replace the file behind it
+    with scratch_dir(real.parent) as scratch:
+        unfinished = scratch / real.name
         with open(unfinished, "xb", opener=_for_owner_only) as file:
             written = _write(file, about, stream)
-            file.flush()
             os.fsync(file.fileno())
         if read_backup(unfinished) != written:
             raise BackupError(f"{path} reads otherwise than it was written: check the disk")
-        unfinished.replace(path)
-        sync_folder(path.parent)
-    except OSError as error:
-        raise BackupError(f"cannot write {path}: {error.strerror}") from error
-    finally:
-        unfinished.unlink(missing_ok=True)
+        unfinished.replace(real)
+    sync_folder(real.parent)
     return written
 
 
-def read_backup(path: Path) -> LogBackup:
-    """Read a whole backup, and check it. Raises `BackupError` if it is damaged or no backup."""
+def read_backup(path: File, *, copy_to: IO[bytes] | None = None) -> LogBackup:
+    """Read a whole backup, and check it.
+
+    Args:
+        path: A file, a pipe, or an open binary stream.
+        copy_to: A stream that receives all bytes that are read.
+
+    Raises:
+        BackupError: It is damaged, unreadable, or not a backup.
+    """
+    if not isinstance(path, str | os.PathLike):
+        return _read(getattr(path, "name", "the stream"), path, copy_to)
     try:
-        with path.open("rb") as file:
-            return _read(path, file)
+        with Path(path).open("rb") as file:
+            return _read(path, file, copy_to)
     except OSError as error:
-        raise BackupError(f"cannot read {path}: {error.strerror}") from error
+        verb = "read" if copy_to is None else "copy"
+        raise BackupError(f"cannot {verb} {path}: {error.strerror}") from error
+
+
+@contextmanager
+def on_disk(file: File, near: Path) -> Generator[Path]:
+    """Yield the path of a backup. A stream is first saved on the disk that holds `near`."""
+    if (path := regular_path(file)) is not None:
+        yield path
+        return
+    try:
+        parent = next(place for place in (near, *near.absolute().parents) if place.is_dir())
+        with scratch_dir(parent) as scratch:
+            with (scratch / "backup").open("xb") as copy:
+                read_backup(file, copy_to=copy)
+            yield scratch / "backup"
+    except OSError as error:
+        raise BackupError(f"cannot copy the backup to {near}: {error.strerror}") from error
 
 
 def is_backup(path: Path) -> bool:
@@ -176,23 +225,32 @@ def _for_owner_only(path: str, flags: int) -> int:
 
 
 def _write(file: IO[bytes], about: LogBackup, stream: Iterable[bytes]) -> LogBackup:
+    if file.isatty():
+        raise MisuseError("a backup cannot go to a terminal: name a file, or use a pipe")
     digest = Digest()
-    file.write(_HEAD)
+    _write_all(file, _HEAD)
     for chunk in stream:
         digest.add(chunk)
-        file.write(chunk)
+        _write_all(file, chunk)
     written = replace(about, size=digest.size, digest=digest.value())
     data = msgspec.msgpack.encode(written)
     end = data + _LENGTH.pack(len(data))
-    file.write(end + _seal(end))
+    _write_all(file, end + _seal(end))
+    file.flush()
     return written
+
+
+def _write_all(file: IO[bytes], data: bytes) -> None:
+    """Write all of it. An unbuffered stream, such as stdout under `python -u`, may take a part."""
+    while data:
+        data = data[file.write(data) :]
 
 
 def _seal(end: bytes) -> bytes:
     return blake2b(_HEAD + end, digest_size=DIGEST_BYTES).digest()
 
 
-def _read(path: Path, file: IO[bytes]) -> LogBackup:
+def _read(path: object, file: IO[bytes], copy: IO[bytes] | None) -> LogBackup:
     head = file.read(len(_HEAD))
     if not head.startswith(_MAGIC):
         raise BackupError(f"{path} is no backup: name a file that `paxos backup` has written")
@@ -202,9 +260,15 @@ def _read(path: Path, file: IO[bytes]) -> LogBackup:
             f"{path} is a backup of format {version}, and this library reads {FORMAT_VERSION}: "
             "install the version of the library that wrote it, or a newer one"
         )
-    size = file.seek(0, os.SEEK_END)
-    file.seek(max(size - _MAX_END_BYTES, len(_HEAD)))
-    end = file.read()
+    if copy is not None:
+        copy.write(head)
+    digest, end = Digest(), b""
+    while piece := file.read(_MAX_END_BYTES):
+        if copy is not None:
+            copy.write(piece)
+        end += piece
+        digest.add(end[:-_MAX_END_BYTES])
+        end = end[-_MAX_END_BYTES:]
     end, seal = end[:-DIGEST_BYTES], end[-DIGEST_BYTES:]
     length = int.from_bytes(end[-_LENGTH.size :], "big") + _LENGTH.size
     if _seal(end[-length:]) != seal:
@@ -213,8 +277,8 @@ def _read(path: Path, file: IO[bytes]) -> LogBackup:
         about = msgspec.msgpack.decode(end[-length : -_LENGTH.size], type=LogBackup)
     except UNREADABLE as error:
         raise BackupError(f"{path} does not fit the format: {error}") from error
-    is_whole = size == len(_HEAD) + about.size + length + DIGEST_BYTES
-    if not is_whole or digest_of(BackupChunks(path, about.size)).value() != about.digest:
+    digest.add(end[:-length])
+    if (digest.size, digest.value()) != (about.size, about.digest):
         raise BackupError(
             f"{path} is damaged: its state is not the described one. Use another backup"
         )

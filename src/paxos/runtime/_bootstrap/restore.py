@@ -12,7 +12,7 @@ from typing import Final
 from paxos._compat import compatible
 from paxos.durable.disk import Directory, real_disk
 from paxos.errors import MisuseError
-from paxos.runtime._backup.format import LogBackup, read_backup
+from paxos.runtime._backup.format import File, LogBackup, on_disk, read_backup
 from paxos.runtime._bootstrap.first_start import FOUNDING, forget_unjoined, is_unused, prepare
 from paxos.runtime._bootstrap.from_backup import BACKUP
 from paxos.runtime.cluster_file import Cluster
@@ -28,22 +28,30 @@ UNFINISHED_COPY: Final = "backup.new"
 
 @compatible
 def restore(
-    file: Path,
+    file: File,
     cluster: Cluster,
     node_id: str,
-    data_dir: Path,
+    data_dir: Path | str,
     *,
     clock: Callable[[], float] = time.time,
 ) -> LogBackup:
     """Prepare the folder of a founder for a new log that begins with this backup. Blocks.
 
     Do so for each founder, with copies of one file. The log begins when all have started: they
-    first agree that they have the same backup, and on the first slot.
+    first agree that they have the same backup, and on the first slot. `file` is a path or an open
+    binary stream.
 
     Raises `BackupError` if the backup is damaged. Raises `MisuseError` if the folder is in use, if
     the cluster has the name of the lost one, and if this node is not a founder. Raises
     `StorageError` if the disk fails.
     """
+    with on_disk(file, near=Path(data_dir)) as path:
+        return _restore(path, cluster, node_id, Path(data_dir), clock)
+
+
+def _restore(
+    file: Path, cluster: Cluster, node_id: str, data_dir: Path, clock: Callable[[], float]
+) -> LogBackup:
     about = read_backup(file)
     _require_new_log(about, cluster, node_id)
     forget_unjoined(data_dir)

@@ -25,7 +25,7 @@ from paxos.store import LogStore, create_log_store, open_log_store
 def create_store(
     cluster: Cluster,
     node_id: str,
-    data_dir: Path,
+    data_dir: Path | str,
     *,
     draw: Callable[[], str] = lambda: secrets.token_hex(8),
     draw_secret: Callable[[], bytes] = lambda: secrets.token_bytes(SECRET_BYTES),
@@ -38,6 +38,7 @@ def create_store(
     a secret for the folder of a log. `disk` holds the folder, if it is not on this computer's disk.
     Raises the errors of `durable.init`.
     """
+    data_dir = Path(data_dir)
     if cluster.is_log:
         return _create_log_store(cluster, node_id, data_dir, draw(), draw_secret(), disk)
     owner = durable.Owner(cluster.name, cluster.require(node_id), draw())
@@ -78,7 +79,7 @@ class Inspection:
 
 
 @compatible
-def inspect_store(data_dir: Path) -> Inspection:
+def inspect_store(data_dir: Path | str) -> Inspection:
     """Inspect a node's folder without changing a byte of it.
 
     While its node runs, the folder may change during the inspection; `report.locked` tells.

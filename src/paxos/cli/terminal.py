@@ -1,0 +1,23 @@
+"""Escapes control characters, so that text from users and peers cannot steer a terminal."""
+
+from __future__ import annotations
+
+import logging
+import re
+from typing import Final
+
+CONTROL: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
+"""Control characters, line separators, and characters that reverse the direction of text."""
+
+
+def printable(text: str, keep: str = "\n\t") -> str:
+    """Replace each control character that is not in `keep` with its Python escape sequence."""
+    return CONTROL.sub(lambda found: found[0] if found[0] in keep else ascii(found[0])[1:-1], text)
+
+
+class PrintableFormatter(logging.Formatter):
+    """Formats log records without control characters."""
+
+    def format(self, record: logging.LogRecord) -> str:
+        """See `logging.Formatter`."""
+        return printable(super().format(record))

@@ -1,0 +1,49 @@
+"""Temporary directories that a killed backup or restore does not leave behind for good."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Generator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from secrets import token_hex
+from typing import IO, Final
+
+PREFIX: Final = ".paxos-partial-"
+
+
+@contextmanager
+def scratch_dir(parent: Path) -> Generator[Path]:
+    """Yield a private directory in `parent`, after removing those of killed processes.
+
+    Each directory has a lock file, which its owner holds. An empty one is not locked yet.
+    """
+    for stale in parent.glob(f"{PREFIX}*.lock"):
+        with suppress(OSError), stale.open("r+b") as file:
+            if stale.stat().st_size and _try_lock(file):
+                _remove(stale)
+    lock_file = parent / f"{PREFIX}{token_hex(8)}.lock"
+    with lock_file.open("xb", buffering=0) as file:
+        try:
+            _try_lock(file)
+            file.write(b"\n")
+            lock_file.with_suffix("").mkdir(0o700)
+            yield lock_file.with_suffix("")
+        finally:
+            file.close()  # Windows cannot remove an open file
+            _remove(lock_file)
+
+
+def _try_lock(file: IO[bytes]) -> bool:
+    try:
+        import fcntl  # noqa: PLC0415 - Windows has none
+
+        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except (ImportError, OSError):
+        return False
+    return True
+
+
+def _remove(lock_file: Path) -> None:
+    shutil.rmtree(lock_file.with_suffix(""), ignore_errors=True)
+    lock_file.unlink(missing_ok=True)
