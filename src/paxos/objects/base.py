@@ -28,7 +28,6 @@ MAX_TRIES: Final = 10
 Entries: TypeAlias = dict[bytes, bytes]
 
 R = TypeVar("R")
-V = TypeVar("V")
 
 log = logging.getLogger("paxos.objects")
 
@@ -101,13 +100,29 @@ class Shared:
                 locks.remember(kept)
         return answer
 
-    async def _read_removed(self, coder: Coder[V], data: bytes, back: Call[Any]) -> V:
-        """Decode what was just removed. If this program cannot read it, first put it back."""
+    async def _place(self, key: object, *, to_store: bool = False, stale: bool = False) -> bytes:
+        """Return the bytes under which a key is stored. Equal keys share them.
+
+        Releases before 0.4.0 stored a key as it was given. Such an entry stays where it is.
+        """
+        given = self._coders[0].encode(key, to_store=to_store)
+        place = self._coders[0].canonical(given)
+        if given != place and await self._get(given, stale=stale) is not None:
+            return given
+        return place
+
+    async def _get(self, place: bytes, *, stale: bool = False) -> bytes | None:
+        return await self._cluster.read(Objects.get.call(self.name, self.kind, place), stale=stale)
+
+    def _fits(self, call: Call[Any], holding: HeldLock | None = None) -> bool:
+        """Whether this command is within the cluster's size limit."""
+        if isinstance(holding, HeldLock):
+            call = Objects.guarded.call(holding.lock, holding.fencing_token, call.payload)
         try:
-            return coder.decode(data)
+            self._cluster.marked(call)
         except MisuseError:
-            await self._cluster.change(back)
-            raise
+            return False
+        return True
 
     async def _read(self, *, stale: bool = False) -> tuple[int, Entries]:
         """Return all entries as they were after one change, and the number of that change."""

@@ -11,6 +11,8 @@ A write with `holding` is refused unless this program still holds that lock.
 
 from __future__ import annotations
 
+import asyncio
+import logging
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass
@@ -19,11 +21,13 @@ from typing import ClassVar, Final, Generic, TypeVar, overload
 
 from paxos._compat import compatible
 from paxos.errors import MisuseError
+from paxos.heartbeat import NEVER
 from paxos.objects.base import Shared
 from paxos.objects.contexts import Repeatable
+from paxos.objects.equality import are_equal
 from paxos.objects.lock_handle import HeldLock
-from paxos.objects.machine import LARGEST, ONLY, Objects
-from paxos.objects.serializers import Coder
+from paxos.objects.machine import LARGEST, ONLY, Objects, digest_of
+from paxos.objects.serializers import Coder, check_seconds
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -31,6 +35,11 @@ D = TypeVar("D")
 
 THERE: Final = b""
 """The value of each item of a set."""
+
+UNREADABLE_DELAY: Final = 1.0
+"""Seconds that `take` waits after it could decode none of the items in a queue."""
+
+log = logging.getLogger("paxos.objects")
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,8 +62,7 @@ class Dict(Shared, Generic[K, V]):
     async def get(self, key: K, default: D, *, stale: bool = False) -> V | D: ...
     async def get(self, key: K, default: D | None = None, *, stale: bool = False) -> V | D | None:
         """Return the value of a key, or the default."""
-        call = Objects.get.call(self.name, self.kind, self._key.encode(key))
-        found = await self._cluster.read(call, stale=stale)
+        found = await self._get(await self._place(key, stale=stale), stale=stale)
         return default if found is None else self._value.decode(found)
 
     async def set(
@@ -64,7 +72,7 @@ class Dict(Shared, Generic[K, V]):
 
         That takes some seconds if the program dies. If it was only cut off, it sets the key again.
         """
-        place, data = self._key.encode(key), self._value.encode(value)
+        data, place = self._value.encode(value), await self._place(key, to_store=True)
         if not ephemeral:
             call = Objects.put.call(self.name, self.kind, place, data)
             await self._change_own(call, holding, place)
@@ -82,9 +90,30 @@ class Dict(Shared, Generic[K, V]):
 
         None stands for no value.
         """
-        place = self._key.encode(key)
-        before, after = (None if each is None else self._value.encode(each) for each in (old, new))
+        before = None if old is None else self._value.encode(old, to_store=False)
+        after = None if new is None else self._value.encode(new)
+        place = await self._place(key, to_store=new is not None)
+        while not await self._replace(place, before, after, holding):
+            if before is None or self._value.is_exact:
+                return False
+            found = await self._get(place)  # an equal value may have other bytes
+            if found is None or found == before or not self._equals(found, old):
+                return False
+            before = found
+        return True
+
+    def _equals(self, data: bytes, value: V | None) -> bool:
+        try:
+            return are_equal(self._value.decode(data), value)
+        except MisuseError:
+            return False
+
+    async def _replace(
+        self, place: bytes, before: bytes | None, after: bytes | None, holding: HeldLock | None
+    ) -> bool:
         call = Objects.replace.call(self.name, self.kind, place, before, after)
+        if before is not None and not self._fits(call, holding):  # older nodes lack `swap`
+            call = Objects.swap.call(self.name, self.kind, place, digest_of(before), after)
         if before == after:
             return await self._cluster.change(call, holding)
         return await self._change_own(call, holding, place, removes=after is None)
@@ -99,13 +128,20 @@ class Dict(Shared, Generic[K, V]):
         self, key: K, default: D | None = None, *, holding: HeldLock | None = None
     ) -> V | D | None:
         """Remove a key, and return its value, or the default."""
-        place = self._key.encode(key)
+        place = await self._place(key)
         call = Objects.remove.call(self.name, self.kind, place)
         found = await self._change_own(call, holding, place, removes=True)
         if found is None:
             return default
-        back = Objects.replace.call(self.name, self.kind, place, None, found)
-        return await self._read_removed(self._value, found, back)
+        try:
+            return self._value.decode(found)
+        except MisuseError:  # put it back
+            back = Objects.replace.call(self.name, self.kind, place, None, found)
+            shorter = Objects.put.call(self.name, self.kind, place, found)
+            await (
+                self._cluster.change(back) if self._fits(back) else self._cluster.change(shorter)
+            )
+            raise
 
     async def copy(self, *, stale: bool = False) -> dict[K, V]:
         """Return everything in it, as it was at one moment."""
@@ -142,19 +178,18 @@ class Set(Shared, Generic[V]):
 
     async def add(self, item: V, *, holding: HeldLock | None = None) -> bool:
         """Add an item, and return whether it is new."""
-        key = self._item.encode(item)
+        key = await self._place(item, to_store=True)
         call = Objects.replace.call(self.name, self.kind, key, None, THERE)
         return await self._cluster.change(call, holding)
 
     async def discard(self, item: V, *, holding: HeldLock | None = None) -> bool:
         """Remove an item, and return whether it was there."""
-        call = Objects.remove.call(self.name, self.kind, self._item.encode(item))
+        call = Objects.remove.call(self.name, self.kind, await self._place(item))
         return await self._cluster.change(call, holding) is not None
 
     async def contains(self, item: V, *, stale: bool = False) -> bool:
         """Return whether it has this item."""
-        call = Objects.get.call(self.name, self.kind, self._item.encode(item))
-        return await self._cluster.read(call, stale=stale) is not None
+        return await self._get(await self._place(item, stale=stale), stale=stale) is not None
 
     async def copy(self, *, stale: bool = False) -> set[V]:
         """Return everything in it, as it was at one moment."""
@@ -188,8 +223,7 @@ class Counter(Shared):
 
     async def get(self, *, stale: bool = False) -> int:
         """Return the number."""
-        call = Objects.get.call(self.name, self.kind, ONLY)
-        found = await self._cluster.read(call, stale=stale)
+        found = await self._get(ONLY, stale=stale)
         return 0 if found is None else self._number.decode(found)
 
     async def watch(self) -> AsyncGenerator[int]:
@@ -217,8 +251,11 @@ class Queue(Shared, Generic[V]):
         found = await self._cluster.change(Objects.pop_first.call(self.name, self.kind), holding)
         if found is None:
             return None
-        back = Objects.append.call(self.name, self.kind, found)
-        return await self._read_removed(self._item, found, back)
+        try:
+            return self._item.decode(found)
+        except MisuseError as error:
+            await self._requeue(found, error)
+            raise
 
     def take(self, *, timeout: float | None = None) -> AbstractAsyncContextManager[V]:
         """Wait for the first item, and work on it in a block.
@@ -226,13 +263,39 @@ class Queue(Shared, Generic[V]):
         When the block ends well, the item is gone. If the block fails, or this program dies, the
         item returns, and somebody else gets it. Raises `TimeoutError` if none comes in time, and
         `LockLostError` if the item was lost meanwhile.
+
+        An item that this program cannot decode is logged, and moves to the end of the queue.
         """
         return Repeatable(partial(self._take, timeout), "queue.take(...) as item")
 
     @asynccontextmanager
     async def _take(self, timeout: float | None) -> AsyncGenerator[V]:
-        async with self._cluster.locks.take(self.name, self.kind, timeout) as item:
-            yield self._item.decode(item)
+        check_seconds(timeout)
+        now = asyncio.get_running_loop().time
+        deadline = NEVER if timeout is None else now() + timeout
+        skipped, is_first_pass = 0, True
+        while True:
+            async with self._cluster.locks.take(self.name, self.kind, timeout) as data:
+                try:
+                    item = self._item.decode(data)
+                except MisuseError as error:
+                    await self._requeue(data, error if is_first_pass else None)
+                else:
+                    yield item
+                    return
+            skipped += 1
+            if skipped >= await self.size():
+                if now() >= deadline:
+                    raise TimeoutError(f"the queue {self.name!r} has no item that can be decoded")
+                skipped, is_first_pass = 0, False
+                await asyncio.sleep(min(UNREADABLE_DELAY, deadline - now()))
+            timeout = None if timeout is None else max(0.0, deadline - now())
+
+    async def _requeue(self, data: bytes, error: MisuseError | None) -> None:
+        """Append an item that this program cannot decode. Log it, if the error is given."""
+        if error is not None:
+            log.warning("%r: moving the item %.200r to the end: %s", self, data, error)
+        await self._cluster.change(Objects.append.call(self.name, self.kind, data))
 
     async def copy(self, *, stale: bool = False) -> list[V]:
         """Return all items that nobody has taken, as they were at one moment."""

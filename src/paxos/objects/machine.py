@@ -5,6 +5,7 @@ its program declares. So two programs that disagree get an error instead of each
 """
 
 from collections.abc import Iterable  # no future annotations: their texts take longer to read
+from hashlib import blake2b
 from itertools import islice
 from typing import ClassVar, Final, TypeVar
 
@@ -48,10 +49,10 @@ class Objects(TypedStateMachine):
     The log has a time of its own, which only `tick` moves on. So all nodes end a lease at the same
     place in the log.
 
-    Commands with `since=2` need all nodes to know them. The first use activates them.
+    Commands with `since` need all nodes to know that version. The first use activates it.
     """
 
-    version: ClassVar[int] = 2
+    version: ClassVar[int] = 3
 
     objects: dict[str, Stored]
     changes: dict[int, RawChange]
@@ -89,6 +90,14 @@ class Objects(TypedStateMachine):
         if new != old:
             self._set(self._made(name, kind), name, key, new)
         return True
+
+    @command(since=3)
+    def swap(self, name: str, kind: str, key: bytes, old: bytes, new: bytes | None) -> bool:
+        """Like `replace`, but `old` is the `digest_of` the old value."""
+        value = self.get(name, kind, key)
+        if value is None or digest_of(value) != old:
+            return False
+        return self.replace(name, kind, key, value, new)
 
     @command
     def remove(self, name: str, kind: str, key: bytes) -> bytes | None:
@@ -502,6 +511,11 @@ class Objects(TypedStateMachine):
 def line_of(queue: str) -> str:
     """Return under which name programs stand in line for the items of a queue."""
     return QUEUE + queue
+
+
+def digest_of(value: bytes) -> bytes:
+    """Return the hash that stands for a value in a comparison."""
+    return blake2b(value, digest_size=16).digest()
 
 
 def _place(number: int) -> bytes:

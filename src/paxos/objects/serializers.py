@@ -2,45 +2,85 @@
 
 from __future__ import annotations
 
-from dataclasses import fields, is_dataclass
-from typing import Any, Generic, TypeVar
+from collections.abc import Callable
+from contextlib import suppress
+from copy import copy
+from functools import cached_property
+from typing import Any, Final, Generic, TypeVar
 
 import msgspec
 from msgspec import inspect
 
 from paxos.codec.decision import UNREADABLE
 from paxos.errors import MisuseError
+from paxos.objects.equality import are_equal, canonical, fields_of, is_preserved
+from paxos.state_machine.errors import shown
 
 T = TypeVar("T")
+
+_SETS: Final = (inspect.SetType, inspect.FrozenSetType)
+_EXACT: Final = (
+    *(inspect.StrType, inspect.BytesType, inspect.IntType, inspect.NoneType, inspect.UUIDType),
+    *(inspect.UnionType, inspect.ListType, inspect.TupleType, inspect.VarTupleType),
+)
+"""Types whose equal values always have equal bytes."""
 
 _encode_in_order = msgspec.msgpack.Encoder(order="deterministic").encode
 _encode_as_is = msgspec.msgpack.Encoder().encode
 
 
 class Coder(Generic[T]):
-    """Encodes values of one type. Equal values give equal bytes."""
+    """Encodes and decodes values of one type."""
 
     def __init__(self, annotation: Any) -> None:
         """Read the type. Raises `MisuseError` if msgspec cannot encode it."""
         try:
-            self.kind = _text(inspect.type_info(annotation))
+            found = inspect.type_info(annotation)
+            self.kind = _text(found)
             self._decoder = msgspec.msgpack.Decoder[T](annotation)
-        except (TypeError, ValueError) as error:
-            raise MisuseError(f"objects cannot hold {annotation!r}: {error}") from error
+        except (TypeError, ValueError, RecursionError) as error:
+            raise MisuseError(f"objects cannot hold {shown(annotation)}: {error}") from error
+        self._types = _types_in(found)
+        self.is_exact = all(isinstance(inner, _EXACT) for inner in self._types)
+        """Whether equal values always have equal bytes."""
 
-    def encode(self, value: T) -> bytes:
-        """Encode a value. Raises `MisuseError` if it has another type."""
+    def encode(self, value: T, *, to_store: bool = True) -> bytes:
+        """Encode a value.
+
+        Raises:
+            MisuseError: It has another type, or it is `to_store` and would not come back whole.
+        """
         try:
-            as_declared = self._decoder.decode(_encode(value))  # 1 may become 1.0
-            return _encode(as_declared)
-        except (TypeError, ValueError, OverflowError, *UNREADABLE) as error:
-            raise MisuseError(f"this is no {self.kind}: {value!r:.100} ({error})") from error
+            decoded = self._decoder.decode(_encode(value))  # 1 may become 1.0
+            if not to_store or is_preserved(value, decoded, converts=self._converts):
+                return _encode(decoded)
+        except RecursionError:
+            raise MisuseError(
+                f"this {self.kind} is nested too deeply, or contains itself: flatten it"
+            ) from None
+        except (TypeError, AttributeError, OverflowError, *UNREADABLE) as error:
+            raise MisuseError(f"this is no {self.kind}: {shown(value)} ({error})") from error
+        raise MisuseError(
+            f"{shown(value)} would be read back as {shown(decoded)}, because the declared type is "
+            f"{self.kind}: convert the value first, or declare its exact type"
+        )
+
+    def canonical(self, data: bytes) -> bytes:
+        """Return the encoding that this encoded key shares with all equal keys."""
+        if self.is_exact:
+            return data
+        with suppress(TypeError, OverflowError, *UNREADABLE):  # then it has no other form
+            key = self._decoder.decode(data)
+            same = self._lenient.decode(_encode_as_is(_in_order(key, canonical)))
+            if are_equal(same, key):
+                return _encode_as_is(_in_order(same)) if self._nests_sets else _encode(same)
+        return data
 
     def decode(self, data: bytes) -> T:
         """Decode a value. Raises `MisuseError` if it was written with another type of that name."""
         try:
             value: T = self._decoder.decode(data)
-        except UNREADABLE as error:
+        except Exception as error:  # a `__post_init__` may raise anything
             raise MisuseError(
                 f"another program has written a {self.kind} that does not fit this one's: {error}"
             ) from error
@@ -58,13 +98,29 @@ class Coder(Generic[T]):
             ) from error
         return key
 
+    @cached_property
+    def _converts(self) -> bool:
+        """Whether a change of type is one that the declaration asks for. `Any` asks for none."""
+        return not any(isinstance(inner, inspect.AnyType) for inner in self._types)
+
+    @cached_property
+    def _nests_sets(self) -> bool:
+        """Whether there are sets of sets. msgspec sorts them by `<`, which is no total order."""
+        items = [_types_in(inner.item_type) for inner in self._types if isinstance(inner, _SETS)]
+        return any(isinstance(inner, _SETS) for types in items for inner in types)
+
+    @cached_property
+    def _lenient(self) -> msgspec.msgpack.Decoder[T]:
+        """Also reads 1 as True, where the type has no integer."""
+        return msgspec.msgpack.Decoder[T](self._decoder.type, strict=False)
+
 
 def check_text(what: str, text: str) -> str:
     """Return this name or note. Raises `MisuseError` for what no text stands for."""
     try:
-        _TEXTS.encode(text)
+        _TEXTS.encode(text, to_store=False)
     except MisuseError:
-        raise MisuseError(f"{what} must be UTF-8 text, not {text!r:.100}") from None
+        raise MisuseError(f"{what} must be UTF-8 text, not {shown(text)}") from None
     return text
 
 
@@ -83,21 +139,37 @@ def _encode(value: Any) -> bytes:
         return _encode_as_is(_in_order(value))
 
 
-def _in_order(value: Any) -> Any:
-    """Sort all dicts and sets in a value by the bytes of their keys and items."""
+def _in_order(value: Any, scalar: Callable[[object], object] = lambda it: it) -> Any:
+    """Sort all dicts and sets in a value by the bytes of their keys and items, and map scalars."""
     known: object = value
     if isinstance(known, dict):
-        return {key: _in_order(value[key]) for key in sorted(value, key=_encode)}
+        return {key: _in_order(value[key], scalar) for key in sorted(value, key=_encode)}
     if isinstance(known, set | frozenset):
-        return sorted(map(_in_order, value), key=_encode_as_is)
+        return sorted((_in_order(item, scalar) for item in value), key=_encode_as_is)
     if isinstance(known, list | tuple):
-        return [*map(_in_order, value)]
-    if is_dataclass(known):
-        return {each.name: _in_order(getattr(value, each.name)) for each in fields(known)}
-    if isinstance(known, msgspec.Struct):
-        inside = {name: _in_order(getattr(value, name)) for name in known.__struct_fields__}
-        return msgspec.structs.replace(known, **inside)
-    return value
+        return [_in_order(item, scalar) for item in value]
+    fields = fields_of(value)
+    if fields is None:
+        return scalar(value)
+    inside = {name: _in_order(field, scalar) for name, field in fields.items()}
+    if not isinstance(known, msgspec.Struct):
+        return inside
+    ordered = copy(known)  # `replace` would show sorted lists to a `__post_init__` that wants sets
+    for name, field in inside.items():
+        msgspec.structs.force_setattr(ordered, name, field)
+    return ordered
+
+
+def _types_in(found: inspect.Type) -> list[inspect.Type]:
+    """Return this type and all types inside it. A type may contain itself."""
+    parts: list[Any] = [found]
+    seen = set[int]()
+    for part in parts:  # grows during the loop
+        known: object = part
+        if id(known) not in seen and isinstance(known, inspect.Type | inspect.Field | tuple):
+            seen.add(id(part))
+            parts += part if isinstance(known, tuple) else msgspec.structs.astuple(part)
+    return [part for part in parts if isinstance(part, inspect.Type)]
 
 
 def _text(found: Any) -> str:
