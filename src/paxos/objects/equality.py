@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import fields, is_dataclass
 from datetime import UTC, date, datetime, time
@@ -12,6 +13,7 @@ from typing import Any, Final
 from msgspec import Struct, msgpack
 
 _EXACT: Final = Context(prec=MAX_PREC, Emax=MAX_EMAX, Emin=MIN_EMIN)
+_as_set: Final[Callable[[Any], object]] = frozenset
 _SEQUENCES: Final[tuple[type, ...]] = (list, tuple)
 _COLLECTIONS: Final[tuple[type, ...]] = (*_SEQUENCES, set, frozenset)
 
@@ -40,7 +42,7 @@ def is_preserved(given: Any, decoded: Any, *, converts: bool) -> bool:
         return _starts_with(given, decoded, converts=converts)
     if isinstance(given, _COLLECTIONS) and isinstance(decoded, _COLLECTIONS):
         with suppress(TypeError):  # an item without a hash
-            if {*given} == {*decoded}:
+            if _as_set(given) == _as_set(decoded):
                 return True
         return _starts_with(_sorted(given), _sorted(decoded), converts=converts)
     if kind is datetime and isinstance(given, datetime):  # `==` fails in the hour that repeats
