@@ -322,7 +322,7 @@ async def test_who_waits_for_an_answer_while_its_session_ends_is_not_told_that_n
             await protocol.read_frame(reader, wire.GREETING_BYTES)
             while True:
                 call = wire.decode_call(await protocol.read_frame(reader, 1000))
-                if isinstance(call, calls.AskLogStatus):
+                if not isinstance(call, calls.Submit):
                     continue
                 outcome = outcomes.pop(0)
                 if outcome is None:

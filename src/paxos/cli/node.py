@@ -141,7 +141,9 @@ async def _serve_until_signal(
 
     async with AsyncExitStack() as stack:
         try:
-            serving = serve_log(cluster, data_dir, with_objects(KeyValues), node_id=node_id)
+            machine = with_objects(KeyValues)
+            machine.may_be_added = False  # the place stays free for a machine of the user's
+            serving = serve_log(cluster, data_dir, machine, node_id=node_id)
             log = await stack.enter_async_context(serving)
         except OtherMachineError as error:
             if error.found != Nothing.machine_name:

@@ -11,6 +11,7 @@ from itertools import combinations
 from typing import TypeAlias
 
 from paxos.cli.output import FAILED, OK, Answer, Output, json_value
+from paxos.engine.identity import NodeInfo
 from paxos.errors import FaultError, MisuseError, PaxosError
 from paxos.runtime import (
     Address,
@@ -66,19 +67,25 @@ def status(options: argparse.Namespace, out: Output) -> Answer:
     statuses = asyncio.run(asking)
     newest = newest_of(statuses)
     members = list(statuses) if newest is None else [member[0] for member in newest.members]
+    infos = asyncio.run(_infos(cluster, statuses))
     for node_id, status in statuses.items():
         if not isinstance(status, str):
-            out.print(f"{node_id}  {_line(status)}")
+            out.print(f"{node_id}  {_line(status)}{_info_text(infos.get(node_id))}")
         elif node_id in members:
             out.print(status)
         else:
             out.print(f"{node_id}  is not a member, and does not answer")
     differ = differing_copies(statuses) or asyncio.run(_different_states(cluster, statuses))
     problems = problems_in(statuses, members, differ)
-    described = {
+    if len({info.cluster_id for info in infos.values()} - {""}) > 1:
+        problems.append("the cluster IDs differ: stop the nodes that belong to another cluster")
+    described: dict[str, dict[str, object]] = {
         node_id: {"error": status} if isinstance(status, str) else status_as_json(status)
         for node_id, status in statuses.items()
     }
+    for node_id, info in infos.items():
+        described[node_id]["cluster_id"] = info.cluster_id or None
+        described[node_id]["library_version"] = info.library_version or None
     if problems:
         return FAILED, {"nodes": described, "error": "; ".join(problems)}
     return OK, {"nodes": described}
@@ -200,6 +207,28 @@ async def _different_states(cluster: Cluster, statuses: Mapping[str, Described])
     nodes = [each for each in cluster.addresses if isinstance(statuses.get(each), LogStatus)]
     digests = dict(zip(nodes, await asyncio.gather(*map(ask, nodes)), strict=True))
     return [" and ".join(pair) for pair in differing(digests)]
+
+
+async def _infos(cluster: Cluster, statuses: Mapping[str, Described]) -> dict[str, NodeInfo]:
+    """Ask the nodes of a log that have answered for their cluster ID and library version."""
+    joined = members_besides(cluster, {name: statuses.get(name, "") for name in cluster.addresses})
+
+    async def ask(node_id: str) -> NodeInfo:
+        known = cluster if node_id in cluster.addresses else joined
+        with suppress(PaxosError):
+            async with LogClient(known, node_id=node_id, pinned=True) as one:
+                return await one.node_info(timeout=CONNECT_TIMEOUT)
+        return NodeInfo()
+
+    nodes = [name for name, status in statuses.items() if isinstance(status, LogStatus)]
+    return dict(zip(nodes, await asyncio.gather(*map(ask, nodes)), strict=True))
+
+
+def _info_text(info: NodeInfo | None) -> str:
+    if info is None:
+        return ""
+    library, cluster_id = info.library_version or "unknown", info.cluster_id or "unknown"
+    return f", library: {library}, cluster ID: {cluster_id}"
 
 
 def _line(status: protocol.Status | LogStatus) -> str:

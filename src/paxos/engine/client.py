@@ -68,6 +68,9 @@ class Problem(enum.Enum):
     UNKNOWN = "unknown"
     """No node reported the outcome: it may have happened, or may still happen."""
 
+    OTHER_CLUSTER = "other cluster"
+    """The cluster was replaced by another one, and nothing was done."""
+
 
 @dataclass(eq=False)
 class PendingOperation:
@@ -182,6 +185,8 @@ class Caller:
         """Since when the node has owed an answer without sending anything."""
 
         self._ended: list[PendingOperation] = []
+        self._abandoned = ""
+        """Why no operation is sent any longer, or an empty string."""
 
     @property
     def deadline(self) -> float:
@@ -193,6 +198,9 @@ class Caller:
 
     def begin(self, operation: PendingOperation) -> None:
         """Begin an operation. It goes on until it has ended or is given up."""
+        if self._abandoned:
+            self._declined(operation, self._abandoned, Problem.OTHER_CLUSTER)
+            return
         if self._connect_at == NEVER:
             self._connect_at = -NEVER
         if operation.command is None:
@@ -228,6 +236,15 @@ class Caller:
         self._unreachable.pop(self.target, None)
         self._silent_since = NEVER
         self._ask_at = NEVER if self._pinned else -NEVER
+
+    def abandon(self, reason: str) -> None:
+        """Fail all operations from now on: a node of another cluster has ignored them."""
+        self._leave()
+        self._abandoned, self._connect_at = reason, NEVER
+        self._session = self._opening = None
+        waiting, self._waiting = self._waiting, []
+        for operation in [*self._operations.values(), *waiting]:
+            self._declined(operation, reason, Problem.OTHER_CLUSTER)
 
     def lost(self, now: float, reason: str = "") -> None:
         """Note that the connection has ended or failed, and the reason, if it is known."""
@@ -331,12 +348,14 @@ class Caller:
         operation.reply = reply
         self._end(operation)
 
-    def _declined(self, operation: PendingOperation, reason: str) -> None:
+    def _declined(
+        self, operation: PendingOperation, reason: str, problem: Problem = Problem.REFUSED
+    ) -> None:
         if operation.changes and operation.is_unclear:
             reason = f"an earlier attempt may have succeeded; the last one was refused: {reason}"
             operation.refused(reason, Problem.UNKNOWN)
         else:
-            operation.refused(reason, Problem.REFUSED)
+            operation.refused(reason, problem)
         self._end(operation)
         if operation is self._opening:  # commands that wait for this session end, too
             self._opening = None

@@ -27,9 +27,10 @@ from paxos.engine.events import (
     Stop,
     StoreView,
 )
+from paxos.engine.identity import KNOWS_ORIGINS, FirstEntry
 from paxos.engine.leader_transfer import LeaderTransfer
 from paxos.engine.long_poll import Query
-from paxos.engine.membership import MemberChanges
+from paxos.engine.membership import MemberChanges, why_not_activate
 from paxos.engine.readiness import not_ready_reason
 from paxos.engine.requests import Batcher, PendingRequests, read_numbers
 from paxos.engine.rollback_detection import OlderCopyError, PeerDisks
@@ -70,13 +71,14 @@ from paxos.log.messages import AcceptedIn, Confirmed, LogMessage
 from paxos.log.slots import LogState
 from paxos.machine import Ready, Tick
 from paxos.messages import NO_PROPOSAL, Envelope, LeaderChanged, LeadershipLost, Stopped
-from paxos.state_machine._typed.schemas import knows, version_text
+from paxos.state_machine._typed.schemas import requested
 from paxos.state_machine.application import StateMachine
 from paxos.state_machine.replica import Replica
 from paxos.state_machine.sessions import (
     FROM_CLIENTS,
     REQUEST_OVERHEAD,
     ActivateVersion,
+    Origin,
     encode_request,
 )
 from paxos.state_machine.snapshots import CHUNK_BYTES
@@ -124,12 +126,14 @@ class LogService(Generic[M]):
         most_waiting: int = MAX_WAITING,
         piece_bytes: int = CHUNK_BYTES,
         disks: PeerDisks | None = None,
+        origin: Origin | None = None,
     ) -> None:
         """Take a machine and a replica that agree with the store.
 
         A command or query has at most `value_bytes`, and at most `most_waiting` of them wait at
         once. A snapshot is taken after every `snapshot_entries` entries, and sent in pieces of
-        `piece_bytes`. `draw` is a random number from 0 to 1, new for each start.
+        `piece_bytes`. `draw` is a random number from 0 to 1, new for each start. If this node
+        is the first leader of its cluster, it records the `origin`.
         """
         self._machine = machine
         self._store = store
@@ -157,6 +161,7 @@ class LogService(Generic[M]):
         """The nodes that are connected to this one, and the newest version that their code knows.
         """
 
+        self._first_entry = FirstEntry(origin, machine, self._connected)
         self._handing_over = LeaderTransfer(machine, self._connected)
         self.stats = Stats(machine.node.heartbeats.timing.window)
         self._disks = disks or PeerDisks()
@@ -287,6 +292,8 @@ class LogService(Generic[M]):
                 self._tick()
             case JobDone():
                 self._catching_up.job_done(input, self.node.log.chosen_below, now)
+            case PartReceived(sender, part) if part == KNOWS_ORIGINS:
+                self._first_entry.peers.add(sender)
             case PartReceived(sender, part):
                 self._catching_up.receive(sender, part, self.node.log.chosen_below, now)
             case PeerConnected() | PeerLost() | RefusedByNode():
@@ -302,6 +309,7 @@ class LogService(Generic[M]):
                 self._connected[node_id] = version
             case PeerLost(node_id):
                 self._connected.pop(node_id, None)
+                self._first_entry.peers.discard(node_id)
                 if node_id == self.node.heartbeats.follows(self._now).node_id:
                     self._leaderless_since = self._now
             case RefusedByNode(node_id, reason):
@@ -457,27 +465,12 @@ class LogService(Generic[M]):
 
     def _activate(self, client: Client, number: int, version: int) -> None:
         """Activate a version if all nodes know it, because a node with older code would stop."""
-        lacking = self._lacking(version)
-        if lacking:
-            reason = f"start code that knows version {version_text(version)} on all nodes first: "
-            self._reply(client, Declined(number, (reason + ", ".join(lacking))[:1000]))
+        own = self.replica.machine.version
+        version, known = requested(version, own), {**self._connected, self.node.node_id: own}
+        if reason := why_not_activate(version, self.node.log.voters, known):
+            self._reply(client, Declined(number, reason))
         else:
             self._put(client, number, encode_request(ActivateVersion(version, number)))
-
-    def _lacking(self, version: int) -> list[str]:
-        """Name the members that are not connected, and the nodes with code older than `version`.
-
-        Connected nodes that are not members count, too: they are about to join.
-        """
-        known: dict[str, int | None] = {**dict.fromkeys(self.node.log.voters), **self._connected}
-        known[self.node.node_id] = self.replica.machine.version
-        return [
-            f"{name} is not connected"
-            if its is None
-            else f"{name} knows version {version_text(its)}"
-            for name, its in sorted(known.items())
-            if its is None or not knows(its, version)
-        ]
 
     def _reply(self, client: Client, reply: LogReply) -> None:
         self._out.replies.append((client, reply))
@@ -493,7 +486,10 @@ class LogService(Generic[M]):
         machine, now, log = self._machine, self._now, self.node.log
         if machine.stopped is not None:
             return
-        if (self._proposing.waiting or self._reading.waiting) and not self._awaits_leader():
+        has_requests = self._proposing.waiting or self._reading.waiting
+        since = self._leaderless_since if has_requests else NEVER
+        is_held = self.replica.is_blank and self._first_entry.propose(self.replica, since, now)
+        if has_requests and not self._awaits_leader() and not is_held:
             is_under_way = log.leads and log.proposer.next_slot > log.chosen_below
             commands = self._proposing.next_batch(now, is_under_way=is_under_way)
             if commands:

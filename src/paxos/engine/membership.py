@@ -3,13 +3,29 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Container
+from collections.abc import Callable, Container, Iterable, Mapping
 
 from paxos.engine.events import Client, Outbox
 from paxos.engine.rpc import AskForMembers, Declined, Done, LogReply
 from paxos.errors import MisuseError
 from paxos.log.entries import Configuration, Member
 from paxos.log.events import ChangeMembers
+from paxos.state_machine._typed.versions import knows, version_text
+
+
+def why_not_activate(version: int, members: Iterable[str], connected: Mapping[str, int]) -> str:
+    """Name the members that are not connected and the nodes with older code, if there are any.
+
+    `connected` has the version of each node's code. Nodes that are about to join count, too.
+    """
+    known: dict[str, int | None] = {**dict.fromkeys(members), **connected}
+    lacking = [
+        f"{name} is not connected" if its is None else f"{name} knows version {version_text(its)}"
+        for name, its in sorted(known.items())
+        if its is None or not knows(its, version)
+    ]
+    reason = f"start code that knows version {version_text(version)} on all nodes first: "
+    return (reason + ", ".join(lacking))[:1000] if lacking else ""
 
 
 class MemberChanges:

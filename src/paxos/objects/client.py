@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Awaitable, Callable
 from dataclasses import replace
-from functools import cached_property
-from typing import Any, Final, TypeVar
+from functools import cached_property, partial
+from typing import Any, Final, TypeVar, cast
 
 from msgspec.msgpack import encode
 
 from paxos._compat import compatible
 from paxos.errors import FaultError, MisuseError, PaxosError
-from paxos.objects.combined import MARK
+from paxos.objects.combined import MARK, Nothing
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.locks import Locks
 from paxos.objects.machine import Objects
@@ -75,7 +75,8 @@ class Calling:
         """
         if timeout is None:
             await self._patience()
-        return await self.client.call(call, timeout=DEFAULT_TIMEOUT if timeout is None else timeout)
+        timeout = DEFAULT_TIMEOUT if timeout is None else timeout
+        return await self._with_machine(partial(self.client.call, call, timeout=timeout), timeout)
 
     async def ask(self, call: Call[R], *, stale: bool = False, timeout: float | None = None) -> R:
         """Return your own state machine's answer to a query. See `LogClient.ask`.
@@ -86,7 +87,22 @@ class Calling:
         if timeout is None and not stale:
             await self._patience()
         timeout = DEFAULT_TIMEOUT if timeout is None else timeout
-        return await self.client.ask(call, stale=stale, timeout=timeout)
+        ask = partial(self.client.ask, call, stale=stale, timeout=timeout)
+        return await (ask() if stale else self._with_machine(ask, timeout))
+
+    async def _with_machine(self, attempt: Callable[[], Awaitable[R]], timeout: float) -> R:
+        """Make a call of your machine. If it was just added to the cluster, activate it first."""
+        try:
+            return await attempt()
+        except UnknownCommandError as unknown:
+            if (await self.client.node_info(timeout=timeout)).machine != Nothing.machine_name:
+                raise
+            try:
+                await self.client.activate_version(1, timeout=timeout)
+            except RefusedError as refused:
+                unknown.add_note(f"The state machine cannot be activated yet: {refused}")
+                raise unknown from None
+        return await attempt()
 
     def watch(self, call: Call[R]) -> AsyncGenerator[R]:
         """Yield your own state machine's answer to a query, and again whenever it has changed.
@@ -100,21 +116,22 @@ class Calling:
 
         The first command activates objects.
         """
+        sent: Call[Any] = call
         if holding is not None:
             try:
-                guarded = Objects.guarded.call(holding.lock, holding.fencing_token, call.payload)
+                sent = Objects.guarded.call(holding.lock, holding.fencing_token, call.payload)
             except AttributeError:
                 raise MisuseError(
                     "`holding` takes what `async with cluster.lock(name) as held` returns, not "
                     f"{holding!r:.100}"
                 ) from None
-            return call.decode(await self.change(guarded))
-        marked = self.marked(call)
+        marked = self.marked(sent)
         try:
-            return await self.client.call(marked, timeout=await self._patience())
+            answer = await self.client.call(marked, timeout=await self._patience())
         except UnknownCommandError:
-            await self._activate_objects()
-            return await self.client.call(marked, timeout=self.timeout)
+            await self._activate_objects(max(getattr(Objects, call.name).newest, 2))
+            answer = await self.client.call(marked, timeout=self.timeout)
+        return cast("R", answer) if holding is None else call.decode(answer)
 
     async def read(self, call: Call[R], *, stale: bool = False) -> R:
         """Return the objects' answer to a query. A stale one comes from this program's own node."""
@@ -214,13 +231,13 @@ class Calling:
             return
         raise OlderNodeError("an older release of the library leads: start this one on all nodes")
 
-    async def _activate_objects(self) -> None:
-        """Let a log take up objects that began without them.
+    async def _activate_objects(self, needed: int) -> None:
+        """Activate this version of objects. Nodes of earlier releases may know no newer one.
 
         Raises `RefusedError`, which names the nodes that are away or run older code. Right after
         the start, nodes are not connected yet, so this waits for a while.
         """
-        loop, version = asyncio.get_running_loop(), version_of(Objects.version, 1)
+        loop, version = asyncio.get_running_loop(), version_of(needed, 1)
         patient_until = loop.time() + self.timeout
         while True:
             try:

@@ -13,7 +13,7 @@ from typing import ClassVar, Final
 
 from paxos.errors import MisuseError
 from paxos.objects.machine import Objects
-from paxos.state_machine._typed.schemas import parts_of, version_of
+from paxos.state_machine._typed.versions import added_as, added_of, parts_of, version_of
 from paxos.state_machine.application import (
     StateMachine,
     TypedStateMachine,
@@ -36,17 +36,42 @@ class Combined(StateMachine):
     make: ClassVar[type[TypedStateMachine]]
     """Your own machine's class."""
 
+    may_be_added: ClassVar[bool] = True
+    """Whether your machine may be added to a log that has objects alone."""
+
     def __init__(self) -> None:
         self.own = self.make()
         self.objects = Objects()
         self.has_objects = isinstance(self.own, Nothing)
         """Whether the log has activated objects. One without another machine always has them."""
 
+        self.has_own = not added_of(self.version)
+        """Whether your machine is active. One that was added to the log needs an activation."""
+
+        self.has_objects |= not self.has_own
+
+    @classmethod
+    def for_log_of(cls, name: str) -> type[Combined]:
+        """Return the class that runs this machine in a log of the machine with this name.
+
+        In a log of objects alone, it behaves like the nodes without your machine until the log
+        activates it. The log keeps its name.
+        """
+        if name != Nothing.machine_name or name == cls.machine_name or not cls.may_be_added:
+            return cls
+        version = cls.version + added_as(cls.machine_name, cls.make.version)
+        return type(cls.__name__, (cls,), {"machine_name": name, "version": version})
+
+    def start_tokens_at(self, position: int) -> None:
+        """Skip the fencing tokens below this position, as soon as the log has objects."""
+        if self.has_objects and self.objects.token < position:
+            self.objects.run_kept(partial(self.objects.begin_anew, position))
+
     @property
     def active_version(self) -> int:
         """The versions that the log has activated."""
         objects = self.has_objects * self.objects.active_version
-        return version_of(objects, self.own.active_version)
+        return version_of(objects, self.own.active_version) + self.has_own * added_of(self.version)
 
     @active_version.setter
     def active_version(  # pyright: ignore[reportIncompatibleVariableOverride] - a property, too
@@ -54,22 +79,28 @@ class Combined(StateMachine):
     ) -> None:
         objects, self.own.active_version = parts_of(version)
         self.has_objects, self.objects.active_version = objects > 0, max(objects, 1)
+        self.has_own = added_of(version) == added_of(self.version)
+
+    @property
+    def _active(self) -> TypedStateMachine:
+        """Your machine, or the one that the log has had until it activates yours."""
+        return self.own if self.has_own else Nothing()
 
     def apply(self, command: bytes) -> bytes:
         """Have the machine that knows this command carry it out."""
         if command[:1] != MARK:
-            return self.own.apply(command)
+            return self._active.apply(command)
         if not self.has_objects:
             raise UnknownCommandError("nothing of this name can be called")  # as older code does
         return self.objects.apply(command[1:])
 
     def query(self, query: bytes) -> bytes:
         """Have the machine that knows this query answer it."""
-        return self.objects.query(query[1:]) if query[:1] == MARK else self.own.query(query)
+        return self.objects.query(query[1:]) if query[:1] == MARK else self._active.query(query)
 
     def snapshot(self) -> Iterator[bytes]:
         """Yield the chunks of your machine, and then those of the objects, if there may be any."""
-        own = self.own.snapshot()
+        own = self._active.snapshot()
         if not self.has_objects:
             return own
         return chain(own, (MARK + chunk for chunk in self.objects.snapshot()))
@@ -95,7 +126,7 @@ class Combined(StateMachine):
 
     def begin_anew(self, position: int) -> None:
         """Let both machines forget what belonged to a lost log."""
-        for machine in (self.own, self.objects):
+        for machine in (self._active, self.objects):
             machine.run_kept(partial(machine.begin_anew, position))
 
     def run_undone(self, run: Callable[[], object]) -> None:

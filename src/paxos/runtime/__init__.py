@@ -4,6 +4,7 @@
 """
 
 from paxos._compat import old_exports
+from paxos.engine.identity import NodeInfo
 from paxos.engine.rpc import LogStatus
 from paxos.log import Member
 from paxos.runtime import client, protocol
@@ -15,7 +16,13 @@ from paxos.runtime._driver.disk_thread import SyncHungError
 from paxos.runtime._net.listen import AddressTakenError
 from paxos.runtime.client import RefusedError, UnreachableError, decide, status, watch
 from paxos.runtime.cluster_file import Address, Cluster, read_cluster_file, write_cluster_file
-from paxos.runtime.log_client import LogClient, OverloadedError, UnknownOutcomeError, log_status
+from paxos.runtime.log_client import (
+    ClusterMismatchError,
+    LogClient,
+    OverloadedError,
+    UnknownOutcomeError,
+    log_status,
+)
 from paxos.runtime.log_server import LogServer, serve_log
 from paxos.runtime.server import NodeServer, StoppedError, serve
 from paxos.runtime.tls import TLS, TLSFiles
@@ -27,11 +34,13 @@ __all__ = [
     "AddressTakenError",
     "BackupError",
     "Cluster",
+    "ClusterMismatchError",
     "LogBackup",
     "LogClient",
     "LogServer",
     "LogStatus",
     "Member",
+    "NodeInfo",
     "NodeServer",
     "OverloadedError",
     "RefusedError",

@@ -26,11 +26,14 @@ from functools import partial
 from types import TracebackType
 from typing import Self, TypeVar, cast
 
+import msgspec
+
 from paxos._compat import compatible
-from paxos.codec.decision import MAX_NUMBER, MalformedError
+from paxos.codec.decision import MAX_NUMBER, UNREADABLE, MalformedError
 from paxos.codec.log import MAX_ENTRY_BYTES
 from paxos.engine import rpc as calls
 from paxos.engine.client import Caller, PendingOperation, Problem
+from paxos.engine.identity import NodeInfo, identify
 from paxos.engine.long_poll import CHANGED, UNCHANGED, when_changed
 from paxos.errors import FaultError, MisuseError
 from paxos.heartbeat import NEVER
@@ -73,11 +76,19 @@ class OverloadedError(FaultError):
     """
 
 
+class ClusterMismatchError(RefusedError):
+    """The cluster was replaced by another one with the same name. Nothing was done.
+
+    Every later call of this client fails in the same way. A new client uses the new cluster.
+    """
+
+
 ERRORS: dict[Problem, type[FaultError | MisuseError]] = {
     Problem.REFUSED: RefusedError,
     Problem.UNREACHABLE: UnreachableError,
     Problem.OVERLOADED: OverloadedError,
     Problem.UNKNOWN: UnknownOutcomeError,
+    Problem.OTHER_CLUSTER: ClusterMismatchError,
 }
 
 
@@ -86,6 +97,9 @@ class NodeConnection(asyncio.Protocol):
 
     def __init__(self, client: LogClient, *, has_tls: bool) -> None:
         self.transport: asyncio.Transport | None = None
+        self.may_identify = True
+        """False once the node has turned out to run a release without cluster IDs."""
+
         self._client = client
         self._frames = wire.Frames(MAX_ENTRY_BYTES + wire.CALL_OVERHEAD)
         self._last_word = "it gives no reason, but its log may"
@@ -149,6 +163,9 @@ class LogClient:
         self._tls = tls or cluster.load_client_tls()
         self.rng = random.SystemRandom() if rng is None else rng
         """Provides the random numbers of this program."""
+
+        self.cluster_id = ""
+        """The ID of the first cluster that this client has met, or an empty string before that."""
 
         self._caller: Caller | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -322,6 +339,17 @@ class LogClient:
         operation = PendingOperation(calls.AskLogStatus(0), changes=False)
         return protocol.expected(calls.LogStatus, await self._done(operation, timeout))
 
+    async def node_info(self, *, timeout: float = DEFAULT_TIMEOUT) -> NodeInfo:
+        """Return the cluster ID and library version of the node that this client is using."""
+        try:
+            return _info_in(
+                await self._done(PendingOperation(identify(""), changes=False), timeout)
+            )
+        except ClusterMismatchError:
+            raise
+        except RefusedError:  # by the state machine of an earlier release
+            return NodeInfo()
+
     async def snapshot_part(
         self, reader: int, below: int, offset: int, *, timeout: float = DEFAULT_TIMEOUT
     ) -> calls.SnapshotPart:
@@ -385,9 +413,25 @@ class LogClient:
 
     def heard(self, connection: NodeConnection, reply: calls.LogReply) -> None:
         """Handle a node's answer to a call."""
-        if connection is self._connection and self._caller is not None:
+        if connection is not self._connection or self._caller is None:
+            return
+        if reply.number or isinstance(reply, calls.LogStatus):
             self._caller.heard(reply, asyncio.get_running_loop().time())
-            self._perform_soon()
+        else:
+            self._pin(connection, self._caller, _info_in(reply))
+        self._perform_soon()
+
+    def _pin(self, connection: NodeConnection, caller: Caller, info: NodeInfo) -> None:
+        """Remember the first cluster ID, and stop for good at another one."""
+        connection.may_identify = bool(info.library_version)
+        self.cluster_id = self.cluster_id or info.cluster_id
+        if info.cluster_id not in {"", self.cluster_id}:
+            caller.abandon(
+                f"cluster ID mismatch: {caller.target} belongs to cluster {info.cluster_id}, but "
+                f"this client was using {self.cluster_id}. A new cluster was bootstrapped as "
+                f"{self._cluster.name}, without the earlier data and locks. Restore the data "
+                "directories or a backup, or restart this client to use the new cluster"
+            )
 
     def lost(self, connection: NodeConnection | None, reason: str = "") -> None:
         """Handle a connection that has ended or failed."""
@@ -445,12 +489,16 @@ class LogClient:
         greeting = wire.LogGuestGreeting if self._is_outside else wire.LogClientGreeting
         self._is_outside = False
         connection.transport.write(wire.encode(greeting(self._cluster.name)))
+        if self.cluster_id:  # a node of another cluster ignores all calls after this one
+            self._write([identify(self.cluster_id)])
         self._caller.connected()
         self._perform()
 
     def _write(self, sent: list[calls.LogCall]) -> None:
         connection = self._connection
         if sent and connection is not None and connection.transport is not None:
+            if not self.cluster_id and connection.may_identify:
+                sent = [identify(""), *sent]
             connection.transport.write(b"".join([wire.encode(call) for call in sent]))
 
     def _hang_up(self) -> None:
@@ -511,6 +559,14 @@ def _demand(kind: str, call: object) -> None:
 
 def _outcome(reply: calls.LogReply) -> Outcome:
     return protocol.expected(calls.Answered, reply).outcome
+
+
+def _info_in(reply: calls.LogReply) -> NodeInfo:
+    """Decode the reply to `identify`. A node of an earlier release may reply anything."""
+    with suppress(*UNREADABLE):
+        if isinstance(reply, calls.Answered):
+            return msgspec.msgpack.decode(reply.outcome.answer, type=NodeInfo)
+    return NodeInfo()
 
 
 def _written(members: Iterable[Member]) -> tuple[tuple[str, str, str], ...]:

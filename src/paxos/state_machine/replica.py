@@ -21,14 +21,14 @@ from inspect import isgeneratorfunction
 from itertools import chain, takewhile
 from sys import getrecursionlimit, setrecursionlimit
 from traceback import clear_frames, walk_stack
-from typing import Final, Generic, NoReturn, TypeAlias, TypeVar
+from typing import Any, Final, Generic, NoReturn, Protocol, TypeAlias, TypeVar, runtime_checkable
 
 import msgspec
 
 from paxos.codec.decision import MAX_VALUE_BYTES, UNREADABLE, MalformedError
 from paxos.errors import FaultError, MisuseError
 from paxos.log.entries import NO_CONFIGURATIONS, Change, Commands, Configurations, Entry
-from paxos.state_machine._typed.schemas import joined, knows, version_text
+from paxos.state_machine._typed.versions import BOOTSTRAP, joined, knows, version_text
 from paxos.state_machine.application import CommandError, MachineError, StateMachine
 from paxos.state_machine.errors import (
     Reach,
@@ -46,6 +46,7 @@ from paxos.state_machine.sessions import (
     ClientRequest,
     CloseSession,
     OpenSession,
+    Origin,
     Outcome,
     SessionID,
     SessionLimits,
@@ -94,7 +95,28 @@ SLOW: Final = 0.2
 QUERY_LIMITS: Final = SessionLimits(window=1, answer_bytes=MAX_VALUE_BYTES)
 """Answers to queries are not kept, so they may be as large as a message."""
 
+RESTORED_FROM: Final = 1 << 40
+"""Only a cluster that was restored from a backup reaches this slot."""
+
 _encode = msgspec.msgpack.Encoder().encode
+
+
+@runtime_checkable
+class WithObjects(Protocol):
+    """What the machines of `paxos.objects.with_objects` offer beyond a `StateMachine`."""
+
+    @classmethod
+    def for_log_of(cls, name: str) -> Any:
+        """Return the class that runs this machine in a log of the machine with this name."""
+
+    def start_tokens_at(self, position: int) -> None:
+        """Skip the fencing tokens below this position. Repeating this has no effect."""
+
+
+def adapted(make: Make[M], name: str) -> Make[M]:
+    """Return what makes this machine for an existing log of the machine with this name."""
+    given: object = make
+    return given.for_log_of(name) if isinstance(given, WithObjects) else make
 
 
 class SlowCommandError(MachineError):
@@ -149,6 +171,9 @@ class Replica(Generic[M]):
         """Errors of commands, in words that may differ between nodes, for the text log. Take them
         from here. Each error is listed once, however often it occurs."""
 
+        self.is_blank = True
+        """Whether no command was applied since the cluster was created or restored."""
+
         self._clock = clock
         self._unkept: dict[int, bytes] = {}
         """Answers of the current entry that no session keeps, by their place in it."""
@@ -167,6 +192,11 @@ class Replica(Generic[M]):
         """The number of open sessions."""
         return len(self._sessions)
 
+    @property
+    def origin(self) -> Origin | None:
+        """The origin of the cluster, if its log has recorded one."""
+        return self._sessions.origin
+
     def apply(self, slot: int, entry: Entry[bytes]) -> list[Outcome]:
         """Apply the entry of this slot; return one outcome for each command, in order.
 
@@ -179,7 +209,7 @@ class Replica(Generic[M]):
         outcomes: list[Outcome] = []
         record: tuple[object, ...] = (self.digest, slot)
         if isinstance(entry, Commands):
-            clock = self._clock
+            clock, self.is_blank = self._clock, False
             began = 0.0 if clock is None else clock()
             for place, command in enumerate(entry.commands):
                 outcomes.append(self._apply_command(SessionID(slot, place), command))
@@ -293,6 +323,8 @@ class Replica(Generic[M]):
         self.applied_below = description.chosen_below
         self.digest = description.log_digest
         self._newest = description
+        is_first = RESTORED_FROM <= self.applied_below == self.configurations.start
+        self.is_blank = is_first and not self._sessions and self.origin is None
 
     def _apply_command(self, here: SessionID, command: bytes) -> Outcome:
         try:
@@ -307,6 +339,9 @@ class Replica(Generic[M]):
                 return self._sessions.open(here, number)
             case CloseSession(session):
                 return self._sessions.close(session)
+            case ActivateVersion(version, number) if version >= BOOTSTRAP:
+                self._sessions.origin = self.origin or Origin(number, version - BOOTSTRAP)
+                return Outcome(None, number, Verdict.ACTIVATED)
             case _:
                 return self._activate(here, request)
 
@@ -403,6 +438,9 @@ class Replica(Generic[M]):
         self.machine.active_version = joined(request.version, self.machine.active_version)
         if self._savepoint is not None:
             self._savepoint.steps.append(self.machine.active_version)
+        machine: object = self.machine
+        if self.origin is not None and isinstance(machine, WithObjects):
+            machine.start_tokens_at(self.origin.position)
         return Outcome(None, request.number, Verdict.ACTIVATED)
 
     def _fail(self, here: SessionID, error: BaseException) -> NoReturn:

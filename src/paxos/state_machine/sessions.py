@@ -46,13 +46,26 @@ ANSWER_OVERHEAD: Final = 128
 SESSIONS_A_PART: Final = 64
 """How many sessions are encoded at once for a snapshot."""
 
+ORIGIN_MARK: Final = b"\xc1"
+"""The first byte of the snapshot part that holds the `Origin`. msgpack never uses it."""
+
 
 class SessionID(NamedTuple):
     """The place in the log where a session was opened. So it is unique."""
 
     slot: Number
     place: Number
-    """The index of the command in that slot's entry."""
+    """The index of the command in that slot's entry, plus the cluster ID of its `Origin`."""
+
+
+class Origin(NamedTuple):
+    """What distinguishes a cluster from earlier ones: see `paxos.engine.identity`."""
+
+    cluster_id: Number
+    """A random number below 2**62."""
+
+    position: Number
+    """Derived from the creation time. Fencing tokens start here."""
 
 
 class ClientRequest(Wire, tag="request", frozen=True):
@@ -262,6 +275,7 @@ class Sessions:
 
     def __init__(self, limits: SessionLimits) -> None:
         self.limits = limits
+        self.origin: Origin | None = None
         self._sessions: OrderedDict[SessionID, _Session] = OrderedDict()
         """The least recently used session comes first. Invariant: within the limits."""
         self._opened_by: dict[int, SessionID] = {}
@@ -276,6 +290,8 @@ class Sessions:
         if before is not None:
             self._sessions.move_to_end(before)
             return Outcome(before, number, Verdict.OPENED, repeated=True)
+        if self.origin is not None:  # a client of an earlier cluster must not share this session
+            id = SessionID(id.slot, id.place + self.origin.cluster_id)
         self._sessions[id] = _Session(id, number)
         self._opened_by[number] = id
         self._end_the_oldest()
@@ -311,7 +327,9 @@ class Sessions:
         return outcome
 
     def parts(self) -> Iterator[bytes]:
-        """Yield all sessions, encoded, the least recently used one first."""
+        """Yield the origin and all sessions, encoded, the least recently used one first."""
+        if self.origin is not None:
+            yield ORIGIN_MARK + _encode(self.origin)
         sessions = iter(self._sessions.values())
         while part := list(islice(sessions, SESSIONS_A_PART)):
             yield _encode(part)
@@ -322,6 +340,9 @@ class Sessions:
         sessions = cls(limits)
         for part in parts:
             try:
+                if part.startswith(ORIGIN_MARK):
+                    sessions.origin = msgspec.msgpack.decode(part[1:], type=Origin)
+                    continue
                 found = _parts.decode(part)
             except UNREADABLE as error:
                 raise MalformedError(f"these are not sessions: {error}") from error

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+from collections import Counter
 from collections.abc import AsyncGenerator, Iterable
 from contextlib import AsyncExitStack
 from functools import partial
@@ -90,6 +91,7 @@ class AsyncLocalCluster(ObjectCluster):
         self._machine = machine
         self._disks: dict[str, SimulatedDisk] = {}
         self._hosts: dict[str, Host] = {}
+        self._uses = Counter[object]()
         self._running: dict[str, tuple[TaskBlock[ObjectCluster], ObjectCluster]] = {}
         self._client = AsyncExitStack()
         self._crashed: list[asyncio.Task[bool]] = []
@@ -108,7 +110,9 @@ class AsyncLocalCluster(ObjectCluster):
 
     def _rng(self, purpose: object) -> random.Random:
         """Return random numbers that nothing else uses."""
-        return random.Random(f"{self.seed} {purpose}")  # noqa: S311 - they must be repeatable
+        self._uses[purpose] += 1  # a client that returns must not get its earlier session again
+        seed = f"{self.seed} {purpose} {self._uses[purpose]}"
+        return random.Random(seed)  # noqa: S311 - they must be repeatable
 
     async def __aenter__(self) -> Self:
         loop = asyncio.get_running_loop()
@@ -170,7 +174,7 @@ class AsyncLocalCluster(ObjectCluster):
         await asyncio.gather(*map(self._start, nodes))
 
     async def _start(self, node: str) -> None:
-        rng = self._rng((node, self._network.loop.time()))
+        rng = self._rng((node, "start"))
         self._hosts[node] = host = Host(node)
         program = running_node(
             self._own_settings,

@@ -34,7 +34,7 @@ from paxos.runtime.client import UnreachableError
 from paxos.runtime.cluster_file import Cluster
 from paxos.runtime.log_client import DEFAULT_TIMEOUT, LogClient
 from paxos.state_machine.application import StateMachine, UnknownCommandError, name_of
-from paxos.state_machine.replica import Make, Replica
+from paxos.state_machine.replica import Make, Replica, adapted
 from paxos.state_machine.sessions import DEFAULT_LIMITS, SessionLimits
 from paxos.state_machine.snapshots import (
     APPLIED_BELOW,
@@ -179,6 +179,7 @@ def create_backup_from_dir(
     Raises the errors of `open_log_store`, `Replica.apply` and `write_stream`.
     """
     with _copied(Path(data_dir), regular_path(file)) as store:
+        make = adapted(make, store.machine)
         replica = Replica(make, limits=_limits_of(store) or sessions, window=store.window)
         machine = name_of(replica.machine)
         if store.machine not in {machine, ""}:

@@ -24,7 +24,7 @@ from paxos import durable
 from paxos.durable.disk import Directory, real_disk
 from paxos.durable.segments import SECRET_BYTES
 from paxos.engine.bootstrap import Answer, Bootstrapper, BootstrapRecord, Founding, Voter
-from paxos.errors import MisuseError
+from paxos.errors import MisuseError, PaxosError
 from paxos.log.entries import Configurations, Member
 from paxos.runtime._bootstrap.from_backup import begin_restored
 from paxos.runtime._bootstrap.protocol import BootstrapServer, SilentError, ask
@@ -32,6 +32,7 @@ from paxos.runtime._data_dir.create import create_store
 from paxos.runtime._driver.disk_thread import DiskThread
 from paxos.runtime._net.log_once import log_once
 from paxos.runtime.cluster_file import Cluster
+from paxos.runtime.log_client import LogClient
 from paxos.runtime.protocol import decoded
 from paxos.runtime.tls import TLS
 from paxos.state_machine.application import StateMachine
@@ -381,6 +382,17 @@ async def require_unknown(cluster: Cluster, node_id: str) -> bool:
     voters = [each for each in answers if isinstance(each, Voter)]
     lists = [(each.node_id, dict(each.members)) for each in voters]
     return any(other in members and node_id not in members for other, members in lists)
+
+
+async def machine_of_peers(cluster: Cluster, node_id: str, tls: TLS | None) -> str:
+    """Ask another node for the name of the cluster's state machine. Return "" if none answers."""
+    tls = tls or cluster.load_tls(node_id)
+    connecting = None if tls is None else tls.connecting
+    first = min(cluster.addresses.keys() - cluster.joining)
+    with suppress(PaxosError):
+        async with LogClient(cluster, node_id=first, tls=connecting) as client:
+            return (await client.node_info(timeout=QUIET)).machine
+    return ""
 
 
 def _require_no_founder(card: BootstrapRecord, cluster: Cluster, node_id: str) -> None:

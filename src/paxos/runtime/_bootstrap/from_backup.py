@@ -24,9 +24,10 @@ from paxos.engine.catch_up import info_of
 from paxos.errors import MisuseError
 from paxos.log.entries import Configurations
 from paxos.runtime._backup.format import BackupChunks, read_backup, sync_folder
+from paxos.runtime._data_dir.recover import OtherMachineError
 from paxos.runtime.cluster_file import Cluster
 from paxos.state_machine.application import StateMachine, name_of
-from paxos.state_machine.replica import Make, Replica
+from paxos.state_machine.replica import Make, Replica, adapted
 from paxos.state_machine.snapshots import Description
 from paxos.store import LogStore, create_log_store, open_log_store
 
@@ -83,12 +84,11 @@ def _load(store: LogStore, backup: Path, founding: Founding, make: Make[StateMac
     about, first_slot = read_backup(backup), founding.first_slot
     if about.id != founding.state:
         raise MisuseError(f"{backup} is not the backup of the other founders: restore it again")
+    make = adapted(make, about.machine)
     replica: Replica[StateMachine] = Replica(make, limits=about.limits, window=store.window)
     machine = name_of(replica.machine)
     if machine != about.machine:
-        raise MisuseError(
-            f"{backup} holds the state of {about.machine}, not of {machine}: run its own program"
-        )
+        raise OtherMachineError(backup, about.machine, machine)
     described = Description(
         chosen_below=first_slot,
         configurations=Configurations(((first_slot, founding.configuration),)),

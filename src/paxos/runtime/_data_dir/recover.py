@@ -17,7 +17,7 @@ from paxos.runtime._data_dir.create import open_log_memory
 from paxos.runtime.cluster_file import Cluster
 from paxos.state_machine._typed.lint import warnings_of
 from paxos.state_machine.application import StateMachine, TypedStateMachine, name_of
-from paxos.state_machine.replica import Make, Replica
+from paxos.state_machine.replica import Make, Replica, adapted
 from paxos.state_machine.sessions import SessionLimits
 from paxos.state_machine.snapshots import CHUNK_BYTES
 from paxos.store.archive import Archive
@@ -32,8 +32,7 @@ class OtherMachineError(MisuseError):
     def __init__(self, data_dir: Path, found: str, wanted: str) -> None:
         """Name the machine that was found, and the one that was to run."""
         super().__init__(
-            f"{data_dir} holds the state of {found}, not of {wanted}: run its own program; or, if "
-            f'the class has a new name, write machine_name = "{found}" in the class'
+            f"{data_dir} holds the state of {found}, not of {wanted}: run its own program"
         )
         self.found = found
 
@@ -58,6 +57,8 @@ def recover(
     store = open_log_memory(data_dir, cluster, disk)
     archive = Archive(store)
     try:
+        if _has_commands(store):
+            make = adapted(make, store.machine)
         replica: Replica[StateMachine] = Replica(
             make, limits=sessions, window=store.window, clock=time.monotonic
         )
@@ -78,14 +79,18 @@ def _require_own(store: LogStore, data_dir: Path, machine: str) -> None:
     """Make sure that the log's commands are for this machine, which could misread others.
 
     As long as it has no commands, a node that was started with the wrong program may be started
-    with the right one. An accepted command counts: on disk, `chosen_below` may lag behind.
+    with the right one.
     """
     if store.machine == machine:
         return
-    has_commands = any(
+    if store.machine and _has_commands(store):
+        raise OtherMachineError(data_dir, store.machine, machine)
+    store.belong_to(machine)
+
+
+def _has_commands(store: LogStore) -> bool:
+    """Whether the log may have commands. Accepted ones count: `chosen_below` may lag on disk."""
+    return store.chosen_below > 0 or any(
         isinstance(vote, Proposal) and isinstance(vote.value, Commands)
         for vote in store.state.votes
     )
-    if store.machine and (store.chosen_below or has_commands):
-        raise OtherMachineError(data_dir, store.machine, machine)
-    store.belong_to(machine)

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from operator import ge
 from types import UnionType
 from typing import Annotated, Final, Generic, TypeVar, Union, get_args, get_origin, get_type_hints
+from zlib import crc32
 
 import msgspec
 from msgspec import NODEFAULT, Struct
@@ -94,6 +95,29 @@ application alone has a lower one, however it counts: by years, or by nanosecond
 MAX_BESIDE_OBJECTS: Final = 1 << 52
 """An application with objects has a version below this one."""
 
+ADDED: Final = 1 << 61
+"""Set in the version of an application that was added to a log of objects alone."""
+
+MAX_ADDED: Final = 1 << 32
+"""Such an application has a version below this one. The bits above hold a hash of its name."""
+
+BOOTSTRAP: Final = WITH_OBJECTS + 1023 * MAX_BESIDE_OBJECTS
+"""Activating a version from here on records the origin of a cluster. No code knows such a version,
+so a node of an earlier release stops there, instead of diverging."""
+
+
+def added_as(name: str, own: int) -> int:
+    """Return what `added_of` yields for the application with this name and version."""
+    if own >= MAX_ADDED:
+        raise MisuseError(f"version {own} is too high to be added to a cluster: count from 1")
+    return ADDED + crc32(name.encode()) * MAX_ADDED % MAX_BESIDE_OBJECTS
+
+
+def added_of(version: int) -> int:
+    """Return the bits of a version that identify an added application, or 0 without one."""
+    is_added = version >= WITH_OBJECTS + ADDED
+    return ADDED + (version & (MAX_BESIDE_OBJECTS - MAX_ADDED)) if is_added else 0
+
 
 def version_of(objects: int, own: int) -> int:
     """Return the version of an application with these objects, or alone (0)."""
@@ -106,22 +130,35 @@ def parts_of(version: int) -> tuple[int, int]:
     """Return the version of the objects, or 0 without any, and that of the application."""
     if version < WITH_OBJECTS:
         return 0, version
-    return divmod(version - WITH_OBJECTS, MAX_BESIDE_OBJECTS)
+    return divmod(version - WITH_OBJECTS - added_of(version), MAX_BESIDE_OBJECTS)
 
 
 def knows(own: int, version: int) -> bool:
     """Whether code of the version `own` understands everything of this version."""
-    return all(map(ge, parts_of(own), parts_of(version)))
+    has_application = added_of(version) in {0, added_of(own)}
+    return has_application and all(map(ge, parts_of(own), parts_of(version)))
 
 
 def joined(one: int, other: int) -> int:
     """Return the version that has the higher number of each part."""
-    return version_of(*map(max, parts_of(one), parts_of(other)))
+    added = added_of(one) or added_of(other)
+    return version_of(*map(max, parts_of(one), parts_of(other))) + added
+
+
+def requested(version: int, own: int) -> int:
+    """Return what code of the version `own` activates when a client asks for this version.
+
+    Any version of an added application activates that application.
+    """
+    is_for_added = added_of(own) and version < MAX_ADDED
+    return version_of(1, version) + added_of(own) if is_for_added else version
 
 
 def version_text(version: int) -> str:
     """Return a version in words: "2", or "2 with objects 1"."""
     objects, own = parts_of(version)
+    if added := added_of(version):
+        return f"{own} of added machine {added % ADDED // MAX_ADDED:05x} with objects {objects}"
     return f"{own} with objects {objects}" if objects else str(own)
 
 

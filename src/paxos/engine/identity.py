@@ -1,0 +1,148 @@
+"""Cluster identity: tells a cluster from an earlier one with the same name. No I/O.
+
+The first leader of a new cluster writes an `Origin` into the log, before any command. A cluster
+whose first commands come without one, because a node of an earlier release took part, derives its
+ID from its name.
+
+Earlier releases close a connection on an unknown message, so nodes and clients use messages that
+those ignore: an empty snapshot offer, and a query.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping
+from hashlib import blake2b
+from typing import Any, Final
+
+from msgspec import Struct
+
+from paxos.engine.rpc import Ask, Offer
+from paxos.log.events import Append
+from paxos.log.log_node import LogMachine
+from paxos.state_machine._typed.versions import BOOTSTRAP, parts_of, version_of
+from paxos.state_machine.replica import Replica
+from paxos.state_machine.sessions import ActivateVersion, Origin, encode_request
+
+SLOTS_A_SECOND: Final = 1 << 15
+"""More slots and fencing tokens than a cluster uses in a second. So a cluster that starts counting
+at its creation time repeats no number of an earlier one."""
+
+KNOWS_ORIGINS: Final = Offer(0, 0, b"")
+"""Sent to each peer with the handshake: this node can apply an `Origin`."""
+
+IDENTIFY: Final = b"\0identify"
+"""The prefix of the query for a `NodeInfo`. The cluster ID that the client expects follows."""
+
+LOST_DISK: Final = "{} has lost its disk, or runs twice: replace it"
+"""Why a node refuses a peer with an unknown incarnation. Peers match this text: never change it."""
+
+
+class NodeInfo(Struct, frozen=True):
+    """A node's description of itself. All fields are empty for a release before 0.4.0."""
+
+    cluster_id: str = ""
+    """Empty until the node has applied the first command of its cluster."""
+
+    library_version: str = ""
+    machine: str = ""
+    """The name of the cluster's state machine."""
+
+
+def identify(expected: str) -> Ask:
+    """Return the query for a `NodeInfo`. A node of another cluster then closes the connection."""
+    return Ask(0, IDENTIFY + expected.encode(), stale=True)
+
+
+def cluster_id_of(replica: Replica[Any], name: str) -> str:
+    """Return the ID of the cluster with this name, or "" if the replica does not know it yet."""
+    if replica.origin is not None:
+        return f"{replica.origin.cluster_id:016x}"
+    return "" if replica.is_blank else f"{_hash(name):016x}"
+
+
+def _hash(text: str) -> int:
+    return int.from_bytes(blake2b(text.encode(), digest_size=8).digest()) >> 2
+
+
+def new_origin(incarnation: str, now: float) -> Origin:
+    """Make an origin from a node's random incarnation and the Unix time."""
+    return Origin(_hash(f"{incarnation} {now}"), int(now * SLOTS_A_SECOND))
+
+
+def why_not_grow(in_file: Collection[str]) -> str:
+    """Return why a leader whose cluster file has these nodes must not add members, or ""."""
+    own, *others = in_file
+    if others:
+        return ""
+    return (
+        f"the cluster file of {own} names no other node, so {own} would bootstrap a second cluster "
+        f"if it lost its data directory. Add the new nodes to that file, with joins = true, and "
+        f"restart {own} first"
+    )
+
+
+class Disputes:
+    """Notices that this node bootstrapped a second cluster next to a member of the first one.
+
+    That happens if a quorum of nodes lose their data directories and are initialized again.
+    """
+
+    def __init__(self, own: str) -> None:
+        self._own = own
+        self._until: dict[str, float] = {}
+
+    def refused(self, peer: str, reason: str, until: float) -> None:
+        """Note that a peer refuses this node. That counts until this instant."""
+        if reason.endswith(LOST_DISK.format(self._own)):
+            self._until[peer] = until
+
+    def reason(self, is_member: Callable[[str], bool], now: float) -> str:
+        """Return why this node must not serve clients, or an empty string."""
+        for peer, until in self._until.items():
+            if now < until and is_member(peer):
+                return (
+                    f"{peer} knows another data directory of {self._own}, so this is a second "
+                    f"cluster without the data of the first. Restore the data directories, or "
+                    f"back up that of {peer} and restore the backup"
+                )
+        return ""
+
+
+class FirstEntry:
+    """Proposes the first entry of a cluster, which records its origin and activates objects.
+
+    A node of an earlier release would stop at that entry. So the leader waits for all members, or
+    for one election timeout if a client is waiting, and proposes nothing if it meets such a node.
+    """
+
+    def __init__(
+        self, origin: Origin | None, machine: LogMachine[bytes], connected: Mapping[str, int]
+    ) -> None:
+        """`connected` has the connected nodes, and the version of the commands that each knows."""
+        self.peers = set[str]()
+        """The connected nodes that have sent `KNOWS_ORIGINS`."""
+
+        self._origin = origin
+        self._machine = machine
+        self._connected = connected
+
+    def propose(self, replica: Replica[Any], since: float, now: float) -> bool:
+        """Propose the entry if it is time. Return whether clients must wait for it.
+
+        Call this while the replica is blank. `since` is when this node became the leader, or
+        `NEVER` if no client is waiting.
+        """
+        origin, connected, node = self._origin, self._connected, self._machine.node
+        if origin is None or not node.heartbeats.leads or connected.keys() - self.peers:
+            return False
+        has_all = {node.node_id, *connected}.issuperset(node.log.voters)
+        is_due = has_all or now >= since + node.heartbeats.timing.window
+        # An earlier leader may have left commands behind. Then it is too late for an origin.
+        is_idle = node.log.proposer.next_slot == replica.applied_below
+        if is_due and is_idle and node.log.may_change_members:
+            requests = [ActivateVersion(BOOTSTRAP + origin.position, origin.cluster_id)]
+            versions = [replica.machine.version, *connected.values()]
+            if objects := min(parts_of(version)[0] for version in versions):
+                requests.append(ActivateVersion(version_of(objects, 1), 0))
+            self._machine.receive(Append(tuple(map(encode_request, requests))), now)
+        return True
