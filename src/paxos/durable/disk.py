@@ -196,7 +196,8 @@ class PosixDisk:
                 self.close(lock_file)
         finally:
             _HANDLES.discard(handle)
-            os.close(handle)
+            # gevent's `os.close` defers closing a directory, which would stay locked meanwhile.
+            (sys.modules[os.name] if "gevent.os" in sys.modules else os).close(handle)
 
 
 def real_disk(platform: str = sys.platform) -> Disk:
