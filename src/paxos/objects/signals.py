@@ -1,7 +1,7 @@
-"""SIGTERM ends a program well: first its block is cancelled, as by Ctrl-C.
+"""Graceful shutdown: SIGTERM cancels the `async with` block before the process exits.
 
-By default, SIGTERM ends a process at once. Others then wait for its locks, and for a new leader, as
-after a crash.
+By default, SIGTERM ends a process immediately. Others then wait for its locks, and for a new
+leader, as after a crash.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ import logging
 import os
 import signal
 import sys
+import threading
 from collections.abc import Generator
 from contextlib import contextmanager, suppress
 from typing import Any, Final
@@ -51,28 +52,26 @@ class _Handler:
         """The task of each block."""
 
         self.was_called = False
-        self._process = os.getpid()
-
-    @property
-    def is_inherited(self) -> bool:
-        """Whether this process is a forked child. The blocks run in its parent."""
-        return os.getpid() != self._process
+        self._cancels_before: dict[asyncio.Task[Any], int] = {}
+        """`cancelling()` of each task at the signal. A failed task group may leave it above 0."""
 
     def __call__(self, *_: object) -> None:
-        running = [] if self.is_inherited else self._running()
+        running = self._running()
         if self.was_called or not running:
             _end_process()
         self.was_called = True
+        self._cancels_before = {task: task.cancelling() for task in running}
         loop = running[0].get_loop()
         loop.call_soon_threadsafe(self._cancel_one, loop)
 
     def _cancel_one(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Cancel a block, and later the next one that goes on.
+        """Cancel a block, and later the next one that is still running.
 
-        Tasks often cancel each other, and to be cancelled twice would disturb their tidying up.
+        Tasks often cancel each other, and a second cancellation would interrupt their cleanup.
         """
-        running = self._running()
-        if running and not any(task.cancelling() for task in running):
+        running, before = self._running(), self._cancels_before
+        if running and not any(task.cancelling() > before.get(task, 0) for task in running):
+            before[running[0]] = -1  # never again, even if an earlier cancellation is withdrawn
             running[0].cancel()
         loop.call_later(DELAY, self._cancel_one, loop)
 
@@ -95,13 +94,38 @@ class _Handler:
 def _installed() -> _Handler | None:
     """Return the handler, or None if another one is set, or this is not the main thread."""
     handler = signal.getsignal(signal.SIGTERM)
-    if handler is signal.SIG_DFL or (isinstance(handler, _Handler) and handler.is_inherited):
+    if handler is signal.SIG_DFL:
         handler = _Handler()
     if isinstance(handler, _Handler):
         with suppress(ValueError):  # raised outside the main thread
             signal.signal(signal.SIGTERM, handler)
             return handler
     return None
+
+
+_forking = threading.local()
+
+
+def _before_fork() -> None:
+    """Block SIGTERM: Python would discard one that reaches the child before `_in_child` runs."""
+    if isinstance(signal.getsignal(signal.SIGTERM), _Handler):
+        _forking.mask = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+
+
+def _after_fork() -> None:
+    if (mask := vars(_forking).pop("mask", None)) is not None:
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+
+
+def _in_child() -> None:
+    """Restore the default action, because the blocks run in the parent."""
+    if isinstance(signal.getsignal(signal.SIGTERM), _Handler):
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)
+    _after_fork()
+
+
+if sys.platform != "win32":
+    os.register_at_fork(before=_before_fork, after_in_parent=_after_fork, after_in_child=_in_child)
 
 
 def _end_process() -> None:
