@@ -19,8 +19,11 @@ from pathlib import Path
 from typing import Generic, TypeVar, overload
 
 from paxos._compat import compatible
-from paxos.blocking.loop_thread import Blocking, ClosedError, Connected, Making, ThreadBlock
-from paxos.objects import base, client, containers, locks
+from paxos.blocking.base import Blocking, Connected, Making
+from paxos.blocking.loop_thread import ClosedError
+from paxos.blocking.portal import ThreadBlock
+from paxos.objects import base as async_base
+from paxos.objects import client, containers, locks
 from paxos.objects import cluster as async_cluster
 from paxos.objects.combined import Nothing
 from paxos.objects.containers import Changed
@@ -113,11 +116,19 @@ class ObjectCluster(Calling, Connected):
     ) -> ThreadBlock[HeldLock]:
         """Wait for a lock, and hold it as long as the block lasts.
 
-        Raises `TimeoutError` if that takes longer than `timeout` seconds. If the lock is lost, the
-        block is cancelled, and `LockLostError` raised. Others see the `note` in `contenders`. By
-        default, it is the name of this program's node, if it runs one.
+        A thread cannot be cancelled when it loses the lock: see `ThreadBlock`.
 
-        A thread cannot be cancelled: see `ThreadBlock`.
+        Args:
+            name: The name of the lock.
+            note: A text that others see in `contenders`. By default, the name of this process's
+                node, if it runs one.
+            timeout: How many seconds to wait. By default, there is no limit.
+
+        Raises:
+            TimeoutError: A quorum confirmed that the lock was still busy after `timeout`.
+            UnavailableError: The cluster did not respond within one more second. This is a
+                subclass of `TimeoutError`.
+            LockLostError: The lock was lost.
         """
         return self._block(self._inner.lock(name, note=note, timeout=timeout))
 
@@ -140,7 +151,7 @@ class ObjectCluster(Calling, Connected):
 class Shared(Blocking):
     """An object that all programs of a cluster share."""
 
-    asynchronous = base.Shared
+    asynchronous = async_base.Shared
 
     def __init__(self, cluster: Calling, name: str) -> None:
         """Use the object of this name. It begins with its first write."""
@@ -355,8 +366,9 @@ class Queue(Shared, Generic[V]):
         """Wait for the first item, and work on it in a block.
 
         When the block ends well, the item is gone. If the block fails, or this program dies, the
-        item returns, and somebody else gets it. Raises `TimeoutError` if none comes in time, and
-        `LockLostError` if the item was lost meanwhile.
+        item returns, and somebody else gets it. Raises `TimeoutError` if the queue stays empty,
+        `UnavailableError` if the cluster does not respond in time, and `LockLostError` if the item
+        was lost meanwhile.
 
         A thread cannot be cancelled: see `ThreadBlock`.
         """
@@ -403,9 +415,6 @@ def join(
     By default, the node's folder stands beside the cluster file, under the names of the cluster and
     the node: `shop-A`. All nodes must have the same `machine`, if any: your own state machine, for
     `call` and `ask`. Raises the errors of `serve_log`.
-
-    In a program with asyncio, SIGTERM cancels the task of the block, and then ends the process. If
-    the program handles the signal itself, that stays as it is.
 
     Use it in a `with` block, or call its `close` at the end.
     """

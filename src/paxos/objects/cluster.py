@@ -7,6 +7,7 @@ async with join("cluster.toml", "A") as cluster:
 
 from __future__ import annotations
 
+import asyncio
 import random
 from collections.abc import AsyncGenerator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
@@ -20,7 +21,7 @@ from paxos.objects.base import Shared
 from paxos.objects.client import Calling
 from paxos.objects.combined import Nothing, with_objects
 from paxos.objects.containers import Counter, Dict, Queue, Set
-from paxos.objects.contexts import Repeatable, block
+from paxos.objects.contexts import Repeatable, block, run_to_completion
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.locks import Election
 from paxos.objects.machine import Objects
@@ -111,9 +112,17 @@ class ObjectCluster(Calling):
     ) -> AbstractAsyncContextManager[HeldLock]:
         """Wait for a lock, and hold it as long as the block lasts.
 
-        Raises `TimeoutError` if that takes longer than `timeout` seconds. If the lock is lost, the
-        block is cancelled, and `LockLostError` raised. Others see the `note` in `contenders`. By
-        default, it is the name of this program's node, if it runs one.
+        Args:
+            name: The name of the lock.
+            note: A text that others see in `contenders`. By default, the name of this process's
+                node, if it runs one.
+            timeout: How many seconds to wait. By default, there is no limit.
+
+        Raises:
+            TimeoutError: A quorum confirmed that the lock was still busy after `timeout`.
+            UnavailableError: The cluster did not respond within one more second. This is a
+                subclass of `TimeoutError`.
+            LockLostError: The lock was lost. The block is cancelled first.
         """
         return Repeatable(
             partial(self.locks.hold, name, note, timeout), "cluster.lock(...) as held"
@@ -141,9 +150,11 @@ class ObjectCluster(Calling):
         return await self.change(call)
 
     async def close(self) -> None:
-        """Free all locks, and end all watches. `join` and `connect` call this."""
-        await self.locks.close()
-        await self.news.close()
+        """Cancel tasks that hold locks, release all locks, and end all watches.
+
+        `join` and `connect` call this. A cancellation takes effect only afterward.
+        """
+        await _close(self, cancel_holders=True)
 
 
 @compatible
@@ -165,7 +176,7 @@ async def connect(
     with ending_by_sigterm():
         async with (
             LogClient(settings, rng=rng) as client,
-            _closing(ObjectCluster(settings, client, None, timeout)) as made,
+            _closing(ObjectCluster(settings, client, None, timeout), cancel_holders=True) as made,
         ):
             yield made
 
@@ -198,7 +209,9 @@ async def join(
     beside = Path() if isinstance(cluster, Cluster) else Path(cluster).parent
     place = data_dir_of(settings, node, beside) if data_dir is None else Path(data_dir)
     with ending_by_sigterm():
-        async with running_node(settings, node, place, machine=machine, timeout=timeout) as made:
+        async with running_node(
+            settings, node, place, machine=machine, timeout=timeout, cancel_holders=True
+        ) as made:
             yield made
 
 
@@ -211,11 +224,13 @@ async def running_node(
     machine: type[TypedStateMachine] = Nothing,
     timeout: float | None = None,
     rng: random.Random | None = None,
+    cancel_holders: bool = False,
     **serving: Any,
 ) -> AsyncGenerator[ObjectCluster]:
     """Do what `join` does once it knows the folder.
 
-    `rng` provides the random numbers of the client. `serving` goes to `serve_log`.
+    `rng` provides the random numbers of the client. `serving` goes to `serve_log`. Without
+    `cancel_holders`, tasks that hold locks outlive the block, and lose them as in an outage.
     """
     machine_of_all = with_objects(machine)
     async with serve_log(settings, place, machine_of_all, node_id=node, **serving) as server:
@@ -223,16 +238,29 @@ async def running_node(
         connecting = None if tls is None else tls.connecting
         async with LogClient(settings, node_id=node, tls=connecting, rng=rng) as client:
             made = ObjectCluster(settings, client, server, timeout)
-            async with _closing(made), ticking(server):
+            async with ticking(server), _closing(made, cancel_holders=cancel_holders):
                 yield made
 
 
 @asynccontextmanager
-async def _closing(cluster: ObjectCluster) -> AsyncGenerator[ObjectCluster]:
+async def _closing(
+    cluster: ObjectCluster, *, cancel_holders: bool
+) -> AsyncGenerator[ObjectCluster]:
     try:
         yield cluster
     finally:
-        await cluster.close()
+        await _close(cluster, cancel_holders=cancel_holders)
+
+
+async def _close(cluster: ObjectCluster, *, cancel_holders: bool) -> None:
+    closer = asyncio.current_task()
+
+    async def close() -> None:
+        await cluster.locks.close(closer, cancel_holders=cancel_holders)
+        await cluster.news.close()
+
+    cluster.locks.begin_closing()
+    await run_to_completion(close())
 
 
 def _settings(cluster: Cluster | Path | str) -> Cluster:

@@ -6,11 +6,16 @@ A forgotten `async with` raises an error that shows how to write it.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable
-from contextlib import AbstractAsyncContextManager, AsyncContextDecorator, asynccontextmanager
+from collections.abc import AsyncGenerator, Callable, Coroutine
+from contextlib import (
+    AbstractAsyncContextManager,
+    AsyncContextDecorator,
+    asynccontextmanager,
+    suppress,
+)
 from functools import partial, wraps
 from types import TracebackType
-from typing import TYPE_CHECKING, Generic, Never, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, Never, ParamSpec, TypeVar
 
 from paxos.errors import MisuseError
 
@@ -24,25 +29,27 @@ class Entered(Generic[B]):
 
     def __init__(self) -> None:
         """Begin without any."""
-        self._blocks: list[tuple[object, B]] = []
+        self._blocks: dict[B, object] = {}
 
     def add(self, who: object, block: B) -> None:
         """Note that this task or thread has entered a block."""
-        self._blocks.append((who, block))
+        self._blocks[block] = who
 
     def of(self, who: object) -> list[B]:
         """Return the blocks that it has entered."""
-        return [block for each, block in self._blocks if each == who]
+        return [block for block, owner in self._blocks.copy().items() if owner == who]
 
-    def pop(self, who: object) -> B:
-        """Return the block that it entered, to leave it.
+    def innermost(self, who: object) -> B:
+        """Return the block that it entered last, to leave it.
 
         If another task or thread entered it, this is the oldest one. After a lock was lost, there
         may be two, and the younger one may still hold the lock.
         """
-        block = next((each for each in self._blocks if each[0] == who), self._blocks[0])
-        self._blocks.remove(block)
-        return block[1]
+        return (self.of(who)[-1:] or [*self._blocks])[0]
+
+    def remove(self, block: B) -> None:
+        """Forget a block, if it is known."""
+        self._blocks.pop(block, None)
 
 
 class Repeatable(AsyncContextDecorator, AbstractAsyncContextManager[T]):
@@ -69,7 +76,8 @@ class Repeatable(AsyncContextDecorator, AbstractAsyncContextManager[T]):
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> bool | None:
-        block = self._entered.pop(asyncio.current_task())
+        block = self._entered.innermost(asyncio.current_task())
+        self._entered.remove(block)
         return await block.__aexit__(kind, error, traceback)
 
     if not TYPE_CHECKING:  # which finds these mistakes by itself
@@ -85,6 +93,17 @@ class Repeatable(AsyncContextDecorator, AbstractAsyncContextManager[T]):
         @property
         def _remedy(self) -> str:
             return f"`async with {self.how}:`"
+
+
+async def run_to_completion(cleanup: Coroutine[Any, Any, None]) -> None:
+    """Await cleanup code that takes a bounded time. A cancellation is raised only afterward."""
+    task = asyncio.create_task(cleanup)
+    try:
+        await asyncio.shield(task)
+    finally:
+        while not task.done():
+            with suppress(asyncio.CancelledError):
+                await asyncio.wait([task])
 
 
 def block(function: Callable[P, AsyncGenerator[T]]) -> Callable[P, Repeatable[T]]:

@@ -58,6 +58,9 @@ class LockRequest:
     patient_until: float = NEVER
     """When the program stops waiting in line."""
 
+    is_busy: bool = False
+    """Whether the log has confirmed that it was still waiting after `patient_until`."""
+
     @property
     def is_there(self) -> bool:
         """Whether the program has it, or had it for a moment: then it must hear of the loss."""
@@ -134,6 +137,11 @@ class Holder:
         """The present lease, or 0."""
         return self._lease
 
+    @property
+    def requests(self) -> list[LockRequest]:
+        """All locks and items that it holds or waits for."""
+        return [*self._wanted.values()]
+
     def want(self, lock: str, note: str = "") -> LockRequest:
         """Wait for a lock. It has a token as soon as it is held."""
         return self._want(lock, lambda lease, number: Objects.claim.call(lock, lease, number, note))
@@ -186,9 +194,10 @@ class Holder:
             return orders
         waiting = [wanted for wanted in self._wanted.values() if not wanted.token]
         for wanted in waiting:
-            is_known = wanted.in_line or wanted.claimed_under == self._lease
-            if not is_known and now >= wanted.claim_at:
-                orders.append(self._claim(wanted))
+            # A claim is idempotent. Repeating it at the deadline tells a busy lock from an outage.
+            is_known = wanted.is_busy or (wanted.in_line and now < wanted.patient_until)
+            if not is_known and wanted.claimed_under != self._lease and now >= wanted.claim_at:
+                orders.append(self._claim(wanted, now))
         is_asking = self._asked_under == self._lease or now < self._ask_at
         if not is_asking and any(wanted.in_line for wanted in waiting):
             orders.append(self._ask())
@@ -257,7 +266,7 @@ class Holder:
 
     # Locks.
 
-    def _claim(self, wanted: LockRequest) -> Order:
+    def _claim(self, wanted: LockRequest, sent_at: float) -> Order:
         lease = wanted.claimed_under = self._lease
 
         def answered(token: int | None, now: float) -> None:
@@ -270,6 +279,7 @@ class Holder:
                 self._end_lease()
             else:
                 self._take(wanted, token, now)
+                wanted.is_busy = not token and sent_at >= wanted.patient_until
 
         def failed(now: float) -> None:
             ended()

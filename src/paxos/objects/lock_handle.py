@@ -13,6 +13,10 @@ class LockLostError(FaultError):
     """This program lost a lock while it used it. Somebody else may have it by now."""
 
 
+class UnavailableError(FaultError, TimeoutError):
+    """A wait timed out, and no quorum confirmed that the lock was busy or the queue was empty."""
+
+
 @compatible
 @dataclass(frozen=True, slots=True)
 class HeldLock:

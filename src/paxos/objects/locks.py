@@ -11,6 +11,7 @@ import logging
 from collections.abc import AsyncGenerator, Callable, Iterator
 from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager, suppress
 from contextvars import ContextVar
+from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -19,7 +20,7 @@ from paxos.errors import FaultError, MisuseError, PaxosError
 from paxos.heartbeat import NEVER
 from paxos.objects.contexts import Repeatable
 from paxos.objects.lease_client import RETRY_DELAY, Ephemeral, Holder, LockRequest, Order
-from paxos.objects.lock_handle import HeldLock
+from paxos.objects.lock_handle import HeldLock, LockLostError, UnavailableError
 from paxos.objects.machine import LARGEST, Objects
 from paxos.objects.records import Claim
 from paxos.objects.serializers import check_seconds, check_text
@@ -36,18 +37,38 @@ MAX_LOCKS: Final = 500
 """How many locks one program may hold and wait for. Each renewal names them all."""
 
 ASKING_TIMEOUT: Final = 1.0
-"""How many seconds a program waits at least to hear whether a lock is free."""
+"""How many seconds after its timeout a waiter gives the cluster to confirm that a lock is busy."""
 
 RELEASE_TIMEOUT: Final = 1.0
 """How many seconds a block waits at its end until the lock is free. After that, the program goes on
 to free it in the background."""
 
+CANCEL_TIMEOUT: Final = 4.0
+"""How many seconds `close` waits for a task that holds a lock, before and after a second cancel."""
+
+LOCK: Final = "the lock"
 ITEM: Final = "the hold on an item of the queue"
 
 ASKING: ContextVar[object] = ContextVar("asking", default=None)
 """The thread that asks for a lock. None if the current task does."""
 
 log = logging.getLogger("paxos.objects")
+
+
+@dataclass(eq=False, slots=True)
+class _Block:
+    """A block that runs under a lock, or works on an item."""
+
+    held: HeldLock
+    what: str
+    guard: asyncio.Timeout
+    """Cancels the block when the lock is lost."""
+
+    task: asyncio.Task[Any] | None
+    thread: object
+    """The thread for which the task holds the lock, or None if the task runs the block itself."""
+
+    is_reported: bool = False
 
 
 class Locks:
@@ -58,12 +79,7 @@ class Locks:
         self._cluster = cluster
         self._holder = Holder(length, cluster.client.rng)
         self._waiting: dict[LockRequest | Ephemeral, asyncio.Future[None]] = {}
-        self._guards: dict[LockRequest, asyncio.Timeout] = {}
-        """Timeouts that cancel blocks whose locks are lost."""
-
-        self._holders: dict[str, object] = {}
-        """The task or thread that has each lock."""
-
+        self._blocks: dict[LockRequest, _Block] = {}
         self._calls: set[asyncio.Task[None]] = set()
         self._puts: dict[asyncio.Task[None], Ephemeral] = {}
         """Ephemeral keys that are being set."""
@@ -75,7 +91,7 @@ class Locks:
         """The last answer to it."""
 
         self._turning: asyncio.Task[None] | None = None
-        self._is_closed = self._will_turn = False
+        self._is_closing = self._is_closed = self._will_turn = False
 
     @asynccontextmanager
     async def hold(
@@ -83,8 +99,7 @@ class Locks:
     ) -> AsyncGenerator[HeldLock]:
         """Wait for a lock, and hold it as long as the block lasts.
 
-        By default, the note is the name of this program's node. Raises `TimeoutError` if that takes
-        too long, and `LockLostError` if it is lost meanwhile.
+        See `ObjectCluster.lock`.
         """
         if note is None:
             server = self._cluster.server
@@ -95,14 +110,13 @@ class Locks:
         self._check_room()
         check_seconds(timeout)
         asking = ASKING.get() or asyncio.current_task()
-        if timeout is None and self._holders.get(lock) is asking:
+        if timeout is None and any(
+            wanted.lock == lock and block.what == LOCK and (block.thread or block.task) is asking
+            for wanted, block in self._blocks.items()
+        ):
             log.warning("the lock %r is held by the code that waits for it: use one block", lock)
-        async with self._holding(self._holder.want(lock, note), lock, timeout) as held:
-            self._holders[lock] = asking
-            try:
-                yield held
-            finally:
-                self._holders.pop(lock, None)
+        async with self._holding(partial(self._holder.want, lock, note), timeout) as (_, held):
+            yield held
 
     @asynccontextmanager
     async def take(self, queue: str, kind: str, timeout: float | None) -> AsyncGenerator[bytes]:
@@ -112,15 +126,15 @@ class Locks:
         """
         self._check_room()
         check_seconds(timeout)
-        wanted = self._holder.take(queue, kind)
-        async with self._holding(wanted, queue, timeout, ITEM) as held:
+        request = partial(self._holder.take, queue, kind)
+        async with self._holding(request, timeout, ITEM) as (wanted, _):
             lease = self._holder.lease
             item = await self._cluster.read(Objects.item.call(lease, wanted.number))
             if item is None:
-                raise held.lost()
-            yield item
+                raise self._report_loss(wanted)
+            yield item  # an exception of any kind skips the acknowledgment
             if not await self._until_answered(Objects.finish.call(lease, wanted.number)):
-                raise held.lost()
+                raise self._report_loss(wanted)
             self._holder.finished(wanted)
 
     async def _until_answered(self, call: Call[bool]) -> bool:
@@ -189,61 +203,123 @@ class Locks:
 
     def _check_room(self) -> None:
         self._cluster.client.check_loop()
-        if self._is_closed:
+        if self._is_closing:
             raise MisuseError("the cluster is closed: use it inside the block of `join`, `connect`")
         if len(self._waiting) >= MAX_LOCKS:
             raise MisuseError(f"this program has {MAX_LOCKS} locks, or waits for them: use fewer")
 
     @asynccontextmanager
     async def _holding(
-        self, wanted: LockRequest, name: str, timeout: float | None, what: str = "the lock"
-    ) -> AsyncGenerator[HeldLock]:
-        loop = asyncio.get_running_loop()
-        granted = self._waiting[wanted] = loop.create_future()
-        now = loop.time
-        if timeout is not None:
-            wanted.patient_until = now() + timeout
-            timeout = max(timeout, ASKING_TIMEOUT)
+        self, request: Callable[[], LockRequest], timeout: float | None, what: str = LOCK
+    ) -> AsyncGenerator[tuple[LockRequest, HeldLock]]:
+        wanted, is_reachable = request(), True
         try:
-            self._turn()
-            await _until_granted(granted, timeout, f"{what} {name!r}")
-
-            def is_lost() -> bool:
-                return not wanted.token or now() >= self._holder.good_until
-
-            held = HeldLock(name, wanted.token, is_lost, what)
-            async with self._guarding(wanted, held):
-                yield held
+            await self._until_granted(wanted, timeout, f"{what} {wanted.lock!r}")
+            async with self._guarding(wanted, what) as held:
+                yield wanted, held
+        except UnavailableError:
+            is_reachable = wanted.is_there  # or the error came from the block
+            raise
         finally:
-            del self._waiting[wanted]
+            self._waiting.pop(wanted, None)
+            self._blocks.pop(wanted, None)
             self._holder.give_back(wanted)
             releasing = self._turn()
-            if releasing and not wanted.is_lost:
+            if releasing and is_reachable and not wanted.is_lost:
                 await asyncio.wait(releasing, timeout=RELEASE_TIMEOUT)
 
+    async def _until_granted(self, wanted: LockRequest, timeout: float | None, what: str) -> None:
+        """Wait for a lock or an item. Only the log's reply can make this a plain `TimeoutError`."""
+        loop = asyncio.get_running_loop()
+        granted = self._waiting[wanted] = loop.create_future()
+        wanted.patient_until = NEVER if timeout is None else loop.time() + timeout
+        self._turn()
+        if timeout:
+            await asyncio.wait([granted], timeout=timeout)
+            self._turn()
+        try:
+            async with asyncio.timeout(None if timeout is None else ASKING_TIMEOUT):
+                await granted
+        except TimeoutError:
+            raise UnavailableError(
+                f"{what} was not granted in time, because the cluster did not respond: check that "
+                "a quorum of its nodes is running and reachable"
+            ) from None
+        if self._is_closing:
+            raise MisuseError("the cluster was closed before this lock was free")
+        if not wanted.is_there:
+            raise TimeoutError(f"{what} was not granted in time")
+
     @asynccontextmanager
-    async def _guarding(self, wanted: LockRequest, held: HeldLock) -> AsyncGenerator[None]:
+    async def _guarding(self, wanted: LockRequest, what: str) -> AsyncGenerator[HeldLock]:
         """Cancel the block when the lock is lost, and raise `LockLostError`."""
+        thread, now = ASKING.get(), asyncio.get_running_loop().time
+
+        def is_lost() -> bool:
+            return not wanted.token or now() >= self._holder.good_until
+
+        def must_stop() -> bool:
+            return is_lost() or (self._is_closing and thread is not None)
+
+        held = HeldLock(wanted.lock, wanted.token, must_stop, what)
         held.check()
         guard = asyncio.timeout_at(self._holder.good_until)
         try:
             async with guard:
-                self._guards[wanted] = guard
-                try:
-                    yield
-                finally:
-                    del self._guards[wanted]
+                self._blocks[wanted] = _Block(held, what, guard, asyncio.current_task(), thread)
+                yield held
         except TimeoutError:
-            if guard.expired():
-                raise held.lost() from None
-            raise
-        held.check()
+            if not guard.expired():
+                raise
+        finally:
+            was_lost = guard.expired() or is_lost()
+            if was_lost:
+                self._report_loss(wanted)
+        if was_lost:
+            raise held.lost()
 
-    async def close(self) -> None:
-        """Let the last calls end. Tasks that wait for a lock hear that the cluster is closed.
+    def _report_loss(self, wanted: LockRequest) -> LockLostError:
+        """Log once that a block has lost its lock, and return the error for it."""
+        block = self._blocks[wanted]
+        error = block.held.lost()
+        if not block.is_reported:
+            block.is_reported = True
+            log.info("%s", error)
+        return error
 
-        Locks of tasks that go on are lost when their lease ends.
+    def begin_closing(self) -> None:
+        """Grant no more locks, wake all waiters, and let `held.check()` stop threads."""
+        self._is_closing = True
+        for wanted, granted in self._waiting.items():
+            if isinstance(wanted, LockRequest) and not granted.done():
+                granted.set_result(None)
+
+    def _running(self, closer: object) -> dict[LockRequest, _Block]:
+        """Return the blocks that may still be at work, apart from those of the closing task."""
+        return {
+            wanted: block
+            for wanted, block in self._blocks.items()
+            if block.task is not None and block.task is not closer and not block.task.done()
+        }
+
+    async def close(self, closer: object, *, cancel_holders: bool) -> None:
+        """Cancel and await the tasks that hold locks, except `closer`, and then end the lease.
+
+        If a block is still running in the end, its lock is not released, but expires.
         """
+        for insists in (False, True) if cancel_holders else ():
+            blocks = self._running(closer).values()
+            tasks = dict.fromkeys(b.task for b in blocks if b.task and b.thread is None)
+            for task in tasks:
+                if insists or not task.cancelling():  # do not interrupt its cleanup
+                    task.cancel()
+            if tasks:
+                await asyncio.wait(tasks, timeout=CANCEL_TIMEOUT)
+        running = self._running(closer)
+        for wanted in self._holder.requests:
+            if wanted not in running:
+                self._holder.give_back(wanted)
+        self._turn()
         if self._calls:
             await asyncio.wait(self._calls, timeout=RELEASE_TIMEOUT)
         self._is_closed = True
@@ -267,16 +343,15 @@ class Locks:
         now = asyncio.get_running_loop().time()
         begun = list(filter(None, map(self._begin, self._holder.orders(now))))
         for wanted, granted in self._waiting.items():
-            if granted.done():
-                continue
-            if wanted.is_there:
+            is_busy = isinstance(wanted, LockRequest) and wanted.is_busy
+            if (wanted.is_there or is_busy) and not granted.done():
                 granted.set_result(None)
-            elif isinstance(wanted, LockRequest) and wanted.in_line and now >= wanted.patient_until:
-                granted.set_exception(TimeoutError())
-        for wanted, guard in self._guards.items():
+        for wanted, block in self._blocks.items():
+            if wanted.is_lost:
+                self._report_loss(wanted)
             when = now if wanted.is_lost else self._holder.good_until
-            if when != guard.when() and not guard.expired():
-                guard.reschedule(when)
+            if when != block.guard.when() and not block.guard.expired():
+                block.guard.reschedule(when)
         if self._turning is None or self._turning.done():
             self._turning = asyncio.create_task(self._turn_often())
         return begun
@@ -339,15 +414,6 @@ class Locks:
         news = await self._cluster.read_when_changed(call, self._heard)
         self._heard = self._heard if news is None else news
         return None if self._heard is None else call.decode(self._heard)
-
-
-async def _until_granted(granted: asyncio.Future[None], timeout: float | None, what: str) -> None:
-    """Wait until somebody gets this. Raises `TimeoutError` if that takes too long."""
-    try:
-        async with asyncio.timeout(timeout):
-            await granted
-    except TimeoutError:
-        raise TimeoutError(f"{what} was not granted in time") from None
 
 
 @compatible

@@ -5,12 +5,11 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Callable, Coroutine
-from concurrent.futures import Future
 from pathlib import Path
-from threading import Thread, current_thread
+from threading import Thread
 from typing import Any, Final, TypeVar
 
-from paxos.blocking.loop_thread import LoopThread
+from paxos.blocking.loop_thread import LoopThread, ThreadCall
 from paxos.errors import FaultError
 from paxos.runtime._driver.disk_thread import DiskThread, WhenDone
 from paxos.testing.virtual_loop import Pace, VirtualLoop
@@ -91,37 +90,28 @@ class VirtualThread(LoopThread):
     """
 
     def __init__(self) -> None:
-        """Start the thread."""
+        """Prepare the thread."""
         self._waiting: list[Thread] = []
         self._callers = set[Thread]()
-        super().__init__(self._new_loop)
+        super().__init__(self._virtual_loop)
 
-    def _new_loop(self) -> VirtualLoop:
+    def _virtual_loop(self) -> VirtualLoop:
         loop = VirtualLoop()
         loop.pace_of_callers = self._pace
         return loop
 
     def _pace(self) -> Pace:
-        if self._has_ended:
+        if self._is_ending:
             return Pace.SKIPS
         if not self._waiting:
             return Pace.STANDS
         others = self._callers.difference(self._waiting)
         return Pace.RUNS if any(each.is_alive() for each in others) else Pace.SKIPS
 
-    def _begin(self, coroutine: Coroutine[Any, Any, T], *, also_at_end: bool) -> Future[T]:
-        caller = current_thread()
-        self._callers.add(caller)
-
-        async def wait() -> T:
-            self._waiting.append(caller)  # here, since the time must not depend on other threads
-            try:
-                return await _for_a_while(coroutine)
-            finally:
-                self._waiting.remove(caller)
-
+    async def _perform(self, call: ThreadCall[T]) -> T:
+        self._callers.add(call.caller)
+        self._waiting.append(call.caller)  # here, since the time must not depend on other threads
         try:
-            return super()._begin(wait(), also_at_end=also_at_end)
-        except BaseException:
-            coroutine.close()
-            raise
+            return await _for_a_while(call.coroutine)
+        finally:
+            self._waiting.remove(call.caller)

@@ -1,0 +1,138 @@
+"""Threads and waits that also work after gevent or eventlet has patched the standard library.
+
+The event loop gets a native thread even then. As a greenlet, it would look like a running loop to
+all other greenlets, so Django would refuse their queries. It would also stall behind a busy
+request, and go on running in a forked child.
+"""
+
+from __future__ import annotations
+
+import _socket
+import _thread
+import logging
+import os
+import socket
+import sys
+import threading
+import time
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, Final
+
+POLL_INTERVAL: Final = 0.05
+"""Seconds between two looks of a greenlet at a native thread's log records, or for its end."""
+
+LOGGERS: Final = ("asyncio", "paxos.objects", "paxos.runtime")
+
+
+def _unpatched(name: str) -> Any:
+    """Return this function of `_thread` as Python provides it."""
+    if "gevent.monkey" in sys.modules:
+        return sys.modules["gevent.monkey"].get_original("_thread", name)
+    if "eventlet.patcher" in sys.modules:
+        return getattr(sys.modules["eventlet.patcher"].original("_thread"), name)
+    return getattr(_thread, name)
+
+
+def _is_patched() -> bool:
+    """Whether threads are greenlets or sockets yield to them. Then nothing else may block."""
+    modules = socket.socket.__module__, _thread.start_new_thread.__module__
+    return any(module.startswith(("gevent", "eventlet")) for module in modules)
+
+
+class Wakeup:
+    """Lets one thread or greenlet wait until another thread calls `set`."""
+
+    def __init__(self) -> None:
+        """Begin unset."""
+        self._lock = self._sockets = None
+        if _is_patched():  # a native lock would block all greenlets, and a green one is not safe
+            self._sockets = _socket.socketpair()
+        else:
+            self._lock = _thread.allocate_lock()
+            self._lock.acquire()
+
+    def set(self) -> None:
+        """End the wait. This is idempotent."""
+        with suppress(RuntimeError, OSError):  # it was set before, or nobody waits any longer
+            if self._sockets is not None:
+                self._sockets[1].send(b"\0", getattr(socket, "MSG_NOSIGNAL", 0))
+            elif self._lock is not None:
+                self._lock.release()
+        if self._sockets is not None:
+            self._sockets[1].close()
+
+    def wait(self) -> None:
+        """Wait for `set`. Call this once."""
+        if self._sockets is not None:
+            with socket.socket(fileno=self._sockets[0].detach()) as green:
+                green.settimeout(None)
+                green.recv(1)
+        elif self._lock is not None:
+            self._lock.acquire()
+
+
+class NativeThread:
+    """A daemon thread of the operating system."""
+
+    def __init__(self, target: Callable[[], None], name: str) -> None:
+        """Prepare the thread."""
+        self._target = target
+        self._get_ident: Callable[[], int] = _unpatched("get_ident")
+        self._ident: int | None = None
+        self._is_green = _is_patched()
+        self._has_ended = False
+        self._records = deque[logging.LogRecord]()
+        companion = self._relay_logs if self._is_green else self._run
+        self._thread = threading.Thread(target=companion, name=name, daemon=True)
+
+    @property
+    def is_current(self) -> bool:
+        """Whether the caller runs in this thread."""
+        return self._get_ident() == self._ident
+
+    def start(self) -> None:
+        """Start the thread."""
+        self._thread.start()
+
+    def join(self) -> None:
+        """Wait until the thread has ended, if it was started."""
+        if self._thread.is_alive():
+            self._thread.join()
+
+    def _run(self) -> None:
+        self._ident = self._get_ident()
+        try:
+            self._target()
+        finally:
+            self._ident = None
+
+    def _run_beside_greenlets(self) -> None:
+        try:
+            self._run()
+        finally:
+            self._has_ended = True
+            if "gevent" in sys.modules:  # or its hub for this thread would keep file descriptors
+                sys.modules["gevent"].get_hub().destroy(destroy_loop=True)
+
+    def _relay_logs(self) -> None:
+        """Start the thread, and log for it: a green lock of a log handler would deadlock there."""
+        loggers = [*map(logging.getLogger, LOGGERS)]
+        for logger in loggers:
+            logger.filters = [*logger.filters, self._divert]
+        _unpatched("start_new_thread")(self._run_beside_greenlets, ())
+        process = os.getpid()  # a greenlet survives a fork
+        while (not self._has_ended or self._records) and os.getpid() == process:
+            if self._records:
+                record = self._records.popleft()
+                logging.getLogger(record.name).callHandlers(record)
+            else:
+                time.sleep(POLL_INTERVAL)
+        for logger in loggers:
+            logger.filters = [other for other in logger.filters if other != self._divert]
+
+    def _divert(self, record: logging.LogRecord) -> bool:
+        if self.is_current:
+            self._records.append(record)
+        return not self.is_current
