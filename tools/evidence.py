@@ -21,6 +21,7 @@ from typing import Any, NamedTuple
 
 from paxos.proof.rules.rule import FoundBy, Rule
 from paxos.proof.rules.table import RULES
+from paxos.proof.verify.rollback import RollbackBounds, explore_rollback
 
 ROOT = Path(__file__).resolve().parent.parent
 KEPT = ROOT / ".evidence"
@@ -97,6 +98,13 @@ SIMULATIONS_OF_LOGS = ("sim --seeds 10000 --nodes 3..5 --faults all --kind log",
 
 REFINEMENT = "tests/log/test_refinement.py"
 
+ROLLBACKS = {
+    f"copies={copies}, writes={writes}, restarts={restarts}": RollbackBounds(
+        copies, writes, restarts
+    )
+    for copies, writes, restarts in ((1, 2, 2), (1, 3, 1), (2, 2, 1))
+}
+
 SIMULATIONS = (
     "sim --seeds 10000 --nodes 3..5 --faults all",
     "sim --seeds 3000 --nodes 3..5 --faults all --kind node",
@@ -150,12 +158,16 @@ CHAPTERS: dict[str, Callable[[], Sequence[str]]] = {
     "rules-of-logs": _commands_of_logs,
     "simulations-of-logs": lambda: SIMULATIONS_OF_LOGS,
     "refinement": lambda: (REFINEMENT,),
+    "rollbacks": lambda: tuple(ROLLBACKS),
 }
 
 
 def _run(command: str) -> Run:
     if command == REFINEMENT:
         return _run_tests(command)
+    if command in ROLLBACKS:
+        found = explore_rollback(ROLLBACKS[command])
+        return Run(command, {"ok": not found.way, "states": found.states, "way": found.way})
     print(f"paxos {command}", file=sys.stderr, flush=True)
     done = subprocess.run(  # noqa: S603 - our own program, with the arguments above
         [sys.executable, "-m", "paxos", *command.split(), "--json"],
@@ -264,6 +276,12 @@ REFINEMENT_TEXT = """\
 In random runs of logs, a witness that knows Paxos for one decision, and nothing about logs, checks
 each slot."""
 
+ROLLBACKS_TEXT = """\
+## Stale data directories
+
+Each row is a call of `explore_rollback` for three nodes, with these bounds on all of them together.
+`make verify CHAPTER=rollbacks` runs them."""
+
 EXPLORED = ("command", "states", "transitions", "depth", "seconds", "verdict")
 
 
@@ -322,6 +340,10 @@ def _sections(kept: dict[str, list[Run]]) -> dict[str, str]:
         "refinement": (
             REFINEMENT_TEXT,
             _table(("command", "verdict", "seconds"), map(_refinement, kept["refinement"])),
+        ),
+        "rollbacks": (
+            ROLLBACKS_TEXT,
+            _table(("bounds", "states", "verdict"), map(_rollback, kept["rollbacks"])),
         ),
     }
     return {chapter: "\n\n".join(parts) for chapter, parts in tables.items()}
@@ -407,6 +429,11 @@ def _seed_of(run: Run) -> Sequence[object]:
 
 def _refinement(run: Run) -> Sequence[object]:
     return f"`pytest {run.command}`", run.said["verdict"], float(run.said["seconds"])
+
+
+def _rollback(run: Run) -> Sequence[object]:
+    way = run.said["way"]
+    return f"`{run.command}`", run.said["states"], f"**BROKEN: {way[-1]}**" if way else "exhausted"
 
 
 def _missing(kept: dict[str, list[Run]]) -> str:

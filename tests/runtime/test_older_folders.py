@@ -10,7 +10,11 @@ from pathlib import Path
 
 import pytest
 
+from paxos.durable.write_ahead_log import inspect
+from paxos.engine.rollback_detection import encode_position
+from paxos.engine.rpc import Piece
 from paxos.runtime import UnreachableError, create_store
+from paxos.runtime._net.log_protocol import LogPeerGreeting
 from runtime.event_loop import in_event_loop, turns, until
 from runtime.log_loopback import Ledger, LogLoopback
 from runtime.loopback import free_addresses
@@ -84,6 +88,36 @@ async def test_copies_that_are_started_elsewhere_leave_the_originals_in_service(
                     await until(lambda started=started: started._service.is_outdated)
         assert await client.call(Ledger.add.call("tea")) == 3
         assert not any(server._service.is_outdated for server in servers.values())
+
+
+@pytest.mark.long
+@in_event_loop
+async def test_copies_that_grew_elsewhere_leave_the_originals_in_service(
+    log_of_three: LogLoopback,
+) -> None:
+    made = log_of_three
+    await add(made, "ABC", "tea")
+    lab = replace(made, root=made.root / "lab")
+    for node_id in "AB":
+        shutil.copytree(made.folder(node_id), lab.folder(node_id))
+    for _ in range(3):
+        await add(lab, "AB", "test")
+    await add(made, "ABC", "tea")
+    async with made.serve("C"), lab.serve("A") as copy:
+        await until(lambda: copy._service.is_outdated)
+    async with made.serving("AC"), made.client() as client:
+        assert await client.call(Ledger.add.call("tea")) == 3
+
+
+@in_event_loop
+async def test_records_are_saved_although_no_further_report_arrives(
+    log_of_three: LogLoopback,
+) -> None:
+    async with log_of_three.serve("A") as a:
+        peer = LogPeerGreeting("", "C", "of C", "", "A", a._common, 1)
+        a._peer_disks.next_note = a.world.now() + 0.05  # as after a recent save
+        a._compare_disks(peer, Piece(0, 0, encode_position(1, 1, 100)))
+        await until(lambda: b"of C" in (inspect(log_of_three.folder("A")).note))
 
 
 @in_event_loop

@@ -2,13 +2,22 @@
 
 from __future__ import annotations
 
+from itertools import count
 from random import Random
 
 import pytest
 
 from paxos.codec.decision import MalformedError
 from paxos.codec.log import MAX_MEMBERS
-from paxos.engine.rollback_detection import PeerDisks, encode_position
+from paxos.engine.rollback_detection import (
+    ACCUSATION,
+    MAX_RUNS,
+    PeerDisks,
+    encode_position,
+    is_report,
+)
+from paxos.runtime._net.log_protocol import encode_part
+from paxos.runtime._net.outbound import SMALL_BYTES
 from paxos.store.jobs import KeepNote
 
 
@@ -29,7 +38,7 @@ def is_sound(disks: PeerDisks, run: int, began: int, synced: int, node_id: str =
 def test_a_healthy_disk_is_sound_in_whatever_order_its_reports_come(seed: int) -> None:
     random, disks, synced = Random(seed), PeerDisks(), 1
     reports: list[tuple[int, int, int]] = []
-    for run in range(5):
+    for run in range(1, 6):
         began = synced
         for _ in range(4):
             reports.append((run, began, synced))
@@ -52,7 +61,7 @@ class Run:
 def test_no_run_is_heard_that_lacks_a_batch_of_another(seed: int) -> None:
     """Copies are started at any time, from any older state, beside the original or after it."""
     random, disks, heard = Random(seed), PeerDisks(), (0,)
-    runs, copies = [Run(0, heard)], [heard]
+    runs, copies = [Run(1000, heard)], [heard]
     for number in range(1, 100):
         run = random.choice(runs)
         if run.has_news:
@@ -94,13 +103,122 @@ def test_a_copy_of_an_idle_node_gives_way_to_whichever_run_writes_first() -> Non
     assert not is_sound(disks, 2, 100, 100)
 
 
+class Node:
+    """A run of a node. Without a directory to start from, it has one batch."""
+
+    numbers = count(1 << 61)
+
+    def __init__(self, name, note=b"", synced=1):
+        self.name, self.synced = name, synced
+        self.disks = PeerDisks(note, (name, f"of {name}"))
+        self.saved = self.disks.start(next(self.numbers), synced).note
+
+    def write(self, batches=1):
+        self.synced += batches
+        return self
+
+    def restarted(self):
+        """Start from a copy of its data directory."""
+        return Node(self.name, self.disks.note(), self.synced)
+
+    def report_to(self, peer):
+        """Return why the peer refuses this run, or an empty text."""
+        try:
+            for piece in self.disks.report(peer.name, self.synced):
+                assert is_report(piece)
+                peer.disks.receive(self.name, f"of {self.name}", piece, peer.synced)
+        except MalformedError as error:
+            return str(error)
+        return ""
+
+
 def test_a_node_that_missed_batches_learns_of_them_from_the_next_run() -> None:
+    a, c = Node("A").write(90), Node("C")
+    assert not a.report_to(c)
+    copy = a.write(5).restarted()
+    assert not a.write(5).restarted().report_to(c)
+    c = c.restarted()
+    assert ACCUSATION in copy.report_to(c)
+    assert not a.restarted().report_to(c)
+
+
+def test_a_stale_copy_that_has_caught_up_is_refused() -> None:
+    a, c = Node("A").write(), Node("C")
+    copy = a.restarted()
+    assert not a.write().report_to(c)
+    assert ACCUSATION in copy.write(60).restarted().report_to(c)
+    assert not a.restarted().report_to(c)
+
+
+def test_batches_of_an_unknown_run_are_not_recorded() -> None:
+    a, c = Node("A").write(), Node("C")
+    assert not a.report_to(c)
+    assert not a.restarted().write(60).restarted().report_to(c)
+    assert not a.restarted().report_to(c)
+
+
+def test_diverged_nodes_do_not_accuse_each_other() -> None:
+    a, b = Node("A"), Node("B")
+    copy_of_a, copy_of_b = a.restarted(), b.restarted()
+    assert not copy_of_a.write().report_to(copy_of_b)
+    assert not b.write().report_to(a)
+    assert "of A and B have diverged" in a.report_to(copy_of_b)
+    assert "of B and A have diverged" in copy_of_b.report_to(a)
+
+
+def test_a_run_that_could_not_save_its_lineage_causes_no_false_accusation() -> None:
+    first, c = Node("A").write(), Node("C")
+    assert not first.report_to(c)
+    second = first.restarted()
+    second.disks.start_failed()
+    assert not second.write(5).report_to(c)
+    assert not Node("A", first.saved, second.synced).report_to(c)
+
+
+def test_a_node_that_lost_its_lineage_is_accepted() -> None:
+    a, c = Node("A").write(), Node("C")
+    assert not a.report_to(c)
+    assert not Node("A", b"damaged", a.synced).report_to(c)
+
+
+def test_a_report_stays_a_small_frame_after_any_number_of_restarts() -> None:
+    a, c = Node("A" * 61, synced=1 << 60).write(), Node("C" * 61, synced=1 << 60).write()
+    assert not a.report_to(c)
+    assert not c.report_to(a)
+    for _ in range(2 * MAX_RUNS):
+        a = a.restarted().write()
+    assert sum(len(encode_part(it)) for it in a.disks.report(c.name, a.synced)) <= SMALL_BYTES
+    assert not a.report_to(c)
+
+
+def test_an_older_release_finds_its_own_format_in_a_report() -> None:
     disks = PeerDisks()
-    assert is_sound(disks, 1, 10, 90)
-    assert is_sound(disks, 2, 100, 100)
-    disks = PeerDisks(disks.note())
-    assert not is_sound(disks, 3, 95, 95)
-    assert is_sound(disks, 4, 100, 100)
+    disks.start(7, 10)
+    ignored, understood = disks.report("C", 12)
+    assert (ignored.chosen_below, understood.chosen_below) == ((1 << 63) - 1, 0)
+    assert understood.data == b"\x93\x07\x0a\x0c"
+
+
+def test_a_lineage_report_keeps_its_format() -> None:
+    disks = PeerDisks(b"\x81\x92\xa1C\xa4of C\x94\x01\x02\x03\x00")
+    disks.start(7, 10)
+    assert disks.report("C", 12)[0].data == (
+        b"\x82\xa7lineage\x91\x93\x07\x0a\x0c\xa8recorded\x81\xa4of C\x94\x01\x02\x03\x00"
+    )
+
+
+@pytest.mark.parametrize(
+    "note",
+    [
+        b"\x81\x92\xa1C\xa4of C\x93\x01\x0a\x14",
+        b"\x81\x92\xa1C\xa4of C\x94\x01\x0a\x14\x14",
+        b"\x92\x81\x92\xa1C\xa4of C\x94\x01\x0a\x14\x00\x91\x93\x07\x01\x01",
+    ],
+    ids=["0.2.0", "0.3.0", "0.4.0"],
+)
+def test_the_note_of_each_release_is_read(note: bytes) -> None:
+    assert not is_sound(PeerDisks(note), 2, 19, 19)
+    assert is_sound(PeerDisks(note), 2, 20, 20)
 
 
 def test_a_disk_that_an_earlier_version_shut_out_stays_refused() -> None:

@@ -1,38 +1,49 @@
-"""Positions of nodes' disks: they show when a node runs from an older copy of its folder.
+"""Detects nodes that run from a stale copy of their data directory. Does no I/O.
 
-A node reports how many batches its disk has synced: first on each connection, and again while it
-runs. The others save the highest numbers. A crash loses no synced batch. So a run that began with
-fewer batches than are known lacks promises and votes of its node, and is refused.
+A *run* is one start of a node, and has a random number. Each synced batch of a write-ahead log was
+written by one run, so the *lineage* of a data directory says which run wrote which batches. Two
+copies of a directory have different lineages once both have written, whatever their lengths.
 
-The run is refused, and not the disk: a copy that somebody starts elsewhere must not shut out the
-original. But the refused run hears why. It saves that in its folder, and neither votes nor leads
-from there again, even if nobody else knows better. One accuser is enough.
+1. A node reports its lineage first on each connection, and again after syncs.
+2. A peer records the batches of a run that it hears from. It does not record what that run has
+   merely inherited, because a copy may have written that anywhere.
+3. A crash loses no synced batch. So a run that lacks recorded batches has lost promises or votes,
+   and the peer refuses it. The record stays, so the original directory is still accepted.
+4. The refusal is an *accusation*, unless there is evidence that the peer is stale itself. An
+   accused node saves that it is stale, and never votes or leads from that directory again.
 
-A copy of an idle node knows as much as the original. So a run replaces the known one only with its
-first own batch. Then the other one lacks something, and is refused.
+`paxos.proof.verify.rollback` explores this protocol exhaustively.
 """
 
 from __future__ import annotations
 
 from contextlib import suppress
+from typing import Annotated, Final, TypeAlias
 
 import msgspec
-from msgspec.structs import replace
+from msgspec import Meta, Struct
 
 from paxos.codec.decision import MAX_NUMBER, UNREADABLE, MalformedError, Number, Wire, decoded
 from paxos.codec.log import MAX_MEMBERS
+from paxos.engine.rpc import Piece
 from paxos.errors import FaultError
 from paxos.store.jobs import KeepNote
 
 NOTE_INTERVAL = 10.0
-"""How many seconds pass until the positions are saved again, with one sync."""
+"""How many seconds pass until the records are saved again, with one sync."""
+
+MAX_RUNS: Final = 64
+"""The length of a lineage. A report must stay a small frame, so that no later one overtakes it."""
+
+ANONYMOUS: Final = 0
+"""The number of a run that could not save its lineage. Peers do not record its batches."""
 
 ACCUSATION = "is an older copy, and lacks what it promised since"
 """By these words, a node knows why it is refused. All versions use them."""
 
 
 class OlderCopyError(FaultError):
-    """This node's folder is an older copy: its promises are gone."""
+    """This node's data directory is stale: its promises are gone."""
 
     def __init__(self) -> None:
         super().__init__(
@@ -42,95 +53,184 @@ class OlderCopyError(FaultError):
 
 
 class DiskPosition(Wire, frozen=True):
-    """How many batches a node has synced."""
+    """The batches that one run has synced: those after `began`, up to `synced`."""
 
     run: Number
-    """A random number for each start of the node."""
-
     began: Number
-    """The number of batches when this run began."""
-
     synced: Number
-    """The number of batches now."""
 
 
 class _Known(DiskPosition, frozen=True):
-    """The run that was the last to sync a batch of its own."""
+    """The newest batches that are recorded for a peer."""
 
     least: Number = 0
-    """How many batches any other run must begin with."""
+    """Written by 0.3.0, and ignored: a copy that never voted could raise it."""
 
 
 GONE = _Known(0, MAX_NUMBER, MAX_NUMBER, MAX_NUMBER)
-"""Marks a disk that is refused for good: the node's own, or one that an earlier version refused."""
+"""Marks a disk that is refused forever: the node's own, or one that 0.2.0 refused."""
+
+Lineage: TypeAlias = tuple[DiskPosition, ...]
+_Records: TypeAlias = dict[tuple[str, str], _Known]
+
+
+class _Report(Struct, frozen=True):
+    """What a node tells one peer."""
+
+    lineage: Annotated[Lineage, Meta(min_length=1)]
+    recorded: dict[str, _Known] = {}
+    """What the sender has recorded for the recipient, by incarnation."""
+
+
+class _Note(Wire, frozen=True):
+    """The contents of the file `peer-disks`. Up to 0.3.0, it held only the records."""
+
+    records: _Records
+    lineage: Lineage
+
 
 _encode = msgspec.msgpack.Encoder().encode
-_positions = msgspec.msgpack.Decoder(DiskPosition)
-_notes = msgspec.msgpack.Decoder(dict[tuple[str, str], _Known])
+_reports = msgspec.msgpack.Decoder[_Report | tuple[int, int, int]](
+    _Report | tuple[Number, Number, Number]
+)
+_notes = msgspec.msgpack.Decoder[_Note | _Records](_Note | _Records)
 
 
 class PeerDisks:
-    """The highest position of each node's disk, by node ID and incarnation."""
+    """One node's side of the protocol: its own lineage, and its records of peers."""
 
     def __init__(
         self, note: bytes = b"", own: tuple[str, str] = ("", ""), *, interval: float = NOTE_INTERVAL
     ) -> None:
-        """Start with the positions in `note`, or with none if it cannot be read.
+        """Load a saved note. An unreadable one counts as empty.
 
         `own` has the ID and the incarnation of this node.
         """
-        self._interval = interval
-        self._next_note = 0.0
-        self._known = dict[tuple[str, str], _Known]()
+        saved: _Note | _Records = {}
         with suppress(*UNREADABLE):
-            self._known = _notes.decode(note)
+            saved = _notes.decode(note)
+        saved = saved if isinstance(saved, _Note) else _Note(saved, ())
+        self._known, self._lineage = saved.records, saved.lineage
         self._own = own
+        self._interval = interval
+        self._position = DiskPosition(ANONYMOUS, 0, 0)
+        self.next_note = 0.0
+        """When `due_note` returns a job again. Call it then, even if no other report arrives."""
+
         self.is_outdated = self._known.pop(own, None) is not None
-        """Whether this node was told that its own folder is an older copy."""
+        """Whether this node was accused of running from a stale data directory."""
 
-    def note(self) -> bytes:
-        """Encode all positions, to be saved."""
-        return _encode(self._known | ({self._own: GONE} if self.is_outdated else {}))
+    def start(self, run: int, began: int) -> KeepNote:
+        """Start a run in a directory that holds `began` batches.
 
-    def due_note(self, now: float) -> KeepNote | None:
-        """Return the job that saves all positions, or None if the last one is recent."""
-        if now < self._next_note:
-            return None
-        self._next_note = now + self._interval
+        Perform the returned job before the first report. If it fails, call `start_failed`.
+        """
+        self._position = DiskPosition(run, began, began)
+        earlier = [it for it in self._lineage_at(began) if it.began < it.synced]
+        self._lineage = (*earlier, self._position)[-MAX_RUNS:]
         return KeepNote(self.note())
 
-    def check(self, node_id: str, incarnation: str, report: bytes) -> None:
-        """Take a node's report. Raise `MalformedError` if its folder is an older copy."""
-        position = decoded(_positions.decode, report)
-        run, began, synced = position.run, position.began, position.synced
-        known = self._known.pop((node_id, incarnation), None) or _Known(run, began, synced, synced)
-        is_same_run = run == known.run  # a virtual machine can go back while it runs
-        least = max(known.least, known.synced)
-        is_older = synced < known.synced if is_same_run else began < least
-        if not is_older:
-            if is_same_run or synced > began:
-                known = _Known(run, began, synced)
-            known = replace(known, least=max(least, synced))
-        self._known[node_id, incarnation] = known
+    def start_failed(self) -> None:
+        """Run anonymously, because the next run may attribute these batches to an earlier one."""
+        self._lineage = (DiskPosition(ANONYMOUS, self._position.began, self._position.began),)
+
+    def report(self, node_id: str, synced: int) -> tuple[Piece, Piece]:
+        """Return the two messages that tell a peer about this directory, with `synced` batches.
+
+        Releases up to 0.3.0 ignore the first one, and later releases ignore the second.
+        """
+        recorded = [(disk, it) for (node, disk), it in self._known.items() if node == node_id]
+        report = _Report(self._lineage_at(synced), dict(recorded[-1:]))
+        position = encode_position(self._position.run, self._position.began, synced)
+        return Piece(MAX_NUMBER, 0, _encode(report)), Piece(0, 1, position)
+
+    def receive(self, node_id: str, incarnation: str, piece: Piece, synced: int) -> None:
+        """Handle a message for which `is_report` is true. See `check`."""
+        if not piece.offset:
+            self.check(node_id, incarnation, piece.data, synced)
+
+    def check(self, node_id: str, incarnation: str, report: bytes, synced: int = 0) -> None:
+        """Record a peer's report, or raise `MalformedError` with the reason to refuse the peer.
+
+        `synced` is the number of batches in this node's own directory.
+        """
+        found = decoded(_reports.decode, report)
+        found = found if isinstance(found, _Report) else _Report((DiskPosition(*found),))
+        known = self._known.pop((node_id, incarnation), None)
+        is_stale = self._lacks(found.lineage, known)
+        known = known if is_stale else self._advanced(found.lineage, known)
+        if known is not None:
+            self._known[node_id, incarnation] = known
         if len(self._known) > MAX_MEMBERS:
             del self._known[next(iter(self._known))]  # the one that has been silent for longest
-        if is_older:
+        if is_stale and self._may_accuse(found.recorded.get(self._own[1]), synced):
             raise MalformedError(
                 f"the folder of {node_id} {ACCUSATION}. Replace this node as one that has lost its "
                 "disk"
             )
+        if is_stale:
+            raise MalformedError(
+                f"the data directories of {node_id} and {self._own[0]} have diverged. Stop the "
+                "node that runs from a copy"
+            )
 
     def refused(self, reason: str) -> KeepNote | None:
-        """Hear why another node refuses this one.
-
-        If it is for an older copy, return the job that saves this in the node's folder.
-        """
+        """Handle a peer's refusal. If it is an accusation, return the job that saves it."""
         if self.is_outdated or ACCUSATION not in reason:
             return None
         self.is_outdated = True
         return KeepNote(self.note())
 
+    def note(self) -> bytes:
+        """Encode all that must survive a restart."""
+        if self.is_outdated:  # in the old format, so that no release lets this directory vote
+            return _encode(self._known | {self._own: GONE})
+        return _encode(_Note(self._known, self._lineage))
+
+    def due_note(self, now: float) -> KeepNote | None:
+        """Return the job that saves the note, or None before `next_note`."""
+        if now < self.next_note:
+            return None
+        self.next_note = now + self._interval
+        return KeepNote(self.note())
+
+    def _lineage_at(self, synced: int) -> Lineage:
+        """Return this directory's lineage. The newest run has written all up to `synced`."""
+        runs = [it for it in self._lineage if it.began <= synced]
+        return (*runs[:-1], *(DiskPosition(it.run, it.began, synced) for it in runs[-1:]))
+
+    def _lacks(self, lineage: Lineage, known: DiskPosition | None) -> bool:
+        """Whether a lineage ends before the recorded batches, or has others in their place."""
+        return known is not None and (
+            any(it.synced < known.synced for it in lineage[-1:])
+            or any(
+                it.run != known.run and max(it.began, known.began) < min(it.synced, known.synced)
+                for it in lineage
+            )
+        )
+
+    def _advanced(self, lineage: Lineage, known: _Known | None) -> _Known | None:
+        """Return the newest batches of a run that this node has heard from."""
+        heard = self._heard_runs(lineage, known)
+        for it in reversed(lineage):
+            if it.run in heard and it.began < it.synced:
+                return _Known(it.run, it.began, it.synced)
+        return known
+
+    def _heard_runs(self, lineage: Lineage, known: DiskPosition | None) -> set[int]:
+        """Return the runs that are known to belong to this cluster."""
+        return {lineage[-1].run, ANONYMOUS if known is None else known.run} - {ANONYMOUS}
+
+    def _may_accuse(self, recorded: DiskPosition | None, synced: int) -> bool:
+        """Whether this directory is above suspicion, given what the peer has recorded for it."""
+        return not (self.is_outdated or self._lacks(self._lineage_at(synced), recorded))
+
+
+def is_report(piece: Piece) -> bool:
+    """Whether this message belongs to this protocol, and not to a snapshot."""
+    return piece.chosen_below in {0, MAX_NUMBER}
+
 
 def encode_position(run: int, began: int, synced: int) -> bytes:
-    """Encode a report on this node's own disk."""
+    """Encode a report in the format of 0.3.0, which has only the current run."""
     return _encode(DiskPosition(run, began, synced))

@@ -190,7 +190,7 @@ class Want(Wire, tag="want", frozen=True):
 
 
 class Piece(Wire, tag="piece", frozen=True):
-    """A part of the snapshot. With 0 as `chosen_below`, `data` is a `DiskPosition` instead."""
+    """A part of the snapshot. `rollback_detection` also sends its reports in this form."""
 
     chosen_below: Number
     offset: Number

@@ -35,7 +35,7 @@ from paxos.engine.events import (
     ServiceInput,
 )
 from paxos.engine.log_service import LogService
-from paxos.engine.rollback_detection import encode_position
+from paxos.engine.rollback_detection import is_report
 from paxos.engine.rpc import LogStatus
 from paxos.engine.stats import NODE_FIGURES, Stats
 from paxos.errors import MisuseError
@@ -110,7 +110,7 @@ async def serve_log(
         if node_id is not None:
             await found_log(cluster, node_id, data_dir, make, tls=tls, disk=disk, worker=worker)
         found = await worker.run_blocking(
-            lambda: recover(data_dir, cluster, make, sessions, disk),
+            lambda: _with_new_run(recover(data_dir, cluster, make, sessions, disk)),
             lambda late: late.archive.close(),
         )
         works = worker(found.archive.close, data_dir)
@@ -161,8 +161,8 @@ class LogServer:
         self._common = wire.SharedSettings.of(
             self._store.machine, self._store.window, replica.limits
         )
-        self._run = secrets.randbits(62)
         self._peer_disks = found.peer_disks
+        self._note_timer: asyncio.TimerHandle | None = None
         self._known_to_clients = self._members()
         self._removed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.world = AsyncioWorld(
@@ -290,9 +290,8 @@ class LogServer:
             )
         )  # fmt: skip
 
-    def _disk_report(self) -> bytes:
-        position = encode_position(self._run, self._store.began, self._store.synced)
-        return wire.encode_part(calls.Piece(0, 0, position))
+    def _disk_report(self, node_id: str) -> bytes:
+        return b"".join(map(wire.encode_part, self._peer_disks.report(node_id, self._store.synced)))
 
     def _admit(self, peer: PeerGreeting) -> None:
         assert isinstance(peer, wire.LogPeerGreeting)  # noqa: S101 - from `decode_greeting`
@@ -322,8 +321,8 @@ class LogServer:
                 inputs.append(envelope)
             elif body[:1] == wire.PIECE:
                 part = wire.decode_part(body[1:])
-                if isinstance(part, calls.Piece) and not part.chosen_below:
-                    self._compare_disks(peer, part.data)
+                if isinstance(part, calls.Piece) and is_report(part):
+                    self._compare_disks(peer, part)
                 else:
                     inputs.append(PartReceived(peer.node_id, part))
             else:
@@ -331,17 +330,22 @@ class LogServer:
         if inputs:
             self.world.feed(*inputs)
 
-    def _compare_disks(self, peer: PeerGreeting, report: bytes) -> None:
-        """Check the position of a node's disk, and save all positions from time to time.
+    def _compare_disks(self, peer: PeerGreeting, report: calls.Piece) -> None:
+        """Record a peer's report. Raises `MalformedError` if its data directory is stale."""
+        self._peer_disks.receive(peer.node_id, peer.incarnation, report, self._store.synced)
+        if self._note_timer is None:
+            self._save_note_when_due()
 
-        Raises `MalformedError` if that node has an older copy of its folder.
-        """
-        try:
-            self._peer_disks.check(peer.node_id, peer.incarnation, report)
-        finally:
-            note = self._peer_disks.due_note(self.world.now())
-            if note is not None and not self.world.is_closed:
-                self.world.work(note)
+    def _save_note_when_due(self) -> None:
+        """Save the records now, or set a timer: an idle cluster sends no further report."""
+        self._note_timer = None
+        if self.world.is_closed:
+            return
+        if (note := self._peer_disks.due_note(self.world.now())) is not None:
+            self.world.work(note)
+        else:
+            loop = asyncio.get_running_loop()
+            self._note_timer = loop.call_at(self._peer_disks.next_note, self._save_note_when_due)
 
     def _refused(self, node_id: str, reason: str) -> None:
         self.world.feed(RefusedByNode(node_id, reason))
@@ -380,11 +384,26 @@ class LogServer:
             self._removed.set_result(None)
 
     def _finish(self) -> None:
+        if self._note_timer is not None:
+            self._note_timer.cancel()
         self._service.give_up()
         self.world.feed()
         # The last write records which slots are known to be chosen, for the next start.
         self.world.work(KeepNote(self._peer_disks.note()))
         self.world.work(CloseStore(self.node.durable))
+
+
+def _with_new_run(found: Recovered) -> Recovered:
+    """Add this run to the lineage of its data directory. Blocks."""
+    try:
+        job = found.peer_disks.start(1 + secrets.randbits(62), found.archive.store.began)
+        job(found.archive)
+    except durable.FullError:  # a node must be able to start on a full disk
+        found.peer_disks.start_failed()
+    except BaseException:
+        found.archive.store.close()
+        raise
+    return found
 
 
 def _flaw_in_addresses(call: calls.AskForMembers) -> str:

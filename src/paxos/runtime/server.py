@@ -114,7 +114,7 @@ class NodeServer:
             save=save,
             greeting_to=lambda _: greeting,
             frame=lambda envelope: protocol.frame(encode_envelope(envelope)),
-            disk_report=bytes,
+            disk_report=lambda _: b"",
             decode_greeting=protocol.decode_greeting,
             hint='this node makes one decision: does its cluster.toml say mode = "log"?',
             admit=self._admit,

@@ -11,7 +11,7 @@ from dataclasses import replace
 from typing import Self
 
 from paxos.codec.decision import MalformedError
-from paxos.engine.rollback_detection import GONE, PeerDisks
+from paxos.engine.rollback_detection import GONE, DiskPosition, Lineage, PeerDisks
 from paxos.log.entries import Change, Configuration
 from paxos.log.events import LogStep, MembersChanged, Removed
 from paxos.log.log_node import LogNode
@@ -139,9 +139,9 @@ class ChangesWhatItDoesNotKnow(AnyProposer):
 class HeedsOlderCopies(PeerDisks):
     """Listens to a node that runs from an older copy of its folder."""
 
-    def check(self, node_id: str, incarnation: str, report: bytes) -> None:
+    def check(self, node_id: str, incarnation: str, report: bytes, synced: int = 0) -> None:
         with suppress(MalformedError):
-            super().check(node_id, incarnation, report)
+            super().check(node_id, incarnation, report, synced)
 
 
 class VotesAlthoughRefused(PeerDisks):
@@ -154,9 +154,30 @@ class VotesAlthoughRefused(PeerDisks):
 class RefusesTheDisk(PeerDisks):
     """Refuses the original, too, once it has refused a copy of its folder."""
 
-    def check(self, node_id: str, incarnation: str, report: bytes) -> None:
+    def check(self, node_id: str, incarnation: str, report: bytes, synced: int = 0) -> None:
         try:
-            super().check(node_id, incarnation, report)
+            super().check(node_id, incarnation, report, synced)
         except MalformedError:
             self._known[node_id, incarnation] = GONE
             raise
+
+
+class ComparesLengths(PeerDisks):
+    """Accepts any data directory that has enough batches."""
+
+    def _lacks(self, lineage: Lineage, known: DiskPosition | None) -> bool:
+        return super()._lacks(tuple(DiskPosition(0, it.synced, it.synced) for it in lineage), known)
+
+
+class RecordsInheritedBatches(PeerDisks):
+    """Records all batches of a data directory, wherever they were written."""
+
+    def _heard_runs(self, lineage: Lineage, known: DiskPosition | None) -> set[int]:
+        return {it.run for it in lineage}
+
+
+class AlwaysAccuses(PeerDisks):
+    """Accuses a peer although its own data directory lacks what that peer has recorded."""
+
+    def _may_accuse(self, recorded: DiskPosition | None, synced: int) -> bool:
+        return True

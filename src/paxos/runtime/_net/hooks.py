@@ -42,8 +42,8 @@ class ServerHooks(Generic[D, E]):
     frame: Callable[[AnyEnvelope], bytes]
     """Encodes an envelope."""
 
-    disk_report: Callable[[], bytes]
-    """Encodes the position of this node's disk, or returns nothing if no other node compares it."""
+    disk_report: Callable[[str], bytes]
+    """Encodes the report on this node's disk for a peer. Empty if peers do not compare disks."""
 
     decode_greeting: Callable[[bytes], Greeting]
     hint: str

@@ -118,7 +118,7 @@ class Peers:
         self._present: set[str] = set()
         """Nodes that are connected to this one."""
 
-        self._is_silent = False
+        self._is_silent = self._has_synced = False
 
     @property
     def count(self) -> int:
@@ -216,16 +216,21 @@ class Peers:
             link.send_bulk(wire.encode_part(message))
 
     def report_disk_soon(self) -> None:
-        """Report the position of this node's disk to all nodes, after a moment."""
-        if self._reporting is None:
+        """Report the position of this node's disk to all nodes, after a moment.
+
+        The first sync is reported immediately, so that peers record even a short run.
+        """
+        if not self._has_synced:
+            self._has_synced = True
+            self._report_disk()
+        elif self._reporting is None:
             loop = asyncio.get_running_loop()
             self._reporting = loop.call_later(DISK_DELAY, self._report_disk)
 
     def _report_disk(self) -> None:
         self._reporting = None
-        report = self._kind.disk_report()
-        if report:
-            for link in self._links.values():
+        for node_id, link in self._links.items():
+            if report := self._kind.disk_report(node_id):
                 link.send(report)
 
     def stop(self) -> None:
@@ -280,7 +285,7 @@ class Peers:
         if node_id not in self._links:
             greeting = self._kind.greeting_to(node_id)
             link = Link(node_id, addresses[0], greeting, self._jitter, self._tls)
-            link.first_frame = self._kind.disk_report
+            link.first_frame = partial(self._kind.disk_report, node_id)
             link.refused = partial(self._kind.refused, node_id)
             self._links[node_id] = link
             self._running[node_id] = self._tasks.create_task(link.run())

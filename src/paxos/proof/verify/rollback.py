@@ -1,0 +1,233 @@
+"""Explores the detection of stale data directories: copies, writes, restarts and contact.
+
+    found = explore_rollback(RollbackBounds(copies=2, writes=2, restarts=1))
+    found.states, found.way
+
+It drives `PeerDisks`, which users run. A copy runs beside its original, and any directory may stay
+silent forever. So a directory that was replaced by a copy is one of the explored cases. A
+restart or a copy starts with the current records or, as after a kill, with the last saved ones.
+
+Unlike a node, the model knows which run wrote every batch. By that, it checks two properties:
+
+1. *An original is never refused by another original, or retired by anybody, unless a copy of it
+   voted in this cluster:* a run of the copy synced a batch, and a member accepted that run's report
+   of it. A copy counts as a member if it is not retired and holds all that the original has
+   recorded for its node, because nothing then tells it from the member.
+2. *A rollback that a reachable peer has recorded is refused.* If the peer is a member in that
+   sense, the refused directory retires, and stays retired after a restart.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterator
+from functools import cache
+from itertools import permutations
+from typing import NamedTuple, TypeAlias
+
+from paxos.codec.decision import MalformedError
+from paxos.engine.rollback_detection import PeerDisks
+from paxos.immutable import Immutable
+
+Batches: TypeAlias = tuple[int, ...]
+"""The run that wrote each batch of a directory."""
+
+
+class RollbackBounds(Immutable):
+    """How much may happen, in all directories together."""
+
+    copies: int = 2
+    writes: int = 2
+    restarts: int = 1
+    nodes: str = "ABC"
+
+
+class RollbackResult(Immutable):
+    """The result of an exploration."""
+
+    states: int
+    way: tuple[str, ...] = ()
+    """A shortest path to a violation, and the violation. Empty if there is none."""
+
+
+class Knowledge(NamedTuple):
+    """What a node knows, in memory or on disk."""
+
+    note: bytes
+    recorded: tuple[Batches, ...]
+    """What it should have recorded for each node."""
+
+    is_retired: bool = False
+
+
+class DataDir(NamedTuple):
+    """A data directory, and the run that uses it."""
+
+    name: str
+    node: int
+    run: int
+    began: int
+    batches: Batches
+    memory: Knowledge
+    saved: Knowledge
+
+
+class RollbackState(NamedTuple):
+    """The directories, and what is left of the bounds."""
+
+    directories: tuple[int, ...]
+    """The originals and then the copies. Numbers are compared faster than directories."""
+
+    writes: int
+    restarts: int
+    active: int = 1
+    """How many nodes may write, restart or be copied. Nodes are interchangeable, so they first
+    do that in the order of their names."""
+
+
+class RollbackModel:
+    """All that can happen to some data directories, within bounds."""
+
+    def __init__(self, bounds: RollbackBounds, detector: type[PeerDisks]) -> None:
+        """Take the class that decides: the real one, or a mutant."""
+        self._bounds, self._detector = bounds, detector
+        self._runs = bounds.restarts + 1
+        """How many numbers are reserved for the runs of each directory."""
+
+        self._directories = list[DataDir]()
+        self._number = cache(self._new_number)
+        self._contact, self._start = cache(self._after_contact), cache(self._after_start)
+
+    def start(self) -> RollbackState:
+        """Return the state in which each node has started in an empty directory."""
+        bounds = self._bounds
+        blank = Knowledge(b"", ((),) * len(bounds.nodes))
+        empty = [DataDir(it, at, 0, 0, (), blank, blank) for at, it in enumerate(bounds.nodes)]
+        started = tuple(self._start(it, 1 + it.node * self._runs, blank) for it in empty)
+        return RollbackState(started, bounds.writes, bounds.restarts)
+
+    def steps(self, state: RollbackState) -> Iterator[tuple[str, RollbackState | str]]:
+        """Yield each possible event, with the next state or the property that it violates."""
+        for at, number in enumerate(state.directories):
+            if self._directories[number].node < state.active:
+                yield from self._steps_of(state, at)
+        for (at, sender), (to, peer) in permutations(enumerate(state.directories), 2):
+            event, after = self._contact(sender, peer)
+            if isinstance(after, str):
+                yield event, after
+            elif after != (sender, peer):
+                yield event, _with(_with(state, at, after[0]), to, after[1])
+
+    def _steps_of(self, state: RollbackState, at: int) -> Iterator[tuple[str, RollbackState]]:
+        """Yield the writes, restarts and copies of one directory."""
+        found, writes, restarts, active = state
+        it, nodes = self._directories[found[at]], len(self._bounds.nodes)
+        active = min(max(active, it.node + 2), nodes)
+        if writes and not it.memory.is_retired:
+            after = self._number(it._replace(batches=(*it.batches, it.run)))
+            yield (
+                f"{it.name} writes",
+                _with(RollbackState(found, writes - 1, restarts, active), at, after),
+            )
+        for saved in dict.fromkeys((it.saved, it.memory)):
+            who = it.name if saved == it.saved else f"{it.name} saves its records, and"
+            if restarts:
+                left = RollbackState(found, writes, restarts - 1, active)
+                yield f"{who} restarts", _with(left, at, self._start(it, it.run + 1, saved))
+            if len(found) < nodes + self._bounds.copies:
+                name = f"{it.name[0]}{len(found) - nodes + 1}"
+                copy = self._start(it._replace(name=name), 1 + len(found) * self._runs, saved)
+                grown = RollbackState((*found, copy), writes, restarts, active)
+                after = self._number(it._replace(saved=saved))
+                yield f"{who} is copied to {name}", _with(grown, at, after)
+
+    def _new_number(self, directory: DataDir) -> int:
+        self._directories.append(directory)
+        return len(self._directories) - 1
+
+    def _load(self, directory: DataDir, knowledge: Knowledge) -> PeerDisks:
+        return self._detector(knowledge.note, (directory.name[0], "disk"))
+
+    def _running(self, directory: DataDir) -> PeerDisks:
+        """Rebuild the object of a run. Starting the same run again changes nothing."""
+        detector = self._load(directory, directory.memory)
+        detector.start(directory.run, directory.began)
+        return detector
+
+    def _after_start(self, directory: DataDir, run: int, saved: Knowledge) -> int:
+        """Start a run with what is saved."""
+        began = len(directory.batches)
+        saved = saved._replace(note=self._load(directory, saved).start(run, began).note)
+        return self._number(directory._replace(run=run, began=began, memory=saved, saved=saved))
+
+    def _after_contact(self, first: int, second: int) -> tuple[str, tuple[int, int] | str]:
+        """Deliver a report and the reply. Return both directories, or the violated property."""
+        sender, peer = self._directories[first], self._directories[second]
+        event = f"{sender.name} reports to {peer.name}"
+        sending, receiving, reason = self._running(sender), self._running(peer), ""
+        if sender.memory.is_retired and not sending.is_outdated:
+            return f"{sender.name} restarts", f"{sender.name} votes again, although it has retired"
+        if sender.node == peer.node or sender.memory.is_retired:
+            return event, (first, second)
+        try:
+            for piece in sending.report(peer.name[0], len(sender.batches)):
+                receiving.receive(sender.name[0], "disk", piece, len(peer.batches))
+        except MalformedError as error:
+            reason = str(error)
+        job = sending.refused(reason)
+        if violation := self._violation(sender, peer, bool(reason), job is not None):
+            return event, violation
+        if job is not None:
+            saved = Knowledge(job.note, sender.memory.recorded, is_retired=True)
+            sender = sender._replace(memory=saved, saved=saved)
+        recorded = [*peer.memory.recorded]
+        if not reason:
+            heard = {sender.run, *recorded[sender.node][-1:]}
+            end = max((n for n, run in enumerate(sender.batches, 1) if run in heard), default=0)
+            recorded[sender.node] = sender.batches[:end]
+        memory = peer.memory._replace(note=receiving.note(), recorded=tuple(recorded))
+        return event, (self._number(sender), self._number(peer._replace(memory=memory)))
+
+    def _violation(self, sender: DataDir, peer: DataDir, is_refused: bool, retires: bool) -> str:
+        recorded = peer.memory.recorded[sender.node]
+        is_member = not peer.memory.is_retired and _holds(peer, sender.memory.recorded[peer.node])
+        is_original = peer.name in self._bounds.nodes
+        has_copy_voted = any(run > len(self._bounds.nodes) * self._runs for run in recorded)
+        is_excused = has_copy_voted and (is_member or is_original)
+        is_shut_out = retires or (is_refused and is_original)
+        if sender.name in self._bounds.nodes and is_shut_out and not is_excused:
+            return f"{sender.name} is refused, although no copy of it has voted in this cluster"
+        if not _holds(sender, recorded) and not (retires if is_member else is_refused):
+            return f"{sender.name} goes on, although it lacks what {peer.name} has recorded"
+        return ""
+
+
+def _holds(directory: DataDir, batches: Batches) -> bool:
+    return directory.batches[: len(batches)] == batches
+
+
+def _with(state: RollbackState, at: int, directory: int) -> RollbackState:
+    found, writes, restarts, active = state
+    return RollbackState((*found[:at], directory, *found[at + 1 :]), writes, restarts, active)
+
+
+def explore_rollback(
+    bounds: RollbackBounds, detector: type[PeerDisks] = PeerDisks
+) -> RollbackResult:
+    """Visit every state within the bounds, breadth first, or stop at the first violation."""
+    model = RollbackModel(bounds, detector)
+    waiting = deque([model.start()])
+    before: dict[RollbackState, tuple[str, RollbackState] | None] = {waiting[0]: None}
+    while waiting:
+        state = waiting.popleft()
+        for event, after in model.steps(state):
+            if isinstance(after, str):
+                way = [after, event]
+                while (step := before[state]) is not None:
+                    way.append(step[0])
+                    state = step[1]
+                return RollbackResult(len(before), tuple(reversed(way)))
+            if after not in before:
+                before[after] = event, state
+                waiting.append(after)
+    return RollbackResult(len(before))
