@@ -21,7 +21,7 @@ from paxos.objects.base import Shared
 from paxos.objects.client import Calling
 from paxos.objects.combined import Nothing, with_objects
 from paxos.objects.containers import Counter, Dict, Queue, Set
-from paxos.objects.contexts import Repeatable, block, run_to_completion
+from paxos.objects.contexts import Repeatable, block
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.locks import Election
 from paxos.objects.machine import Objects
@@ -30,6 +30,7 @@ from paxos.objects.serializers import check_seconds
 from paxos.objects.signals import ending_by_sigterm
 from paxos.objects.ticking import ticking
 from paxos.runtime._bootstrap.first_start import data_dir_of
+from paxos.runtime._driver.disk_thread import run_to_completion
 from paxos.runtime.cluster_file import Cluster, read_cluster_file
 from paxos.runtime.log_client import DEFAULT_TIMEOUT, LogClient
 from paxos.runtime.log_server import serve_log

@@ -6,16 +6,15 @@ A forgotten `async with` raises an error that shows how to write it.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable, Coroutine
+from collections.abc import AsyncGenerator, Callable
 from contextlib import (
     AbstractAsyncContextManager,
     AsyncContextDecorator,
     asynccontextmanager,
-    suppress,
 )
 from functools import partial, wraps
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, Never, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Generic, Never, ParamSpec, TypeVar
 
 from paxos.errors import MisuseError
 
@@ -93,17 +92,6 @@ class Repeatable(AsyncContextDecorator, AbstractAsyncContextManager[T]):
         @property
         def _remedy(self) -> str:
             return f"`async with {self.how}:`"
-
-
-async def run_to_completion(cleanup: Coroutine[Any, Any, None]) -> None:
-    """Await cleanup code that takes a bounded time. A cancellation is raised only afterward."""
-    task = asyncio.create_task(cleanup)
-    try:
-        await asyncio.shield(task)
-    finally:
-        while not task.done():
-            with suppress(asyncio.CancelledError):
-                await asyncio.wait([task])
 
 
 def block(function: Callable[P, AsyncGenerator[T]]) -> Callable[P, Repeatable[T]]:

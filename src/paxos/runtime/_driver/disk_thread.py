@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import queue
 import threading
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -141,6 +141,9 @@ class DiskThread:
         (seconds). The thread is then abandoned; it does not keep the process from exiting.
         """
         self._pieces.put(None)
+        await run_to_completion(self._until_closed(patience))
+
+    async def _until_closed(self, patience: float) -> None:
         began = self._loop.time()
         while not self._closed.is_set():
             now = self._loop.time()
@@ -189,6 +192,17 @@ class DiskThread:
                     self._standstill.look()
 
 
+async def run_to_completion(cleanup: Awaitable[object]) -> None:
+    """Await cleanup code that takes a bounded time. A cancellation is raised only afterward."""
+    task = asyncio.ensure_future(cleanup)
+    try:
+        await asyncio.shield(task)
+    finally:
+        while not task.done():
+            with suppress(asyncio.CancelledError):
+                await asyncio.wait([task])
+
+
 async def off_the_loop(call: Callable[[], R], discard: Callable[[R], None]) -> R:
     """Return the result of a call that may hang, on a thread that does not delay the exit.
 
@@ -200,7 +214,7 @@ async def off_the_loop(call: Callable[[], R], discard: Callable[[R], None]) -> R
         return await working.done
     except asyncio.CancelledError:
         working.drop()
-        await asyncio.wait([working.over], timeout=TIMEOUT)
+        await run_to_completion(asyncio.wait([working.over], timeout=TIMEOUT))
         raise
 
 

@@ -1,0 +1,175 @@
+"""A cancellation at every suspension point of entering and leaving a block."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator
+from contextlib import aclosing
+from itertools import count
+from typing import Any
+
+import pytest
+
+from objects.local import on_local_nodes
+from paxos.objects import ObjectCluster, join
+from paxos.testing import AsyncLocalCluster
+from runtime.event_loop import in_event_loop, other_tasks
+from runtime.log_loopback import LogLoopback
+from variants import first_quick
+
+MOMENTS = ["while it waits", "as it wakes up", "twice"]
+
+
+class Run:
+    """Runs a program, and cancels it at its nth suspension."""
+
+    def __init__(self, point: int, moment: str) -> None:
+        self.name = f"run {point}"
+        self.is_done = self.was_cancelled = False
+        self._points = {point, point + 1} if moment == "twice" else {point}
+        self._is_late = moment == "as it wakes up"
+        self.program: Coroutine[Any, Any, None]
+
+    def __await__(self) -> Generator[Any]:
+        task, error = asyncio.current_task(), None
+        for point in count():
+            try:
+                awaited = self.program.send(None) if error is None else self.program.throw(error)
+            except StopIteration:
+                return
+            if point in self._points:
+                self.was_cancelled = True
+                if self._is_late and awaited is not None:
+                    awaited.add_done_callback(lambda _: task.cancel())
+                else:
+                    task.get_loop().call_soon(task.cancel)
+            try:
+                error = yield awaited
+            except asyncio.CancelledError as cancelled:
+                error = cancelled
+
+
+async def at_every_point(
+    program: Callable[[Run], Coroutine[Any, Any, None]],
+    prepare: Callable[[Run], Awaitable[object]],
+    moment: str,
+) -> AsyncIterator[Run]:
+    """Run the program once for each suspension point, and yield after each run."""
+    for point in count():
+        run = Run(point, moment)
+        await prepare(run)
+        run.program = program(run)
+        task = asyncio.ensure_future(run)
+        await asyncio.wait([task])
+        assert task.cancelled() == run.was_cancelled, (run.name, task)
+        yield run
+        if not run.was_cancelled:
+            task.result()
+            assert point > 1
+            print(f"{point} points")  # noqa: T201 - the size of the sweep
+            return
+
+
+async def lock(cluster: ObjectCluster, run: Run) -> None:
+    async with cluster.lock(run.name, timeout=5):
+        await asyncio.sleep(0)
+
+
+async def lead(cluster: ObjectCluster, run: Run) -> None:
+    async with cluster.election(run.name).lead():
+        await asyncio.sleep(0)
+
+
+async def take(cluster: ObjectCluster, run: Run) -> None:
+    async with cluster.queue[int](run.name).take():
+        await asyncio.sleep(0)
+        run.is_done = True
+
+
+async def watch(cluster: ObjectCluster, run: Run) -> None:
+    counter = cluster.counter(run.name + " hits")
+    async with aclosing(counter.watch()) as numbers:
+        for _ in range(2):
+            await counter.add()
+            await anext(numbers)
+
+
+async def ephemeral_key(cluster: ObjectCluster, run: Run) -> None:
+    await cluster.dict[str, int]("alive").set(run.name, 1, ephemeral=True)
+
+
+async def background_tasks(cluster: ObjectCluster, run: Run) -> None:
+    """Leave behind a task that holds a lock, and one that works on an item."""
+
+    async def hold(block: Any) -> None:
+        async with block:
+            entered.put_nowait(None)
+            await asyncio.Event().wait()
+
+    entered = asyncio.Queue[None]()
+    for block in (cluster.lock(run.name), cluster.queue[int](run.name).take()):
+        task = asyncio.create_task(hold(block))
+        task.add_done_callback(lambda done: done.cancelled() or done.exception())
+        await entered.get()
+
+
+USES = [take, lock, lead, watch, ephemeral_key, background_tasks]
+
+
+async def check_nothing_is_left(cluster: ObjectCluster, run: Run) -> None:
+    assert await cluster.contenders(run.name) == [], run.name
+    assert await cluster.dict[str, int]("alive").copy() == {}, run.name
+    assert run.is_done or await cluster.queue[int](run.name).copy() == [7], run.name
+
+
+@pytest.mark.parametrize("moment", first_quick(MOMENTS))
+@pytest.mark.parametrize("use", first_quick(USES))
+def test_a_cancelled_client_leaves_nothing_behind(use: Any, moment: str) -> None:
+    async def sweep(local: AsyncLocalCluster) -> None:
+        async def program(run: Run) -> None:
+            async with local.connect(run.name) as cluster:
+                await use(cluster, run)
+
+        await local.counter("hits").add()
+        before = len(other_tasks())
+        async for run in at_every_point(program, lambda r: local.queue[int](r.name).put(7), moment):
+            assert len(other_tasks()) <= before, (run.name, other_tasks())
+            await check_nothing_is_left(local, run)
+
+    on_local_nodes(sweep, nodes="A")()
+
+
+@pytest.mark.parametrize("moment", first_quick(MOMENTS))
+@pytest.mark.parametrize("use", first_quick([take, lock, lead]))
+def test_a_cancelled_block_is_released_while_the_cluster_stays_open(use: Any, moment: str) -> None:
+    async def sweep(local: AsyncLocalCluster) -> None:
+        async for run in at_every_point(
+            lambda run: use(local, run), lambda run: local.queue[int](run.name).put(7), moment
+        ):
+            await asyncio.sleep(0.5)
+            await check_nothing_is_left(local, run)
+
+    on_local_nodes(sweep, nodes="A")()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("moment", MOMENTS)
+@in_event_loop
+async def test_a_cancelled_node_leaves_nothing_behind(moment: str, one: LogLoopback) -> None:
+    """The next `join` also shows that the port and the data directory are free."""
+
+    def joined() -> Any:
+        return join(one.cluster, "A", data_dir=one.folder("A"))
+
+    async def prepare(run: Run) -> None:
+        async with joined() as cluster:
+            await cluster.queue[int](run.name).put(7)
+
+    async def program(run: Run) -> None:
+        async with joined() as cluster:
+            await background_tasks(cluster, run)
+
+    async for run in at_every_point(program, prepare, moment):
+        assert other_tasks() == set(), run.name
+        async with joined() as cluster:
+            await check_nothing_is_left(cluster, run)
