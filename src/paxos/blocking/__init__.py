@@ -27,6 +27,27 @@ from paxos.objects import client, containers, locks
 from paxos.objects import cluster as async_cluster
 from paxos.objects.combined import Nothing
 from paxos.objects.containers import Changed
+from paxos.objects.errors import (
+    AddressTakenError,
+    ClusterMismatchError,
+    CommandError,
+    FaultError,
+    LockLostError,
+    MachineError,
+    MisuseError,
+    OlderNodeError,
+    OverloadedError,
+    PaxosError,
+    RefusedError,
+    RequestError,
+    SessionExpiredError,
+    StorageError,
+    SyncHungError,
+    UnavailableError,
+    UnknownCommandError,
+    UnknownOutcomeError,
+    UnreachableError,
+)
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.records import Claim
 from paxos.runtime.cluster_file import Cluster
@@ -34,19 +55,40 @@ from paxos.runtime.log_client import DEFAULT_TIMEOUT
 from paxos.state_machine.application import Call, TypedStateMachine
 
 __all__ = [
+    "AddressTakenError",
     "Calling",
+    "Changed",
     "ClosedError",
+    "ClusterMismatchError",
+    "CommandError",
     "Counter",
     "Dict",
     "DictMaker",
     "Election",
+    "FaultError",
+    "HeldLock",
+    "LockLostError",
+    "MachineError",
+    "MisuseError",
     "ObjectCluster",
+    "OlderNodeError",
+    "OverloadedError",
+    "PaxosError",
     "Queue",
     "QueueMaker",
+    "RefusedError",
+    "RequestError",
+    "SessionExpiredError",
     "Set",
     "SetMaker",
     "Shared",
+    "StorageError",
+    "SyncHungError",
     "ThreadBlock",
+    "UnavailableError",
+    "UnknownCommandError",
+    "UnknownOutcomeError",
+    "UnreachableError",
     "connect",
     "join",
 ]

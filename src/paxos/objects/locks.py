@@ -281,11 +281,10 @@ class Locks:
     def _report_loss(self, wanted: LockRequest) -> LockLostError:
         """Log once that a block has lost its lock, and return the error for it."""
         block = self._blocks[wanted]
-        error = block.held.lost()
         if not block.is_reported:
             block.is_reported = True
-            log.info("%s", error)
-        return error
+            log.warning("%s %r was lost: somebody else may have it by now", block.what, wanted.lock)
+        return block.held.lost()
 
     def begin_closing(self) -> None:
         """Grant no more locks, wake all waiters, and let `held.check()` stop threads."""

@@ -1,0 +1,34 @@
+"""Every error that `join`, `connect` and the calls of objects raise, or its base class."""
+
+from paxos.durable import StorageError
+from paxos.errors import FaultError, MisuseError, PaxosError
+from paxos.objects.client import OlderNodeError
+from paxos.objects.lock_handle import LockLostError, UnavailableError
+from paxos.runtime._driver.disk_thread import SyncHungError
+from paxos.runtime._net.listen import AddressTakenError
+from paxos.runtime.client import RefusedError, UnreachableError
+from paxos.runtime.log_client import ClusterMismatchError, OverloadedError, UnknownOutcomeError
+from paxos.state_machine.errors import CommandError, MachineError, UnknownCommandError
+from paxos.state_machine.sessions import RequestError, SessionExpiredError
+
+__all__ = [
+    "AddressTakenError",
+    "ClusterMismatchError",
+    "CommandError",
+    "FaultError",
+    "LockLostError",
+    "MachineError",
+    "MisuseError",
+    "OlderNodeError",
+    "OverloadedError",
+    "PaxosError",
+    "RefusedError",
+    "RequestError",
+    "SessionExpiredError",
+    "StorageError",
+    "SyncHungError",
+    "UnavailableError",
+    "UnknownCommandError",
+    "UnknownOutcomeError",
+    "UnreachableError",
+]
