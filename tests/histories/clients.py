@@ -7,11 +7,13 @@ from collections.abc import Hashable
 from dataclasses import replace
 
 from paxos.proof.histories.history import History, Missing, Operation
-from paxos.proof.histories.sequential import Hint, KeyValue, Model, Register
+from paxos.proof.histories.sequential import MODELS, Hint, Model
 
 CALLS = {
     "register": ("read", "read", "write", "cas"),
     "kv": ("get", "get", "put", "append", "delete", "cas"),
+    "counter": ("read", "add"),
+    "queue": ("put", "pop"),
 }
 
 
@@ -29,7 +31,7 @@ def clients(
 
     An unknown one takes effect then, or never. Few values make a history hard to check.
     """
-    judge: Model = Register() if model == "register" else KeyValue()
+    judge: Model = MODELS[model]()
     states: dict[int, Hashable] = {}
     idle = list(range(processes))
     next_process = processes
@@ -84,10 +86,10 @@ def damaged(history: History, chance: random.Random) -> History:
 def _input(chance: random.Random, model: str, f: str, values: int, state: Hashable) -> Hashable:
     def value() -> Hashable:
         number = chance.randrange(values)
-        return number if model == "register" else f"{number},"
+        return number if model in ("register", "counter") else f"{number},"
 
     match f:
-        case "read" | "get" | "delete":
+        case "read" | "get" | "delete" | "pop":
             return Missing.NO_VALUE
         case "cas":
             return (state if chance.random() < 0.5 else value(), value())
@@ -97,10 +99,14 @@ def _input(chance: random.Random, model: str, f: str, values: int, state: Hashab
 
 def _perform(judge: Model, states: dict[int, Hashable], operation: Operation) -> Operation:
     assert isinstance(operation.key, int)
-    state = states.get(operation.key)
+    state = states.get(operation.key, judge.initial)
     output: Hashable = Missing.NO_VALUE
     if operation.f in ("read", "get"):
         output = state
+    elif operation.f == "pop":
+        output = state[0] if state else None
+    elif operation.f == "add":
+        output = judge.step(state, operation)
     elif operation.f == "cas":
         assert isinstance(operation.input, tuple)
         output = operation.input[0] == state

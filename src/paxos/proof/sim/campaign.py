@@ -36,7 +36,7 @@ from paxos.proof.sim.log.plan import LogWish
 from paxos.proof.sim.outcome import RunOutcome, simulate
 from paxos.proof.sim.swarm import SimOptions
 
-VERSION = 2
+VERSION = 3
 """The version of the questions and answers below."""
 
 CHUNK = 25
@@ -127,9 +127,6 @@ class Tally(msgspec.Struct, forbid_unknown_fields=True):
     happened: dict[str, int] = msgspec.field(default_factory=Counter[str])
     """How many runs had each kind of fault."""
 
-    undecided: int = 0
-    """How many runs have a history that could not be checked to the end."""
-
     def add(self, other: Tally) -> None:
         """Add the counts of other runs."""
         self.runs += other.runs
@@ -141,7 +138,6 @@ class Tally(msgspec.Struct, forbid_unknown_fields=True):
         self.failures = failures[:MAX_FAILURES]
         self.reached = Counter(self.reached) + Counter(other.reached)
         self.happened = Counter(self.happened) + Counter(other.happened)
-        self.undecided += other.undecided
 
 
 class Summary(Tally, kw_only=True):
@@ -301,7 +297,6 @@ def _counts(seed: int, outcome: RunOutcome) -> Tally:
         failures=failures,
         reached=dict.fromkeys(outcome.reached, 1),
         happened={fault.label: 1 for fault, times in outcome.happened.items() if times},
-        undecided=int(outcome.undecided),
     )
 
 

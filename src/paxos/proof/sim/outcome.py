@@ -7,13 +7,11 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from paxos.proof.histories.history import Event, history_of
-from paxos.proof.histories.linearizability import check_history
-from paxos.proof.histories.sequential import MODELS
+from paxos.proof.histories.history import Event
 from paxos.proof.rules.breakage import UNBROKEN, Breakage
 from paxos.proof.scenario.commands import Instruction
 from paxos.proof.scenario.happenings import Broke, TraceEvent
-from paxos.proof.sim.claims import LINEARIZABLE, TALK_ENDS, surprise
+from paxos.proof.sim.claims import TALK_ENDS, surprise
 from paxos.proof.sim.decision.application import Application
 from paxos.proof.sim.faults import Fault
 from paxos.proof.sim.log.life import LogWorkload
@@ -57,14 +55,6 @@ class RunOutcome:
     slots: int | None = None
     """The number of chosen slots."""
 
-    undecided: bool = False
-    """Whether the history could not be checked, because the search was too long."""
-
-
-MAX_STATES = 20_000
-"""The longest search for an order of one key's operations: one second. Beyond it, the result is
-unknown."""
-
 
 def simulate(
     seed: int,
@@ -95,8 +85,7 @@ def simulate(
         broken.append(surprise(error))
     if run.stage.effects > 1000:
         run.verdicts.reach(TALK_ENDS)
-    histories: Mapping[str, list[Event]] = life.histories if isinstance(life, LogWorkload) else {}
-    undecided = isinstance(life, LogWorkload) and not broken and _is_undecided(life)
+    histories = life.histories.events if isinstance(life, LogWorkload) else dict[str, list[Event]]()
     return RunOutcome(
         plan=run.plan,
         commands=tuple(run.commands),
@@ -106,28 +95,6 @@ def simulate(
         happened=run.time.happened,
         took=run.took,
         events=tuple(histories.get("kv", ())),
-        histories={model: tuple(events) for model, events in histories.items() if events},
+        histories={model: tuple(events) for model, events in histories.items()},
         slots=life.members.judge.witness.chosen_below if isinstance(life, LogWorkload) else None,
-        undecided=undecided,
     )
-
-
-def _is_undecided(life: LogWorkload) -> bool:
-    """Check the clients' histories; return whether a result is unknown."""
-    undecided = [_judge(life, model, events) for model, events in life.histories.items()]
-    return any(undecided)
-
-
-def _judge(life: LogWorkload, model: str, events: list[Event]) -> bool:
-    if any(event.type == "info" for event in events):
-        life.run.verdicts.reach(LINEARIZABLE)
-    found = check_history(history_of(events), MODELS[model](), MAX_STATES)
-    if found.linearizable is False:
-        key, conflict = found.failing[0], found.conflict
-        operations = () if conflict is None else conflict.operations
-        told = "; ".join(
-            f"{o.process}: {o.f} {o.input} gives {o.output} ({o.invoked} to {o.returned})"
-            for o in operations
-        )
-        life.run.verdicts.find(LINEARIZABLE, f"no order fits what was seen of {key}: {told}")
-    return found.linearizable is None

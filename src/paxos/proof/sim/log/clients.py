@@ -7,12 +7,12 @@ recorded as histories.
 from __future__ import annotations
 
 import random
-from collections.abc import Mapping
 
 from paxos.engine.client import PendingOperation, Problem
 from paxos.engine.rpc import Answered
 from paxos.proof.histories.history import Event
 from paxos.proof.sim.log.calls import Calls
+from paxos.proof.sim.log.histories import Histories
 from paxos.proof.sim.log.line import ClientLine
 from paxos.proof.sim.log.plan import LogPlan
 from paxos.proof.sim.log.workloads import Task, Workload
@@ -28,7 +28,7 @@ class SimulatedClient:
         rng: random.Random,
         calls: Calls,
         workload: Workload,
-        histories: Mapping[str, list[Event]],
+        histories: Histories,
     ) -> None:
         """Know the first members, and add to the history of each model."""
         self.is_stopped = False
@@ -60,7 +60,7 @@ class SimulatedClient:
         process, operation = self._lanes.pop(0), task.operation
         self._under_way[operation] = process, task
         event = Event(process, "invoke", task.f, task.key, task.value)
-        self._histories[task.model].append(event)
+        self._histories.invoke(task.model, event, operation)
         self._time.put_in(self._habits.patience, self._give_up, operation)
         self.line.begin(operation)
 
@@ -82,7 +82,7 @@ class SimulatedClient:
             self._time.news += how == "ok"
         else:
             event = Event(process, "info" if operation.problem is Problem.UNKNOWN else "fail")
-        self._histories[task.model].append(event)
+        self._histories.events[task.model].append(event)
         if event.type == "info":  # it may still happen, so this process is not reused
             lane, _, generation = process.rpartition(".")
             process = f"{lane}.{int(generation) + 1}"

@@ -261,8 +261,8 @@ class Ledger:
         """The digests of the log, by the number of applied slots."""
 
         self._state_digests = happenings.Values[int, bytes]()
-        self._slot_of = happenings.Values[tuple[SessionID, int], int]()
-        """The slot in which each command of a session was applied."""
+        self.positions = happenings.Values[tuple[SessionID, int], tuple[int, int]]()
+        """Where each command of a session was applied: the slot, and its index there."""
 
     def asked(self, data: bytes) -> None:
         """Note that a node is asked to put this into the log."""
@@ -326,11 +326,12 @@ class Ledger:
         for data in entry.commands:
             self._chosen[data] += 1
             self._judge_count(data)
-        for outcome in outcomes:
+        for index, outcome in enumerate(outcomes):
             if outcome.repeated:
                 self._verdicts.reach(claims.EXACTLY_ONCE)
             elif outcome.verdict is Verdict.ANSWERED and outcome.session is not None:
-                before = self._slot_of.setdefault((outcome.session, outcome.sequence), slot)
+                request = outcome.session, outcome.sequence
+                before, _ = self.positions.setdefault(request, (slot, index))
                 if before != slot:
                     self._verdicts.find(
                         claims.EXACTLY_ONCE,

@@ -12,13 +12,13 @@ from paxos.errors import MisuseError
 from paxos.log.events import EntryChosen, Removed
 from paxos.log.reads import WINDOWS_TO_READ
 from paxos.messages import LeaderChanged, LeadershipAcquired, LeadershipLost
-from paxos.proof.histories.history import Event
 from paxos.proof.scenario.commands import Instruction
 from paxos.proof.scenario.happenings import AnyEnvelope, Crashed, Ended, JobEnded, Told
 from paxos.proof.sim.claims import CALLS_ARE_ANSWERED, CLIENTS_GO_ON, OLDER_IS_REFUSED, PROGRESS
 from paxos.proof.sim.log import commands
 from paxos.proof.sim.log.calls import Calls
 from paxos.proof.sim.log.clients import SimulatedClient
+from paxos.proof.sim.log.histories import Histories
 from paxos.proof.sim.log.key_value import KeyValueAsk, encode_ask
 from paxos.proof.sim.log.members import Administrator, has_quorums
 from paxos.proof.sim.log.nodes import service_of
@@ -56,9 +56,7 @@ class LogWorkload:
         self.plan = plan
         self.run = run
         self.time = run.time
-        self.histories: dict[str, list[Event]] = {"kv": [], "counter": [], "queue": []}
-        """The clients' histories, by the models that check them."""
-
+        self.histories = Histories()
         self.hang_ups = plan.hang_ups
         self.calls = Calls(run, plan.turn)
         self.members = Administrator(run, plan, self.calls)
@@ -112,6 +110,7 @@ class LogWorkload:
     def check_progress(self) -> None:
         """End all faults, and let time pass until the log has made progress."""
         LogHealing(self).demand()
+        self.histories.check(self.members.judge.ledger.positions, self.run.verdicts)
 
     # Events.
 

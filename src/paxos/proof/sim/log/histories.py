@@ -1,0 +1,96 @@
+"""Records what clients see, and checks it against the order of the log.
+
+`paxos check` must search for an order of the operations, which can take exponential time. The
+simulator knows the order: a command takes effect in its slot, and a query before the first slot
+that its node has not applied. If this order respects real time and the sequential model, the
+history is linearizable. So the check takes one pass, and always reaches a verdict.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Mapping
+
+from paxos.engine.client import PendingOperation
+from paxos.engine.rpc import Answered
+from paxos.proof.histories.history import Event, Operation, history_of
+from paxos.proof.histories.sequential import MODELS, Hint, Model, State
+from paxos.proof.sim.claims import LINEARIZABLE, Verdicts
+from paxos.state_machine.sessions import SessionID
+
+Position = tuple[int, int]
+"""A slot, and the index of a command in it. A query has the index -1."""
+
+
+class Histories:
+    """The histories of one run, one for each sequential model."""
+
+    def __init__(self) -> None:
+        self.events = defaultdict[str, list[Event]](list)
+        self._requests = defaultdict[str, dict[int, PendingOperation]](dict)
+        """The request behind each invocation, by its line in the history."""
+
+    def invoke(self, model: str, event: Event, request: PendingOperation) -> None:
+        """Record the start of an operation. Append its end to `events`."""
+        self.events[model].append(event)
+        self._requests[model][len(self.events[model])] = request
+
+    def check(self, applied: Mapping[tuple[SessionID, int], Position], verdicts: Verdicts) -> None:
+        """Check all histories, given where the log applied each request of each session."""
+        for model, events in self.events.items():
+            if any(event.type == "info" for event in events):
+                verdicts.reach(LINEARIZABLE)
+            positions = {
+                line: position
+                for line, request in self._requests[model].items()
+                if (position := _position(request, applied)) is not None
+            }
+            flaw = flaw_in_order(MODELS[model](), history_of(events).operations, positions)
+            if flaw is not None:
+                verdicts.find(LINEARIZABLE, flaw)
+
+
+def flaw_in_order(
+    model: Model, operations: Iterable[Operation], positions: Mapping[int, Position]
+) -> str | None:
+    """Return why the log's order does not explain a history, or None if it does.
+
+    `positions` says where each operation took effect, by the line of its invocation.
+    """
+    unplaced, ordered = dict(positions), list[tuple[Position, int, Operation]]()
+    for operation in operations:
+        if operation.invoked in positions:
+            ordered.append((unplaced.pop(operation.invoked), operation.invoked, operation))
+        elif operation.known:
+            return f"{_describe(operation)} was acknowledged, but never applied"
+    for line, (slot, _) in unplaced.items():
+        return f"the operation of line {line} was reported as failed, but applied in slot {slot}"
+    states: dict[object, State] = {}
+    newest: Operation | None = None
+    for (slot, _), _, operation in sorted(ordered):
+        if newest is None or operation.invoked > newest.invoked:
+            newest = operation
+        elif operation.due < newest.invoked:
+            return f"{_describe(operation)} took effect after {_describe(newest)}, a later call"
+        partition = model.partition(operation)
+        before = states.get(partition, model.initial)
+        after = model.step(before, operation)
+        if after is not Hint.IMPOSSIBLE:
+            states[partition] = after
+        elif operation.known:  # else it had no effect, as a refused cas whose reply was lost
+            return f"{_describe(operation)} is impossible in slot {slot}: the state is {before!r}"
+    return None
+
+
+def _position(
+    request: PendingOperation, applied: Mapping[tuple[SessionID, int], Position]
+) -> Position | None:
+    if request.session is not None:
+        return applied.get((request.session.id, request.sequence))
+    reply = request.reply  # see `WatchedReplica.query`
+    return (reply.outcome.sequence, -1) if isinstance(reply, Answered) else None
+
+
+def _describe(operation: Operation) -> str:
+    call = f"{operation.f} {operation.key} {operation.input!s:.20} -> {operation.output!s:.20}"
+    return f"{call} (lines {operation.invoked} to {operation.returned})"
