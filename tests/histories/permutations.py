@@ -61,9 +61,10 @@ def brute_force(operations: Sequence[Operation], initial: Hashable = None) -> bo
     )
 
 
-def check_order(order: Sequence[Operation], operations: Sequence[Operation]) -> None:
+def check_order(
+    order: Sequence[Operation], operations: Sequence[Operation], state: Hashable = None
+) -> None:
     """Assert that it is an order of one partition's operations."""
-    state: Hashable = None
     for operation in order:
         state = plain_step(state, operation)
         assert state is not IMPOSSIBLE, operation

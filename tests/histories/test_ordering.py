@@ -4,30 +4,33 @@ from __future__ import annotations
 
 import random
 from collections.abc import Hashable
+from dataclasses import replace
 
 import pytest
 
 from histories.clients import clients, damaged
 from histories.permutations import brute_force, check_order
-from paxos.proof.histories.history import Missing, Operation
+from paxos.proof.histories.history import History, Missing, Operation
+from paxos.proof.histories.linearizability import check_history
 from paxos.proof.histories.ordering import order, put_refusals_in
-from paxos.proof.histories.sequential import Hint, KeyValue, Model, Register
+from paxos.proof.histories.sequential import MODELS, Hint, Model, Register
 from variants import first_quick
 
 CALLS = {
     "register": [None, ("read", "write"), ("read", "write", "cas", "cas")],
-    "kv": [None, ("get", "put", "cas"), ("get", "put", "delete")],
+    "kv": [None, ("get", "put", "cas"), ("get", "put", "delete"), ("get", "put", "append")],
+    "queue": [None, ("put", "put", "pop")],
 }
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("patience", [0, 1_000])
-@pytest.mark.parametrize("model", ["register", "kv"])
+@pytest.mark.parametrize("model", CALLS)
 def test_thousands_of_small_histories_are_judged_as_by_trying_all_permutations(
     model: str, patience: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("paxos.proof.histories.ordering.MAX_FRUITLESS_STEPS", patience)
-    judge = Register() if model == "register" else KeyValue()
+    judge = MODELS[model]()
     verdicts = {True: 0, False: 0}
     for seed in range(3_000):
         chance = random.Random(seed)
@@ -39,10 +42,10 @@ def test_thousands_of_small_histories_are_judged_as_by_trying_all_permutations(
         for _ in range(chance.randrange(8)):
             history = damaged(history, chance)
         found = order(judge, history.operations, 100_000)
-        assert found.possible is brute_force(history.operations), f"seed {seed}"
+        assert found.possible is brute_force(history.operations, judge.initial), f"seed {seed}"
         verdicts[found.possible] += 1
         if found.possible:
-            check_order(found.order, history.operations)
+            check_order(found.order, history.operations, judge.initial)
     assert min(verdicts.values()) > 200
 
 
@@ -94,6 +97,33 @@ def test_unanswered_operations_of_many_clients_lead_the_search_nowhere(seed: int
     )
     found = order(Register(), history.operations, max_states=5_000)
     assert found.possible
+
+
+WORKLOADS = [
+    ("kv", ("get", "get", "put", "append", "append")),
+    ("kv", ("get", "append", "append", "append")),
+    ("kv", ("get", "get", "put", "append", "append", "cas", "delete")),
+    ("register", ("read", "write", "cas")),
+    ("counter", ("read", "add")),
+    ("queue", ("put", "pop")),
+]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize(("model", "calls"), WORKLOADS)
+def test_a_stale_read_among_90_calls_is_found_and_explained_in_few_steps(
+    model: str, calls: tuple[str, ...], seed: int
+) -> None:
+    operations = [*clients(random.Random(seed), model, 90, 5, 10**9, calls=calls).operations]
+    reads = [each for each in operations if each.f in ("get", "read", "pop") and each.output]
+    stale = replace(reads[-1], output=reads[len(reads) // 3].output)
+    operations[operations.index(reads[-1])] = stale
+    looks: list[int] = []  # one for each search, and one for every 512 of its states
+    found = check_history(History(tuple(operations)), MODELS[model](), 5_000, looks.append)
+    assert found.linearizable is False
+    assert stale in found.conflict.operations
+    assert len(looks) < 300
 
 
 def test_a_refusal_is_put_where_the_state_is_another() -> None:

@@ -13,7 +13,7 @@ from msgspec.structs import asdict
 from paxos.cli.output import FAILED, MISUSED, OK, UNKNOWN, Answer, Output, name_of_file, plural
 from paxos.errors import MisuseError, PaxosError
 from paxos.proof.histories.linearizability import MAX_STATES, check_history
-from paxos.proof.histories.sequential import MODELS
+from paxos.proof.histories.sequential import MODELS, Hint
 from paxos.proof.verify import (
     Conflict,
     History,
@@ -111,11 +111,12 @@ def _show_conflict(result: Linearizability, conflict: Conflict, out: Output) -> 
             out.print(f"  line {operation.invoked}: {_said(operation)}")
     if not conflict.minimal:
         out.print("\nFewer of them may be enough: the search for the fewest was stopped.")
-    out.print(
-        f"\n{plural(conflict.prefix, 'operation')} returned before line "
-        f"{conflict.impossible.returned}. They have an order. It ends with the value "
-        f"{_text(conflict.state)}."
-    )
+    if conflict.state is not Hint.VARIES:
+        out.print(
+            f"\n{plural(conflict.prefix, 'operation')} returned before line "
+            f"{conflict.impossible.returned}. They have an order. It ends with the value "
+            f"{_text(conflict.state)}."
+        )
 
 
 def timeline(operations: Sequence[Operation]) -> list[str]:
@@ -170,6 +171,7 @@ def _as_json(result: Linearizability, spent: float) -> dict[str, Any]:
 def _conflict_as_json(conflict: Conflict) -> dict[str, Any]:
     return asdict(conflict) | {
         "key": conflict.partition,
+        "state": None if conflict.state is Hint.VARIES else conflict.state,
         "operations": [_operation_as_json(each) for each in conflict.operations],
         "helpers": [_operation_as_json(each) for each in conflict.helpers],
         "impossible": _operation_as_json(conflict.impossible),

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Sequence
+from functools import reduce
 
 from msgspec.structs import replace
 
@@ -29,10 +30,13 @@ DETOURS = 5_000
 the whole history. Beyond that, it is skipped for another one. The direct way has at most one for
 each operation, and the search may take it twice, if refusals are tried separately."""
 
-EFFORT, PASSES = 300_000, 50
+EFFORT, PASSES = 100_000, 50
 """How many configurations and operations may be looked at for one conflict, and how often each
 operation on top of that. A conflict too large to be tested one by one helps nobody, so the rest of
 it stays."""
+
+MAX_STOPPED = 5
+"""After about this many searches without a result, the effort is spent: they cost the most."""
 
 
 class Conflict(Immutable):
@@ -52,7 +56,8 @@ class Conflict(Immutable):
     """How many operations of this partition return before the first return that no order can
     include, and have an order themselves."""
     state: State
-    """The state at the end of that order. Another order may end in another state."""
+    """The state at the end of that order. Another order may end in another state.
+    `Hint.VARIES` if the search for that order was stopped."""
     impossible: Operation
     """The operation with that return."""
 
@@ -77,7 +82,7 @@ def find_conflict(
         tuple(each for each in rest if model.makes(each) in needs),
         minimal,
         len(returns) - 1,
-        _state_before(model, cut, last),
+        _state_before(model, cut, last, watch),
         last,
     )
 
@@ -99,8 +104,11 @@ class _Shrinking:
             return False
         limit = 2 * len(operations) + self._detours
         found = order(self._model, operations, limit, self._watch)
-        self._effort -= found.states + len(operations)
-        self._unsure |= found.possible is None
+        is_stopped = found.possible is None
+        self._effort -= (
+            found.states + len(operations) + (EFFORT // MAX_STOPPED if is_stopped else 0)
+        )
+        self._unsure |= is_stopped
         return found.possible is False
 
     def cut(self, operations: Sequence[Operation], failed: Ordering) -> Sequence[Operation]:
@@ -152,19 +160,28 @@ class _Shrinking:
         weaker = [each for each in map(self._weakened, far) if each is not None]
         if far and self._has_none([*near, *rest, *weaker]):
             core, rest = near, [*rest, *weaker]
-        size = len(core)
+        reads = [each for each in core if self._weakened(each) is None]
+        writes = [each for each in core if self._weakened(each) is not None]
+        reads, _ = self._needed(reads, [*writes, *rest])  # first: few reads make searches short
+        writes, weaker = self._needed(writes, [*reads, *rest])
+        return [*reads, *writes], [*rest, *weaker], not self._unsure
+
+    def _needed(
+        self, core: list[Operation], others: Sequence[Operation]
+    ) -> tuple[list[Operation], list[Operation]]:
+        """Weaken ever smaller parts of `core`. Return the needed operations, and the weakened."""
+        size, rest = len(core), list[Operation]()
         while size:
             at = 0
             while at < len(core):
-                part = core[at : at + size]
-                weaker = [each for each in map(self._weakened, part) if each is not None]
+                weaker = [*filter(None, map(self._weakened, core[at : at + size]))]
                 kept = core[:at] + core[at + size :]
-                if self._has_none([*kept, *rest, *weaker]):
+                if self._has_none([*kept, *others, *rest, *weaker]):
                     core, rest = kept, [*rest, *weaker]
                 else:
                     at += size
             size //= 2
-        return core, rest, not self._unsure
+        return core, rest
 
     def _split(self, core: Sequence[Operation]) -> tuple[list[Operation], list[Operation]]:
         """Split off distant operations.
@@ -194,10 +211,10 @@ def _until(operations: Sequence[Operation], last: int) -> list[Operation]:
     ]
 
 
-def _state_before(model: Model, operations: Sequence[Operation], last: Operation) -> State:
+def _state_before(
+    model: Model, operations: Sequence[Operation], last: Operation, watch: Watch | None
+) -> State:
     """Return the state after an order of all operations that return before the last one."""
     earlier = [replace(each, returned=None) if each == last else each for each in operations]
-    state = model.initial
-    for operation in order(model, earlier, 2 * len(earlier) + EFFORT).order:
-        state = model.step(state, operation)
-    return state
+    found = order(model, earlier, 2 * len(earlier) + EFFORT // MAX_STOPPED, watch)
+    return reduce(model.step, found.order, model.initial) if found.possible else Hint.VARIES

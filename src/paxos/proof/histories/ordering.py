@@ -6,7 +6,7 @@ following two ways to the same set of operations and the same state. A set is st
 first operation that it lacks, so the cost of a step depends on how many operations overlap, and not
 on the length of the history.
 
-Six rules cut the search short. None loses an order, and each is tested against a search of all
+Eight rules cut the search short. None loses an order, and each is tested against a search of all
 permutations. They depend on a model's hints; a model without hints gets the plain search.
 
 A. An operation that changes nothing is taken as soon as it is possible. In any order that has it
@@ -22,6 +22,9 @@ E. A needed state must come from somewhere: from the present one, or from one th
    leaves that was invoked before. If the model says that none leads to it, the search goes back.
 F. A needed state existed. If only one operation leaves a state, it has taken effect before the
    first operation that needs this state returns. So it counts as returned then, answered or not.
+G. States that no operation can tell apart count as one, such as the orders of appends that are
+   overwritten unread. Only a refusal (see below) can need an unknown operation for such a state.
+H. A way that uses more unknown operations to get to the same point as an earlier one is dropped.
 """
 
 from __future__ import annotations
@@ -138,6 +141,8 @@ class _Search:
             for need, made in zip(self.needs, self.makes, strict=True)
         ]
         """The states, or hints, that an operation may want to follow."""
+        self.classify = model.classifier(self.operations)
+        self.has_refusals = bool(split_refusals(model, known)[0])
         self._link()
         self._group()
         self._count()
@@ -145,6 +150,8 @@ class _Search:
         """The operations that are in order: all known ones below `first`, those in the bits of
         `later`, and bits of unknown ones."""
         self.seen: set[tuple[int, int, int, State]] = set()
+        self.first_used: dict[tuple[int, int, State], int] = {}
+        """The unknown operations on the first way to each configuration of known ones (rule H)."""
         self.furthest = 0
         """The last return that the search could not include so far."""
         self.least = self.remaining
@@ -210,11 +217,13 @@ class _Search:
                 continue
             following = self._take(frame, frame.choices.pop())
             stack.append(following)
-            if self._is_hopeless(following):
+            kind = self.classify(following.state)
+            if kind is Hint.IMPOSSIBLE or self._is_hopeless(following):
                 continue
             self._look_around(following)
-            configuration = (self.first, self.later, self.unknown_taken, following.state)
-            if configuration in seen:
+            configuration = (self.first, self.later, self.unknown_taken, kind)
+            used = self.first_used.setdefault((self.first, self.later, kind), self.unknown_taken)
+            if configuration in seen or used == used & self.unknown_taken != self.unknown_taken:
                 following.close()
                 continue
             seen.add(configuration)
@@ -314,9 +323,16 @@ class _Search:
                 if i < 0:
                     continue
                 wanted += self.wants[i]
-                if self.model.step(frame.state, self.operations[i]) is not Hint.IMPOSSIBLE:
+                if self._is_of_use(frame.state, i):
                     found.append(i)
         return found
+
+    def _is_of_use(self, state: State, i: int) -> bool:
+        """Whether an unknown operation is possible in this state, and passes rule G."""
+        after = self.model.step(state, self.operations[i])
+        return after is not Hint.IMPOSSIBLE and (
+            self.has_refusals or self.classify(after) is not Hint.UNSEEN
+        )
 
     def _groups_of_use(self, need: State) -> Iterable[int]:
         """Yield the groups of unknown operations that could leave a needed state."""

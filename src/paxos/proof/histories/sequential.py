@@ -8,13 +8,15 @@ register, a store of keys and values, a counter and a queue. To make your own, d
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Hashable
+from bisect import bisect_left
+from collections import Counter
+from collections.abc import Callable, Hashable, Sequence
 from enum import Enum
 from typing import ClassVar, TypeAlias, cast
 
 from msgspec.structs import replace
 
-from paxos.proof.histories.history import Missing, Operation
+from paxos.proof.histories.history import NEVER, Missing, Operation
 
 __all__ = ["MODELS", "CounterModel", "Hint", "KeyValue", "Model", "QueueModel", "Register", "State"]
 
@@ -28,6 +30,7 @@ class Hint(Enum):
     ANY = "any"  # possible in every state
     SAME = "same"  # leaves every state unchanged
     VARIES = "varies"  # depends on the state
+    UNSEEN = "unseen"  # a state that nobody reads: see `Model.classifier`
 
     __hash__ = object.__hash__  # like equality; the enumeration's own is slow
 
@@ -75,6 +78,14 @@ class Model(ABC):
     def leads_to(self, state: State, wanted: State) -> bool:
         """Whether operations whose `makes` varies could ever lead from one state to the other."""
         return True
+
+    def classifier(self, operations: Sequence[Operation]) -> Callable[[State], State]:
+        """Return a function that merges the states that these operations cannot tell apart.
+
+        It returns `Hint.IMPOSSIBLE` for a state that is part of no order, and `Hint.UNSEEN` for one
+        that makes nothing possible, now or later, except a refusal such as a failed cas.
+        """
+        return lambda state: state
 
 
 class Register(Model):
@@ -166,6 +177,22 @@ class KeyValue(Register):
         start = "" if state is None else state
         return isinstance(wanted, str) and isinstance(start, str) and wanted.startswith(start)
 
+    def classifier(self, operations: Sequence[Operation]) -> Callable[[State], State]:
+        """Merge the strings that are no prefix of anything that is read or expected."""
+        has_numbers = any(isinstance(self.makes(op), int) for op in operations)
+        if has_numbers or type(self).step is not KeyValue.step:  # then strings differ in more ways
+            return super().classifier(operations)
+        named = (_pair(op)[0] if self.names[op.f] == "cas" else op.output for op in operations)
+        seen = sorted({value for value in named if isinstance(value, str)})
+
+        def classify(state: State) -> State:
+            if not isinstance(state, str):
+                return state
+            at = bisect_left(seen, state)
+            return state if at < len(seen) and seen[at].startswith(state) else Hint.UNSEEN
+
+        return classify
+
     def complaint(self, operation: Operation) -> str | None:
         if operation.f in self.names and operation.key is None:
             return f'a {operation.f} needs a "key": a string or a whole number'
@@ -239,6 +266,33 @@ class QueueModel(Model):
 
     def makes(self, operation: Operation) -> State:
         return Hint.SAME if operation.f == "pop" and operation.output is None else Hint.VARIES
+
+    def classifier(self, operations: Sequence[Operation]) -> Callable[[State], State]:
+        """Rule out queues whose order contradicts the pops, and merge items that no pop names."""
+        if type(self).step is not QueueModel.step:
+            return super().classifier(operations)
+        puts = Counter(op.input for op in operations if op.f == "put")
+        pops = [op for op in operations if op.f == "pop"]
+        popped = Counter(op.output for op in pops if op.known and op.output is not None)
+        if not popped <= puts:
+            return lambda _: Hint.IMPOSSIBLE
+        named = {op.output for op in pops}
+        only_pop = {op.output: op for op in pops if op.known and puts[op.output] == 1}
+        unanswered = (op.invoked for op in pops if op.output is Missing.NO_ANSWER)
+        first_unanswered = min(unanswered, default=NEVER)
+
+        def classify(state: State) -> State:
+            earliest = 0  # the items so far cannot all be gone before this position
+            for item in _parts(state):
+                if (pop := only_pop.get(item)) is not None:
+                    if pop.due < earliest:
+                        return Hint.IMPOSSIBLE
+                    earliest = max(earliest, pop.invoked)
+                elif item not in named:
+                    earliest = max(earliest, first_unanswered)
+            return tuple(item if item in named else None for item in _parts(state))
+
+        return classify
 
     def complaint(self, operation: Operation) -> str | None:
         answer, is_value = operation.output, _is_value(operation.input)
