@@ -385,3 +385,31 @@ def test_a_message_of_a_log_is_lost_only_once() -> None:
     )
     with pytest.raises(MisuseError, match="'A>B AcceptIn' has arrived, or is lost already"):
         there.perform("lose A>B AcceptIn")
+
+
+REPEATABLE = [
+    *("propose A tea", "deliver B>C prepare 1.B\ndeliver C>B promise 1.B nothing", "hang A"),
+    *("at 1.0", "clock A 2.0", "cut A-B", "isolate A", "connect only A-B", "run", "lose all"),
+    *("deliver all to A", "hang A\nfree A", "cut A-B\nheal"),
+]
+OF_A_LOG = ["handles A none", "hang A", "timeout A\nrun"]
+
+
+@pytest.mark.parametrize(
+    ("opening", "lines"),
+    [("cluster node A B C\npropose B milk", lines) for lines in REPEATABLE]
+    + [("cluster log A B C", lines) for lines in OF_A_LOG],
+)
+def test_a_command_says_that_it_has_no_effect_only_when_it_is_repeated(
+    opening: str, lines: str
+) -> None:
+    last = lines.splitlines()[-1]
+    first, again = play(f"{opening}\n{lines}\n\n{last}\n").text.split("\n\n")
+    assert "no effect" not in first
+    assert again == f"{last}\n----\nno effect: {last}\n"
+
+
+def test_a_file_that_is_silent_about_a_command_without_effect_still_matches() -> None:
+    played = play("cluster node A\n\ntick A\n").text
+    assert "no effect: tick A\n" in played
+    assert difference(played.replace("no effect: tick A\n", ""), played) == ""

@@ -31,6 +31,9 @@ from paxos.immutable import Immutable
 RULE = "----"
 """Between commands and output."""
 
+NO_EFFECT = "no effect:"
+"""Starts the output of a command that changed nothing."""
+
 SUFFIX = ".scenario"
 
 T = TypeVar("T")
@@ -102,10 +105,11 @@ def numbered(line: Line, action: Callable[[Line], T]) -> T:
 
 def difference(expected: str, found: str) -> str:
     """Return the differences between a file and its present output as a unified diff, or ""."""
-    wanted = render(parse(expected))
-    lines = difflib.unified_diff(
-        wanted.splitlines(), found.splitlines(), "as checked in", "as played now", lineterm="", n=8
+    wanted, played = (  # files of earlier releases do not mention commands without an effect
+        [line for line in text.splitlines() if not line.startswith(NO_EFFECT)]
+        for text in (render(parse(expected)), found)
     )
+    lines = difflib.unified_diff(wanted, played, "as checked in", "as played now", lineterm="", n=8)
     return "\n".join(lines)
 
 

@@ -22,15 +22,24 @@ from paxos.errors import MisuseError
 from paxos.proof.scenario import commands
 from paxos.proof.scenario.cluster import ClusterModel
 from paxos.proof.scenario.commands import Instruction, Link
-from paxos.proof.scenario.happenings import AnyEnvelope, Arrived, Broke, Left, Lost, TraceEvent
+from paxos.proof.scenario.happenings import (
+    AnyEnvelope,
+    Arrived,
+    Broke,
+    Heard,
+    Left,
+    Lost,
+    TraceEvent,
+)
 from paxos.proof.scenario.opening import parse_opening
-from paxos.proof.scenario.transcript import Block, Line, numbered, parse, render, rewrite
+from paxos.proof.scenario.transcript import NO_EFFECT, Block, Line, numbered, parse, render, rewrite
 from paxos.proof.sim.claims import Verdicts, surprise
 from paxos.proof.sim.judge import JudgedStage
 from paxos.proof.sim.log import commands as of_a_log
 from paxos.proof.sim.log.cluster import LogCluster
 from paxos.proof.sim.server import Server
 from paxos.proof.sim.subject import subject_of
+from paxos.quorum import Quorums
 
 MAX_STEPS = 10_000
 """The most steps of one `run`. A cluster that is still busy then never stops."""
@@ -104,6 +113,9 @@ class Player:
         """Gets each step. You may set another one."""
 
         self._undelivered: deque[AnyEnvelope] = deque()
+        self._outputs = 0
+        """How many messages have left nodes, and how many calls have reached them."""
+
         self._cut: set[Link] = set()
         self._subject = subject_of(cluster)
         self._narrator = self._subject.narrator()
@@ -173,9 +185,9 @@ class Player:
 
     def perform_or_fail(self, line: str) -> list[str]:
         """Perform a line. If a node raises an unexpected error, return the steps until then."""
-        first = len(self.commands)
+        first, before = len(self.commands), self._state()
         try:
-            return self.perform(line)
+            output = self.perform(line)
         except MisuseError:
             raise
         except Exception as error:  # noqa: BLE001 - the reader sees it where it happened
@@ -183,6 +195,22 @@ class Player:
             self._break(surprise(error))
             steps = list(map(str, self.commands[first:]))
             return [*(steps if steps != [line] else []), *self._narrator.take()]
+        return output or ([f"{NO_EFFECT} {line}"] if self._state() == before else [])
+
+    def _state(self) -> list[object]:
+        """Return everything that a command can change without any output."""
+        state: list[object] = [self.now, self.cut, self._stage.around.alarm, self._outputs]
+        for server in self._stage.servers.values():
+            disk, process = server.disk, server.process
+            machine: Any = server.machine
+            state += [server.hangs, server.clock.rate, server.now(), server.copy]
+            state += [disk.state, disk.fault, disk.taken_by_a_write, disk.refused]
+            if process is not None:
+                state += [process.machine.node, len(process.works), len(process.connected)]
+                state += [process.is_stopping, len(process.unheard)]
+            if not isinstance(self.cluster, LogCluster) and machine is not None:
+                state.append(machine.snapshot().waiting)
+        return state
 
     # Primitive commands.
 
@@ -216,6 +244,7 @@ class Player:
     def _watch(self, happening: TraceEvent) -> None:
         self.happenings.append(happening)
         self._narrator(happening)
+        self._outputs += isinstance(happening, Left | Heard)
         match happening:
             case Left(envelope):
                 self._undelivered.append(envelope)
@@ -379,7 +408,9 @@ class _Journal:
 def _text_of_cluster(cluster: ClusterModel | LogCluster) -> str:
     quorums = cluster.real_quorums
     total = len(quorums.members)
-    if quorums.phase1 == quorums.phase2:
+    if type(quorums) is not Quorums:
+        needed = f"{type(quorums).__name__} defines the quorums"
+    elif quorums.phase1 == quorums.phase2:
         needed = f"a quorum is {quorums.phase1} of {total}"
     else:
         needed = f"{quorums.phase1} of {total} must promise, {quorums.phase2} of {total} accept"
