@@ -13,6 +13,8 @@ from paxos.cli.explore_bounds import standard_searches
 from paxos.node import Acceptor
 from paxos.proof.rules.rule import FoundBy, Rule
 from paxos.proof.rules.table import RULES
+from paxos.proof.sim.campaign import wish_for
+from paxos.proof.sim.outcome import simulate
 from paxos.proof.verify import Plan
 
 Capture = pytest.CaptureFixture[str]
@@ -155,3 +157,76 @@ def test_an_endless_loop_of_ones_own_is_named_when_it_is_interrupted(
     )
     assert main(["explore", "--with", f"{file}:MyAcceptor"]) == 3
     assert f"paxos: interrupted at {file}:5: `raise Key" in capsys.readouterr().err
+
+
+# Quorums of one's own.
+
+
+def quorums_file(directory: Path, phase1: str, phase2: str) -> str:
+    file = directory / "quorums.py"
+    file.write_text(
+        "from paxos import Quorums\n\n"
+        "def has(quorums, nodes):\n"
+        "    return any(set(quorum) <= set(nodes) for quorum in quorums.split())\n\n"
+        "class Listed(Quorums):\n"
+        f"    def has_phase1(self, nodes): return has({phase1!r}, nodes)\n"
+        f"    def has_phase2(self, nodes): return has({phase2!r}, nodes)\n"
+        "    def blocks_phase1(self, no): return not self.has_phase1({*self.members} - {*no})\n"
+        "    def blocks_phase2(self, no): return not self.has_phase2({*self.members} - {*no})\n"
+    )
+    return str(file)
+
+
+OF_THREE = ["C", "AB", "A BC", "AB AC BC"]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("phase1", OF_THREE)
+@pytest.mark.parametrize("phase2", OF_THREE)
+def test_own_quorums_pass_if_and_only_if_they_intersect(
+    phase1: str, phase2: str, tmp_path: Path, capsys: Capture
+) -> None:
+    meet = all({*one} & {*other} for one in phase1.split() for other in phase2.split())
+    own = quorums_file(tmp_path, phase1, phase2)
+    code = main(["explore", "--with", own, "--nodes", "3", "--no-hints"])
+    is_refuted = "agreement is broken" in capsys.readouterr().err
+    assert (code, is_refuted) == ((0, False) if meet else (1, True))
+
+
+def test_a_grid_whose_rows_are_both_kinds_of_quorum_is_refuted_by_a_run(
+    tmp_path: Path, capsys: Capture
+) -> None:
+    own = quorums_file(tmp_path, "ABC DEF GHI", "ABC DEF GHI")
+    assert main(["explore", "--with", own, "--nodes", "9", "--max-states", "40000"]) == 1
+    said = capsys.readouterr().out
+    assert "phase-1 quorum {A B C} and phase-2 quorum {D E F} do not intersect" in said
+    assert "BROKEN agreement" in said
+
+
+def test_disjoint_quorums_do_not_pass_within_bounds_too_small_for_a_run(
+    tmp_path: Path, capsys: Capture
+) -> None:
+    own = quorums_file(tmp_path, "A", "B")
+    assert main(["explore", "--with", own, "--nodes", "2", "--ballots", "1"]) == 3
+    assert "do not intersect" in capsys.readouterr().err
+
+
+def test_quorums_of_other_nodes_are_refused(tmp_path: Path, capsys: Capture) -> None:
+    assert main(["explore", "--with", quorums_file(tmp_path, "CD", "CD"), "--nodes", "2"]) == 1
+    assert "Listed has no quorums among A, B" in capsys.readouterr().err
+
+
+def test_sizes_that_do_not_intersect_are_refuted_by_a_scenario(
+    tmp_path: Path, capsys: Capture
+) -> None:
+    file = str(tmp_path / "my.scenario")
+    assert main(["explore", "--nodes", "4", "--phase1", "2", "--phase2", "2", "--save", file]) == 1
+    assert "agreement is broken" in capsys.readouterr().err
+    assert main(["replay", file]) == 0
+    assert "BROKEN agreement" in capsys.readouterr().out
+
+
+@pytest.mark.long
+def test_a_correct_grid_passes_the_simulator(tmp_path: Path) -> None:
+    wish = wish_for(4, 4, "all", None, None, quorums_file(tmp_path, "AB CD", "AC BD"))
+    assert {seed: broken for seed in range(60) if (broken := simulate(seed, wish).broken)} == {}

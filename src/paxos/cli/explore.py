@@ -89,6 +89,8 @@ def _explored(searches: dict[str, Search], plan: Plan, out: Output) -> list[AnyR
             out.print(f"{': '.join(result.violation)}. Does that lead to two chosen values?")
             first, plan = [result], replace(plan, only=AGREEMENT)
             result = search(plan)
+        if isinstance(result, Result) and result.bounds.cluster.disjoint_quorums:
+            out.print(f"{result.bounds.left_out}: messages go only to them")
         results.append(result)
         if words:
             out.print(f"{result.progress.states:>11,} states  {words}")

@@ -20,11 +20,12 @@ from paxos.errors import MisuseError
 from paxos.proof.rules.mutants import LOG_MUTANTS, MUTANTS
 from paxos.proof.rules.own_code import PARTS, adopt
 from paxos.proof.rules.rule import Rule
-from paxos.proof.scenario.cluster import ClusterModel, Kind
+from paxos.proof.scenario.cluster import QUORUMS_MEET, ClusterModel, Kind
 from paxos.proof.verify import Bounds, Plan, Result, bounds_of, explore, separate_roles
 from paxos.proof.verify.lamport import compare_with_specification
 from paxos.proof.verify.log_bounds import LogBounds, LogRules
 from paxos.proof.verify.log_explore import LogResult, explore_log
+from paxos.quorum import Quorums
 
 Search: TypeAlias = Callable[[Plan], Result | LogResult]
 
@@ -165,6 +166,7 @@ def standard_searches(kind: str | None, mutant: str | None) -> dict[str, Search]
         for line, each in parsed.items()
         if kind in (None, "node" if each.kind in (None, "roles") else each.kind)
         and (mutant is None or mutant in (LOG_MUTANTS if each.kind == "log" else MUTANTS))
+        and not (each.spec and mutant and MUTANTS[mutant].has_own(Quorums))  # it counts majorities
     }
 
 
@@ -208,7 +210,14 @@ def decision_bounds(options: argparse.Namespace, rule: Rule | None) -> Bounds:
 
 
 def _with_quorums(bounds: Bounds, options: argparse.Namespace) -> ClusterModel:
-    return replace(bounds.cluster, phase1=options.phase1, phase2=options.phase2)
+    """Sizes that need not intersect are explored too, because the run shows why they must."""
+    sized = partial(replace, bounds.cluster, phase1=options.phase1, phase2=options.phase2)
+    try:
+        return sized()
+    except MisuseError:
+        if options.own or options.spec or options.breaks:
+            raise
+        return sized(breaks=QUORUMS_MEET)
 
 
 def _named_bounds(options: argparse.Namespace, rule: Rule | None) -> Bounds:

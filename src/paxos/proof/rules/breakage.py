@@ -109,6 +109,10 @@ class Breakage:
         mutants: list[type[T]] = [each for each in self.classes if issubclass(each, plain)]
         return mutants[0] if mutants else real
 
+    def has_own(self, real: type[object]) -> bool:
+        """Whether a class of the user's replaces this one, and not a mutant of ours."""
+        return not self.part(real).__module__.startswith("paxos.")
+
     def with_roles(self, node: Node[T]) -> Node[T]:
         """Return the same node with the mutant's proposer, acceptor and learner."""
         return replace(

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import enum
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field, fields
 from functools import cached_property
+from itertools import combinations
 from pathlib import Path
 from typing import Any
 
@@ -18,10 +19,17 @@ from paxos.messages import Identity
 from paxos.node import DurableState, Node
 from paxos.proof.rules.breakage import UNBROKEN, AnyMachine, AnyNode, Breakage
 from paxos.proof.rules.mutants import MUTANTS
+from paxos.proof.rules.own_code import text_of_error
 from paxos.quorum import Quorums
 
 CLUSTER_NAME = "scenario"
 FIRST_INCARNATION = "1"
+
+QUORUMS_MEET = "quorums-meet"
+"""The rule to drop if `phase1` and `phase2` are too small to intersect."""
+
+MAX_CHECKED = 16
+"""The most nodes whose quorums are compared pair by pair."""
 
 
 class Kind(enum.StrEnum):
@@ -87,13 +95,54 @@ class ClusterModel:
     @cached_property
     def quorums(self) -> Quorums:
         """The quorums as the nodes see them: a mutant's may miss each other."""
-        return self.breakage.made_part(Quorums, self.real_quorums)
+        return self.own_quorums or self.breakage.made_part(Quorums, self.real_quorums)
 
     @cached_property
     def real_quorums(self) -> Quorums:
-        """The real quorums."""
-        votes = dict.fromkeys(self.members, 1)
-        return Quorums.weighted(votes, phase1=self.phase1, phase2=self.phase2)
+        """The quorums that define what is chosen. A mutant's do not count, but the user's do."""
+        return self.own_quorums or self._sized(self.phase1, self.phase2)
+
+    @cached_property
+    def own_quorums(self) -> Quorums | None:
+        """The user's subclass of `Quorums`, or sizes that need not intersect; None for neither."""
+        total = len(self.members)
+        phase1, phase2 = (size or total // 2 + 1 for size in (self.phase1, self.phase2))
+        if self.breaks == QUORUMS_MEET and phase1 + phase2 <= total:
+            quorums = self._sized(total, phase2)
+            object.__setattr__(quorums, "phase1", phase1)  # its constructor would refuse this
+            return quorums
+        if not self.breakage.has_own(Quorums):
+            return None
+        return self.breakage.made_part(Quorums, self._sized(self.phase1, self.phase2))
+
+    def _sized(self, phase1: int | None, phase2: int | None) -> Quorums:
+        return Quorums.weighted(dict.fromkeys(self.members, 1), phase1=phase1, phase2=phase2)
+
+    @cached_property
+    def disjoint_quorums(self) -> tuple[tuple[str, ...], tuple[str, ...]] | None:
+        """A phase-1 and a phase-2 quorum without a common node, or None if all pairs intersect.
+
+        Raises `MisuseError` if the user's quorums do not fit these nodes.
+        """
+        quorums = self.own_quorums
+        if quorums is None:
+            return None
+        name = type(quorums).__name__
+        if len(self.node_ids) > MAX_CHECKED:
+            raise MisuseError(f"{name} can be checked for at most {MAX_CHECKED} nodes")
+        try:
+            first = [*filter(quorums.has_phase1, _subsets(self.node_ids))]
+            second = {*filter(quorums.has_phase2, _subsets(self.node_ids))}
+        except Exception as error:
+            raise MisuseError(f"{name} fails: {text_of_error(error)}") from error
+        if not (first and second):
+            nodes = ", ".join(self.members)
+            raise MisuseError(f"{name} has no quorums among {nodes}: give --nodes, or correct it")
+        for promisers in first:
+            others = [node for node in self.node_ids if node not in promisers]
+            for voters in filter(second.__contains__, _subsets(others)):
+                return promisers, voters
+        return None
 
     def identity(self, node_id: str, incarnation: str = FIRST_INCARNATION) -> Identity:
         """Return the identity of a node of this cluster."""
@@ -114,6 +163,15 @@ class ClusterModel:
             heartbeats = broken.made_part(Heartbeats, beating.heartbeats)
             started = replace(beating, node=node, heartbeats=heartbeats)
         return broken.part(Machine[Any, DurableState[str], str])(started, now)
+
+
+def has_quorums(quorums: Quorums, nodes: Collection[str]) -> bool:
+    """Whether these nodes contain quorums of both phases."""
+    return quorums.has_phase1(nodes) and quorums.has_phase2(nodes)
+
+
+def _subsets(nodes: Collection[str]) -> Iterator[tuple[str, ...]]:
+    return (some for size in range(len(nodes) + 1) for some in combinations(nodes, size))
 
 
 def folder_of(node_id: str) -> Path:

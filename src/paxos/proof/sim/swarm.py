@@ -25,7 +25,7 @@ from typing import TypeAlias
 from paxos.errors import MisuseError
 from paxos.heartbeat import Timing
 from paxos.messages import MESSAGES, Accept, Chosen
-from paxos.proof.scenario.cluster import ClusterModel, Kind
+from paxos.proof.scenario.cluster import ClusterModel, Kind, has_quorums
 from paxos.proof.scenario.commands import Ending, Link
 from paxos.proof.sim.faults import ALL_FAULTS, CRASHES, CUTS, FAILURES, STORM, WEATHER, Fault
 
@@ -460,6 +460,8 @@ def _draw_rot(
         return []
     spare = len(cluster.members) - _needed(cluster)
     victims = rng.sample(cluster.members, rng.randint(0, spare))
+    if not has_quorums(cluster.real_quorums, {*cluster.members} - {*victims}):
+        return []  # the user's quorums may depend on more than their size
     return [Strike(Fault.ROT, v, instant(rng.uniform(0.0, lasts)), 0, 0.0) for v in victims]
 
 
@@ -499,7 +501,8 @@ def _draw_healed(
     """Draw the nodes to heal: all without damage, or fewer, but at least quorums."""
     sound = [node for node in cluster.members if node not in rotten]
     if faults and rng.random() < 0.4:
-        sound = sorted(rng.sample(sound, rng.randint(_needed(cluster), len(sound))))
+        fewer = sorted(rng.sample(sound, rng.randint(_needed(cluster), len(sound))))
+        sound = fewer if has_quorums(cluster.real_quorums, fewer) else sound
     return (*sound, *cluster.proposers)
 
 

@@ -23,6 +23,7 @@ from paxos.messages import (
     LeadershipLost,
     Message,
     Nack,
+    Prepare,
     Proposal,
     ProposalID,
     Stopped,
@@ -32,7 +33,13 @@ from paxos.node import DurableState, Node, Phase
 from paxos.proof.rules.breakage import AnyNode
 from paxos.proof.scenario import abstract_time, commands
 from paxos.proof.scenario.abstract_time import NOW
-from paxos.proof.scenario.cluster import CLUSTER_NAME, FIRST_INCARNATION, ClusterModel, Kind
+from paxos.proof.scenario.cluster import (
+    CLUSTER_NAME,
+    FIRST_INCARNATION,
+    ClusterModel,
+    Kind,
+    has_quorums,
+)
 from paxos.proof.scenario.invariants import INVARIANTS, NO_CONFLICT, Learned, Proposed
 from paxos.proof.verify.log_bare import CrashTorn
 from paxos.proof.verify.model import (
@@ -95,6 +102,9 @@ class Bounds:
         there is no next ballot: with `number` 1, or with two ballots in all, because a refusal that
         ends one of them needs the other. Heartbeats react to hints in more ways than that.
         """
+        if (disjoint := self.cluster.disjoint_quorums) is not None:
+            first, second = (" ".join(quorum) for quorum in disjoint)
+            return f"phase-1 quorum {{{first}}} and phase-2 quorum {{{second}}} do not intersect"
         may_begin_again = self.number != 1 and self.ballots > 2
         if not self.hints and (may_begin_again or self.cluster.kind is Kind.HEARTBEAT):
             return "without hints, a refused proposer does not begin again"
@@ -132,6 +142,7 @@ class DecisionModel(NodeModel):
         # The applications may as well have asked before everything else.
         given = [Proposed(*proposal) for proposal in bounds.proposals]
         self.rules = Rulebook(bounds.cluster.real_quorums, given)
+        self._disjoint = bounds.cluster.disjoint_quorums
         self.may_reply = bounds.hints or bounds.cluster.kind is Kind.HEARTBEAT
         known = sorted((member, FIRST_INCARNATION) for member in bounds.cluster.members)
         self._incarnations = tuple(known)
@@ -148,12 +159,12 @@ class DecisionModel(NodeModel):
         names = tuple(each for each in self.bounds.cluster.members if each not in proposing)
         words = {CLUSTER_NAME, FIRST_INCARNATION, *(value for _, value in self.bounds.proposals)}
         is_plain = self.bounds.cluster.kind is Kind.NODE and words.isdisjoint(names)
-        return names if is_plain and len(names) > 2 else ()
+        return names if is_plain and len(names) > 2 and not self.bounds.cluster.own_quorums else ()
 
     @property
     def always(self) -> dict[str, str]:
         always = {each.id: each.always for each in INVARIANTS}
-        if self.bounds.cluster.kind is Kind.NODE:
+        if self.bounds.cluster.kind is Kind.NODE and self._disjoint is None:
             always[DECIDES] = ALWAYS_WHEN_QUIET
         return always
 
@@ -200,7 +211,12 @@ class DecisionModel(NodeModel):
         return effect._replace(reached=("vote-kept",) if has_vote else ())
 
     def is_delivered(self, envelope: AnyEnvelope) -> bool:
-        return self.bounds.hints or not isinstance(envelope.message, Nack | Chosen)
+        """If two quorums are disjoint, use only those: that leads straight to two chosen values."""
+        if self._disjoint is not None and isinstance(envelope.message, Prepare | Accept):
+            promisers, voters = self._disjoint
+            return envelope.recipient in (voters if type(envelope.message) is Accept else promisers)
+        has_hints = self.bounds.hints and self._disjoint is None
+        return has_hints or not isinstance(envelope.message, Nack | Chosen)
 
     def ballot_of(self, local: Running) -> ProposalID:
         return plain_node(local.snapshot.node).proposer.ballot
@@ -295,8 +311,9 @@ class DecisionModel(NodeModel):
         highest = max(map(_newest_ballot, bounds.node_ids, nodes))
         owner = next((node for node in running if node.proposer.ballot == highest), None)
         is_known = any(node.chosen is not NOTHING_CHOSEN for node in running)
-        may_fail = owner is None or _has_crashed_since(owner) or self._are_too_few(running)
-        if highest == NO_PROPOSAL or (may_fail and not is_known):
+        are_enough = has_quorums(bounds.cluster.real_quorums, [node.node_id for node in running])
+        may_fail = owner is None or _has_crashed_since(owner) or not are_enough
+        if highest == NO_PROPOSAL or self._disjoint or (may_fail and not is_known):
             return None
         if bounds.hints:
             must_know = [node for node in running if self._hears_of_it(node)]
@@ -306,11 +323,6 @@ class DecisionModel(NodeModel):
             if node.chosen is NOTHING_CHOSEN:
                 return f"nobody outbids {highest}, and {node.node_id} knows of no decision"
         return None
-
-    def _are_too_few(self, running: list[Node[str]]) -> bool:
-        """Whether the running nodes are too few for a quorum."""
-        quorums, up = self.bounds.cluster.real_quorums, [node.node_id for node in running]
-        return not (quorums.has_phase1(up) and quorums.has_phase2(up))
 
     def _hears_of_it(self, node: Node[str]) -> bool:
         """Whether a node receives each decision, or asks for it by beginning a ballot."""

@@ -12,6 +12,7 @@ from paxos.errors import MisuseError
 from paxos.log.events import EntryChosen, Removed
 from paxos.log.reads import WINDOWS_TO_READ
 from paxos.messages import LeaderChanged, LeadershipAcquired, LeadershipLost
+from paxos.proof.scenario.cluster import has_quorums
 from paxos.proof.scenario.commands import Instruction
 from paxos.proof.scenario.happenings import AnyEnvelope, Crashed, Ended, JobEnded, Told
 from paxos.proof.sim.claims import CALLS_ARE_ANSWERED, CLIENTS_GO_ON, OLDER_IS_REFUSED, PROGRESS
@@ -20,7 +21,7 @@ from paxos.proof.sim.log.calls import Calls
 from paxos.proof.sim.log.clients import SimulatedClient
 from paxos.proof.sim.log.histories import Histories
 from paxos.proof.sim.log.key_value import KeyValueAsk, encode_ask
-from paxos.proof.sim.log.members import Administrator, has_quorums
+from paxos.proof.sim.log.members import Administrator
 from paxos.proof.sim.log.nodes import service_of
 from paxos.proof.sim.log.plan import LogPlan
 from paxos.proof.sim.log.sharing import SharedLife
@@ -237,7 +238,7 @@ class LogHealing:
         if not logs:
             return False
         deciding = self._life.members.deciding_from(max(log.chosen_below for log in logs))
-        return all(has_quorums(each, nodes) for each in deciding)
+        return all(has_quorums(each.quorums, nodes) for each in deciding)
 
     # The demands.
 

@@ -21,6 +21,7 @@ from paxos.engine.rollback_detection import PeerDisks
 from paxos.errors import MisuseError
 from paxos.log.entries import Configuration, Member
 from paxos.log.log import Log
+from paxos.proof.scenario.cluster import has_quorums
 from paxos.proof.scenario.commands import Restart
 from paxos.proof.scenario.happenings import JobEnded
 from paxos.proof.sim.faults import Fault
@@ -90,7 +91,7 @@ class Administrator:
         """Whether quorums of it have kept their disks."""
         bad = self._run.lost | self._run.rotten | {without}
         sound = [m.node_id for m in configuration.members if m.node_id not in bad]
-        return has_quorums(configuration, sound)
+        return has_quorums(configuration.quorums, sound)
 
     def may_lose(self, node_id: str) -> bool:
         """Whether quorums of all configurations would be left, and no older folder is in use."""
@@ -271,9 +272,3 @@ class Administrator:
         except MalformedError:
             return True
         return False
-
-
-def has_quorums(configuration: Configuration, nodes: list[str]) -> bool:
-    """Whether these nodes contain quorums of both phases."""
-    quorums = configuration.quorums
-    return quorums.has_phase1(nodes) and quorums.has_phase2(nodes)
