@@ -6,6 +6,7 @@ give the same summary, whichever worker ran them.
 
 from __future__ import annotations
 
+import gc
 import importlib
 import multiprocessing
 import os
@@ -216,7 +217,7 @@ def local_workers(count: int | None = None) -> Generator[tuple[Executor, int]]:
     workers = count or os.cpu_count() or 1
     # A fresh interpreter for each, because forking a process with threads is dangerous.
     context = multiprocessing.get_context("spawn")
-    executor = ProcessPoolExecutor(workers, context, initializer=_ignore_interrupts)
+    executor = ProcessPoolExecutor(workers, context, initializer=_start_worker)
     try:
         yield executor, workers
     finally:
@@ -263,9 +264,10 @@ def _close_without_workers(client: Any, ended: Event) -> None:
                 return
 
 
-def _ignore_interrupts() -> None:
+def _start_worker() -> None:
     """Ignore Ctrl-C, which reaches all processes of a terminal: the first one ends the campaign."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
+    gc.set_threshold(100_000)  # a run has little cyclic garbage until it ends
 
 
 def answer(question: str) -> str:

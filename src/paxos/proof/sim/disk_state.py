@@ -18,6 +18,7 @@ Nothing here is random, unless a `random.Random` is passed in.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from functools import lru_cache
 from itertools import cycle, product
 from math import prod
 from pathlib import Path
@@ -30,6 +31,9 @@ SECTOR_BYTES = 512
 _ZEROS = bytes(SECTOR_BYTES)
 
 T = TypeVar("T")
+
+_make: Any = tuple.__new__
+"""Creates a named tuple three times as fast as its constructor. A run creates very many."""
 
 
 class Cell(NamedTuple, Generic[T]):
@@ -47,7 +51,7 @@ class Cell(NamedTuple, Generic[T]):
     def write(self, content: T) -> Cell[T]:
         """Return the cell with new, unsynced contents."""
         on_disk = self.on_disk if content in self.on_disk else (*self.on_disk, content)
-        return Cell(content, on_disk, dirty=True)
+        return _make(Cell, (content, on_disk, True))
 
     def sync(self, *, fails: bool = False) -> Cell[T]:
         """Return the synced cell; or, if the sync fails, one that the system forgets to write."""
@@ -71,7 +75,7 @@ class Cell(NamedTuple, Generic[T]):
 
 def settled(content: T) -> Cell[T]:
     """Return a cell whose content is on the disk."""
-    return Cell(content, (content,))
+    return _make(Cell, (content, (content,), False))
 
 
 Survivor: TypeAlias = Callable[[Cell[Any]], Any]
@@ -127,7 +131,7 @@ class SimulatedFile(NamedTuple):
     @property
     def content(self) -> bytes:
         """The visible contents."""
-        return b"".join(sector.cached for sector in self.sectors)[: self.size.cached]
+        return b"".join([sector.cached for sector in self.sectors])[: self.size.cached]
 
     def write(self, offset: int, data: bytes) -> SimulatedFile:
         """Write at this offset in bytes, unsynced. The file may grow."""
@@ -197,7 +201,12 @@ def _reachable(names: Iterable[tuple[Path, Cell[int | None]]]) -> Names:
     """Drop the names without a target, and all names in missing folders."""
     named = [(path, cell) for path, cell in names if cell.cached is not None]
     there = {path for path, _ in named}
-    return tuple((path, cell) for path, cell in named if there.issuperset(path.parents))
+    return tuple((path, cell) for path, cell in named if there.issuperset(_parents(path)))
+
+
+@lru_cache(maxsize=1024)
+def _parents(path: Path) -> tuple[Path, ...]:
+    return tuple(path.parents)  # pathlib is slow
 
 
 class DiskState(NamedTuple):
@@ -214,8 +223,9 @@ class DiskState(NamedTuple):
 
     def lookup(self, path: Path) -> int | None:
         """Return the target of a name."""
+        text = str(path)  # paths remember their text, which is faster to compare
         for name, cell in self.names:
-            if name == path:
+            if str(name) == text:
                 return cell.cached
         return None
 
@@ -228,7 +238,7 @@ class DiskState(NamedTuple):
     def sync_names(self, folder: Path, *, fails: bool = False) -> DiskState:
         """Sync the names in one folder."""
         names = tuple(
-            (path, cell.sync(fails=fails) if path.parent == folder else cell)
+            (path, cell.sync(fails=fails) if cell.dirty and path.parent == folder else cell)
             for path, cell in self.names
         )
         return self._replace(names=names)
