@@ -198,8 +198,11 @@ async def test_a_node_with_a_certificate_for_another_host_is_named_with_the_reme
     authority = (files.authority, files.authority.with_suffix(".key"))
     make_certificate("B", elsewhere, *files.named("B").paths[1:], signed_by=authority)
     async with pair_of_log.serve("A"), pair_of_log.serve("B"):
-        await until(lambda: "make one for the host that cluster.toml names" in caplog.text)
-        assert f"B at {pair_of_log.cluster.addresses['B']}: certificate verify" in caplog.text
+        seen_by_a = f"B at {pair_of_log.cluster.addresses['B']}: certificate verify"
+        await until(lambda: seen_by_a in caplog.text)
+        for start in (seen_by_a, "B: its own certificate is not valid"):
+            line = next(line for line in caplog.messages if start in line)
+            assert "make one for the host that cluster.toml names" in line
         await demand_reason("make one for the host", pair_of_log.cluster, "B")
 
 

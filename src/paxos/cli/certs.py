@@ -16,7 +16,7 @@ from paxos.runtime.tls import CLIENT, host_in_certificate
 try:
     from cryptography import x509
     from cryptography.hazmat.primitives import hashes, serialization
-    from cryptography.hazmat.primitives.asymmetric import ec, ed25519
+    from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519
 except ModuleNotFoundError as error:
     raise MisuseError("this needs a library: pip install cryptography") from error
 
@@ -79,10 +79,11 @@ def make_certificate(
     """
     own = signer = _key_in(key)
     subject = issuer = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, name)])
+    own_id = signer_id = x509.SubjectKeyIdentifier.from_public_key(own.public_key())
     is_authority = signed_by is None
     if signed_by is not None:
-        issuer = _read(signed_by[0], x509.load_pem_x509_certificate).subject
         signer = _key_in(signed_by[1])
+        issuer, signer_id = _authority(*signed_by, signer)
     now, public = datetime.now(UTC), own.public_key()
     made = x509.CertificateBuilder(issuer, subject, public, x509.random_serial_number())
     made = made.not_valid_before(now - timedelta(days=1)).not_valid_after(now + LIFETIME)
@@ -91,13 +92,31 @@ def make_certificate(
         (x509.BasicConstraints(is_authority, None), True),
         (x509.KeyUsage(True, no, no, no, no, signs, signs, no, no), True),
         (x509.SubjectAlternativeName([host]), False),
-        (x509.SubjectKeyIdentifier.from_public_key(public), False),
-        (x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.public_key()), False),
+        (own_id, False),
+        (x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(signer_id), False),
     ):
         made = made.add_extension(extension, is_critical)
-    algorithm = None if isinstance(signer, ed25519.Ed25519PrivateKey) else hashes.SHA256()
+    is_edwards = isinstance(signer, ed25519.Ed25519PrivateKey | ed448.Ed448PrivateKey)
+    algorithm = None if is_edwards else hashes.SHA256()
     signed = made.sign(signer, algorithm).public_bytes(serialization.Encoding.PEM)
     _write(certificate, signed, 0o666)
+
+
+def _authority(
+    path: Path, key_path: Path, key: CertificateIssuerPrivateKeyTypes
+) -> tuple[x509.Name, x509.SubjectKeyIdentifier]:
+    """Return the name and the key ID of the CA in this file that has this key."""
+    bundle = _read(path, x509.load_pem_x509_certificates)
+    found = next((ca for ca in bundle if ca.public_key() == key.public_key()), None)
+    if found is None:
+        raise MisuseError(f"{key_path} is not the key of {path}: put the CA's key there")
+    key_id = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
+    for extension in found.extensions:
+        if isinstance(extension.value, x509.BasicConstraints) and not extension.value.ca:
+            raise MisuseError(f"{path} may not sign certificates: name a CA in [tls]")
+        if isinstance(extension.value, x509.SubjectKeyIdentifier):
+            key_id = extension.value  # a CA may choose any ID
+    return found.subject, key_id
 
 
 def _key_in(path: Path) -> CertificateIssuerPrivateKeyTypes:

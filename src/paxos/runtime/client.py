@@ -14,6 +14,7 @@ from paxos.errors import FaultError, MisuseError
 from paxos.runtime import protocol
 from paxos.runtime._net.dial import close, open_streams, reason_of
 from paxos.runtime.cluster_file import Cluster
+from paxos.runtime.tls import client_certificate_hint
 
 
 class UnreachableError(FaultError):
@@ -74,6 +75,8 @@ async def _call(
         greeting = protocol.encode(protocol.ClientGreeting(cluster.name))
         writer.write(greeting + protocol.encode(call))
         yield reader
+    except protocol.ConnectionClosedError as error:
+        raise protocol.ConnectionClosedError(f"{error}{client_certificate_hint(tls)}") from error
     finally:
         await close(writer)
 

@@ -43,6 +43,7 @@ from paxos.runtime._net import log_protocol as wire
 from paxos.runtime._net.dial import CONNECT_TIMEOUT, connect, reason_of
 from paxos.runtime.client import RefusedError, UnreachableError
 from paxos.runtime.cluster_file import Address, Cluster
+from paxos.runtime.tls import client_certificate_hint
 from paxos.state_machine.application import Call
 from paxos.state_machine.sessions import Outcome
 
@@ -59,6 +60,8 @@ POLL_INTERVAL = 0.1
 POLLS_FOR = 30.0
 """Seconds until a client that met a node of an earlier release tries again whether its node can
 tell it of changes."""
+
+NO_REASON = "it gives no reason, but its log may"
 
 log = logging.getLogger("paxos.runtime")
 
@@ -102,7 +105,7 @@ class NodeConnection(asyncio.Protocol):
 
         self._client = client
         self._frames = wire.Frames(MAX_ENTRY_BYTES + wire.CALL_OVERHEAD)
-        self._last_word = "it gives no reason, but its log may"
+        self._last_word = NO_REASON
         if not has_tls:
             self._last_word += ". Perhaps it uses TLS, and your cluster file lacks its [tls]"
 
@@ -437,6 +440,8 @@ class LogClient:
         """Handle a connection that has ended or failed."""
         if connection is self._connection and self._caller is not None:
             self._connection = None
+            if reason == NO_REASON:
+                reason += client_certificate_hint(self._tls)
             self._caller.lost(asyncio.get_running_loop().time(), reason)
             self._perform_soon()
 

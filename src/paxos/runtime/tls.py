@@ -10,6 +10,7 @@ import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import cache
 from pathlib import Path
 from typing import Any, TypeAlias
 
@@ -106,19 +107,21 @@ def _name_in(certificate: Certificate) -> str:
 
 
 def warning_of_end(tls: TLS, now: float) -> tuple[str, bool]:
-    """Return a warning if a certificate of this node ends soon, and whether one has ended.
+    """Return a warning about this node's certificates, and whether they are unusable already.
 
-    That of its authority counts, too. `now` is in seconds since 1970.
+    That of its CA counts, too. `now` is in seconds since 1970.
     """
     try:
         shown = tls.certificates()
-    except (ssl.SSLError, ValueError) as error:
-        if getattr(error, "verify_code", None) != X509_V_ERR_CERT_HAS_EXPIRED:
-            return "", False
+    except ssl.SSLCertVerificationError as error:
+        if error.verify_code != X509_V_ERR_CERT_HAS_EXPIRED:
+            return f"its own certificate is not valid: {problem_of(error)}", True
         return (
             "its certificate has ended, or that of its authority. Renew it: nobody can connect",
             True,
         )
+    except (ssl.SSLError, ValueError):
+        return "", False
     for each in _with_signers(tls, shown):
         lifetime = _end_of(each) - ssl.cert_time_to_seconds(each["notBefore"])
         if _end_of(each) - now < min(WARN_BEFORE, lifetime / 10):
@@ -156,18 +159,37 @@ def _end_of(certificate: Certificate) -> int:
 async def watch_certificates(node_id: str, tls: TLS, ended: Callable[[], Awaitable[None]]) -> None:
     """Log when this node's certificates end soon. Never returns.
 
-    Once one has ended, await `ended` each time: this node has only its old connections, so another
-    one should lead.
+    Once one has become unusable, await `ended` each time: this node has only its old connections,
+    so another one should lead. Custom contexts may trust only other nodes, and never their own.
     """
-    said, _ = warning_of_end(tls, time.time())  # it was logged at the start
+    said, was_never_usable = warning_of_end(tls, time.time())  # it was logged at the start
     while True:
         await asyncio.sleep(LOOK_EVERY)
-        warning, has_ended = warning_of_end(tls, time.time())
+        warning, is_unusable = warning_of_end(tls, time.time())
         if warning not in {"", said}:
             log.warning("%s: %s", node_id, warning)
         said = warning
-        if has_ended:
+        was_never_usable &= is_unusable
+        if is_unusable and not was_never_usable:
             await ended()
+
+
+def client_certificate_hint(context: ssl.SSLContext | None) -> str:
+    """Return a sentence to append to an error if a client's own certificate is not valid.
+
+    A node that refuses a certificate just closes the connection, so the client must check itself.
+    """
+    if not isinstance(context, _FreshContext):
+        return ""
+    try:
+        connecting = _read(ssl.PROTOCOL_TLS_CLIENT, context.files)
+        connecting.check_hostname, connecting.verify_mode = False, ssl.CERT_NONE
+        TLS(_read(ssl.PROTOCOL_TLS_SERVER, context.files), connecting, host=CLIENT).certificates()
+    except ssl.SSLCertVerificationError as error:
+        return f". Check {context.files.certificate}: {problem_of(error)}"
+    except (ssl.SSLError, ValueError, MisuseError):
+        pass
+    return ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -177,6 +199,10 @@ class TLSFiles:
     authority: Path
     certificate: Path
     key: Path
+
+    def __post_init__(self) -> None:
+        for name in self.__match_args__:  # accept strings, too
+            object.__setattr__(self, name, Path(getattr(self, name)))
 
     @property
     def paths(self) -> tuple[Path, Path, Path]:
@@ -195,27 +221,31 @@ class TLSFiles:
 
     def load_client(self) -> ssl.SSLContext:
         """Read the files of a client. Raises `MisuseError`, which names the file at fault."""
-        return _FreshContext(ssl.PROTOCOL_TLS_CLIENT, self.named(CLIENT))
+        files = self.named(CLIENT)
+        if _is_pipe(files.key):  # as from a secret manager
+            return _read_once(ssl.PROTOCOL_TLS_CLIENT, files)
+        return _FreshContext(ssl.PROTOCOL_TLS_CLIENT, files)
 
 
 class _FreshContext(ssl.SSLContext):
     """A context that reads its files again when they have changed, so renewals need no restart."""
 
     def __init__(self, _: int, files: TLSFiles) -> None:
-        self._files = files
+        self.files = files
         self._read_at: list[tuple[int, int]] = []
         self._said = ""
+        _require_no_pipe(files.key)
         self._refresh()
 
     def _refresh(self) -> None:
         """Read the files if they have changed. Raises `MisuseError`, which names one at fault."""
         try:
-            found = [(each.st_mtime_ns, each.st_ino) for each in map(Path.stat, self._files.paths)]
+            found = [(each.st_mtime_ns, each.st_ino) for each in map(Path.stat, self.files.paths)]
         except OSError as error:
             raise _unusable(error.filename, error.strerror) from error
         if found != self._read_at:
-            self._latest, self._read_at = _read(self.protocol, self._files), found
-            self.load_verify_locations(self._files.authority)  # for `get_ca_certs`
+            self._latest, self._read_at = _read(self.protocol, self.files), found
+            self.load_verify_locations(self.files.authority)  # for `get_ca_certs`
 
     def wrap_bio(
         self,
@@ -240,8 +270,20 @@ def _unusable(path: object, reason: str | None) -> MisuseError:
     return MisuseError(f"cannot use {path}: {reason}. See [tls] in cluster.toml")
 
 
+def _is_pipe(path: Path) -> bool:
+    with suppress(OSError):  # reading it reports the error
+        return path.is_fifo()
+    return False
+
+
+def _require_no_pipe(*paths: Path) -> None:
+    for path in filter(_is_pipe, paths):
+        raise _unusable(path, "it is read more than once, so it must be a regular file")
+
+
 def _read(protocol: int, files: TLSFiles) -> ssl.SSLContext:
     """Make a context of these files. Raises `MisuseError`, which names the one at fault."""
+    _require_no_pipe(files.authority, files.certificate)
     wrong_phrase = ""
 
     def pass_phrase() -> str:
@@ -278,6 +320,9 @@ def _read(protocol: int, files: TLSFiles) -> ssl.SSLContext:
                     reason = f"OpenSSL finds it too weak ({error.reason}). Make a stronger one"
             raise _unusable(path, reason) from error
     return context
+
+
+_read_once = cache(_read)
 
 
 def problem_of(error: ssl.SSLError) -> str:
