@@ -435,3 +435,42 @@ def test_too_large_a_value_is_refused_with_a_remedy_that_helps(
         replace(SOUND, is_log=is_log).require_value(bytes(size))
     assert remedy in str(refused.value)
     assert no_remedy not in str(refused.value)
+
+
+@pytest.mark.parametrize("name", ["a.b", "shelf1.example.com", "10.0.0.1"])
+def test_a_name_with_dots_is_shown_with_its_quotes(path: Path, name: str) -> None:
+    with pytest.raises(MisuseError) as raised:
+        read(path, SMALLEST.replace("nodes.A", f"nodes.{name}"))
+    assert str(raised.value).endswith(f'needs quotes: write [nodes."{name}"]')
+    assert [*read(path, SMALLEST.replace("nodes.A", f'nodes."{name}"')).addresses] == [name]
+
+
+DEEP = 100_000
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "bind = " + "[" * DEEP + "]" * DEEP,
+        "bind = " + "{a=" * DEEP + "1" + "}" * DEEP,
+        "a." * DEEP + "a = 1",
+        "[" + "a." * DEEP + "a]",
+    ],
+    ids=["array", "inline table", "dotted key", "table header"],
+)
+def test_every_kind_of_deep_nesting_is_refused(path: Path, line: str) -> None:
+    with pytest.raises(MisuseError, match="nested too deeply"):
+        read(path, SMALLEST + line)
+
+
+def test_an_endless_file_is_refused() -> None:
+    with pytest.raises(MisuseError, match="is larger than"):
+        read_cluster_file("/dev/zero")
+
+
+def test_a_log_has_at_most_64_members(path: Path) -> None:
+    nodes = [f'[nodes.n{port}]\naddress = "a:{port}"\n' for port in range(1, 66)]
+    head = 'cluster = "shop"\nmode = "log"\n'
+    assert len(read(path, head + "".join(nodes[:64])).addresses) == 64
+    with pytest.raises(MisuseError, match="at most 64 members"):
+        read(path, head + "".join(nodes))

@@ -21,7 +21,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import NoneType
-from typing import Annotated, Any, Literal, get_args, get_type_hints
+from typing import Annotated, Any, Literal, cast, get_args, get_type_hints
 
 import msgspec
 from msgspec import Meta, Struct
@@ -32,13 +32,16 @@ from paxos.codec.log import MAX_ENTRY_BYTES
 from paxos.durable.state_file import BLOCK_BYTES, MAX_SLOT_BYTES, capacity
 from paxos.errors import MisuseError
 from paxos.heartbeat import Timing
-from paxos.log.entries import Configuration, Limits, Member
+from paxos.log.entries import MAX_MEMBERS, Configuration, Limits, Member
 from paxos.log.reads import Lease
 from paxos.quorum import Quorums
 from paxos.runtime.tls import CLIENT, TLS, TLSFiles
 from paxos.state_machine.sessions import REQUEST_OVERHEAD
 
 MAX_FILE_BYTES = 1 << 20
+
+MAX_DOTS = 1000
+"""The most dots in a line. The parser needs quadratic time and memory for a dotted key."""
 
 DEFAULT_VALUE_BYTES = 3000
 """With this limit, a durable state fits the smallest slot of a store, so a save writes one block.
@@ -344,7 +347,8 @@ def warn_of_unreachable(addresses: Mapping[str, Address]) -> None:
 def read_cluster_file(path: Path | str) -> Cluster:
     """Read `cluster.toml`. Raises `MisuseError`, which says how to correct the file."""
     try:
-        data = Path(path).read_bytes().removeprefix(BOM_UTF8)
+        with Path(path).open("rb") as file:
+            data = file.read(MAX_FILE_BYTES + 1)
     except OSError as error:
         raise MisuseError(
             f"cannot read {path}: {error.strerror}. Name your cluster.toml"
@@ -352,7 +356,7 @@ def read_cluster_file(path: Path | str) -> Cluster:
     if len(data) > MAX_FILE_BYTES:
         raise MisuseError(f"{path} is larger than {MAX_FILE_BYTES} bytes: is it a cluster.toml?")
     try:
-        return _parse(data, Path(path).parent)
+        return _parse(data.removeprefix(BOM_UTF8), Path(path).parent)
     except MisuseError as error:
         raise MisuseError(f"{path}: {error}") from error
 
@@ -395,6 +399,8 @@ def write_cluster_file(path: Path | str, cluster: Cluster) -> None:
 
 
 def _parse(data: bytes, folder: Path) -> Cluster:
+    if any(line.count(b".") > MAX_DOTS for line in data.split(b"\n")):
+        raise MisuseError("it is nested too deeply")
     try:
         return _cluster(msgspec.toml.decode(data, type=_File), folder.absolute())
     except RecursionError as error:
@@ -432,6 +438,7 @@ def _cluster(file: _File, folder: Path) -> Cluster:
         raise MisuseError("there are no nodes: add [nodes.A] with an address")
     addresses, binds, weights = dict[str, Address](), dict[str, Address](), dict[str, int]()
     for node_id, section in sorted(file.nodes.items()):
+        _check_quoted(node_id, section)
         try:
             node = msgspec.convert(section, _Node)
             _check_node(node, file.mode)
@@ -480,6 +487,16 @@ def _http(section: _HTTP, listening: Iterable[Address]) -> HTTP:
     return http
 
 
+def _check_quoted(node_id: str, section: object) -> None:
+    """Explain `[nodes.a.example.com]`, which TOML reads as tables inside each other."""
+    parts = [node_id]
+    while isinstance(section, dict) and "address" not in section:
+        key, section = next(iter(cast("dict[str, object]", section).items()), ("", None))
+        parts.append(key)
+    if isinstance(section, dict) and len(parts) > 1:
+        raise MisuseError(f'a name with dots needs quotes: write [nodes."{".".join(parts)}"]')
+
+
 def _check_node(node: _Node, mode: str) -> None:
     if mode == "log" and node.weight != 1:
         raise MisuseError("remove weight: in a log every member has one vote")
@@ -502,5 +519,7 @@ def _check_log(file: _File, weights: Mapping[str, int]) -> None:
             "at least one node must lack joins. If all founders were replaced, remove joins from a "
             "present member: `paxos members` lists them"
         )
+    elif len(weights) > MAX_MEMBERS:
+        raise MisuseError(f"a log has at most {MAX_MEMBERS} members: 3 or 5 are usual")
     elif file.limits.value_bytes > LARGEST_COMMAND_BYTES:
         raise MisuseError(f"in a log value_bytes is at most {LARGEST_COMMAND_BYTES}")
