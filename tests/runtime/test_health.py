@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import select
 import shutil
+import socket
 import sys
 import time
 from collections.abc import Generator
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack, ExitStack, suppress
 from pathlib import Path
 
 import pytest
@@ -250,6 +252,14 @@ async def test_a_page_of_figures_costs_a_busy_leader_little(one: LogLoopback) ->
         (b"GET /other HTTP/1.1\r\n\r\n", 404),
         (b"GET /livez?verbose HTTP/1.0\r\n\r\n", 200),
         (b"POST /livez HTTP/1.1\r\nContent-Length: 2\r\n\r\nhi", 405),
+        (b"OPTIONS /livez HTTP/1.0\r\n\r\n", 200),
+        (b"OPTIONS /readyz HTTP/1.0\r\n\r\n", 503),
+        (b"OPTIONS / HTTP/1.0\r\n\r\n", 503),
+        (b"OPTIONS * HTTP/1.1\r\n\r\n", 200),
+        (b"GET http://a:8000/livez?x=/y HTTP/1.1\r\n\r\n", 200),
+        (b"GET HTTP://[::1]:8000/readyz HTTP/1.1\r\n\r\n", 503),
+        (b"GET http://livez HTTP/1.1\r\n\r\n", 404),
+        (b"\r\nGET /livez HTTP/1.1\r\n\r\n", 200),
         (b"GET livez HTTP/1.1\r\n\r\n", 400),
         (b"\0\xff\r\n\r\n", 400),
         (b"GET /livez HTTP/1.1\r\nX: " + b"x" * 20_000 + b"\r\n\r\n", 431),
@@ -289,6 +299,27 @@ async def test_silent_connections_keep_nobody_out(
         assert await get(one, "/livez") == (200, "ok\n")
         with suppress(ConnectionResetError):
             assert await reader.read() == b""
+
+
+@in_event_loop
+async def test_a_burst_of_idle_connections_stays_within_the_limit(
+    one: LogLoopback, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(health, "MAX_OPEN", 2)
+    monkeypatch.setattr(health, "TIMEOUT", 3600)
+    async with health.answering(one.cluster, "A"):
+        with ExitStack() as stack:  # all connect before the event loop accepts the first
+            idle = [stack.enter_context(socket.create_connection(where(one))) for _ in range(20)]
+            await until(lambda: len(select.select(idle, [], [], 0)[0]) == 18)
+
+
+@in_event_loop
+async def test_a_ready_node_passes_the_default_check_of_haproxy(one: LogLoopback) -> None:
+    async with one.serve("A") as server:
+        await until(lambda: is_ready(server))
+        answer = await say(one, b"OPTIONS / HTTP/1.0\r\n\r\n")
+    assert answer.startswith(b"HTTP/1.1 200 OK\r\n")
+    assert b"Allow: GET, HEAD, OPTIONS\r\n" in answer
 
 
 # Settings.

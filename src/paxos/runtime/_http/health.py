@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import logging
+import re
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
@@ -35,6 +36,12 @@ MAX_HEAD_BYTES = 8 << 10
 
 MAX_OPEN = 64
 """How many connections may be open at once. A new one replaces the oldest."""
+
+REQUEST_LINE = re.compile(
+    r"(?:\r\n)?(?P<method>\S+) (?:(?i:https?)://[^/?\s]++|(?=[/*]))"
+    r"(?P<path>[^?\s]*)(?:\?\S*)? HTTP/1\."
+)
+"""A request whose target is a path, an absolute URL, or `*`: see RFC 9112, section 3.2."""
 
 log = logging.getLogger("paxos.runtime")
 
@@ -117,7 +124,7 @@ async def answering(cluster: Cluster, node_id: str) -> AsyncGenerator[Health]:
         try:
             await stop_listening(listener)
         finally:  # a cancellation may interrupt that wait
-            pages.close()
+            await pages.close()
 
 
 async def _listen(
@@ -146,19 +153,28 @@ class _Pages:
         self._open: dict[asyncio.StreamWriter, None] = {}
         """Open connections, the oldest first."""
 
+        self._tasks: set[asyncio.Task[object]] = set()
+
     def connected(self) -> asyncio.BaseProtocol:
         """Return the protocol of a new connection."""
         return asyncio.StreamReaderProtocol(asyncio.StreamReader(MAX_HEAD_BYTES), self._serve)
 
-    def close(self) -> None:
-        """Close all connections."""
+    async def close(self) -> None:
+        """Close all connections, and wait for their tasks."""
         for writer in tuple(self._open):
             writer.transport.abort()
+        if self._tasks:
+            await asyncio.wait(self._tasks)
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        if task := asyncio.current_task():
+            self._tasks.add(task)
+            task.add_done_callback(self._tasks.discard)
         self._open[writer] = None
         if len(self._open) > MAX_OPEN:
-            next(iter(self._open)).transport.abort()
+            oldest = next(iter(self._open))
+            del self._open[oldest]  # now, because many more may arrive before its task ends
+            oldest.transport.abort()
         try:
             with suppress(OSError, asyncio.IncompleteReadError):  # such as `TimeoutError`
                 async with asyncio.timeout(TIMEOUT):
@@ -167,24 +183,20 @@ class _Pages:
                     await writer.wait_closed()
         finally:
             writer.transport.abort()
-            del self._open[writer]
+            self._open.pop(writer, None)
 
     async def _answer(self, reader: asyncio.StreamReader) -> bytes:
         try:
             head = await reader.readuntil(b"\r\n\r\n")
         except asyncio.LimitOverrunError:
             return encode_page((431, TEXT, b"this request is too long\n"))
-        method, path = _request(head)
-        if not path:
+        request = REQUEST_LINE.match(head.decode("latin-1"))
+        if request is None:
             return encode_page((400, TEXT, b"this is no HTTP request\n"))
+        method, path = request["method"], request["path"] or "/"
+        if method == "OPTIONS":  # HAProxy checks with `OPTIONS /` by default
+            page = await self._page({"/": "/readyz", "*": "/livez"}.get(path, path))
+            return encode_page(page, with_allow=True)
         if method not in {"GET", "HEAD"}:
-            return encode_page((405, TEXT, b"use GET\n"))
+            return encode_page((405, TEXT, b"use GET\n"), with_allow=True)
         return encode_page(await self._page(path), with_body=method == "GET")
-
-
-def _request(head: bytes) -> tuple[str, str]:
-    """Return the method and the path of a request. The path is empty if it is malformed."""
-    words = head.partition(b"\r\n")[0].decode("latin-1").split(" ")
-    if len(words) != 3 or not words[1].startswith("/") or not words[2].startswith("HTTP/1."):
-        return "", ""
-    return words[0], words[1].partition("?")[0]

@@ -22,10 +22,10 @@ def refusal(reason: str) -> bytes:
     return encode_page((400, TEXT, f"{reason}\n".encode()))
 
 
-def encode_page(page: Page, *, with_body: bool = True) -> bytes:
+def encode_page(page: Page, *, with_body: bool = True, with_allow: bool = False) -> bytes:
     """Encode a page as the whole answer to a request."""
     status, kind, body = page
-    allow = "Allow: GET, HEAD\r\n" if status == 405 else ""
+    allow = "Allow: GET, HEAD, OPTIONS\r\n" if with_allow else ""
     head = (
         f"HTTP/1.1 {status} {REASONS[status]}\r\nContent-Type: {kind}\r\n"
         f"Content-Length: {len(body)}\r\n{allow}Connection: close\r\n\r\n"
