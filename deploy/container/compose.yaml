@@ -3,15 +3,24 @@
 name: paxos
 
 x-node: &node
-  image: plain-paxos
-  build:
+  build: # without `image`, because services that build one tag in parallel can collide
     context: ../..
     dockerfile: deploy/container/Containerfile
-  restart: on-failure
+  restart: unless-stopped # `on-failure` would leave a node down after a reboot
   stop_grace_period: 30s
   read_only: true
   healthcheck:
-    test: [CMD, python, -c, "import urllib.request as r; r.urlopen('http://127.0.0.1:8000/readyz')"]
+    test: # unlike urllib, http.client ignores `http_proxy`
+      - CMD
+      - python
+      - -c
+      - |
+        import http.client, sys
+        node = http.client.HTTPConnection("127.0.0.1", 8000)
+        node.request("GET", "/readyz")
+        response = node.getresponse()
+        print(response.read().decode(), end="")
+        sys.exit(response.status != 200)
     interval: 5s
     start_period: 60s # a node is not ready before the others run
 

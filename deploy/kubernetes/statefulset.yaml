@@ -11,18 +11,18 @@ data:
 
     [nodes.A]
     address = "paxos-0.paxos:7000"
-    bind = "0.0.0.0:7000"
+    bind = "[::]:7000" # IPv6 and IPv4, whichever there is
 
     [nodes.B]
     address = "paxos-1.paxos:7000"
-    bind = "0.0.0.0:7000"
+    bind = "[::]:7000"
 
     [nodes.C]
     address = "paxos-2.paxos:7000"
-    bind = "0.0.0.0:7000"
+    bind = "[::]:7000"
 
     [http]
-    host = "0.0.0.0" # Kubernetes asks from outside the pod
+    host = "::" # Kubernetes asks from outside the pod
   # The node that runs in each pod. A pod with a new disk gets a new node.
   paxos-0: A
   paxos-1: B
@@ -58,6 +58,8 @@ spec:
   serviceName: paxos
   replicas: 3
   podManagementPolicy: Parallel # no node is ready before the others run
+  # With Parallel, a RollingUpdate can delete a pod while another is down, and so lose the quorum.
+  updateStrategy: {type: OnDelete}
   selector:
     matchLabels: {app: paxos}
   template:
@@ -74,6 +76,7 @@ spec:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: DoNotSchedule
+          nodeTaintsPolicy: Honor # otherwise a tainted host counts as empty, and can block scheduling
           labelSelector:
             matchLabels: {app: paxos}
       containers:

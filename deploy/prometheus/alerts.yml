@@ -16,6 +16,21 @@ groups:
         annotations:
           summary: "the node at {{ $labels.instance }} does not answer"
 
+      # Service discovery drops the target of a deleted pod, and `up` with it.
+      - alert: PaxosMemberUnreachable
+        expr: max by (job, peer) (paxos_peer_connected) == 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "no node of {{ $labels.job }} is connected to member {{ $labels.peer }}"
+
+      - alert: PaxosClusterMissing
+        expr: max by (job) (max_over_time(paxos_members[1d])) unless on (job) up
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "Prometheus no longer finds any node of {{ $labels.job }}"
+
       - alert: PaxosNodeNotReady
         expr: paxos_node_ready == 0
         for: 5m

@@ -5,6 +5,7 @@ No engine is needed: the commands run here, with other addresses and folders.
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
 import re
@@ -28,6 +29,8 @@ import yaml
 
 from docs.pages import ROOT
 from paxos.runtime import read_cluster_file, write_cluster_file
+from runtime.event_loop import in_event_loop, until
+from runtime.log_loopback import log_loopback
 from runtime.loopback import free_addresses
 from runtime.test_health import BESIDE
 
@@ -123,10 +126,10 @@ def running(deployment: Deployment, root: Path) -> Generator[dict[str, subproces
 
 
 def wait_for(fact: Callable[[], bool], root: Path) -> None:
-    until = time.monotonic() + TIMEOUT
+    deadline = time.monotonic() + TIMEOUT
     while not fact():
         logs = "\n".join(path.read_text() for path in sorted(root.glob("*.log")))
-        assert time.monotonic() < until, logs
+        assert time.monotonic() < deadline, logs
         time.sleep(0.05)
 
 
@@ -202,6 +205,63 @@ def test_pods_find_each_other_before_they_are_ready() -> None:
     found = resources()
     assert found["StatefulSet"]["spec"]["podManagementPolicy"] == "Parallel"
     assert found["Service"]["spec"]["publishNotReadyAddresses"]
+
+
+def test_kubernetes_does_not_replace_pods_while_another_is_down() -> None:
+    assert resources()["StatefulSet"]["spec"]["updateStrategy"] == {"type": "OnDelete"}
+    page = (ROOT / "docs" / "deploy-kubernetes.md").read_text()
+    assert "kubectl rollout" not in page, "it refuses a StatefulSet with OnDelete"
+
+
+def test_tainted_hosts_do_not_count_in_the_topology_spread() -> None:
+    pod = resources()["StatefulSet"]["spec"]["template"]["spec"]
+    assert [spread["nodeTaintsPolicy"] for spread in pod["topologySpreadConstraints"]] == ["Honor"]
+
+
+@pytest.mark.parametrize("read", [of_compose, of_kubernetes])
+def test_containers_listen_on_ipv6_and_ipv4(tmp_path: Path, read: Callable[[], Deployment]) -> None:
+    (tmp_path / "cluster.toml").write_text(read().files["cluster.toml"])
+    cluster = read_cluster_file(tmp_path / "cluster.toml")
+    assert {cluster.http.host, *(cluster.bind(name).host for name in "ABC")} == {"::"}
+
+
+def services() -> list[dict[str, Any]]:
+    text = (DEPLOY / "container" / "compose.yaml").read_text()
+    return list(yaml.safe_load(text)["services"].values())
+
+
+def test_no_two_services_build_the_same_tag() -> None:
+    tags = [service["image"] for service in services() if {"build", "image"} <= service.keys()]
+    assert len(tags) == len(set(tags))
+
+
+def test_containers_start_again_after_a_reboot() -> None:
+    """A node exits with 0 on SIGTERM, so `on-failure` would not start it."""
+    page = (ROOT / "docs" / "deploy-containers.md").read_text()
+    assert re.findall(r"docker run .*--restart (\S+)", page) == ["unless-stopped"]
+    assert {service["restart"] for service in services()} == {"unless-stopped"}
+
+
+@pytest.mark.long
+@in_event_loop
+async def test_the_health_check_of_compose_reports_readiness_and_ignores_proxies(
+    tmp_path: Path,
+) -> None:
+    *_, script = services()[0]["healthcheck"]["test"]
+    with log_loopback(tmp_path, "AB") as log, free_addresses(1) as (proxy,):
+        shop = log.with_cluster(http=BESIDE)
+        address = BESIDE.at(shop.cluster.addresses["A"])
+        script = script.replace("8000", str(address.port)).replace("127.0.0.1", address.host)
+
+        async def check() -> int:
+            command, env = [sys.executable, "-c", script], {"http_proxy": f"http://{proxy}"}
+            return await asyncio.to_thread(subprocess.call, command, env=env)
+
+        async with shop.serve("A") as server:
+            assert await check() == 1
+            async with shop.serve("B"):
+                await until(lambda: not server.not_ready_reason())
+                assert await check() == 0
 
 
 def test_nothing_in_the_files_founds_a_log_again() -> None:

@@ -35,7 +35,7 @@ def queries() -> list[str]:
 
 @in_event_loop
 async def test_alerts_and_dashboard_ask_for_what_a_node_exports(tmp_path: Path) -> None:
-    with log_loopback(tmp_path, "A") as log:
+    with log_loopback(tmp_path, "AB") as log:
         made = log.with_cluster(http=BESIDE)
         async with made.serve("A"):
             _, body = await get(made, "/metrics")
@@ -92,6 +92,39 @@ def test_alerts_are_raised_for_a_node_in_trouble(promtool: str, tmp_path: Path) 
         for name in (*SERIES, "PaxosNodeDown")
     ]
     test = {"interval": "1m", "input_series": series + down, "promql_expr_test": expected}
+    whole = {"rule_files": [str(FOLDER / "alerts.yml")], "tests": [test]}
+    (tmp_path / "test.yml").write_text(yaml.safe_dump(whole))
+    subprocess.run([promtool, "test", "rules", str(tmp_path / "test.yml")], check=True)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("gone", "expected"),
+    [
+        ("", []),
+        ("C", ["PaxosMemberUnreachable"]),
+        ("BC", ["PaxosMemberUnreachable"]),
+        ("ABC", ["PaxosClusterMissing"]),
+    ],
+)
+def test_an_alert_fires_for_members_that_service_discovery_has_dropped(
+    gone: str, expected: list[str], promtool: str, tmp_path: Path
+) -> None:
+    series = []
+    for node in "ABC":
+        labels = f'job="shop", instance="{node}"'
+        later = {f"up{{{labels}}}": 1, f"paxos_members{{{labels}}}": 1}
+        for peer in "ABC".replace(node, ""):
+            later[f'paxos_peer_connected{{{labels}, peer="{peer}"}}'] = int(peer not in gone)
+        for name, value in later.items():
+            rest = "stale" if node in gone else f"{value}x20"
+            series.append({"series": name, "values": f"1x5 {rest}"})
+    firing = {
+        "expr": 'group by (alertname) (ALERTS{alertstate="firing"})',
+        "eval_time": "20m",
+        "exp_samples": [{"labels": f'{{alertname="{name}"}}', "value": 1} for name in expected],
+    }
+    test = {"interval": "1m", "input_series": series, "promql_expr_test": [firing]}
     whole = {"rule_files": [str(FOLDER / "alerts.yml")], "tests": [test]}
     (tmp_path / "test.yml").write_text(yaml.safe_dump(whole))
     subprocess.run([promtool, "test", "rules", str(tmp_path / "test.yml")], check=True)
