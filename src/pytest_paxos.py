@@ -7,7 +7,7 @@ that use the fixture.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
@@ -37,8 +37,9 @@ def pytest_pycollect_makeitem(collector: pytest.Collector, name: str, obj: objec
     called with the test, which would not run.
     """
     made_of = type(obj)
-    marks = vars(made_of).get("pytestmark", ())
-    if name.startswith("test") and any(mark.name == "paxos_cluster" for mark in marks):
+    marks: Any = vars(made_of).get("pytestmark", [])
+    listed: list[object] = marks if type(marks) is list else [marks]  # pytest allows both
+    if name.startswith("test") and "paxos_cluster" in (getattr(m, "name", "") for m in listed):
         raise collector.CollectError(
             f"{name} would not run: write paxos_cluster(machine={made_of.__name__})"
         )
