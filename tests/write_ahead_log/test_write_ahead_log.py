@@ -261,11 +261,21 @@ def test_a_spare_is_made_piece_by_piece_while_batches_come() -> None:
     disk = made()
     log, _ = opened(disk)
     written: list[int] = []
-    for _ in range(5):
+    for _ in range(8):  # a little more than half of the segment
         with disk.recorded() as record:
             log.append(b"x")
         written.append(record.methods.count("write_at"))
-    assert written == [5, 3, 3, 2, 1]  # the first one writes the manifest, too
+    assert written == [4, 2, 2, 2, 2, 2, 2, 1]  # the first one writes the manifest, too
+
+
+def test_small_batches_seldom_wait_for_a_piece_of_the_spare() -> None:
+    """On a slow disk, a second sync for each batch would double the time of every vote."""
+    log, _ = opened(made(segment_bytes=4 << 20))
+    log.append(b"begins the first segment")
+    before = log.sync_count
+    for _ in range(20):
+        log.append(b"x")
+    assert log.sync_count - before == 20
 
 
 @pytest.mark.usefixtures("in_pieces")
@@ -286,14 +296,14 @@ def test_a_disk_that_fills_up_between_two_pieces_leaves_the_reserve_too() -> Non
     disk.room = SEGMENT_BYTES // 2
     log.append(b"one")
     assert log.full is None
-    log.append(b"two")
+    log.append(two := bytes(4 * PAYLOAD_BYTES))
     assert log.full is not None
     assert FOLDER / "segment.new" not in disk.state.paths
     with pytest.raises(FullError):
         log.append(b"refused")
     log.append(b"from the reserve", from_reserve=True)
     log.close()
-    assert found_in(disk) == [b"one", b"two", b"from the reserve"]
+    assert found_in(disk) == [b"one", two, b"from the reserve"]
 
 
 def test_the_reserve_ends_where_the_segment_ends() -> None:

@@ -12,7 +12,7 @@ module defines the order of writes:
   given its name. A batch that no longer fits begins the spare, behind a *head* from its caller,
   which repeats what must not be lost with earlier segments. That is synced before the manifest
   names the segment. So each segment in the manifest has a whole first batch.
-- Then the next spare is created, a piece with each batch. If the disk is full, there is none, and
+- Then the next spare is created, piece by piece. If the disk is full, there is none, and
   the rest of the newest segment, at least half of it, is a reserve: `append` accepts only batches
   that may use it (see `FullError` there).
 - A snapshot is written beside all this, and synced. `commit` installs it, changes the label, and
@@ -153,6 +153,9 @@ class WriteAheadLog:
         self._salt = salt_of(manifest.secret, manifest.last)
         self._spare: File | None = None
         self._making: Making | None = None
+        self._owed = 0
+        """How many bytes of the spare are due. Negative while its creation is ahead."""
+
         self._readers: dict[int, File] = {}
         self._snapshots = manifest.snapshot.number
         self._has_note = False
@@ -373,15 +376,18 @@ class WriteAheadLog:
     def _make_spare(self, making: Making, taken: int = MAX_SEGMENT_BYTES) -> None:
         """Continue to create the next spare: two bytes for each that the last batch has taken.
 
-        So it is ready before half of the newest segment is used. By default, create all of it.
+        So it is ready before half of the newest segment is used, and most small batches need no
+        second sync. By default, create all of it.
         """
         self._making = making
+        self._owed += 2 * taken
         try:
-            for _ in range(1 + 2 * taken // PIECE_BYTES):
+            while self._owed > 0:
                 next(making)
+                self._owed -= PIECE_BYTES
                 self.sync_count += 1
         except StopIteration as made:
-            self._making, self._spare, self.full = None, made.value, None
+            self._making, self._spare, self.full, self._owed = None, made.value, None, 0
             self.sync_count += 2
         except FullError as error:
             # A lack of handles passes, so each batch tries again.
