@@ -97,6 +97,17 @@ def test_a_share_without_locks_is_refused(folder: Path, monkeypatch: pytest.Monk
         durable.open(folder)
 
 
+@pytest.mark.parametrize("method", ["sync_folder", "sync", "lock", "rename"])
+@pytest.mark.parametrize("number", [errno.EINVAL, errno.ENOSYS, errno.EOPNOTSUPP])
+def test_a_missing_feature_of_a_file_system_is_not_blamed_on_the_disk(
+    method: str, number: int
+) -> None:
+    disk = SimulatedDisk()
+    disk.fault = lambda called: number if called == method else None
+    with pytest.raises(durable.UnsupportedError, match="can sync directories"):
+        init_log(disk, sectors=16)
+
+
 def test_a_file_that_cannot_be_removed_yet_is_removed_by_the_next_opening() -> None:
     """On a share, a program that makes backups may hold it."""
     disk = SimulatedDisk()

@@ -230,6 +230,7 @@ _BY_ERRNO: dict[int | None, type[StorageError]] = {
     errno.EMFILE: NoHandleError,
     errno.ENFILE: NoHandleError,
     errno.ENOLCK: UnsupportedError,  # of a share that is mounted without locks
+    errno.EINVAL: UnsupportedError,  # of a share that cannot sync a directory
     errno.ENOSYS: UnsupportedError,
     errno.EOPNOTSUPP: UnsupportedError,
 }

@@ -88,7 +88,7 @@ class ReadOnlyError(DeniedError):
 class UnsupportedError(StorageError):
     """The file system lacks something that a store needs."""
 
-    advice = "Use a local disk, or a network share that has locks"
+    advice = "Use a local disk, or a network share that has locks and can sync directories"
 
 
 class DiskError(StorageError):
