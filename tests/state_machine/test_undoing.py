@@ -148,6 +148,20 @@ def test_a_slow_command_is_listed_by_its_name() -> None:
     assert "slot 0, command 1: summarise took 1.5 s" in str(mistake)
 
 
+def test_a_slow_query_is_listed_once_by_its_name() -> None:
+    class Slow(Ledger):
+        def query(self, query: bytes) -> bytes:
+            times.append(times[-1] + 2.0)
+            return b""
+
+    times = [0.0]
+    replica = Replica(Slow, clock=lambda: times[-1])
+    for _ in range(2):
+        replica.query(msgspec.msgpack.encode(["summarize"]))
+    (mistake,) = replica.mistakes
+    assert "summarize took 2.0 s" in str(mistake)
+
+
 def test_a_slow_command_of_a_shared_object_is_listed_by_its_name() -> None:
     class Slow(Ledger):
         def apply(self, command: bytes) -> bytes:

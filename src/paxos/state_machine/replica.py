@@ -120,7 +120,7 @@ def adapted(make: Make[M], name: str) -> Make[M]:
 
 
 class SlowCommandError(MachineError):
-    """A command took so long that its node may have lost the leadership."""
+    """A command or query took so long that its node may have lost the leadership."""
 
 
 class OutdatedError(FaultError):
@@ -152,8 +152,8 @@ class Replica(Generic[M]):
         """Begin before slot 0.
 
         `window` is that of the log: a change of members takes effect so many slots later. A log
-        with fixed members needs none. With a `clock` (seconds, monotonic), slow commands are listed
-        among the `mistakes`.
+        with fixed members needs none. With a `clock` (seconds, monotonic), slow commands and
+        queries are listed among the `mistakes`.
         """
         self._make = make
         self.machine = make()
@@ -216,7 +216,9 @@ class Replica(Generic[M]):
                 if clock is not None:
                     ended = clock()
                     if ended >= began + SLOW:
-                        self._remember_slow(SessionID(slot, place), command, ended - began)
+                        call = getattr(decode_request(command), "command", command)
+                        where = f"slot {slot}, command {place}"
+                        self._remember_slow(where, "command", call, ended - began)
                     began = ended
             record = (*record, entry.commands, outcomes)
         elif isinstance(entry, Change):
@@ -242,12 +244,17 @@ class Replica(Generic[M]):
             return Outcome(None, 0, Verdict.ANSWERED, _encode(self._state_digests()))
         if query == APPLIED_BELOW.payload:
             return Outcome(None, 0, Verdict.ANSWERED, _encode(self.applied_below))
+        clock = self._clock or float
+        began = clock()
         try:
             return answered(None, 0, lambda it: _bytes(self.machine.query(it)), query, QUERY_LIMITS)
         except BaseException as error:
             if is_of_signal(error):
                 raise
             raise MachineError(f"a query failed: {words(error)}") from error
+        finally:
+            if (took := clock() - began) >= SLOW:
+                self._remember_slow(f"before slot {self.applied_below}", "query", query, took)
 
     def snapshot(self) -> SnapshotStream:
         """Begin to take a snapshot of this moment: an iterator over its chunks.
@@ -397,26 +404,26 @@ class Replica(Generic[M]):
     def _remember(self, here: SessionID, error: BaseException) -> None:
         where = line_of(error)
         mistake = (type(error).__name__, where, *notes_of(error)[-1:])
-        self._list_mistake(here, mistake, f"{words(error)} ({where})" if where else words(error))
+        text = f"{words(error)} ({where})" if where else words(error)
+        self._list_mistake(f"slot {here.slot}, command {here.place}", mistake, text)
 
-    def _remember_slow(self, here: SessionID, request: bytes, seconds: float) -> None:
-        command = getattr(decode_request(request), "command", request)
-        name = repr(command[:40])
+    def _remember_slow(self, where: str, kind: str, call: bytes, seconds: float) -> None:
+        name = repr(call[:40])
         with suppress(*UNREADABLE):
-            match msgspec.msgpack.decode(command.removeprefix(b"\xc1")):  # marks shared objects
+            match msgspec.msgpack.decode(call.removeprefix(b"\xc1")):  # marks shared objects
                 case [str(typed), *_]:
                     name = typed
                 case _:
                     pass
         text = (
             f"{name} took {seconds:.1f} s. Meanwhile this node answered nobody, so another one may "
-            "have taken over: let one command do less"
+            f"have taken over: let one {kind} do less"
         )
-        self._list_mistake(here, ("slow", name), text, SlowCommandError)
+        self._list_mistake(where, ("slow", name), text, SlowCommandError)
 
     def _list_mistake(
         self,
-        here: SessionID,
+        where: str,
         mistake: tuple[str, ...],
         text: str,
         kind: type[MachineError] = MachineError,
@@ -424,7 +431,6 @@ class Replica(Generic[M]):
         """List a mistake, unless it is known."""
         if mistake not in self._named:
             self._named.add(mistake)
-            where = f"slot {here.slot}, command {here.place}"
             self.mistakes.append(kind(f"{where}: {text}"))
 
     def _activate(self, here: SessionID, request: ActivateVersion) -> Outcome:
