@@ -7,12 +7,14 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from collections import Counter
 from collections.abc import AsyncGenerator, Callable, Generator, Sequence
 from contextlib import asynccontextmanager, contextmanager
 from functools import partial
 from typing import Any, Generic, Protocol, TypeVar
 
+from paxos.durable.errors import NoHandleError
 from paxos.engine.decision_service import Reply
 from paxos.engine.events import AnyJob, CatchUpMessage, JobDone, Note, Restore, Stop
 from paxos.engine.rpc import LogReply
@@ -35,6 +37,9 @@ from paxos.state_machine.errors import line_of, words
 
 DISK_TIMEOUT = 3.0
 """How many seconds a stop waits for each save under way, which may sync more than once."""
+
+DESCRIPTOR_RETRY_DELAY = 0.05
+"""Seconds between attempts to save while no file can be opened."""
 
 ROUTINE = (EntryChosen, ReadReady, ReadFailed, CommandsRefused, EntriesWanted)
 """Events that are too frequent for the text log."""
@@ -253,7 +258,7 @@ class AsyncioWorld(World[D], Generic[D, E]):
             perform(self._service, self, saved)
             while (save := self._to_save) is not None:
                 self._to_save = None
-                work = partial(self._kind.save, save.state)
+                work = partial(self._write, save.state)
                 if self._disk.perform_soon(work, partial(self._saved, save)):
                     self.peers.report_disk_soon()
                     perform(self._service, self, save)
@@ -304,7 +309,21 @@ class AsyncioWorld(World[D], Generic[D, E]):
         return False
 
     def _begin_save(self, save: Save[D]) -> None:
-        self._disk.perform(partial(self._kind.save, save.state), partial(self._saved, save))
+        self._disk.perform(partial(self._write, save.state), partial(self._saved, save))
+
+    def _write(self, state: D) -> None:
+        """Save a state on the disk's thread, and wait out a shortage of file descriptors.
+
+        Nothing is lost then, and to the node it looks like a slow disk.
+        """
+        while True:
+            try:
+                return self._kind.save(state)
+            except NoHandleError as error:
+                if self.is_closed:
+                    raise
+                self._warn(f"{self._own}: waiting for a free file descriptor: {error}")
+                time.sleep(DESCRIPTOR_RETRY_DELAY)
 
     def _saved(self, save: Save[D], _: object, error: BaseException | None) -> None:
         if self.is_closed:

@@ -1,0 +1,182 @@
+"""The runtime acknowledges only what is synced, and keeps the evidence that detects rollbacks."""
+
+import asyncio
+import errno
+from pathlib import Path
+
+import pytest
+
+from paxos import durable
+from paxos.durable.errors import NoHandleError
+from paxos.durable.write_ahead_log import WriteAheadLog, inspect
+from paxos.engine.rollback_detection import ACCUSATION, PeerDisks, encode_position
+from paxos.engine.rpc import Piece
+from paxos.log.events import Append
+from paxos.runtime._driver import disk_thread
+from paxos.runtime._driver.disk_thread import DiskThread
+from paxos.runtime._net.log_protocol import LogPeerGreeting
+from paxos.store.jobs import KeepNote
+from runtime.event_loop import TIMEOUT, in_event_loop, turns, until
+from runtime.log_loopback import Ledger, put_on_slow_disks
+from runtime.slow_store import DISK_FAILED
+
+NO_HANDLE = NoHandleError(Path("/disk/A"), f"list failed ({errno.errorcode[errno.EMFILE]})")
+
+
+@pytest.fixture(params=["quick", "slow"])
+def disks(request, monkeypatch):
+    """Send every save down one of the two paths: the event loop waits for it, or goes on."""
+    is_quick = request.param == "quick"
+    monkeypatch.setattr(
+        DiskThread, "_is_quick", property(lambda _: is_quick, lambda *_: None), raising=False
+    )
+    return put_on_slow_disks(monkeypatch)
+
+
+async def idle_leader(server):
+    """Wait until a cluster of one has nothing left to save."""
+    await until(lambda: server.leads and server.world._disk._busy_since is None)
+
+
+def propose(server):
+    """Propose a command in a cluster of one. Return its slot, which one saved vote decides."""
+    slot = server.node.log.proposer.next_slot
+    server._service._out.orders.append(Append((b"tea",)))
+    server._service._has_news = True
+    server.world.feed()
+    return slot
+
+
+@in_event_loop
+async def test_a_vote_does_not_count_while_its_save_is_unfinished(log_of_one, disks):
+    async with log_of_one.serve("A") as server:
+        await idle_leader(server)
+        with disks["A"].hanging():
+            slot = propose(server)
+            await until(disks["A"].begun.is_set)
+            await turns(10)
+            assert server.node.log.chosen_below == slot
+        await until(lambda: server.node.log.chosen_below > slot)
+
+
+@pytest.mark.parametrize("error", [DISK_FAILED, RuntimeError("a bug in the store")])
+@in_event_loop
+async def test_a_vote_does_not_count_if_its_save_fails(log_of_one, disks, error, monkeypatch):
+    monkeypatch.setattr(disk_thread, "SLOW", TIMEOUT)  # so a quick save fails, and is not just late
+    with pytest.raises(type(error)):  # noqa: PT012 - the node raises it in the block
+        async with log_of_one.serve("A") as server:
+            await idle_leader(server)
+            disks["A"].error = error
+            slot = propose(server)
+            await until(lambda: server.node.log.chosen_below > slot)
+    assert server.node.log.chosen_below == slot
+
+
+@in_event_loop
+async def test_a_job_runs_after_the_save_that_began_before_it(log_of_one, disks, monkeypatch):
+    saves_before_job = []
+    async with log_of_one.serve("A") as server:
+        await idle_leader(server)
+        before = disks["A"].saves
+        monkeypatch.setattr(
+            KeepNote, "__call__", lambda *_: saves_before_job.append(disks["A"].saves - before)
+        )
+        save = server.world.save
+
+        def save_and_work(wanted):  # as `perform` does if one `Ready` has both
+            is_done = save(wanted)
+            server.world.work(KeepNote(b""))
+            return is_done
+
+        monkeypatch.setattr(server.world, "save", save_and_work)
+        propose(server)
+        await until(lambda: saves_before_job)
+    assert saves_before_job[0] == 1
+
+
+@in_event_loop
+async def test_a_job_that_fails_on_the_disk_stops_the_node(log_of_one, monkeypatch):
+    def fail(*_):
+        raise DISK_FAILED
+
+    with pytest.raises(durable.DiskError):  # noqa: PT012 - the node raises it in the block
+        async with log_of_one.serve("A") as server:
+            monkeypatch.setattr(KeepNote, "__call__", fail)
+            server.world.work(KeepNote(b""))
+            await until(lambda: server.world._disk._busy_since is None)
+            await turns(10)
+
+
+@in_event_loop
+async def test_a_node_waits_out_a_shortage_of_file_descriptors(log_of_one, disks, caplog):
+    async with log_of_one.serve("A") as server, log_of_one.client() as client:
+        await idle_leader(server)
+        disks["A"].error = NO_HANDLE
+        call = asyncio.create_task(client.call(Ledger.add.call("tea")))
+        await until(lambda: "waiting for a free file descriptor" in caplog.text)
+        disks["A"].error = None
+        assert await call == 1
+
+
+@in_event_loop
+async def test_a_shortage_of_file_descriptors_does_not_block_a_stop(log_of_one, disks, caplog):
+    with pytest.raises(NoHandleError):  # noqa: PT012 - raised when the block is left
+        async with log_of_one.serve("A") as server:
+            await idle_leader(server)
+            disks["A"].error = NO_HANDLE
+            propose(server)
+            await until(lambda: "waiting for a free file descriptor" in caplog.text)
+
+
+def saved_in(loopback, node_id):
+    return PeerDisks(inspect(loopback.folder(node_id)).note, (node_id, f"of {node_id}"))
+
+
+@in_event_loop
+async def test_a_run_is_in_the_saved_lineage_before_it_can_write(log_of_three):
+    async with log_of_three.serve("A") as server:
+        assert saved_in(log_of_three, "A")._lineage == (server._peer_disks._position,)
+
+
+@in_event_loop
+async def test_a_node_starts_anonymously_if_there_is_no_room_for_its_lineage(
+    log_of_three, monkeypatch
+):
+    def fail(*_):
+        raise durable.FullError(Path("/disk/A"), "write failed")
+
+    monkeypatch.setattr(WriteAheadLog, "keep_note", fail)
+    async with log_of_three.serve("A") as server:
+        assert [it.run for it in server._peer_disks._lineage] == [0]
+
+
+@in_event_loop
+async def test_records_are_saved_when_a_node_stops(log_of_three):
+    async with log_of_three.serve("A") as server:
+        server._peer_disks.next_note = server.world.now() + TIMEOUT
+        peer = LogPeerGreeting("", "C", "of C", "", "A", server._common, 1)
+        server._compare_disks(peer, Piece(0, 0, encode_position(1, 1, 100)))
+    assert saved_in(log_of_three, "A")._known["C", "of C"].synced == 100
+
+
+@pytest.mark.usefixtures("disks")
+@in_event_loop
+async def test_peers_record_every_sync_whichever_path_its_save_took(log_of_three):
+    def is_recorded():
+        known = servers["A"]._peer_disks._known.get(("B", "of B"))
+        return known is not None and known.synced == servers["B"]._store.synced
+
+    async with log_of_three.serving("AB") as servers, log_of_three.client() as client:
+        for _ in range(2):
+            await client.call(Ledger.add.call("tea"))
+            await until(is_recorded)
+
+
+@in_event_loop
+async def test_an_accused_node_closes_its_links_now_and_after_a_restart(log_of_three):
+    async with log_of_three.serve("A") as server:
+        assert server.world.peers.count == 2
+        server._refused("C", ACCUSATION)
+        assert server.world.peers.count == 0
+    async with log_of_three.serve("A") as server:
+        assert server.world.peers.count == 0
