@@ -115,6 +115,8 @@ class NativeThread:
             self._has_ended = True
             if "gevent" in sys.modules:  # or its hub for this thread would keep file descriptors
                 sys.modules["gevent"].get_hub().destroy(destroy_loop=True)
+            if "eventlet.hubs" in sys.modules:
+                sys.modules["eventlet.hubs"].get_hub().abort(wait=True)
 
     def _relay_logs(self) -> None:
         """Start the thread, and log for it: a green lock of a log handler would deadlock there."""

@@ -262,11 +262,11 @@ class Locks:
             return is_lost() or (self._is_closing and thread is not None)
 
         held = HeldLock(wanted.lock, wanted.token, must_stop, what)
-        held.check()
         guard = asyncio.timeout_at(self._holder.good_until)
         try:
             async with guard:
                 self._blocks[wanted] = _Block(held, what, guard, asyncio.current_task(), thread)
+                held.check()
                 yield held
         except TimeoutError:
             if not guard.expired():
