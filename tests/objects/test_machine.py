@@ -75,7 +75,7 @@ def test_a_queue_gives_each_item_once_and_in_order() -> None:
 
 def test_pages_miss_no_key_that_stays(monkeypatch: pytest.MonkeyPatch) -> None:
     """Others remove early keys between two pages, so that later ones move forward."""
-    monkeypatch.setattr(machine, "PAGE_BYTES", 10 * (machine.ITEM_BYTES + 3))
+    monkeypatch.setattr(Objects, "page_bytes", 10 * (machine.ITEM_BYTES + 3))
     objects = Objects()
     for number in range(100):
         objects.put(*STOCK, b"%02d" % number, b"x")
@@ -89,7 +89,7 @@ def test_pages_miss_no_key_that_stays(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_an_item_may_be_larger_than_a_page(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(machine, "PAGE_BYTES", 1)
+    monkeypatch.setattr(Objects, "page_bytes", 1)
     objects = Objects()
     objects.put(*STOCK, b"bolt", b"3")
     assert entries(objects) == {b"bolt": b"3"}
@@ -110,7 +110,7 @@ def test_a_watcher_hears_each_change_of_its_object_in_order() -> None:
 
 
 def test_only_a_watcher_that_missed_something_is_told_so(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(machine, "MAX_CHANGES", 5)
+    monkeypatch.setattr(Objects, "max_changes", 5)
     objects = Objects()
     objects.put(*STOCK, b"bolt", b"3")
     objects.put(*STOCK, b"bolt", b"4")
@@ -126,7 +126,7 @@ def test_a_node_that_lags_does_not_answer_for_a_later_moment() -> None:
 
 
 def test_the_kept_changes_take_little_memory(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(machine, "MAX_CHANGE_BYTES", 1000)
+    monkeypatch.setattr(Objects, "max_change_bytes", 1000)
     objects = Objects()
     for _ in range(20):
         objects.put(*STOCK, b"bolt", bytes(300))
@@ -153,7 +153,7 @@ def test_a_watcher_that_applies_the_changes_knows_the_object(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Also across deletions, after missed changes, and if the node restarts from a snapshot."""
-    monkeypatch.setattr(machine, "MAX_CHANGES", 6)
+    monkeypatch.setattr(Objects, "max_changes", 6)
     draw, objects = random.Random(seed), Objects()
     known, number, misses = dict[bytes, bytes](), 0, 0
     for _ in range(70):
@@ -181,7 +181,7 @@ def test_one_question_brings_the_changes_of_many_objects() -> None:
 
 
 def test_an_answer_about_many_objects_has_a_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(machine, "PAGE_BYTES", 100)
+    monkeypatch.setattr(Objects, "page_bytes", 100)
     objects, names = Objects(), [(f"hits {number}", "counter") for number in range(5)]
     for name in names:
         objects.add(*name, 1)

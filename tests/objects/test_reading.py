@@ -44,8 +44,8 @@ class Direct(ObjectCluster):
 
 @pytest.fixture
 def cluster(monkeypatch: pytest.MonkeyPatch) -> Direct:
-    monkeypatch.setattr(machine, "PAGE_BYTES", 5 * (machine.ITEM_BYTES + 2))
-    monkeypatch.setattr(machine, "MAX_CHANGES", 60)
+    monkeypatch.setattr(Objects, "page_bytes", 5 * (machine.ITEM_BYTES + 2))
+    monkeypatch.setattr(Objects, "max_changes", 60)
     return Direct()
 
 

@@ -1,0 +1,288 @@
+"""Leases, and what ends with them: locks, taken items of queues, and ephemeral keys."""
+
+from typing import Final  # no future annotations: their texts take longer to read
+
+from msgspec.structs import replace
+
+from paxos.objects._machine.store import Store, size_of
+from paxos.objects.records import Claim, LockLease, Stored, Taken
+from paxos.state_machine.application import CommandError, command, query
+
+LONGEST_TICK: Final = 2000
+"""Milliseconds. So a node that was paused for an hour does not end all leases at once."""
+
+QUEUE: Final = "\0queue "
+"""Begins the names of lines for items of queues. Those of locks begin with other letters."""
+
+
+class Leases(Store):
+    """Adds queues, locks and ephemeral keys.
+
+    The log has a clock of its own, which only `tick` advances. So all nodes end a lease at the same
+    place in the log.
+    """
+
+    locks: dict[str, list[Claim]]
+    """The claims to each lock, in order. The first one holds it."""
+
+    leases: dict[int, LockLease]
+    now: int = 0
+    """The log's time, in milliseconds."""
+
+    token: int = 0
+    """That of the latest holder."""
+
+    @command
+    def delete(self, name: str, kind: str) -> bool:
+        """Delete an object with all that it holds. Return whether it existed."""
+        if not super().delete(name, kind):
+            return False
+        self._forget_queue(name)
+        return True
+
+    # Queues.
+
+    @command
+    def append(self, name: str, kind: str, item: bytes) -> None:
+        """Add an item to the end of a queue."""
+        queue = self._made(name, kind)
+        self._set(queue, name, _place(queue.end), item)
+        queue.end += 1
+        if self.locks.get(line_of(name)):
+            self._grant(line_of(name))
+
+    @command
+    def pop_first(self, name: str, kind: str) -> bytes | None:
+        """Remove the first item of a queue, and return it."""
+        queue = self._found(name, kind)
+        if queue is None or queue.first == queue.end:
+            return None
+        return self._pop(queue, name)
+
+    @command(since=2)
+    def take(self, name: str, kind: str, lease: int, number: int) -> int | None:
+        """Take the first item of a queue, or wait in line for one. Answers as `claim` does.
+
+        The item returns when the claim ends, unless `finish` comes before.
+        """
+        self._made(name, kind)
+        return self.claim(line_of(name), lease, number, "")
+
+    @command(since=2)
+    def finish(self, lease: int, number: int) -> bool:
+        """Remove a taken item for good. False if it was given to somebody else meanwhile."""
+        found = self.leases.get(lease)
+        if found is None or found.taken.pop(number, None) is None:
+            return False
+        self._drop(lease, [number])
+        return True
+
+    # Keys that end with a lease.
+
+    @command(since=2)
+    def put_under(
+        self, name: str, kind: str, key: bytes, value: bytes, lease: int, earlier: list[int]
+    ) -> bool | None:
+        """Set a key that is removed when this lease ends. None if it has ended.
+
+        A program that was cut off sets its keys again, and names its earlier leases. Then a value
+        that somebody else has set stays, and the answer is False.
+        """
+        if lease not in self.leases:
+            return None
+        stored = self._made(name, kind)
+        there, owner = stored.entries.get(key), stored.leased.get(key)
+        is_own = there == value and owner in {lease, *earlier}
+        if earlier and there is not None and not is_own:
+            return False
+        if not (earlier and is_own):
+            self._set(stored, name, key, value)
+        stored.leased[key] = lease
+        self.leases[lease].objects[name] = None
+        return True
+
+    # Leases and locks.
+
+    @command
+    def tick(self, seen: int, passed: int) -> None:
+        """Let time pass, if nobody else has done so since the caller saw the time.
+
+        So several callers together are not faster than the fastest of their clocks.
+        """
+        if seen != self.now:
+            return
+        self.now += min(passed, LONGEST_TICK)
+        for number, lease in list(self.leases.items()):
+            if lease.ends is None:
+                lease.ends = self.now + lease.length
+            elif lease.ends <= self.now:
+                self._end(number)
+
+    @command
+    def open_lease(self, lease: int, length: int) -> None:
+        """Begin a lease. The caller draws its number."""
+        self.leases[lease] = LockLease(length)
+
+    @command(since=2)
+    def end_lease(self, lease: int) -> None:
+        """End a lease before its time, because the program ends."""
+        if lease in self.leases:
+            self._end(lease)
+
+    @command
+    def renew(self, lease: int, next_claim: int, wanted: list[int]) -> list[int | None] | None:
+        """Renew a lease, and drop its older claims that are no longer wanted.
+
+        Return what `token_of` says of the wanted ones. None if the lease has ended. Claims from
+        `next_claim` on are younger than this call.
+        """
+        found = self.leases.get(lease)
+        if found is None:
+            return None
+        found.ends = None
+        kept = {*wanted}
+        self._drop(lease, [each for each in found.claims if each < next_claim and each not in kept])
+        return [self.token_of(lease, each) for each in wanted]
+
+    @command
+    def claim(self, lock: str, lease: int, number: int, note: str) -> int | None:
+        """Take a lock and return its token, or wait in line and return 0.
+
+        None if the lease has ended. A repeated call has no effect.
+        """
+        found = self.leases.get(lease)
+        if found is None:
+            return None
+        if number not in found.claims:
+            found.claims[number] = lock
+            self.locks.setdefault(lock, []).append(Claim(lease, number, note, 0))
+            self._grant(lock)
+        return self.token_of(lease, number)
+
+    @command
+    def release(self, lease: int, number: int) -> bool:
+        """Drop a claim. Return whether it was there."""
+        is_there = lease in self.leases and number in self.leases[lease].claims
+        if is_there:
+            self._drop(lease, [number])
+        return is_there
+
+    @command
+    def guarded(self, lock: str, token: int, call: bytes) -> bytes:
+        """Carry out another command, if the lock is still held with this token."""
+        line = self.locks.get(lock)
+        if not line or line[0].token != token:
+            raise CommandError(f"the lock {lock!r} is no longer held with token {token}")
+        return self.apply(call)
+
+    @query
+    def token_of(self, lease: int, number: int) -> int | None:
+        """Return the token of a claim, 0 while it waits, or None if it is gone."""
+        found = self.leases.get(lease)
+        if found is not None and number in found.taken:
+            return found.taken[number].token
+        lock = None if found is None else found.claims.get(number)
+        if lock is None:
+            return None
+        first = self.locks[lock][0]
+        return first.token if (first.lease, first.number) == (lease, number) else 0
+
+    @query
+    def tokens(self, lease: int) -> dict[int, int] | None:
+        """Return the token of each claim of a lease, or 0 while it waits. None if it has ended."""
+        found = self.leases.get(lease)
+        if found is None:
+            return None
+        return {number: self.token_of(lease, number) or 0 for number in found.claims}
+
+    @query
+    def line(self, lock: str) -> list[Claim]:
+        """Return who holds a lock, and then who waits for it. Of many, only the first ones."""
+        return self._page((size_of(it.note, None, None), it) for it in self.locks.get(lock, []))
+
+    @query
+    def item(self, lease: int, number: int) -> bytes | None:
+        """Return the item that a claim has taken from a queue, or None if it has none."""
+        found = self.leases.get(lease)
+        taken = None if found is None else found.taken.get(number)
+        return None if taken is None else taken.item
+
+    # Steps.
+
+    def _end(self, lease: int) -> None:
+        """End a lease, with all claims and keys that depend on it."""
+        ended = self.leases[lease]
+        self._drop(lease, [*ended.claims])
+        for name in filter(self.objects.__contains__, ended.objects):
+            stored = self.objects[name]
+            for key in [key for key, owner in stored.leased.items() if owner == lease]:
+                self._set(stored, name, key, None)
+        del self.leases[lease]
+
+    def _drop(self, lease: int, numbers: list[int]) -> None:
+        """Drop these claims of a lease, and give what they held to the next in line."""
+        found, dropped = self.leases[lease], {*numbers}
+        locks = dict.fromkeys([found.claims.pop(number) for number in numbers])
+        taken = [found.taken.pop(number) for number in numbers if number in found.taken]
+        for each in sorted(taken, key=lambda it: it.token, reverse=True):  # in their old order
+            self._put_back(each)
+        for lock in locks:
+            old = self.locks.get(lock, [])
+            line = [it for it in old if it.lease != lease or it.number not in dropped]
+            if line:
+                self.locks[lock] = line
+                self._grant(lock)
+            elif old:
+                del self.locks[lock]
+
+    def _grant(self, lock: str) -> None:
+        """Give a lock to the first in line, unless it has it. Or give out items of a queue."""
+        line = self.locks[lock]
+        if lock.startswith(QUEUE):
+            self._give_out(lock.removeprefix(QUEUE), line)
+        elif not line[0].token:
+            self.token += 1
+            line[0] = replace(line[0], token=self.token)
+
+    def _give_out(self, name: str, line: list[Claim]) -> None:
+        """Give the first items of a queue to those who wait in line."""
+        queue = self.objects.get(name)
+        while line and queue is not None and queue.first < queue.end:
+            claim, self.token = line.pop(0), self.token + 1
+            taken = Taken(self.token, name, self._pop(queue, name))
+            self.leases[claim.lease].taken[claim.number] = taken
+        if not line:
+            del self.locks[line_of(name)]
+
+    def _pop(self, queue: Stored, name: str) -> bytes:
+        place = _place(queue.first)
+        item = queue.entries[place]
+        self._set(queue, name, place, None)
+        queue.first += 1
+        return item
+
+    def _forget_queue(self, name: str) -> None:
+        """After a queue was deleted: taken items do not return, and those who wait claim anew."""
+        for claim in self.locks.pop(line_of(name), []):
+            del self.leases[claim.lease].claims[claim.number]
+        for lease in self.leases.values():
+            for number, taken in lease.taken.items():
+                if taken.queue == name:
+                    lease.taken[number] = replace(taken, queue=None)
+
+    def _put_back(self, taken: Taken) -> None:
+        """Put an item back as the first one of its queue, unless that was deleted meanwhile."""
+        if taken.queue in self.objects:
+            queue = self.objects[taken.queue]
+            queue.first -= 1
+            self._set(queue, taken.queue, _place(queue.first), taken.item)
+
+
+def line_of(queue: str) -> str:
+    """Return under which name programs stand in line for the items of a queue."""
+    return QUEUE + queue
+
+
+def _place(number: int) -> bytes:
+    """Return the key of a queue's item."""
+    return number.to_bytes(8, "big")
