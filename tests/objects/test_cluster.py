@@ -161,7 +161,7 @@ def test_a_watcher_goes_on_after_an_outage_and_says_so(caplog: pytest.LogCapture
         await heard.aclose()
 
     watch()
-    assert "<dict[str, int] 'stock'>: no news" in caplog.text
+    assert "<dict[str, int] 'stock'>: watch failed" in caplog.text
 
 
 @on_local_nodes

@@ -7,8 +7,8 @@ import random
 import pytest
 
 from paxos.objects import machine
-from paxos.objects.base import applied
 from paxos.objects.machine import Objects
+from paxos.objects.reader import applied
 from paxos.objects.records import RawChange, Watched
 from paxos.state_machine import CommandError
 

@@ -10,9 +10,10 @@ from typing import Any
 
 import pytest
 
-from paxos import MisuseError
-from paxos.objects import Changed, ObjectCluster, machine
-from paxos.objects import base as shared
+from paxos import FaultError, MisuseError
+from paxos.objects import Changed, ObjectCluster, machine, reader
+from paxos.objects._machine import store, views
+from paxos.objects.client import OlderNodeError
 from paxos.objects.machine import Objects
 from paxos.state_machine import Call
 from runtime.event_loop import in_event_loop, turns
@@ -25,11 +26,14 @@ class Direct(ObjectCluster):
         client = SimpleNamespace(rng=random.Random(1), check_loop=lambda: None)
         super().__init__(None, client)
         self.state = Objects()
+        self.has_views = True
 
     async def change(self, call: Call[Any], holding: None = None) -> Any:
         return call.decode(self.state.apply(call.payload))
 
     async def read(self, call: Call[Any], *, stale: bool = False) -> Any:
+        if call.name == "view" and not self.has_views:
+            raise OlderNodeError
         await self.meanwhile()
         return call.decode(self.state.query(call.payload))
 
@@ -42,11 +46,14 @@ class Direct(ObjectCluster):
     async def meanwhile(self) -> None: ...
 
 
-@pytest.fixture
-def cluster(monkeypatch: pytest.MonkeyPatch) -> Direct:
+@pytest.fixture(params=[True, False], ids=["with views", "an older node"])
+def cluster(monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest) -> Direct:
     monkeypatch.setattr(Objects, "page_bytes", 5 * (machine.ITEM_BYTES + 2))
     monkeypatch.setattr(Objects, "max_changes", 60)
-    return Direct()
+    monkeypatch.setattr(reader, "BATCH", 4)
+    direct = Direct()
+    direct.has_views = request.param
+    return direct
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -83,16 +90,69 @@ def test_a_copy_is_of_one_moment(seed: int, cluster: Direct) -> None:
 
 
 @in_event_loop
-async def test_an_object_that_changes_too_fast_is_not_read_for_ever(cluster: Direct) -> None:
-    stock = cluster.dict[int, int]("stock")
+async def test_only_an_older_node_fails_to_copy_under_any_load(cluster: Direct) -> None:
+    stock, rounds = cluster.dict[int, int]("stock"), count()
 
     async def meanwhile() -> None:
-        for key in range(30):
-            await stock.set(key, 1)
+        number = next(rounds)
+        for key in range(70):  # more than the history holds
+            await stock.set(key, number)
 
     cluster.meanwhile = meanwhile
-    with pytest.raises(shared.FaultError, match="changes faster than it can be read"):
-        await stock.copy()
+    if cluster.has_views:
+        assert await stock.copy() == dict.fromkeys(range(70), 0)
+        assert not cluster.state._views
+    else:
+        with pytest.raises(FaultError, match="changes faster than it can be read"):
+            await stock.copy()
+
+
+@in_event_loop
+async def test_a_new_watcher_misses_no_change_during_a_long_first_read(cluster: Direct) -> None:
+    stock, numbers = cluster.dict[int, int]("stock"), count(1)
+    for key in range(60):
+        await stock.set(key, 0)
+
+    async def meanwhile() -> None:
+        for _ in range(3):
+            await stock.set(0, next(numbers))
+
+    cluster.meanwhile, seen = meanwhile, []
+    changes = stock.watch()
+    while len(seen) < 150:
+        change = await anext(changes)
+        seen += [change.value] * (change.key == 0)
+    assert seen == [*range(seen[0], seen[0] + 150)]
+    await changes.aclose()
+    await cluster.news.close()
+
+
+@in_event_loop
+async def test_a_copy_ends_although_the_node_keeps_losing_its_view(cluster: Direct) -> None:
+    stock = cluster.dict[int, int]("stock")
+    for key in range(30):
+        await stock.set(key, 0)
+
+    async def meanwhile() -> None:
+        cluster.state._views = views.Views()
+        await stock.set(0, 0)
+
+    cluster.meanwhile = meanwhile
+    assert await stock.copy() == dict.fromkeys(range(30), 0)
+
+
+def test_abandoned_views_take_bounded_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Objects, "page_items", 2)
+    monkeypatch.setattr(views, "MAX_ENTRIES", 30)
+    monkeypatch.setattr(store, "VIEW_CHANGES", 50)
+    objects = Objects()
+    for number in range(20):
+        objects.put("stock", "dict", b"%d" % (number % 10), b"")
+        objects.view("stock", "dict", 0, 0)
+    assert len(objects._views) == 3
+    for _ in range(100):
+        objects.add("hits", "counter", 1)
+    assert not objects._views
 
 
 @in_event_loop

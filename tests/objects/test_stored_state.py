@@ -35,6 +35,14 @@ def test_nodes_of_both_versions_answer_alike_and_have_equal_snapshots() -> None:
     assert [*objects.snapshot()] == SNAPSHOT
 
 
+def test_commands_of_the_second_version_replay_to_the_same_snapshot() -> None:
+    written, objects = json.loads((FIXTURES / "state-2.json").read_text()), Objects()
+    objects.active_version = 2
+    for command, answered in written["commands"]:
+        assert answer(objects, bytes.fromhex(command)) == answered
+    assert [chunk.hex() for chunk in objects.snapshot()] == written["snapshot"]
+
+
 def test_a_snapshot_of_the_first_version_opens_and_goes_on() -> None:
     objects = Objects()
     objects.restore(SNAPSHOT)

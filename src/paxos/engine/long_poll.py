@@ -5,21 +5,25 @@ soon as it has another one. After a moment it says that there is no news, and th
 Each such question begins like any fresh read: the node must hear from the leader how far the log
 is chosen. So a node that is cut off never says "no news" for long.
 
+A machine with `Topics` says which names a query depends on. Then only a change of those runs the
+query again. Other queries run again after every entry.
+
 The question travels as the query of an `Ask`. A node of an earlier release would close the
 connection for a call that it does not know, but answers an unknown query with an error.
 """
 
 from __future__ import annotations
 
-from collections import deque
+from abc import ABC, abstractmethod
+from collections import OrderedDict
 from collections.abc import Callable
 from hashlib import blake2b
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeAlias
 
 from msgspec.structs import replace
 
 from paxos.engine.events import Client, Outbox
-from paxos.engine.rpc import Answered, LogReply, Overloaded
+from paxos.engine.rpc import Answered, LogReply, Overloaded, numbers_from
 from paxos.heartbeat import NEVER
 from paxos.state_machine.sessions import Outcome, Verdict
 
@@ -38,10 +42,45 @@ LONG_POLL_WINDOWS: Final = 1.5
 silent for longer for lost."""
 
 DELAY: Final = 0.0005
-"""After an answer to all, the next one comes so many seconds later for each query that waits. So
+"""The queries of a topic run again after this many seconds for each of them, at the earliest. So
 watchers take little of a node's time, however many they are, and however busy the log."""
 
 MAX_WAITING: Final = 8192
+MAX_TOUCHED: Final = 4096
+
+Topic: TypeAlias = str | int | None
+"""A name or number. None is the topic of queries that any entry may change."""
+
+
+class Topics(ABC):
+    """A state machine that knows which waiting queries its commands concern."""
+
+    @abstractmethod
+    def topics_of(self, query: bytes) -> list[Topic] | None:
+        """Return the topics of a valid query, or None if any entry may change its answer."""
+
+    @abstractmethod
+    def take_touched(self) -> list[Topic] | None:
+        """Return the topics that have changed since the previous call, or None if unknown."""
+
+
+class Touched:
+    """Collects changed topics. It stops if nobody takes them."""
+
+    def __init__(self) -> None:
+        self._topics: dict[Topic, None] | None = None
+
+    def add(self, topic: Topic) -> None:
+        """Note that this topic has changed."""
+        if self._topics is not None:
+            self._topics[topic] = None
+            if len(self._topics) > MAX_TOUCHED:
+                self._topics = None
+
+    def take(self) -> list[Topic] | None:
+        """Return and forget the changed topics. None if some were not collected."""
+        topics, self._topics = self._topics, {}
+        return None if topics is None else [*topics]
 
 
 class Query(NamedTuple):
@@ -57,6 +96,7 @@ class Waiting(NamedTuple):
 
     query: Query
     known: bytes
+    topics: tuple[Topic, ...] = ()
     until: float = NEVER
 
 
@@ -69,27 +109,38 @@ def when_changed(query: bytes, known: bytes | None) -> bytes:
 class LongPolls:
     """The queries of one node that wait until their answer changes."""
 
-    def __init__(self, ask: Callable[[Query], LogReply], out: Outbox) -> None:
-        """Begin without any. `ask` answers a query from the node's present state."""
+    def __init__(
+        self, ask: Callable[[Query], LogReply], out: Outbox, machine: Callable[[], object] = object
+    ) -> None:
+        """`ask` answers a query from the node's present state. `machine` returns that state."""
         self._ask = ask
         self._out = out
-        self._waiting: deque[Waiting] = deque()
-        """The oldest first."""
+        self._machine = machine
+        self._tickets = numbers_from(0)
+        self._waiting: OrderedDict[int, Waiting] = OrderedDict()
+        """By ticket, the oldest first."""
+
+        self._new: list[int] = []
+        """The tickets of those that have no deadline yet."""
+
+        self._by_topic: dict[Topic, dict[int, None]] = {}
+        self._dirty: dict[Topic, None] = {}
+        """The topics that have changed since their queries last ran."""
+
+        self._resting: dict[Topic, float] = {}
+        """When the queries of a topic may run again."""
 
         self._seen_below = 0
-        """The slots that the last answers to all reflect."""
+        """The slots that `_dirty` reflects."""
 
-        self._look_at = -NEVER
-        """When to answer all again, at the earliest."""
-
-        self._has_news = False
+        self._wake_at = NEVER
 
     @property
     def due(self) -> float:
         """When to call `look` at the latest."""
         if not self._waiting:
             return NEVER
-        return min(self._waiting[0].until, self._look_at if self._has_news else NEVER)
+        return min(next(iter(self._waiting.values())).until, self._wake_at)
 
     def begin(self, query: Query) -> None:
         """Answer this question at once if the client does not know the answer."""
@@ -99,8 +150,15 @@ class LongPolls:
         start = len(MARK) + DIGEST_BYTES
         known, payload = query.payload[len(MARK) : start], query.payload[start:]
         waiting = Waiting(query._replace(payload=payload), known)
-        if not self._has_answered(waiting):
-            self._waiting.append(waiting)
+        if self._has_answered(waiting):
+            return
+        machine, ticket = self._machine(), next(self._tickets)
+        named = machine.topics_of(payload) if isinstance(machine, Topics) else None
+        topics = tuple(dict.fromkeys(named or [None]))
+        self._waiting[ticket] = waiting._replace(topics=topics)
+        self._new.append(ticket)
+        for topic in topics:
+            self._by_topic.setdefault(topic, {})[ticket] = None
 
     def look(self, applied_below: int, window: float, now: float) -> None:
         """Answer the queries whose answers have changed, and those that have waited long enough.
@@ -109,28 +167,52 @@ class LongPolls:
         """
         if not self._waiting:
             return
-        self._has_news = applied_below != self._seen_below
-        if self._has_news and now >= self._look_at:
-            self._seen_below, self._has_news = applied_below, False
-            self._look_at = now + DELAY * len(self._waiting)
-            self._waiting = deque(each for each in self._waiting if not self._has_answered(each))
-        until = now + LONG_POLL_WINDOWS * window
-        for place in range(len(self._waiting) - 1, -1, -1):  # new ones come last
-            if self._waiting[place].until < NEVER:
-                break
-            self._waiting[place] = self._waiting[place]._replace(until=until)
-        while self._waiting and now >= self._waiting[0].until:
-            query = self._waiting.popleft().query
+        for ticket in self._new:
+            until = now + LONG_POLL_WINDOWS * window
+            self._waiting[ticket] = self._waiting[ticket]._replace(until=until)
+        self._new.clear()
+        if applied_below != self._seen_below:
+            self._seen_below, machine = applied_below, self._machine()
+            touched = machine.take_touched() if isinstance(machine, Topics) else None
+            topics = self._by_topic if touched is None else [None, *touched]
+            self._dirty |= {topic: None for topic in topics if topic in self._by_topic}
+            self._wake_at = now if self._dirty else NEVER
+        if now >= self._wake_at:
+            self._wake(now)
+        while self._waiting and now >= self._waiting[oldest := next(iter(self._waiting))].until:
+            query = self._remove(oldest)
             nothing_new = Outcome(None, UNCHANGED, Verdict.ANSWERED)
             self._out.replies.append((query.client, Answered(query.number, nothing_new)))
 
     def withdraw(self) -> list[Query]:
         """Return all queries that wait, and forget them."""
-        waiting, self._waiting = self._waiting, deque()
-        return [each.query for each in waiting]
+        self._new.clear()
+        return [*map(self._remove, [*self._waiting])]
+
+    def _wake(self, now: float) -> None:
+        """Run the queries of the changed topics that have rested long enough."""
+        self._resting = {topic: until for topic, until in self._resting.items() if until > now}
+        tickets: dict[int, None] = {}
+        for topic in [topic for topic in self._dirty if topic not in self._resting]:
+            del self._dirty[topic]
+            group = self._by_topic.get(topic, {})
+            self._resting[topic] = now + DELAY * len(group)
+            tickets |= group
+        self._wake_at = min((self._resting[topic] for topic in self._dirty), default=NEVER)
+        for ticket in tickets:
+            if self._has_answered(self._waiting[ticket]):
+                self._remove(ticket)
+
+    def _remove(self, ticket: int) -> Query:
+        waiting = self._waiting.pop(ticket)
+        for topic in waiting.topics:
+            del self._by_topic[topic][ticket]
+            if not self._by_topic[topic]:
+                del self._by_topic[topic]
+        return waiting.query
 
     def _has_answered(self, waiting: Waiting) -> bool:
-        query, known, _ = waiting
+        query, known = waiting.query, waiting.known
         reply = self._ask(query)
         if isinstance(reply, Answered):
             outcome = reply.outcome

@@ -90,7 +90,7 @@ class PendingRequests:
         self.answered = 0
         """How many clients were answered whose commands were applied. The service resets it."""
 
-        self._watching = LongPolls(self._answer_to, out)
+        self._watching = LongPolls(self._answer_to, out, lambda: self.replica.machine)
         self._out = out
         self._commands: dict[bytes, list[tuple[Client, int]]] = {}
         self._queries: list[tuple[int, int, Query]] = []

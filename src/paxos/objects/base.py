@@ -4,36 +4,37 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncGenerator
-from contextlib import suppress
+from collections.abc import AsyncGenerator, Iterable
 from functools import cached_property
-from typing import Any, ClassVar, Final, TypeAlias, TypeVar, get_args
+from typing import Any, ClassVar, TypeVar, get_args
 
 from paxos.errors import FaultError, MisuseError
-from paxos.objects.client import Calling
+from paxos.objects.client import Calling, OlderNodeError
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.machine import Objects
-from paxos.objects.records import Page, RawChange, Watched
+from paxos.objects.reader import (
+    MAX_TRIES,
+    RETRY_DELAY,
+    UNSUPPORTED,
+    Entries,
+    MissedError,
+    ObjectReader,
+    Step,
+    Update,
+    applied,
+    batches,
+)
+from paxos.objects.records import Watched
 from paxos.objects.serializers import Coder, check_text
 from paxos.runtime.log_client import UnknownOutcomeError
 from paxos.state_machine.application import Call
 from paxos.state_machine.sessions import RequestError
 
-RETRY_DELAY: Final = 0.1
-"""Seconds until a watcher asks again after an error."""
-
-MAX_TRIES: Final = 10
-"""How often an object is read anew if it changes faster than it can be read."""
-
-Entries: TypeAlias = dict[bytes, bytes]
+__all__ = ["MAX_TRIES", "RETRY_DELAY", "Entries", "MissedError", "Shared", "applied", "paced"]
 
 R = TypeVar("R")
 
 log = logging.getLogger("paxos.objects")
-
-
-class MissedError(FaultError):
-    """Some changes are no longer kept, or the asked node has not heard of them yet."""
 
 
 class Shared:
@@ -124,83 +125,50 @@ class Shared:
             return False
         return True
 
-    async def _read(self, *, stale: bool = False) -> tuple[int, Entries]:
-        """Return all entries as they were after one change, and the number of that change."""
-        for _ in range(MAX_TRIES):
-            with suppress(MissedError):
-                return await self._read_once(stale=stale)
-        raise FaultError(f"{self!r} changes faster than it can be read: try again later")
-
-    async def _read_once(self, *, stale: bool) -> tuple[int, Entries]:
-        """Read page by page, and apply what has changed since the first one."""
-        page = await self._page(None, 0, stale=stale)
-        number, pages = page.number, [page]
-        while page.start:
-            page = await self._page(page.start, number, stale=stale)
-            pages.append(page)
-        entries = dict(entry for page in reversed(pages) for entry in reversed(page.entries))
-        while number < page.number and (changes := await self._since(number, stale=stale)):
-            for change in changes:
-                applied(change, entries)
-                number = change.number
-        return number, entries
-
-    async def _page(self, end: int | None, number: int, *, stale: bool) -> Page:
-        call = Objects.page.call(self.name, self.kind, end, number)
-        page = await self._cluster.read(call, stale=stale)
-        if page is None:
-            raise MissedError
-        return page
-
-    async def _since(self, number: int, *, stale: bool = False) -> list[RawChange]:
-        call = Objects.since.call(self.name, self.kind, number)
-        changes = await self._cluster.read(call, stale=stale)
-        if changes is None:
-            raise MissedError
-        return changes
-
-    async def _news(self) -> AsyncGenerator[tuple[bytes, bytes | None]]:
-        """Yield each entry, and then each changed one, in order. None stands for a removed value.
-
-        After a long silence, some changes may be gone. Then it yields the differences.
-        """
-        known, number = Entries(), -1
+    async def _read(self, *, stale: bool = False) -> Entries:
+        """Return all entries as they were at one moment."""
+        steps, answer = ObjectReader(self.name, self.kind).copy(), None
         while True:
             try:
-                number, changes = await self._changes(number, known)
+                step = steps.send(answer)
+            except StopIteration as end:
+                entries: Entries = end.value
+                return entries
+            answer = await self._perform(step, stale=stale)
+
+    async def _updates(self) -> AsyncGenerator[Update]:
+        """Yield each entry, and then each changed one, in order: see `ObjectReader.watch`."""
+        steps = ObjectReader(self.name, self.kind).watch()
+        step = next(steps)
+        while True:
+            try:
+                answer = await self._perform(step)
             except FaultError as error:
-                log.warning("%r: no news, and trying again: %s", self, error)
+                log.warning("%r: watch failed, retrying: %s", self, error)
                 await asyncio.sleep(RETRY_DELAY)
                 continue
-            for change in changes:
-                for key, value in applied(change, known):
-                    yield key, value
+            for update in step if isinstance(step, list) else ():
+                yield update
+            step = steps.send(answer)
 
-    async def _changes(self, number: int, known: Entries) -> tuple[int, list[RawChange]]:
-        """Wait for the next changes, or return the differences to what is known if some are gone.
-
-        The number is that of the last change that they reflect.
-        """
-        if number >= 0:
-            changes = await self._cluster.news.after(Watched(self.name, self.kind, number))
-            if changes is not None:
-                return changes[-1].number, changes
-        number, entries = await self._read()
-        gone = [RawChange(number, self.name, key, None) for key in known if key not in entries]
-        new = [
-            RawChange(number, self.name, key, value)
-            for key, value in entries.items()
-            if known.get(key) != value
-        ]
-        return number, gone + new
+    async def _perform(self, step: Step, *, stale: bool = False) -> object:
+        """Do the I/O for one step of a `ObjectReader`, and return its result."""
+        if isinstance(step, Watched):
+            return await self._cluster.news.after(step)
+        if isinstance(step, Call):
+            try:
+                return await self._cluster.read(step, stale=stale)
+            except OlderNodeError:
+                return UNSUPPORTED
+        if not isinstance(step, list):
+            await asyncio.sleep(step)
+        return None
 
 
-def applied(change: RawChange, entries: Entries) -> list[tuple[bytes, bytes | None]]:
-    """Apply a change, and return each key that it concerns with its new value."""
-    keys = [*entries] if change.key is None else [change.key]
-    for key in keys:
-        if change.value is None:
-            entries.pop(key, None)
-        else:
-            entries[key] = change.value
-    return [(key, change.value) for key in keys]
+async def paced(items: Iterable[R]) -> AsyncGenerator[R]:
+    """Yield the items, and let other tasks run now and then."""
+    for batch in batches(items):
+        if batch is None:
+            await asyncio.sleep(0)
+        for item in batch or ():
+            yield item

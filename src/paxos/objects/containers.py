@@ -22,7 +22,7 @@ from typing import ClassVar, Final, Generic, TypeVar, overload
 from paxos._compat import compatible
 from paxos.errors import MisuseError
 from paxos.heartbeat import NEVER
-from paxos.objects.base import Shared
+from paxos.objects.base import Shared, paced
 from paxos.objects.contexts import Repeatable
 from paxos.objects.equality import are_equal
 from paxos.objects.lock_handle import HeldLock
@@ -145,18 +145,19 @@ class Dict(Shared, Generic[K, V]):
 
     async def copy(self, *, stale: bool = False) -> dict[K, V]:
         """Return everything in it, as it was at one moment."""
-        _, entries = await self._read(stale=stale)
+        entries = await self._read(stale=stale)
         return {
-            self._key.decode_key(key): self._value.decode(value) for key, value in entries.items()
+            self._key.decode_key(key): self._value.decode(value)
+            async for key, value in paced(entries.items())
         }
 
     async def __aiter__(self) -> AsyncIterator[K]:
-        for key in await self.copy():
+        async for key in paced(await self.copy()):
             yield key
 
     async def watch(self) -> AsyncGenerator[Changed[K, V]]:
         """Yield what is in it, and then each change, in order."""
-        async for key, value in self._news():
+        async for key, value in self._updates():
             yield Changed(
                 self._key.decode(key), None if value is None else self._value.decode(value)
             )
@@ -193,16 +194,16 @@ class Set(Shared, Generic[V]):
 
     async def copy(self, *, stale: bool = False) -> set[V]:
         """Return everything in it, as it was at one moment."""
-        _, entries = await self._read(stale=stale)
-        return {*map(self._item.decode_key, entries)}
+        entries = await self._read(stale=stale)
+        return {self._item.decode_key(key) async for key in paced(entries)}
 
     async def __aiter__(self) -> AsyncIterator[V]:
-        for item in await self.copy():
+        async for item in paced(await self.copy()):
             yield item
 
     async def watch(self) -> AsyncGenerator[Changed[V, bool]]:
         """Yield each item with True, and then each change, in order. A removed item has None."""
-        async for key, value in self._news():
+        async for key, value in self._updates():
             yield Changed(self._item.decode(key), None if value is None else True)
 
     @cached_property
@@ -228,7 +229,7 @@ class Counter(Shared):
 
     async def watch(self) -> AsyncGenerator[int]:
         """Yield the number, if it was ever changed, and then each new one, in order."""
-        async for _, value in self._news():
+        async for _, value in self._updates():
             yield 0 if value is None else self._number.decode(value)
 
 
@@ -299,8 +300,8 @@ class Queue(Shared, Generic[V]):
 
     async def copy(self, *, stale: bool = False) -> list[V]:
         """Return all items that nobody has taken, as they were at one moment."""
-        _, entries = await self._read(stale=stale)
-        return [self._item.decode(item) for _, item in sorted(entries.items())]
+        entries = await self._read(stale=stale)
+        return [self._item.decode(entries[key]) async for key in paced(sorted(entries))]
 
     @cached_property
     def _item(self) -> Coder[V]:

@@ -4,9 +4,12 @@ Keys and values are bytes here, because only clients know their types. Each call
 its program declares. So two programs that disagree get an error instead of each other's bytes.
 """
 
-from typing import ClassVar
+from typing import Any, ClassVar
 
-from paxos.objects._machine.leases import LONGEST_TICK, QUEUE, Leases, line_of
+from msgspec.msgpack import decode
+
+from paxos.engine.long_poll import Topic, Topics
+from paxos.objects._machine.leases import LONGEST_TICK, QUEUE, LeaseStore, line_of
 from paxos.objects._machine.store import (
     ITEM_BYTES,
     LARGEST,
@@ -34,13 +37,26 @@ __all__ = [
 ]
 
 
-class Objects(Leases):
+class Objects(LeaseStore, Topics):
     """Dicts, counters, sets, queues and locks, by name.
 
     Commands with `since` need all nodes to know that version. The first use activates it.
     """
 
     version: ClassVar[int] = 3
+
+    def topics_of(self, query: bytes) -> list[Topic] | None:
+        """Return the lease or the names on which a waiting query depends."""
+        call: list[Any] = decode(query)
+        if call[0] in {"tokens", "line"}:
+            return call[1:]
+        names: list[Topic] = [watched[0] for watched in call[1]] if call[0] == "news" else []
+        # A watcher of a missing object moves on with the changes of all others.
+        return names if names and all(name in self.objects for name in names) else None
+
+    def take_touched(self) -> list[Topic] | None:
+        """Return the leases and names that commands have changed since the previous call."""
+        return self._touched.take()
 
     def begin_anew(self, position: int) -> None:
         """End all leases with all that depends on them, and count all changes as dropped.
@@ -51,9 +67,11 @@ class Objects(Leases):
         taken = [each for lease in self.leases.values() for each in lease.taken.values()]
         for each in sorted(taken, key=lambda it: it.token, reverse=True):
             self._put_back(each)
-        for number, lease in list(self.leases.items()):
+        for lease in self.leases.values():
             lease.taken.clear()
-            self._end(number)
+        self._end(*self.leases)
+        while self.ended:
+            self._remove_keys(self.max_removed)
         self.changes.clear()
         self.change_bytes = 0
         self.last, self.token = max(self.last, position), max(self.token, position)

@@ -51,13 +51,13 @@ class Watched(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
 
 
 class Page(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """Some entries of an object, the last one first."""
+    """Some entries of an object: the answer to `page` or `view`."""
 
     number: int
-    """The number of the log's latest change. The entries reflect it."""
+    """The number of the latest change that the entries reflect."""
 
     start: int
-    """How many entries come before these ones. Ask for them next."""
+    """Which position to ask for next, or 0 after the last page."""
 
     entries: list[tuple[bytes, bytes]]
 
@@ -90,7 +90,7 @@ class LockLease(Struct, forbid_unknown_fields=True):
     """The items of queues that it has taken, by the number of the claim."""
 
     objects: Annotated[dict[str, None], Since(2)] = {}
-    """The objects in which keys may end with it."""
+    """The objects in which it has set keys under version 2. Later ones are in `LeaseStore.owned`."""
 
 
 class Claim(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):

@@ -28,6 +28,9 @@ if TYPE_CHECKING:
 TICK: Final = 0.5
 """Seconds between two ticks."""
 
+BUSY_TICK: Final = 0.01
+"""Seconds between two ticks while they have keys of ended leases to remove."""
+
 TIMEOUT: Final = 5.0
 """Seconds until a tick without an answer is repeated."""
 
@@ -48,9 +51,14 @@ class Ticker:
         if objects.now != self._seen:
             self._seen, self._since = objects.now, now
         passed = now - self._since
-        if passed < TICK or not objects.leases:
+        if passed < interval(objects) or not (objects.leases or objects.ended):
             return None
         return Objects.tick.call(self._seen, int(passed * 1000))
+
+
+def interval(objects: Objects) -> float:
+    """Return the seconds between two ticks."""
+    return BUSY_TICK if objects.ended else TICK
 
 
 @asynccontextmanager
@@ -80,7 +88,7 @@ class _Clock:
 
     async def run(self) -> None:
         while True:
-            await asyncio.sleep(TICK / 2)
+            await asyncio.sleep(interval(self._machine.objects) / 2)
             now = asyncio.get_running_loop().time()
             with suppress(PaxosError):  # the program hears what has ended the node
                 if self._server.leads and self._is_outdated:

@@ -1,26 +1,33 @@
 """Leases, and what ends with them: locks, taken items of queues, and ephemeral keys."""
 
-from typing import Final  # no future annotations: their texts take longer to read
+from itertools import islice  # no future annotations: their texts take longer to read
+from typing import Annotated, ClassVar, Final
 
 from msgspec.structs import replace
 
-from paxos.objects._machine.store import Store, size_of
+from paxos.objects._machine.store import ObjectStore, size_of
 from paxos.objects.records import Claim, LockLease, Stored, Taken
-from paxos.state_machine.application import CommandError, command, query
+from paxos.state_machine.application import CommandError, Since, command, query
 
 LONGEST_TICK: Final = 2000
 """Milliseconds. So a node that was paused for an hour does not end all leases at once."""
+
+BOUNDED: Final = 3
+"""The version from which leases end together, and their keys are removed in batches."""
 
 QUEUE: Final = "\0queue "
 """Begins the names of lines for items of queues. Those of locks begin with other letters."""
 
 
-class Leases(Store):
+class LeaseStore(ObjectStore):
     """Adds queues, locks and ephemeral keys.
 
     The log has a clock of its own, which only `tick` advances. So all nodes end a lease at the same
     place in the log.
     """
+
+    max_removed: ClassVar[int] = 500
+    """How many keys of ended leases one command removes. The next ticks remove the others."""
 
     locks: dict[str, list[Claim]]
     """The claims to each lock, in order. The first one holds it."""
@@ -32,12 +39,23 @@ class Leases(Store):
     token: int = 0
     """That of the latest holder."""
 
+    owned: Annotated[dict[int, dict[str, dict[bytes, None]]], Since(BOUNDED)]
+    """The ephemeral keys of each lease, by object."""
+
+    ended: Annotated[dict[int, None], Since(BOUNDED)]
+    """The leases that have ended, and still own keys."""
+
     @command
     def delete(self, name: str, kind: str) -> bool:
         """Delete an object with all that it holds. Return whether it existed."""
-        if not super().delete(name, kind):
+        stored = self._found(name, kind)
+        if stored is None:
             return False
-        self._forget_queue(name)
+        super().delete(name, kind)
+        if stored.end or line_of(name) in self.locks:
+            self._forget_queue(name)
+        for objects in self.owned.values() if stored.leased else ():
+            objects.pop(name, None)
         return True
 
     # Queues.
@@ -74,7 +92,7 @@ class Leases(Store):
         found = self.leases.get(lease)
         if found is None or found.taken.pop(number, None) is None:
             return False
-        self._drop(lease, [number])
+        self._drop({lease: [number]})
         return True
 
     # Keys that end with a lease.
@@ -93,12 +111,17 @@ class Leases(Store):
         stored = self._made(name, kind)
         there, owner = stored.entries.get(key), stored.leased.get(key)
         is_own = there == value and owner in {lease, *earlier}
-        if earlier and there is not None and not is_own:
+        if earlier and there is not None and not is_own and owner not in self.ended:
             return False
         if not (earlier and is_own):
             self._set(stored, name, key, value)
+        if self.active_version < BOUNDED:
+            self.leases[lease].objects[name] = None
+        else:
+            if key in stored.leased:
+                self._disown(stored, name, key)
+            self.owned.setdefault(lease, {}).setdefault(name, {})[key] = None
         stored.leased[key] = lease
-        self.leases[lease].objects[name] = None
         return True
 
     # Leases and locks.
@@ -112,16 +135,20 @@ class Leases(Store):
         if seen != self.now:
             return
         self.now += min(passed, LONGEST_TICK)
-        for number, lease in list(self.leases.items()):
+        expired: list[int] = []
+        for number, lease in self.leases.items():
             if lease.ends is None:
                 lease.ends = self.now + lease.length
             elif lease.ends <= self.now:
-                self._end(number)
+                expired.append(number)
+        self._end(*expired)
 
     @command
     def open_lease(self, lease: int, length: int) -> None:
         """Begin a lease. The caller draws its number."""
         self.leases[lease] = LockLease(length)
+        self.ended.pop(lease, None)  # a client with a fixed seed draws the same number again
+        self._touched.add(lease)
 
     @command(since=2)
     def end_lease(self, lease: int) -> None:
@@ -141,7 +168,7 @@ class Leases(Store):
             return None
         found.ends = None
         kept = {*wanted}
-        self._drop(lease, [each for each in found.claims if each < next_claim and each not in kept])
+        self._drop({lease: [it for it in found.claims if it < next_claim and it not in kept]})
         return [self.token_of(lease, each) for each in wanted]
 
     @command
@@ -155,6 +182,7 @@ class Leases(Store):
             return None
         if number not in found.claims:
             found.claims[number] = lock
+            self._touched.add(lease)
             self.locks.setdefault(lock, []).append(Claim(lease, number, note, 0))
             self._grant(lock)
         return self.token_of(lease, number)
@@ -164,7 +192,7 @@ class Leases(Store):
         """Drop a claim. Return whether it was there."""
         is_there = lease in self.leases and number in self.leases[lease].claims
         if is_there:
-            self._drop(lease, [number])
+            self._drop({lease: [number]})
         return is_there
 
     @command
@@ -209,40 +237,75 @@ class Leases(Store):
 
     # Steps.
 
-    def _end(self, lease: int) -> None:
-        """End a lease, with all claims and keys that depend on it."""
-        ended = self.leases[lease]
-        self._drop(lease, [*ended.claims])
-        for name in filter(self.objects.__contains__, ended.objects):
-            stored = self.objects[name]
-            for key in [key for key, owner in stored.leased.items() if owner == lease]:
-                self._set(stored, name, key, None)
-        del self.leases[lease]
+    def _end(self, *leases: int) -> None:
+        """End leases, with all claims and keys that depend on them."""
+        if self.active_version >= BOUNDED:  # one pass over each line
+            self._drop({lease: [*self.leases[lease].claims] for lease in leases})
+        unindexed: dict[tuple[str, int], list[bytes]] = {}
+        for name in {name: None for lease in leases for name in self.leases[lease].objects}:
+            for key, owner in self.objects[name].leased.items() if name in self.objects else ():
+                unindexed.setdefault((name, owner), []).append(key)
+        for lease in leases:
+            self._drop({lease: [*self.leases[lease].claims]})
+            for name in self.leases.pop(lease).objects:
+                for key in unindexed.get((name, lease), ()):
+                    if key in self.objects[name].leased:
+                        self._set(self.objects[name], name, key, None)
+            self._touched.add(lease)
+            if lease in self.owned:
+                self.ended[lease] = None
+        self._remove_keys(self.max_removed)
 
-    def _drop(self, lease: int, numbers: list[int]) -> None:
-        """Drop these claims of a lease, and give what they held to the next in line."""
-        found, dropped = self.leases[lease], {*numbers}
-        locks = dict.fromkeys([found.claims.pop(number) for number in numbers])
-        taken = [found.taken.pop(number) for number in numbers if number in found.taken]
-        for each in sorted(taken, key=lambda it: it.token, reverse=True):  # in their old order
+    def _remove_keys(self, limit: int) -> None:
+        """Remove up to this many keys of ended leases."""
+        for lease in [*islice(self.ended, limit)]:
+            keys = ((name, key) for name, keys in self.owned[lease].items() for key in keys)
+            batch = [*islice(keys, limit)]
+            for name, key in batch:
+                self._set(self.objects[name], name, key, None)
+            limit -= len(batch)
+            if self.owned[lease]:
+                return
+            del self.owned[lease], self.ended[lease]
+
+    def _disown(self, stored: Stored, name: str, key: bytes) -> None:
+        objects = self.owned.get(stored.leased[key], {})
+        if key in objects.get(name, ()):
+            del objects[name][key]
+            if not objects[name]:
+                del objects[name]
+        super()._disown(stored, name, key)
+
+    def _drop(self, claims: dict[int, list[int]]) -> None:
+        """Drop these claims, listed by lease, and give what they held to the next in line."""
+        dropped = dict.fromkeys((lease, it) for lease, numbers in claims.items() for it in numbers)
+        locks = dict.fromkeys([self.leases[lease].claims.pop(it) for lease, it in dropped])
+        taken = [self.leases[lease].taken.pop(it, None) for lease, it in dropped]
+        for each in sorted(filter(None, taken), key=lambda it: -it.token):  # in their old order
             self._put_back(each)
-        for lock in locks:
-            old = self.locks.get(lock, [])
-            line = [it for it in old if it.lease != lease or it.number not in dropped]
+        for lease, _ in dropped:
+            self._touched.add(lease)
+        for lock in filter(self.locks.__contains__, locks):
+            line = self.locks[lock]
+            places = [place for place, it in enumerate(line) if (it.lease, it.number) in dropped]
+            for place in reversed(places):
+                del line[place]
             if line:
-                self.locks[lock] = line
                 self._grant(lock)
-            elif old:
+            else:
+                self._touched.add(lock)
                 del self.locks[lock]
 
     def _grant(self, lock: str) -> None:
         """Give a lock to the first in line, unless it has it. Or give out items of a queue."""
         line = self.locks[lock]
+        self._touched.add(lock)
         if lock.startswith(QUEUE):
             self._give_out(lock.removeprefix(QUEUE), line)
         elif not line[0].token:
             self.token += 1
             line[0] = replace(line[0], token=self.token)
+            self._touched.add(line[0].lease)
 
     def _give_out(self, name: str, line: list[Claim]) -> None:
         """Give the first items of a queue to those who wait in line."""
@@ -251,6 +314,7 @@ class Leases(Store):
             claim, self.token = line.pop(0), self.token + 1
             taken = Taken(self.token, name, self._pop(queue, name))
             self.leases[claim.lease].taken[claim.number] = taken
+            self._touched.add(claim.lease)
         if not line:
             del self.locks[line_of(name)]
 
@@ -265,6 +329,8 @@ class Leases(Store):
         """After a queue was deleted: taken items do not return, and those who wait claim anew."""
         for claim in self.locks.pop(line_of(name), []):
             del self.leases[claim.lease].claims[claim.number]
+            self._touched.add(claim.lease)
+        self._touched.add(line_of(name))
         for lease in self.leases.values():
             for number, taken in lease.taken.items():
                 if taken.queue == name:

@@ -3,10 +3,12 @@
 from collections.abc import Iterable  # no future annotations: their texts take longer to read
 from hashlib import blake2b
 from itertools import islice
-from typing import ClassVar, Final, TypeVar
+from typing import TYPE_CHECKING, ClassVar, Final, Self, TypeVar
 
 from msgspec.msgpack import decode, encode
 
+from paxos.engine.long_poll import Touched
+from paxos.objects._machine.views import Views
 from paxos.objects.records import Page, RawChange, Stored, Watched
 from paxos.state_machine.application import CommandError, TypedStateMachine, command, query
 
@@ -16,6 +18,12 @@ MAX_CHANGES: Final = 4096
 MAX_CHANGE_BYTES: Final = 1 << 20
 PAGE_BYTES: Final = 500_000
 """How many bytes one answer may hold. Only a single larger item exceeds it."""
+
+PAGE_ITEMS: Final = 1000
+"""How many entries a page of a view has at most."""
+
+VIEW_CHANGES: Final = 16_384
+"""A view that nobody reads is dropped after once to twice this many changes."""
 
 ITEM_BYTES: Final = 64
 """The approximate size of an item without its key and value."""
@@ -33,12 +41,20 @@ ONLY: Final = b""
 T = TypeVar("T")
 
 
-class Store(TypedStateMachine):
+class ObjectStore(TypedStateMachine):
     """Dicts, sets and counters, by name. An object is created by its first write."""
+
+    __slots__ = ("_touched", "_views")  # not in `vars`, so they are not replicated
+    if TYPE_CHECKING:
+        _touched: Touched
+        """The names and leases whose waiting queries may have another answer by now."""
+
+        _views: Views
 
     max_changes: ClassVar[int] = MAX_CHANGES
     max_change_bytes: ClassVar[int] = MAX_CHANGE_BYTES
     page_bytes: ClassVar[int] = PAGE_BYTES
+    page_items: ClassVar[int] = PAGE_ITEMS
 
     objects: dict[str, Stored]
     changes: dict[int, RawChange]
@@ -47,6 +63,12 @@ class Store(TypedStateMachine):
     change_bytes: int = 0
     last: int = 0
     """The number of the latest change."""
+
+    def __new__(cls) -> Self:
+        """Add what belongs to this node alone."""
+        store = super().__new__(cls)
+        store._touched, store._views = Touched(), Views()
+        return store
 
     # Dicts and sets.
 
@@ -120,12 +142,39 @@ class Store(TypedStateMachine):
         return 0 if found is None else len(found.entries)
 
     @query
+    def view(self, name: str, kind: str, number: int, start: int) -> Page | None:
+        """Return the entries from position `start` on, as they were after the change `number`.
+
+        A `start` of 0 chooses the latest change. None if this node no longer has that view.
+        """
+        found = self.objects.get(name) if start else self._found(name, kind)
+        if not start:
+            if found is None:
+                return Page(self.last, 0, [])
+            number, page = found.changed, self._entries(found.entries.items())
+            if len(page) == len(found.entries):
+                return Page(number, 0, page)
+        is_current = found is not None and found.changed == number
+        view = self._views.use(name, number, found.entries if found and is_current else None)
+        if view is None:
+            return None
+        view.readers += not start
+        part = slice(start, start + self.page_items)
+        page = self._entries(zip(view.keys[part], view.values[part], strict=True))
+        if start + len(page) < len(view.keys):
+            return Page(number, start + len(page), page)
+        self._views.leave(name, number)
+        return Page(number, 0, page)
+
+    @query
     def page(self, name: str, kind: str, end: int | None, number: int) -> Page | None:
         """Return some of the first `end` entries, the last one first. No `end` stands for all.
 
         New entries come last, and if one is removed, later ones move forward. So a reader that goes
         from the end to the beginning misses no entry that stays. The answer is None if this node
-        has not heard of the change `number` yet.
+        has not applied the change `number` yet.
+
+        This takes time in proportion to the entries after `end`. Prefer `view`.
         """
         if number > self.last:
             return None
@@ -185,6 +234,9 @@ class Store(TypedStateMachine):
             return [RawChange(self.last, name, None, None)]  # there is still nothing
         return changes
 
+    def _entries(self, entries: Iterable[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
+        return self._page((size_of("", *it), it) for it in islice(entries, self.page_items))
+
     def _page(self, items: Iterable[tuple[int, T]]) -> list[T]:
         """Take as many items as one answer may hold, but at least one. Each comes with its size."""
         page: list[T] = []
@@ -219,16 +271,23 @@ class Store(TypedStateMachine):
 
     def _set(self, stored: Stored, name: str, key: bytes, value: bytes | None) -> None:
         """Set or remove a key, and keep the change for watchers."""
-        if stored.leased:
-            stored.leased.pop(key, None)
+        if key in stored.leased:
+            self._disown(stored, name, key)
         if value is None:
             del stored.entries[key]
         else:
             stored.entries[key] = value
         stored.changed = self._note(name, key, value)
 
+    def _disown(self, stored: Stored, name: str, key: bytes) -> None:
+        """Make an ephemeral key permanent."""
+        del stored.leased[key]
+
     def _note(self, name: str, key: bytes | None, value: bytes | None) -> int:
         self.last += 1
+        self._touched.add(name)
+        if not self.last % VIEW_CHANGES:
+            self._views.drop_idle()
         change = self.changes[self.last] = RawChange(self.last, name, key, value)
         self.change_bytes += _change_size(change)
         while len(self.changes) > self.max_changes or self.change_bytes > self.max_change_bytes:

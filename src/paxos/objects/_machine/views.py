@@ -1,0 +1,61 @@
+"""Shallow copies of large objects, which clients read page by page while others write.
+
+They belong to one node, and are not replicated. A client whose view is gone starts again.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final
+
+MAX_ENTRIES: Final = 4_000_000
+"""How many entries all views may have, at 16 bytes each. Only a single larger one exceeds it."""
+
+MAX_VIEWS: Final = 1024
+
+
+@dataclass(slots=True)
+class ObjectView:
+    """The entries of an object after one change."""
+
+    keys: list[bytes]
+    values: list[bytes]
+    readers: int = 0
+    is_idle: bool = False
+
+
+class Views:
+    """The views of one node, by the name of the object and the number of its latest change."""
+
+    def __init__(self) -> None:
+        self._views: dict[tuple[str, int], ObjectView] = {}
+        """The least recently used one first."""
+
+    def __len__(self) -> int:
+        return len(self._views)
+
+    def use(self, name: str, number: int, entries: dict[bytes, bytes] | None) -> ObjectView | None:
+        """Return a view. If there is none, create it from `entries`, if those are given."""
+        view = self._views.pop((name, number), None)
+        if view is None:
+            if entries is None:
+                return None
+            view = ObjectView([*entries], [*entries.values()])
+            total = len(entries) + sum(len(other.keys) for other in self._views.values())
+            while self._views and (total > MAX_ENTRIES or len(self) >= MAX_VIEWS):
+                total -= len(self._views.pop(next(iter(self._views))).keys)
+        self._views[name, number], view.is_idle = view, False
+        return view
+
+    def leave(self, name: str, number: int) -> None:
+        """Note that a client has read the last page."""
+        view = self._views[name, number]
+        view.readers -= 1
+        if view.readers <= 0:
+            del self._views[name, number]
+
+    def drop_idle(self) -> None:
+        """Drop the views that nobody has read since the previous call."""
+        self._views = {key: view for key, view in self._views.items() if not view.is_idle}
+        for view in self._views.values():
+            view.is_idle = True

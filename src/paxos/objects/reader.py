@@ -1,0 +1,178 @@
+"""Copying and watching an object of any size in small steps, without I/O.
+
+The methods of `ObjectReader` are generators. Their driver performs what they yield:
+
+- A `Call` is a query. Send back its answer, or `UNSUPPORTED` if the node does not know it.
+- A `Watched` waits for changes. Send back the next ones, or None if some are no longer kept.
+- A list has `Update`s for the user.
+- A float is a pause in seconds. 0 lets other tasks run.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterable, Iterator
+from itertools import count, islice
+from typing import Any, Final, NoReturn, TypeAlias, TypeVar
+
+from paxos.errors import FaultError
+from paxos.objects.machine import Objects
+from paxos.objects.records import Page, RawChange, Watched
+from paxos.state_machine.application import Call
+
+RETRY_DELAY: Final = 0.1
+"""Seconds until a watcher tries again after an error."""
+
+MAX_TRIES: Final = 10
+"""How often a copy starts again."""
+
+MAX_BACKLOG: Final = 100_000
+"""How many changes a watcher collects while it reads the entries that precede them."""
+
+BATCH: Final = 500
+"""How many entries a client handles in one step of its event loop."""
+
+UNSUPPORTED: Final = object()
+
+T = TypeVar("T")
+Entries: TypeAlias = dict[bytes, bytes]
+Update: TypeAlias = tuple[bytes, bytes | None]
+"""A key with its new value, or with None if it was removed."""
+
+Step: TypeAlias = Call[Any] | Watched | list[Update] | float
+Steps: TypeAlias = Generator[Step, Any, T]
+
+
+class MissedError(FaultError):
+    """Some changes are no longer kept, or the node has not applied them yet."""
+
+
+class ObjectReader:
+    """Reads one object, for one copy or one watch."""
+
+    def __init__(self, name: str, kind: str) -> None:
+        self._name, self._kind = name, kind
+        self._number = 0
+        """The latest change that was received."""
+
+        self._backlog: list[RawChange] = []
+        """The changes that were received after the entries."""
+
+    def copy(self) -> Steps[Entries]:
+        """Return all entries as they were at one moment."""
+        for attempt in range(MAX_TRIES):
+            entries = yield from self._read(attempt, follows=False)
+            if entries is not None:
+                return entries
+        raise MissedError(f"{self._name!r} changes faster than it can be read: try again later")
+
+    def watch(self) -> Steps[NoReturn]:
+        """Yield each entry, and then each change. After missing some, yield the differences."""
+        known, attempts = Entries(), count()
+        while True:
+            entries = yield from self._read(next(attempts) % MAX_TRIES, follows=True)
+            if entries is None:
+                yield RETRY_DELAY
+                continue
+            for updates in _differences(known, entries):
+                if updates is None:
+                    yield from self._follow()
+                else:
+                    yield updates
+            known, attempts = entries, count()
+            changes: list[RawChange] | None = self._backlog
+            self._backlog = []
+            while changes is not None:
+                for batch in batches(it for change in changes for it in applied(change, known)):
+                    yield 0.0 if batch is None else batch
+                changes = yield Watched(self._name, self._kind, self._number)
+                self._number = changes[-1].number if changes else self._number
+
+    def _read(self, attempt: int, *, follows: bool) -> Steps[Entries | None]:
+        """Read from a view on the node. If `follows`, also collect the changes after it."""
+        if attempt >= MAX_TRIES // 2:  # the node has no room for all views
+            return (yield from self._read_live())
+        entries, page = Entries(), Page(0, 0, [])
+        while True:
+            is_first = not page.start
+            answer = yield Objects.view.call(self._name, self._kind, page.number, page.start)
+            if answer is UNSUPPORTED:
+                return (yield from self._read_live())
+            if answer is None:
+                return None
+            page = answer
+            if is_first:
+                self._number, self._backlog = page.number, []
+            entries.update(page.entries)
+            if not page.start:
+                return entries
+            yield 0.0
+            if follows:
+                yield from self._follow()
+
+    def _read_live(self) -> Steps[Entries | None]:
+        """Read pages of the changing object, and apply what has changed since the first one."""
+        page: Page | None = yield Objects.page.call(self._name, self._kind, None, 0)
+        pages: list[Page] = []
+        self._number, self._backlog = 0 if page is None else page.number, []
+        while page is not None:
+            pages.append(page)
+            while self._number < page.number and (changes := (yield from self._follow())) != []:
+                if changes is None:
+                    return None
+            if not page.start:
+                return (yield from self._merge(pages))
+            page = yield Objects.page.call(self._name, self._kind, page.start, self._number)
+        return None
+
+    def _merge(self, pages: list[Page]) -> Steps[Entries]:
+        entries = Entries()
+        while pages:
+            entries.update(reversed(pages.pop().entries))
+            yield 0.0
+        changes, self._backlog = self._backlog, []
+        for batch in batches(it for change in changes for it in applied(change, entries)):
+            if batch is None:
+                yield 0.0
+        return entries
+
+    def _follow(self) -> Steps[list[RawChange] | None]:
+        """Add the next changes to the backlog before the node drops them. None if it has."""
+        if len(self._backlog) >= MAX_BACKLOG:
+            yield 0.0
+            return None
+        changes: list[RawChange] | None
+        changes = yield Objects.since.call(self._name, self._kind, self._number)
+        if changes:
+            self._backlog += changes
+            self._number = changes[-1].number
+        return changes
+
+
+def batches(items: Iterable[T]) -> Iterator[list[T] | None]:
+    """Yield the items in lists of at most `BATCH`. None follows each full one: pause there."""
+    rest = iter(items)
+    while batch := [*islice(rest, BATCH)]:
+        yield batch
+        if len(batch) == BATCH:
+            yield None
+
+
+def applied(change: RawChange, entries: Entries) -> Iterable[Update]:
+    """Apply a change, and return each key that it concerns with its new value."""
+    if change.key is None:
+        keys = [*entries]
+        entries.clear()
+        return ((key, None) for key in keys)
+    if change.value is None:
+        entries.pop(change.key, None)
+    else:
+        entries[change.key] = change.value
+    return [(change.key, change.value)]
+
+
+def _differences(old: Entries, new: Entries) -> Iterator[list[Update] | None]:
+    """Yield the updates that turn `old` into `new`, with pauses as `batches` has them."""
+    for keys in batches(old):
+        yield None if keys is None else [(key, None) for key in keys if key not in new]
+    for keys in batches(new):
+        yield None if keys is None else [(it, new[it]) for it in keys if old.get(it) != new[it]]

@@ -1,0 +1,40 @@
+"""Random commands of every kind, over so few names and leases that they often meet."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Iterator
+from typing import Any
+
+NAMES = {"a": "dict", "b": "dict", "jobs": "queue", "mail": "queue"}
+LOCKS = ["x", "y"]
+LEASES = range(1, 6)
+
+
+def random_calls(objects: Any, rng: random.Random) -> Iterator[Any]:
+    """Yield calls for this machine without end. Apply each before you take the next."""
+    calls = type(objects)
+    while True:
+        lease, number = rng.choice(LEASES), rng.randrange(1, 5)
+        name, queue = rng.choice("ab"), rng.choice(["jobs", "mail"])
+        key, value = b"%d" % rng.randrange(6), b"%d" % rng.randrange(2)
+        earlier = rng.sample(LEASES, rng.randrange(3))
+        if lease not in objects.leases and rng.random() < 0.7:
+            yield calls.open_lease.call(lease, rng.choice([1000, 3000]))
+        yield rng.choice(
+            [
+                calls.put.call(name, "dict", key, value),
+                calls.remove.call(name, "dict", key),
+                calls.delete.call(*rng.choice([*NAMES.items(), *[("c", "dict")] * 6])),
+                *[calls.put_under.call(name, "dict", key, value, lease, earlier)] * 4,
+                *[calls.append.call(queue, "queue", value)] * 2,
+                calls.pop_first.call(queue, "queue"),
+                *[calls.take.call(queue, "queue", lease, number)] * 2,
+                calls.finish.call(lease, number),
+                *[calls.claim.call(rng.choice(LOCKS), lease, number, "")] * 3,
+                calls.release.call(lease, number),
+                calls.renew.call(lease, number, rng.sample(range(1, 5), 2)),
+                calls.end_lease.call(lease),
+                *[calls.tick.call(objects.now, rng.choice([100, 2000]))] * 2,
+            ]
+        )
