@@ -464,8 +464,8 @@ class LogStore:
                     self._index.put(slot, at + RECORD_HEADER_BYTES, length)
                 case PromiseRecord():
                     self._promise = data
-                case ChosenRecord(below):
-                    self._marked_below = max(self._marked_below, below)
+                case _:
+                    self._marked_below = max(self._marked_below, record.below)
             at += len(data)
 
     def _head(self) -> bytes:
