@@ -7,11 +7,13 @@ from pathlib import Path
 import pytest
 
 from paxos import durable
+from paxos.codec import MalformedError
 from paxos.durable.errors import NoHandleError
 from paxos.durable.write_ahead_log import WriteAheadLog, inspect
 from paxos.engine.rollback_detection import ACCUSATION, PeerDisks, encode_position
 from paxos.engine.rpc import Piece
 from paxos.log.events import Append
+from paxos.log.reads import Lease
 from paxos.runtime._driver import disk_thread
 from paxos.runtime._driver.disk_thread import DiskThread
 from paxos.runtime._net.log_protocol import LogPeerGreeting
@@ -180,3 +182,38 @@ async def test_an_accused_node_closes_its_links_now_and_after_a_restart(log_of_t
         assert server.world.peers.count == 0
     async with log_of_three.serve("A") as server:
         assert server.world.peers.count == 0
+
+
+@in_event_loop
+async def test_each_start_draws_a_new_run_number(log_of_three):
+    runs = set()
+    for _ in range(2):
+        async with log_of_three.serve("A") as server:
+            runs.add(server._peer_disks._position.run)
+    assert len(runs) == 2
+
+
+@in_event_loop
+async def test_a_peer_that_restarts_from_a_stale_copy_is_accused_on_connecting(log_of_three):
+    async with log_of_three.serve("A") as a:
+        peer = LogPeerGreeting("", "B", "of B", "", "A", a._common, 1)
+        a._compare_disks(peer, Piece(0, 0, encode_position(1, 1, 100)))
+        async with log_of_three.serve("B") as b:
+            b._peer_disks.check("A", "of A", encode_position(1, 0, a._store.synced))
+            await until(lambda: b._service.is_outdated)
+            assert b._store.synced == b._store.began, "it was heard before it was checked"
+
+
+@in_event_loop
+async def test_a_peer_with_another_incarnation_is_refused_in_the_handshake(log_of_three):
+    async with log_of_three.serving("AB") as servers:
+        a = servers["A"]
+        await until(lambda: "B" in dict(a.node.log.slots.blank.incarnations))
+        with pytest.raises(MalformedError, match="lost its disk"):
+            a._admit(LogPeerGreeting("shop", "B", "wiped", "127.0.0.1:1", "A", a._common, 1))
+
+
+@in_event_loop
+async def test_a_node_uses_the_lease_terms_of_its_cluster_file(log_of_three):
+    async with log_of_three.with_cluster(lease=Lease(0.2, 0.01)).serve("A") as server:
+        assert server.node.leases.terms == Lease(0.2, 0.01)
