@@ -14,13 +14,13 @@ PIP := $(BIN)/python -m pip --disable-pip-version-check -qq
 RUNTIME := $(VENV)/.installed-runtime
 DEV := $(VENV)/.installed-dev
 
-# The algorithm and its memory, from the one list in pyproject.toml. Tests run each line and branch of these
+# The algorithm and its storage, from the one list in pyproject.toml. Tests run each line and branch of these
 # files, and mutants are made of them.
 ALGORITHM = $(shell $(BIN)/python -c 'import tomllib; \
     print(*tomllib.load(open("pyproject.toml", "rb"))["tool"]["mutmut"]["only_mutate"], sep=",")')
 
 # Each group of tests is one process beside the others. Those of services mostly wait, so there are two.
-ALGORITHM_TESTS := tests/core tests/durable tests/log
+ALGORITHM_TESTS := tests/core tests/durable tests/log tests/store tests/write_ahead_log
 LOG_SERVICE_TESTS := $(wildcard tests/runtime/test_log*.py) tests/objects
 SERVICE_TESTS := $(filter-out $(LOG_SERVICE_TESTS),$(wildcard tests/runtime/test_*.py))
 ALL_TESTS = $(patsubst %/,%,$(sort $(dir $(wildcard tests/*/test_*.py))))
@@ -88,7 +88,7 @@ test-long: $(DEV) ## the slower checks and tests: pyright, coverage, larger expl
 long:
 	@$(BIN)/python -m pytest -q -n logical -m long
 
-coverage: ## whether the quick tests run each line and branch of the algorithm and its memory
+coverage: ## whether the quick tests run each line and branch of the algorithm and its storage
 	@$(BIN)/python -m pytest -q -m 'not long' --cov --cov-report= $(ALGORITHM_TESTS)
 	@$(BIN)/coverage report --fail-under=100 --include='$(ALGORITHM)'
 
