@@ -192,15 +192,22 @@ class PendingRequests:
         except MachineError as error:
             self._out.notes.append(Note(f"has a mistake in a query: {error}", error))
             return Declined(query.number, str(error)[:1000])
+        finally:
+            if self.replica.mistakes:
+                self._log_mistakes()
 
-    def _apply(self, slot: int, entry: Entry[bytes]) -> None:
-        outcomes = self.replica.apply(slot, entry)
+    def _log_mistakes(self) -> None:
         while self.replica.mistakes:
             error = self.replica.mistakes.popleft()
             if isinstance(error, SlowCommandError):
-                self._out.notes.append(Note(f"was held up by a command: {error}", error))
+                self._out.notes.append(Note(f"was held up by a command or query: {error}", error))
             else:
                 self._out.notes.append(Note(f"has a mistake in a command: {error}", error))
+
+    def _apply(self, slot: int, entry: Entry[bytes]) -> None:
+        outcomes = self.replica.apply(slot, entry)
+        if self.replica.mistakes:
+            self._log_mistakes()
         waiting, replies = self._commands, self._out.replies
         if waiting and isinstance(entry, Commands):
             for request, outcome in zip(entry.commands, outcomes, strict=True):

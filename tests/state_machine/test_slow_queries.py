@@ -1,0 +1,23 @@
+"""A query that blocks the event loop is named in the log."""
+
+from paxos.engine.events import Outbox
+from paxos.engine.long_poll import Query
+from paxos.engine.requests import PendingRequests
+from paxos.state_machine import TypedStateMachine, query
+from paxos.state_machine.replica import Replica
+
+
+def test_a_slow_query_is_logged_although_no_command_follows():
+    times, out = [0.0], Outbox()
+
+    class Reports(TypedStateMachine):
+        @query
+        def summarize(self) -> int:
+            times.append(2.0)
+            return 0
+
+    requests = PendingRequests(Replica(Reports, clock=lambda: times[-1]), out)
+    requests.answer(Query("client", 1, Reports.summarize.call().payload))
+    (note,) = out.notes
+    assert "summarize took 2.0 s" in note.text
+    assert note.error is not None, "it is logged as a warning"
