@@ -6,6 +6,7 @@ from pathlib import Path
 
 from cli.test_cli import Capture, serving, told, told_error
 from cli.test_members import log_of
+from paxos import __version__
 from paxos.objects import connect
 from paxos.objects.machine import Objects
 from runtime.event_loop import in_event_loop
@@ -26,7 +27,9 @@ async def test_a_version_is_activated_if_the_code_of_all_nodes_knows_it(
             capsys.readouterr()
         status = told(capsys)["nodes"]["A"]
         assert (status["version"], status["active_version"]) == (1, 1)
-        assert (status["objects"], status["active_objects"]) == (Objects.version, 0)
+        assert (status["objects"], status["active_objects"]) == (Objects.version,) * 2
+        assert status["library_version"] == __version__
+        assert len(bytes.fromhex(status["cluster_id"])) == 8
 
 
 @in_event_loop

@@ -8,7 +8,7 @@ from objects.test_cluster import joined
 from paxos.objects import ObjectCluster, with_objects
 from paxos.objects.client import OlderNodeError
 from paxos.objects.machine import Objects
-from paxos.runtime import RefusedError
+from paxos.runtime import RefusedError, log_server
 from runtime.event_loop import in_event_loop, until
 from runtime.log_loopback import Ledger, LogLoopback
 
@@ -18,7 +18,10 @@ def version_in(cluster: ObjectCluster) -> int:
 
 
 @in_event_loop
-async def test_a_log_takes_up_new_objects_once_all_its_nodes_know_them(three: LogLoopback) -> None:
+async def test_a_log_takes_up_new_objects_once_all_its_nodes_know_them(
+    three: LogLoopback, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(log_server, "new_origin", lambda *_: None)  # as an earlier release
     async with joined(three, "AB", timeout=60) as (a, _):
         await a.counter("hits").add()
         a.timeout = 0.5

@@ -246,6 +246,13 @@ class Caller:
         for operation in [*self._operations.values(), *waiting]:
             self._declined(operation, reason, Problem.OTHER_CLUSTER)
 
+    def turned_away(self, reason: str, now: float) -> None:
+        """Try another node: this one has ignored all calls on the connection."""
+        for operation in self._operations.values():
+            operation.is_out = False
+            operation.refused(reason)
+        self._redirected("", "", now)
+
     def lost(self, now: float, reason: str = "") -> None:
         """Note that the connection has ended or failed, and the reason, if it is known."""
         if self._hangs_up:

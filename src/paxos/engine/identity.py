@@ -33,8 +33,10 @@ KNOWS_ORIGINS: Final = Offer(0, 0, b"")
 IDENTIFY: Final = b"\0identify"
 """The prefix of the query for a `NodeInfo`. The cluster ID that the client expects follows."""
 
-LOST_DISK: Final = "{} has lost its disk, or runs twice: replace it"
-"""Why a node refuses a peer with an unknown incarnation. Peers match this text: never change it."""
+
+def lost_disk(node_id: str) -> str:
+    """Return why a peer with another incarnation is refused. Peers match this: never change it."""
+    return f"{node_id} has lost its disk, or runs twice: replace it"
 
 
 class NodeInfo(Struct, frozen=True):
@@ -76,8 +78,8 @@ def why_not_grow(in_file: Collection[str]) -> str:
         return ""
     return (
         f"the cluster file of {own} names no other node, so {own} would bootstrap a second cluster "
-        f"if it lost its data directory. Add the new nodes to that file, with joins = true, and "
-        f"restart {own} first"
+        f"if it lost its data directory. Add the new nodes to that file, with joins = true. If "
+        f"{own} gets its Cluster in another way, restart it with the new nodes first"
     )
 
 
@@ -89,16 +91,17 @@ class Disputes:
 
     def __init__(self, own: str) -> None:
         self._own = own
-        self._until: dict[str, float] = {}
+        self.until: dict[str, float] = {}
+        """The peers that have refused this node, and until when that counts."""
 
     def refused(self, peer: str, reason: str, until: float) -> None:
         """Note that a peer refuses this node. That counts until this instant."""
-        if reason.endswith(LOST_DISK.format(self._own)):
-            self._until[peer] = until
+        if reason.endswith(lost_disk(self._own)):
+            self.until[peer] = until
 
     def reason(self, is_member: Callable[[str], bool], now: float) -> str:
         """Return why this node must not serve clients, or an empty string."""
-        for peer, until in self._until.items():
+        for peer, until in self.until.items():
             if now < until and is_member(peer):
                 return (
                     f"{peer} knows another data directory of {self._own}, so this is a second "

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncGenerator, Awaitable, Callable
+from collections.abc import AsyncGenerator
 from dataclasses import replace
-from functools import cached_property, partial
+from functools import cached_property
 from typing import Any, Final, TypeVar, cast
 
 from msgspec.msgpack import encode
@@ -76,7 +76,17 @@ class Calling:
         if timeout is None:
             await self._patience()
         timeout = DEFAULT_TIMEOUT if timeout is None else timeout
-        return await self._with_machine(partial(self.client.call, call, timeout=timeout), timeout)
+        try:
+            return await self.client.call(call, timeout=timeout)
+        except UnknownCommandError as unknown:  # the machine may be new in a cluster of objects
+            if (await self.client.node_info(timeout=timeout)).machine != Nothing.machine_name:
+                raise
+            try:
+                await self.client.activate_version(1, timeout=timeout)
+            except RefusedError as refused:
+                unknown.add_note(f"The state machine cannot be activated yet: {refused}")
+                raise unknown from None
+        return await self.client.call(call, timeout=timeout)
 
     async def ask(self, call: Call[R], *, stale: bool = False, timeout: float | None = None) -> R:
         """Return your own state machine's answer to a query. See `LogClient.ask`.
@@ -87,22 +97,7 @@ class Calling:
         if timeout is None and not stale:
             await self._patience()
         timeout = DEFAULT_TIMEOUT if timeout is None else timeout
-        ask = partial(self.client.ask, call, stale=stale, timeout=timeout)
-        return await (ask() if stale else self._with_machine(ask, timeout))
-
-    async def _with_machine(self, attempt: Callable[[], Awaitable[R]], timeout: float) -> R:
-        """Make a call of your machine. If it was just added to the cluster, activate it first."""
-        try:
-            return await attempt()
-        except UnknownCommandError as unknown:
-            if (await self.client.node_info(timeout=timeout)).machine != Nothing.machine_name:
-                raise
-            try:
-                await self.client.activate_version(1, timeout=timeout)
-            except RefusedError as refused:
-                unknown.add_note(f"The state machine cannot be activated yet: {refused}")
-                raise unknown from None
-        return await attempt()
+        return await self.client.ask(call, stale=stale, timeout=timeout)
 
     def watch(self, call: Call[R]) -> AsyncGenerator[R]:
         """Yield your own state machine's answer to a query, and again whenever it has changed.

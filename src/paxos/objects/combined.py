@@ -96,7 +96,7 @@ class Combined(StateMachine):
 
     def query(self, query: bytes) -> bytes:
         """Have the machine that knows this query answer it."""
-        return self.objects.query(query[1:]) if query[:1] == MARK else self._active.query(query)
+        return self.objects.query(query[1:]) if query[:1] == MARK else self.own.query(query)
 
     def snapshot(self) -> Iterator[bytes]:
         """Yield the chunks of your machine, and then those of the objects, if there may be any."""

@@ -18,7 +18,7 @@ import socket
 import ssl
 from codecs import BOM_UTF8
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from types import NoneType
 from typing import Annotated, Any, Literal, cast, get_args, get_type_hints
@@ -188,6 +188,9 @@ class Cluster:
     http: HTTP | None = None
     """In a log: where nodes answer HTTP, if they do."""
 
+    source: Path | None = field(default=None, compare=False, repr=False)
+    """The file from which `read_cluster_file` has read this."""
+
     def __post_init__(self) -> None:
         for places in (self.addresses, self.binds):
             for node_id, place in places.items():
@@ -356,7 +359,8 @@ def read_cluster_file(path: Path | str) -> Cluster:
     if len(data) > MAX_FILE_BYTES:
         raise MisuseError(f"{path} is larger than {MAX_FILE_BYTES} bytes: is it a cluster.toml?")
     try:
-        return _parse(data.removeprefix(BOM_UTF8), Path(path).parent)
+        cluster = _parse(data.removeprefix(BOM_UTF8), Path(path).parent)
+        return replace(cluster, source=Path(path).absolute())
     except MisuseError as error:
         raise MisuseError(f"{path}: {error}") from error
 

@@ -435,6 +435,9 @@ class LogClient:
                 f"{self._cluster.name}, without the earlier data and locks. Restore the data "
                 "directories or a backup, or restart this client to use the new cluster"
             )
+        elif connection.may_identify and self.cluster_id and not info.cluster_id:
+            reason = f"{caller.target} does not know its cluster ID yet"
+            caller.turned_away(reason, asyncio.get_running_loop().time())
 
     def lost(self, connection: NodeConnection | None, reason: str = "") -> None:
         """Handle a connection that has ended or failed."""

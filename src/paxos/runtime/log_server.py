@@ -12,15 +12,17 @@ from __future__ import annotations
 
 import asyncio
 import secrets
+import time
 from collections.abc import AsyncGenerator, Callable, Iterable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from time import perf_counter
+from typing import cast
 
 import msgspec
 from msgspec.structs import astuple, replace
 
-from paxos import durable
+from paxos import __version__, durable
 from paxos._compat import compatible
 from paxos.codec.decision import MalformedError
 from paxos.codec.log import decode_envelope, encode_unchecked
@@ -34,7 +36,17 @@ from paxos.engine.events import (
     RefusedByNode,
     ServiceInput,
 )
-from paxos.engine.log_service import LogService
+from paxos.engine.identity import (
+    IDENTIFY,
+    KNOWS_ORIGINS,
+    Disputes,
+    NodeInfo,
+    cluster_id_of,
+    lost_disk,
+    new_origin,
+    why_not_grow,
+)
+from paxos.engine.log_service import REFUSAL_LASTS, LogService
 from paxos.engine.rollback_detection import is_report
 from paxos.engine.rpc import LogStatus
 from paxos.engine.stats import NODE_FIGURES, Stats
@@ -44,7 +56,7 @@ from paxos.log.log_node import LogMachine, LogNode
 from paxos.log.slots import LogState
 from paxos.messages import Identity
 from paxos.runtime import protocol
-from paxos.runtime._bootstrap.first_start import found_log, founder_in
+from paxos.runtime._bootstrap.first_start import found_log, founder_in, machine_of_peers
 from paxos.runtime._data_dir.recover import Recovered, recover
 from paxos.runtime._driver.disk_thread import DiskThread
 from paxos.runtime._driver.loop import AsyncioWorld, StoppedError, running
@@ -53,10 +65,10 @@ from paxos.runtime._net import log_protocol as wire
 from paxos.runtime._net.hooks import PeerGreeting, ServerHooks
 from paxos.runtime._net.inbound import Connection, require_own
 from paxos.runtime._net.outbound import JITTER
-from paxos.runtime.cluster_file import Address, Cluster
+from paxos.runtime.cluster_file import Address, Cluster, read_cluster_file
 from paxos.runtime.tls import TLS, first_end
 from paxos.state_machine.application import StateMachine
-from paxos.state_machine.replica import Make, Replica
+from paxos.state_machine.replica import Make, Replica, WithObjects, adapted
 from paxos.state_machine.sessions import DEFAULT_LIMITS, Outcome, SessionLimits, Verdict
 from paxos.store.jobs import CloseStore, KeepNote
 
@@ -78,6 +90,7 @@ async def serve_log(
     jitter: Callable[[], float] = JITTER,
     disk: durable.Disk | None = None,
     worker: type[DiskThread] = DiskThread,
+    clock: Callable[[], float] = time.time,
 ) -> AsyncGenerator[LogServer]:
     """Run the node with this folder, as long as the block lasts.
 
@@ -87,7 +100,8 @@ async def serve_log(
 
     `make` makes the state machine in its initial state, and may be a class. `jitter` draws random
     numbers from 0 to 1, for pauses and for the numbers of this run's reads. `disk` holds the
-    folder, if it is not on this computer's disk. `worker` does all work that blocks.
+    folder, if it is not on this computer's disk. `worker` does all work that blocks. `clock`
+    returns the Unix time, from which a new cluster derives its first fencing token.
 
     Before the block, it raises the errors of `open_log_store`; `MisuseError` if the folder belongs
     to another cluster or machine; `AddressTakenError` if its port is taken; and a `FaultError` if
@@ -109,13 +123,15 @@ async def serve_log(
     async with answering(cluster, name) as health:
         if node_id is not None:
             await found_log(cluster, node_id, data_dir, make, tls=tls, disk=disk, worker=worker)
+        if name in cluster.joining and isinstance(cast("object", make), WithObjects):
+            make = adapted(make, await machine_of_peers(cluster, name, tls))
         found = await worker.run_blocking(
             lambda: _with_new_run(recover(data_dir, cluster, make, sessions, disk)),
             lambda late: late.archive.close(),
         )
         works = worker(found.archive.close, data_dir)
         async with running(
-            works, lambda tasks: LogServer(cluster, found, works, tasks, tls, jitter)
+            works, lambda tasks: LogServer(cluster, found, works, tasks, tls, jitter, clock)
         ) as server:
             health.serves(server, data_dir)
             yield server
@@ -133,6 +149,7 @@ class LogServer:
         tasks: asyncio.TaskGroup,
         tls: TLS | None,
         jitter: Callable[[], float],
+        clock: Callable[[], float] = time.time,
     ) -> None:
         """Put the parts together."""
         self.cluster = cluster
@@ -157,7 +174,9 @@ class LogServer:
             snapshot_entries=cluster.snapshot_entries,
             draw=jitter(),
             disks=found.peer_disks,
+            origin=new_origin(owner.incarnation, clock()),
         )
+        self._disputes = Disputes(owner.node_id)
         self._common = wire.SharedSettings.of(
             self._store.machine, self._store.window, replica.limits
         )
@@ -207,6 +226,11 @@ class LogServer:
         return self._service.replica
 
     @property
+    def cluster_id(self) -> str:
+        """The ID of the cluster, or an empty string until this node has applied a command."""
+        return cluster_id_of(self.replica, self.cluster.name)
+
+    @property
     def leads(self) -> bool:
         """Whether this node leads, as far as it knows.
 
@@ -242,7 +266,7 @@ class LogServer:
         return (
             "it has stopped"
             if self.world.is_closed
-            else self._service.not_ready_reason(self.world.now())
+            else self._service.not_ready_reason(self.world.now()) or self._dispute()
         )
 
     @property
@@ -288,7 +312,7 @@ class LogServer:
                 own.cluster, own.node_id, own.incarnation, str(address), node_id, self._common,
                 self.replica.machine.version,
             )
-        )  # fmt: skip
+        ) + wire.encode_part(KNOWS_ORIGINS)  # fmt: skip
 
     def _disk_report(self, node_id: str) -> bytes:
         return b"".join(map(wire.encode_part, self._peer_disks.report(node_id, self._store.synced)))
@@ -302,7 +326,7 @@ class LogServer:
             raise MalformedError(f"this is {own}, not {peer.recipient}")
         known = dict(self.node.log.slots.blank.incarnations).get(node_id)
         if known not in (None, peer.incarnation):
-            raise MalformedError(f"{node_id} has lost its disk, or runs twice: replace it")
+            raise MalformedError(lost_disk(node_id))
         differs = peer.common.differs_from(self._common)
         if differs:
             raise MalformedError(
@@ -348,6 +372,8 @@ class LogServer:
             self._note_timer = loop.call_at(self._peer_disks.next_note, self._save_note_when_due)
 
     def _refused(self, node_id: str, reason: str) -> None:
+        if self.identity.node_id not in self.cluster.joining:  # a lagging peer refuses a newcomer
+            self._disputes.refused(node_id, reason, self.world.now() + REFUSAL_LASTS)
         self.world.feed(RefusedByNode(node_id, reason))
         if self._service.is_outdated:
             self.world.peers.fall_silent()
@@ -357,13 +383,45 @@ class LogServer:
         if isinstance(call, calls.Ask) and call.query == NODE_FIGURES.payload:
             outcome = Outcome(None, 0, Verdict.ANSWERED, msgspec.msgpack.encode(self._figures()))
             client.reply(calls.Answered(call.number, outcome))
+        elif isinstance(call, calls.Ask) and call.query.startswith(IDENTIFY):
+            self._identify(client, call)
         elif isinstance(call, calls.Ask) and call.stale:
             # Answer at once, to notice at once if the client does not read.
             self.world.feed(Called(client, call))
-        elif isinstance(call, calls.AskForMembers) and (flaw := _flaw_in_addresses(call)):
+        elif isinstance(call, calls.AskForMembers) and (flaw := self._flaw_in(call)):
             client.reply(calls.Declined(call.number, flaw))
+        elif isinstance(call, calls.Submit | calls.Ask) and (dispute := self._dispute()):
+            elsewhere = calls.NotLeader(call.number, "", "")
+            client.reply(calls.Declined(call.number, dispute) if self.leads else elsewhere)
         else:
             self.world.feed_soon(Called(client, call), is_alone=client.has_sent_one)
+
+    def _identify(self, client: Connection, call: calls.Ask) -> None:
+        """Describe this node. Raises `MalformedError` if the client expects another cluster."""
+        info = NodeInfo(self.cluster_id, __version__, self._store.machine)
+        outcome = Outcome(None, 0, Verdict.ANSWERED, msgspec.msgpack.encode(info))
+        client.reply(calls.Answered(call.number, outcome))
+        if call.query.removeprefix(IDENTIFY) not in {b"", info.cluster_id.encode()}:
+            own = info.cluster_id or "not known yet"
+            raise MalformedError(f"cluster ID mismatch: the ID of this node is {own}")
+
+    def _dispute(self) -> str:
+        disputes = self._disputes
+        return disputes.reason(self._is_admitted, self.world.now()) if disputes.until else ""
+
+    def _is_admitted(self, node_id: str) -> bool:
+        """Whether this is a member, and has connected with the disk that this node expects."""
+        return node_id in self.node.log.voters and self._service.is_connected(node_id)
+
+    def _flaw_in(self, call: calls.AskForMembers) -> str:
+        """Return why this change of the members is refused, or an empty string."""
+        flaw, file = _flaw_in_addresses(call), self.cluster
+        if flaw or not self.leads or len(call.members) <= len(self.node.log.voters):
+            return flaw
+        if file.source is not None and file.source.is_file():  # the next start reads it again
+            with suppress(MisuseError):
+                file = read_cluster_file(file.source)
+        return why_not_grow([*file.addresses])
 
     def _figures(self) -> dict[str, float]:
         """Answer `NODE_FIGURES`."""

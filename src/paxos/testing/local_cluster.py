@@ -183,6 +183,7 @@ class AsyncLocalCluster(ObjectCluster):
             machine=self._machine,
             rng=rng,
             jitter=rng.random,
+            clock=self._network.loop.time,
             disk=self._disks[node],
             worker=VirtualDiskThread,
         )
