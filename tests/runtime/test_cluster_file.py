@@ -474,3 +474,10 @@ def test_a_log_has_at_most_64_members(path: Path) -> None:
     assert len(read(path, head + "".join(nodes[:64])).addresses) == 64
     with pytest.raises(MisuseError, match="at most 64 members"):
         read(path, head + "".join(nodes))
+
+
+@pytest.mark.parametrize("line", ['mode =\xa0"log"', 'mode = "log"\rx = 1', "```toml"])
+def test_a_syntax_error_shows_its_line_with_invisible_characters(path: Path, line: str) -> None:
+    with pytest.raises(MisuseError) as raised:
+        read(path, f"# first\n{line}{SMALLEST}")
+    assert str(raised.value).endswith(f": {line!r}")

@@ -414,7 +414,11 @@ def _parse(data: bytes, folder: Path) -> Cluster:
     except msgspec.ValidationError as error:
         raise MisuseError(_explained(error, _File)) from error
     except (msgspec.MsgspecError, ValueError) as error:
-        raise MisuseError(str(error)) from error
+        text = str(error)
+        if found := re.search(r"\(at line ([0-9]+),", text):  # its cause may be invisible
+            line = data.decode().split("\n")[int(found[1]) - 1].removesuffix("\r")
+            text += f": {line[:80]!r}"
+        raise MisuseError(text) from error
 
 
 def _explained(error: Exception, section: type[_Section]) -> str:
