@@ -7,7 +7,7 @@ that use the fixture.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, cast
 
 import pytest
 
@@ -37,8 +37,8 @@ def pytest_pycollect_makeitem(collector: pytest.Collector, name: str, obj: objec
     called with the test, which would not run.
     """
     made_of = type(obj)
-    marks: Any = vars(made_of).get("pytestmark", [])
-    listed: list[object] = marks if type(marks) is list else [marks]  # pytest allows both
+    marks = vars(made_of).get("pytestmark")  # pytest allows one mark, or a list
+    listed = cast("list[object]", marks if isinstance(marks, list) else [marks])
     if name.startswith("test") and "paxos_cluster" in (getattr(m, "name", "") for m in listed):
         raise collector.CollectError(
             f"{name} would not run: write paxos_cluster(machine={made_of.__name__})"
