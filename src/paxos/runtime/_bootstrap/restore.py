@@ -11,16 +11,13 @@ from typing import Final
 
 from paxos._compat import compatible
 from paxos.durable.disk import Directory, real_disk
+from paxos.engine.identity import SLOTS_A_SECOND
 from paxos.errors import MisuseError
 from paxos.runtime._backup.format import File, LogBackup, on_disk, read_backup
 from paxos.runtime._bootstrap.first_start import FOUNDING, forget_unjoined, is_unused, prepare
 from paxos.runtime._bootstrap.from_backup import BACKUP
 from paxos.runtime.cluster_file import Cluster
 from paxos.state_machine.snapshots import CHUNK_BYTES
-
-SLOTS_A_SECOND: Final = 1 << 15
-"""More than a log decides. A restored log begins at the slot of its date, also after a second
-restore from the same backup."""
 
 UNFINISHED_COPY: Final = "backup.new"
 """The copy of the backup in the folder, until it is whole."""
