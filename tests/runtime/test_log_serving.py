@@ -148,6 +148,7 @@ async def test_who_does_not_lead_names_the_leader_and_its_address(
 async def test_what_comes_in_one_turn_goes_into_one_entry(log_of_one: LogLoopback) -> None:
     chosen: list[EntryChosen[bytes]] = []
     async with log_of_one.serving("A") as servers:
+        await until(lambda: servers["A"].cluster_id)  # the first entry is applied
         servers["A"].watch(lambda e: chosen.append(e) if isinstance(e, EntryChosen) else None)
         asked = [
             wire.encode(calls.Submit(number, encode_request(OpenSession(number))))

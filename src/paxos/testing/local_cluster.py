@@ -183,7 +183,7 @@ class AsyncLocalCluster(ObjectCluster):
             machine=self._machine,
             rng=rng,
             jitter=rng.random,
-            clock=self._network.loop.time,
+            clock=lambda: 0.0,  # fencing tokens start at 1
             disk=self._disks[node],
             worker=VirtualDiskThread,
         )
