@@ -106,6 +106,7 @@ async def steps_of_operations(size: int) -> dict[str, list[int]]:
         cluster = await program.enter_async_context(local.connect("program"))
         stock, online = cluster.dict[int, int]("stock"), cluster.dict[int, int]("online")
         seen, jobs = cluster.set[int]("seen"), cluster.queue[int]("jobs")
+        await asyncio.sleep(1)  # until the newest version is active
         for first in range(0, size, BATCH):
             writes = [
                 (stock.set(n, 1), online.set(n, 1, ephemeral=True), seen.add(n), jobs.put(n))

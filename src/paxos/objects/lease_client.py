@@ -15,6 +15,7 @@ import random
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import chain, islice
 from typing import Any, Final
 
 from paxos.heartbeat import NEVER
@@ -28,6 +29,9 @@ RETRY_DELAY: Final = 0.1
 MARGIN: Final = 1.2
 """How much longer the log's lease is. So a cancelled block has a moment to end, and clocks of nodes
 may be a little too fast."""
+
+MAX_PUTS: Final = 500
+"""How many ephemeral keys are being set at a time, for example under a new lease."""
 
 RENEWALS: Final = 3
 """How often a lease is renewed in its length."""
@@ -124,8 +128,14 @@ class Holder:
         """The lease of the question that is under way, or 0. It is about all claims at once."""
 
         self._ask_at = -NEVER
-        self._keys: dict[tuple[str, bytes], Ephemeral] = {}
+        self._keys: dict[str, dict[bytes, Ephemeral]] = {}
         """Ephemeral keys, by object and key."""
+
+        self._unset: dict[Ephemeral, None] = {}
+        """The keys that may have to be set under the present lease."""
+
+        self._puts = 0
+        """How many keys are being set."""
 
     @property
     def is_idle(self) -> bool:
@@ -158,17 +168,24 @@ class Holder:
         self, name: str, key: bytes, put: Callable[[int, list[int]], Call[bool | None]]
     ) -> Ephemeral:
         """Keep this key of an object as long as the program lives."""
-        made = self._keys[name, key] = Ephemeral((name, key), put)
+        made = self._keys.setdefault(name, {})[key] = Ephemeral((name, key), put)
+        self._unset[made] = None
         return made
 
     def forget(self, name: str, key: bytes | None = None) -> list[Ephemeral]:
         """Keep this key no longer, or none of this object. They stay in the log. Return them."""
-        places = [each for each in self._keys if each[0] == name and key in {None, each[1]}]
-        return [self._keys.pop(each) for each in places]
+        keys = self._keys.get(name, {})
+        if key is not None and key not in keys:
+            return []
+        if key is not None and len(keys) > 1:
+            return [keys.pop(key)]
+        return [*self._keys.pop(name, {}).values()]
 
     def remember(self, ephemeral: Ephemeral) -> None:
         """Go on to keep a key after `forget`, unless it was set again meanwhile."""
-        self._keys.setdefault(ephemeral.place, ephemeral)
+        name, key = ephemeral.place
+        self._keys.setdefault(name, {}).setdefault(key, ephemeral)
+        self._unset[ephemeral] = None
 
     def end(self) -> Call[None] | None:
         """End the lease, unless something is held. The program must not use this holder again."""
@@ -201,11 +218,12 @@ class Holder:
         is_asking = self._asked_under == self._lease or now < self._ask_at
         if not is_asking and any(wanted.in_line for wanted in waiting):
             orders.append(self._ask())
-        return orders + [
-            self._put(each)
-            for each in self._keys.values()
-            if each.under != self._lease and now >= each.put_at
-        ]
+        for ephemeral in [*islice(self._unset, MAX_PUTS - self._puts)]:
+            if now >= ephemeral.put_at:
+                del self._unset[ephemeral]
+                if ephemeral.under != self._lease and self._keeps(ephemeral):
+                    orders.append(self._put(ephemeral))
+        return orders
 
     # The lease.
 
@@ -216,6 +234,8 @@ class Holder:
             self._is_opening = False
             if heard_at < now + self._length:
                 self._lease = lease
+                kept = (keys.values() for keys in self._keys.values())
+                self._unset = dict.fromkeys(chain.from_iterable(kept))
                 self._extend(now)
 
         def failed(heard_at: float) -> None:
@@ -341,11 +361,13 @@ class Holder:
 
     def _put(self, ephemeral: Ephemeral) -> Order:
         lease = ephemeral.under = self._lease
+        self._puts += 1
         earlier = [*ephemeral.leases] if ephemeral.is_there else []
         if lease not in ephemeral.leases:
             ephemeral.leases.append(lease)
 
         def answered(is_there: bool | None, _: float) -> None:
+            self._puts -= 1
             if is_there:
                 ephemeral.is_there, ephemeral.leases = True, [lease]
             elif is_there is None and lease == self._lease:
@@ -354,11 +376,19 @@ class Holder:
                 self.drop(ephemeral)
 
         def failed(now: float) -> None:
+            self._puts -= 1
             if ephemeral.under == lease:
+                self._unset[ephemeral] = None
                 ephemeral.under, ephemeral.put_at = 0, now + RETRY_DELAY
 
         return Order(ephemeral.put(lease, earlier), answered, failed, ephemeral)
 
     def drop(self, ephemeral: Ephemeral) -> None:
         """Keep this key no longer, unless it was set again meanwhile."""
-        self._keys = {place: each for place, each in self._keys.items() if each is not ephemeral}
+        self._unset.pop(ephemeral, None)
+        if self._keeps(ephemeral):
+            self.forget(*ephemeral.place)
+
+    def _keeps(self, ephemeral: Ephemeral) -> bool:
+        name, key = ephemeral.place
+        return self._keys.get(name, {}).get(key) is ephemeral
