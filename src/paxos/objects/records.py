@@ -90,7 +90,7 @@ class LockLease(Struct, forbid_unknown_fields=True):
     """The items of queues that it has taken, by the number of the claim."""
 
     objects: Annotated[dict[str, None], Since(2)] = {}
-    """The objects in which it has set keys under version 2. Later ones are in `LeaseStore.owned`."""
+    """The objects in which it has set keys under version 2. See `LeaseStore.owned`."""
 
 
 class Claim(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
