@@ -23,14 +23,18 @@ BATCH = 20
 
 
 @contextmanager
-def counting() -> Iterator[list[int]]:
-    """Count the lines that each step of the event loop runs."""
+def counting(*skipped: Any) -> Iterator[list[int]]:
+    """Count the lines of each step of the event loop, except steps that run these commands."""
     steps, before = [0], sys.gettrace()
+    codes, is_skipped = {command.function.__code__ for command in skipped}, False
 
     def trace(frame: Any, event: str, _: object) -> Any:
+        nonlocal is_skipped
         if event == "call" and frame.f_code is asyncio.Handle._run.__code__:
             steps.append(0)
-        steps[-1] += 1
+            is_skipped = False
+        is_skipped = is_skipped or frame.f_code in codes
+        steps[-1] = 0 if is_skipped else steps[-1] + 1
         return trace
 
     sys.settrace(trace)
@@ -116,7 +120,8 @@ async def steps_of_operations(size: int) -> dict[str, list[int]]:
         runs, found = operations(cluster, size), {}
         runs["a program ends"] = lambda: end_program(program, local.dict[int, int]("online"))
         for name, run in runs.items():
-            with counting() as found[name]:
+            periodic = () if name in {"idle", "a program ends"} else (Objects.tick, Objects.renew)
+            with counting(*periodic) as found[name]:
                 await asyncio.ensure_future(run())
         return found
 
