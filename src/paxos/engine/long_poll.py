@@ -130,7 +130,7 @@ class LongPolls:
         self._resting: dict[Topic, float] = {}
         """When the queries of a topic may run again."""
 
-        self._seen_below = 0
+        self._seen_below: int = 0
         """The slots that `_dirty` reflects."""
 
         self._wake_at = NEVER

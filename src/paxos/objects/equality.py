@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import fields, is_dataclass
 from datetime import UTC, date, datetime, time
@@ -13,7 +12,6 @@ from typing import Any, Final
 from msgspec import Struct, msgpack
 
 _EXACT: Final = Context(prec=MAX_PREC, Emax=MAX_EMAX, Emin=MIN_EMIN)
-_as_set: Final[Callable[[Any], object]] = frozenset
 _SEQUENCES: Final[tuple[type, ...]] = (list, tuple)
 _COLLECTIONS: Final[tuple[type, ...]] = (*_SEQUENCES, set, frozenset)
 
@@ -41,10 +39,7 @@ def is_preserved(given: Any, decoded: Any, *, converts: bool) -> bool:
     if isinstance(given, _SEQUENCES) and isinstance(decoded, _SEQUENCES):
         return _starts_with(given, decoded, converts=converts)
     if isinstance(given, _COLLECTIONS) and isinstance(decoded, _COLLECTIONS):
-        with suppress(TypeError):  # an item without a hash
-            if _as_set(given) == _as_set(decoded):
-                return True
-        return _starts_with(_sorted(given), _sorted(decoded), converts=converts)
+        return _has_items(given, decoded, converts=converts)
     if kind is datetime and isinstance(given, datetime):  # `==` fails in the hour that repeats
         return not given - decoded
     if isinstance(given, int | float | Decimal) and kind in {float, Decimal}:
@@ -55,6 +50,13 @@ def is_preserved(given: Any, decoded: Any, *, converts: bool) -> bool:
 def _starts_with(given: Any, decoded: Any, *, converts: bool) -> bool:
     pairs = zip(given, decoded, strict=False)  # a named tuple may add defaults
     return len(given) <= len(decoded) and all(is_preserved(*p, converts=converts) for p in pairs)
+
+
+def _has_items(given: Any, decoded: Any, *, converts: bool) -> bool:
+    with suppress(TypeError):  # an item without a hash
+        if {*given} == {*decoded}:
+            return True
+    return _starts_with(_sorted(given), _sorted(decoded), converts=converts)
 
 
 def _sorted(items: Any) -> list[Any]:

@@ -51,7 +51,7 @@ class ObjectReader:
 
     def __init__(self, name: str, kind: str) -> None:
         self._name, self._kind = name, kind
-        self._number = 0
+        self._number: int = 0
         """The latest change that was received."""
 
         self._backlog: list[RawChange] = []

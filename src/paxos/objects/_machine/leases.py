@@ -45,19 +45,6 @@ class LeaseStore(ObjectStore):
     ended: Annotated[dict[int, None], Since(BOUNDED)]
     """The leases that have ended, and still own keys."""
 
-    @command
-    def delete(self, name: str, kind: str) -> bool:
-        """Delete an object with all that it holds. Return whether it existed."""
-        stored = self._found(name, kind)
-        if stored is None:
-            return False
-        super().delete(name, kind)
-        if stored.end or line_of(name) in self.locks:
-            self._forget_queue(name)
-        for objects in self.owned.values() if stored.leased else ():
-            objects.pop(name, None)
-        return True
-
     # Queues.
 
     @command
@@ -267,6 +254,13 @@ class LeaseStore(ObjectStore):
             if self.owned[lease]:
                 return
             del self.owned[lease], self.ended[lease]
+
+    def _delete(self, stored: Stored, name: str) -> None:
+        super()._delete(stored, name)
+        if stored.end or line_of(name) in self.locks:
+            self._forget_queue(name)
+        for objects in self.owned.values() if stored.leased else ():
+            objects.pop(name, None)
 
     def _disown(self, stored: Stored, name: str, key: bytes) -> None:
         objects = self.owned.get(stored.leased[key], {})

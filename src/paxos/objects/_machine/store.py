@@ -109,11 +109,10 @@ class ObjectStore(TypedStateMachine):
     @command
     def delete(self, name: str, kind: str) -> bool:
         """Delete an object with all that it holds. Return whether it existed."""
-        if self._found(name, kind) is None:
-            return False
-        self._note(name, None, None)
-        del self.objects[name]
-        return True
+        found = self._found(name, kind)
+        if found is not None:
+            self._delete(found, name)
+        return found is not None
 
     # Counters.
 
@@ -278,6 +277,10 @@ class ObjectStore(TypedStateMachine):
         else:
             stored.entries[key] = value
         stored.changed = self._note(name, key, value)
+
+    def _delete(self, stored: Stored, name: str) -> None:  # noqa: ARG002 - for higher layers
+        self._note(name, None, None)
+        del self.objects[name]
 
     def _disown(self, stored: Stored, name: str, key: bytes) -> None:
         """Make an ephemeral key permanent."""
