@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import OrderedDict, defaultdict
 from contextlib import aclosing
-from dataclasses import dataclass, field, make_dataclass
+from dataclasses import dataclass, field, make_dataclass, replace
 from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum, IntEnum, StrEnum
@@ -22,11 +22,15 @@ from hypothesis import strategies as st
 from msgspec import Struct
 
 from objects.local import on_local_nodes
+from objects.test_cluster import joined
 from paxos import MisuseError
-from paxos.objects import Changed, Dict, Queue, Set
+from paxos.objects import Changed, Dict, Queue, Set, connect
 from paxos.objects.machine import Objects
 from paxos.objects.serializers import Coder
+from paxos.runtime import RefusedError
 from paxos.testing import AsyncLocalCluster, run_in_virtual_time
+from runtime.event_loop import in_event_loop
+from runtime.log_loopback import LogLoopback
 
 
 @dataclass(frozen=True)
@@ -369,3 +373,15 @@ async def test_a_worker_that_skips_items_gets_a_later_one(local: AsyncLocalClust
     await asyncio.sleep(2.5)
     await new.put(NewJob("mail"))
     assert await worker == OldJob("mail")
+
+
+@pytest.mark.parametrize("size", [4000, 260_000])
+@in_event_loop
+async def test_a_value_above_the_nodes_limit_fails_alone(one: LogLoopback, size: int) -> None:
+    raised = replace(one.cluster, value_bytes=256 << 10)
+    async with joined(one, "A"), connect(raised, timeout=60) as client:
+        pages = client.dict[str, bytes]("pages")
+        writes = pages.set("large", bytes(size)), pages.set("small", b"")
+        large, small = await asyncio.gather(*writes, return_exceptions=True)
+    assert isinstance(large, RefusedError)
+    assert small is None

@@ -65,7 +65,7 @@ from paxos.runtime._net import log_protocol as wire
 from paxos.runtime._net.hooks import PeerGreeting, ServerHooks
 from paxos.runtime._net.inbound import Connection, require_own
 from paxos.runtime._net.outbound import JITTER
-from paxos.runtime.cluster_file import Address, Cluster, read_cluster_file
+from paxos.runtime.cluster_file import LARGEST_COMMAND_BYTES, Address, Cluster, read_cluster_file
 from paxos.runtime.tls import TLS, first_end
 from paxos.state_machine.application import StateMachine
 from paxos.state_machine.replica import Make, Replica, WithObjects, adapted
@@ -204,7 +204,8 @@ class LogServer:
             hear=self._hear,
             hear_call=self._hear_call,
             lost=self._lost,
-            call_bytes=max(self.cluster.value_bytes, wire.MEMBERS_BYTES) + wire.CALL_OVERHEAD,
+            # A command above value_bytes is declined. Closing the connection would fail others.
+            call_bytes=max(self.cluster.value_bytes, LARGEST_COMMAND_BYTES) + wire.CALL_OVERHEAD,
             peer_bytes=wire.LARGEST_PEER_FRAME,
             members=self._members,
             told=self._told,
