@@ -11,6 +11,7 @@ from functools import partial
 from itertools import chain, groupby
 from typing import ClassVar, Final
 
+from paxos.engine.long_poll import Topic, Topics
 from paxos.errors import MisuseError
 from paxos.objects.machine import Objects
 from paxos.state_machine._typed.versions import added_as, added_of, parts_of, version_of
@@ -25,7 +26,7 @@ MARK: Final = b"\xc1"
 """The only byte that msgpack never uses."""
 
 
-class Combined(StateMachine):
+class Combined(StateMachine, Topics):
     """A state machine of your own, with objects beside it. `with_objects` makes a subclass of it.
 
     `version` and `active_version` hold a number for each of the two: see `version_of`.
@@ -97,6 +98,14 @@ class Combined(StateMachine):
     def query(self, query: bytes) -> bytes:
         """Have the machine that knows this query answer it."""
         return self.objects.query(query[1:]) if query[:1] == MARK else self.own.query(query)
+
+    def topics_of(self, query: bytes) -> list[Topic] | None:
+        """Return the topics of a query of objects. Any command may change your machine's answer."""
+        return self.objects.topics_of(query[1:]) if query[:1] == MARK else None
+
+    def take_touched(self) -> list[Topic] | None:
+        """Return the topics of objects that have changed since the previous call."""
+        return self.objects.take_touched()
 
     def snapshot(self) -> Iterator[bytes]:
         """Yield the chunks of your machine, and then those of the objects, if there may be any."""

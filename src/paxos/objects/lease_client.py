@@ -218,6 +218,10 @@ class Holder:
         is_asking = self._asked_under == self._lease or now < self._ask_at
         if not is_asking and any(wanted.in_line for wanted in waiting):
             orders.append(self._ask())
+        return orders + self._next_puts(now)
+
+    def _next_puts(self, now: float) -> list[Order]:
+        orders: list[Order] = []
         for ephemeral in [*islice(self._unset, MAX_PUTS - self._puts)]:
             if now >= ephemeral.put_at:
                 del self._unset[ephemeral]

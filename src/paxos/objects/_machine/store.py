@@ -278,7 +278,7 @@ class ObjectStore(TypedStateMachine):
             stored.entries[key] = value
         stored.changed = self._note(name, key, value)
 
-    def _delete(self, stored: Stored, name: str) -> None:  # noqa: ARG002 - for higher layers
+    def _delete(self, stored: Stored, name: str) -> None:
         self._note(name, None, None)
         del self.objects[name]
 
