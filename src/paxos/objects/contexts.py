@@ -10,6 +10,7 @@ from collections.abc import AsyncGenerator, Callable
 from contextlib import (
     AbstractAsyncContextManager,
     AsyncContextDecorator,
+    AsyncExitStack,
     asynccontextmanager,
 )
 from functools import partial, wraps
@@ -61,13 +62,17 @@ class Repeatable(AsyncContextDecorator, AbstractAsyncContextManager[T]):
         """Use this function to make a block."""
         self._make = make
         self.how = how
-        self._entered = Entered[AbstractAsyncContextManager[T]]()
+        self._entered = Entered[AsyncExitStack]()
 
     async def __aenter__(self) -> T:
-        block = self._make()
-        value = await block.__aenter__()
-        self._entered.add(asyncio.current_task(), block)
-        return value
+        block = AsyncExitStack()  # which can be left twice
+        try:
+            value = await block.enter_async_context(self._make())
+            self._entered.add(asyncio.current_task(), block)
+            return value
+        except (KeyboardInterrupt, SystemExit) as interrupt:
+            await self._abort(block, interrupt)
+            raise
 
     async def __aexit__(
         self,
@@ -75,9 +80,18 @@ class Repeatable(AsyncContextDecorator, AbstractAsyncContextManager[T]):
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> bool | None:
-        block = self._entered.innermost(asyncio.current_task())
+        block = None
+        try:
+            block = self._entered.innermost(asyncio.current_task())
+            self._entered.remove(block)
+            return await block.__aexit__(kind, error, traceback)
+        except (KeyboardInterrupt, SystemExit) as interrupt:
+            await self._abort(block or self._entered.innermost(asyncio.current_task()), interrupt)
+            raise
+
+    async def _abort(self, block: AsyncExitStack, interrupt: BaseException) -> None:
         self._entered.remove(block)
-        return await block.__aexit__(kind, error, traceback)
+        await block.__aexit__(type(interrupt), interrupt, interrupt.__traceback__)
 
     if not TYPE_CHECKING:  # which finds these mistakes by itself
 

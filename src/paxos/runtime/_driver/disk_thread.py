@@ -197,10 +197,11 @@ async def run_to_completion(cleanup: Awaitable[object]) -> None:
     task = asyncio.ensure_future(cleanup)
     try:
         await asyncio.shield(task)
-    finally:
+    except asyncio.CancelledError:
         while not task.done():
             with suppress(asyncio.CancelledError):
                 await asyncio.wait([task])
+        raise
 
 
 async def off_the_loop(call: Callable[[], R], discard: Callable[[R], None]) -> R:
