@@ -48,6 +48,73 @@ with join("cluster.toml", "A") as cluster, cluster.lock("invoices"):
         print("tidied up")
 """
 
+HOLDS_A_LOCK_IN_A_TASK = """
+import asyncio
+from paxos.objects import join
+
+async def hold(cluster):
+    async with cluster.lock("invoices"):
+        print("ready", flush=True)
+        try:
+            await asyncio.sleep(60)
+        finally:
+            await cluster.counter("hits").add()
+            print("tidied up")
+
+async def fail():
+    await asyncio.sleep(0.01)
+    raise KeyError
+
+async def main():
+    async with join("cluster.toml", "A") as cluster:
+        try:  # before Python 3.13, this leaves `cancelling()` above 0
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(fail())
+        except* KeyError:
+            pass
+        task = asyncio.create_task(hold(cluster))
+        await asyncio.sleep(600)
+
+asyncio.run(main())
+"""
+
+HOLDS_A_LOCK_IN_A_DAEMON_THREAD = """
+import signal, sys, threading, time
+from paxos.blocking import join
+
+def hold():
+    with cluster.lock("invoices"):
+        print("ready", flush=True)
+        time.sleep(60)
+
+signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+with join("cluster.toml", "A") as cluster:
+    try:
+        threading.Thread(target=hold, daemon=True).start()
+        time.sleep(60)
+    finally:
+        print("tidied up")
+"""
+
+RAISES_THE_SIGNAL_AGAIN = """
+import asyncio, signal
+from paxos.objects import join
+
+async def main():
+    async with join("cluster.toml", "A") as cluster:
+        await cluster.dict[str, int]("alive").set("web", 1, ephemeral=True)
+        stopped = []
+        before = signal.signal(signal.SIGTERM, lambda *_: stopped.append(True))  # as uvicorn does
+        print("ready", flush=True)
+        while not stopped:
+            await asyncio.sleep(0.01)
+        print("tidied up")
+        signal.signal(signal.SIGTERM, before)
+        signal.raise_signal(signal.SIGTERM)
+
+asyncio.run(main())
+"""
+
 HAS_MORE_BLOCKS = """
 import asyncio
 from contextlib import nullcontext
@@ -116,7 +183,11 @@ def stopped(program: str, folder: Path) -> Generator[subprocess.Popen[str]]:
     [
         (HOLDS_A_LOCK, -signal.SIGTERM),
         pytest.param(HOLDS_A_LOCK_IN_A_THREAD, 0, marks=pytest.mark.long),
+        pytest.param(HOLDS_A_LOCK_IN_A_TASK, -signal.SIGTERM, marks=pytest.mark.long),
+        pytest.param(HOLDS_A_LOCK_IN_A_DAEMON_THREAD, 0, marks=pytest.mark.long),
+        pytest.param(RAISES_THE_SIGNAL_AGAIN, -signal.SIGTERM, marks=pytest.mark.long),
     ],
+    ids=["asyncio", "blocking", "background task", "daemon thread", "web server"],
 )
 @in_event_loop
 async def test_a_stopped_program_frees_its_locks(
@@ -127,6 +198,7 @@ async def test_a_stopped_program_frees_its_locks(
         assert process.returncode == code
     async with join(cluster, "A", folder=tmp_path / "shop-A") as again:
         assert await again.contenders("invoices") == []
+        assert await again.dict[str, int]("alive").copy() == {}
 
 
 @pytest.mark.long
@@ -153,7 +225,8 @@ async def test_a_forked_child_ends_at_once(cluster: Cluster) -> None:
     here, there = Pipe()
 
     def work() -> None:
-        there.send("ready")
+        blocked = signal.pthread_sigmask(signal.SIG_BLOCK, [])
+        there.send((signal.getsignal(signal.SIGTERM), blocked))
         there.recv()  # nothing comes
 
     before = signal.signal(signal.SIGTERM, signal.SIG_DFL)
@@ -161,7 +234,7 @@ async def test_a_forked_child_ends_at_once(cluster: Cluster) -> None:
         async with connect(cluster):
             child = get_context("fork").Process(target=work)
             child.start()
-            assert await asyncio.to_thread(here.recv) == "ready"
+            assert await asyncio.to_thread(here.recv) == (signal.SIG_DFL, set())
             child.terminate()
             await asyncio.to_thread(child.join, TOO_LONG)
             ended = child.exitcode
