@@ -4,13 +4,15 @@ Run as `python tools/check_source.py FOLDER ...`; prints `file:line: what is wro
 status 1 if there is any.
 
 - A function is 70 lines at most, its docstring included, and a module 600: both fit in a head.
-- No two modules of `src` have a public class of the same name, except in `paxos.blocking`.
+  `LONG_MODULES` lists the exceptions.
+- No two modules of `src` define a class with an exported name, except in `paxos.blocking`.
 - A comment that silences a tool (`type: ignore`, `pragma: no cover`, `noqa`, ...) is followed by
   its reason, on the same line.
 """
 
 import ast
 import io
+import json
 import re
 import sys
 import tokenize
@@ -19,6 +21,11 @@ from pathlib import Path
 
 LONGEST_FUNCTION = 70
 LONGEST_MODULE = 600
+
+LONG_MODULES: dict[str, str] = {}
+"""The modules that may be longer, each with the reason why it has no seam to split along."""
+
+PUBLIC_API = Path(__file__).parents[1] / "tests/docs/public-api.json"
 
 SILENCER = re.compile(
     r"#\s*(?:type:\s*ignore|pyright:\s*ignore|noqa|pragma:\s*no\s+\w+)"
@@ -58,20 +65,23 @@ def silenced_without_reason(source: str) -> Iterator[tuple[int, str]]:
 def complaints(path: Path) -> Iterator[str]:
     """Yield all complaints about one file, in the order of its lines."""
     source = path.read_text(encoding="utf-8")
-    found = [*long_functions(source), *long_module(source), *silenced_without_reason(source)]
+    found = [*long_functions(source), *silenced_without_reason(source)]
+    if path.as_posix() not in LONG_MODULES:
+        found += long_module(source)
     for line, text in sorted(found):
         yield f"{path}:{line}: {text}"
 
 
 def shared_names(paths: Iterable[Path]) -> Iterator[str]:
-    """Yield a complaint for each public class whose name another module has, too."""
+    """Yield a complaint for each exported class whose name another module has, too."""
+    exported = {name for names in json.loads(PUBLIC_API.read_bytes()).values() for name in names}
     first: dict[str, Path] = {}
     for path in paths:
         source = path.read_text(encoding="utf-8")
         if "blocking" in path.parts:  # it mirrors the classes of `paxos.objects`
             continue
         for node in ast.parse(source).body:
-            if isinstance(node, ast.ClassDef) and node.name[0] != "_":
+            if isinstance(node, ast.ClassDef) and node.name in exported:
                 if node.name in first:
                     yield f"{path}:{node.lineno}: {first[node.name]} has a {node.name}, too"
                 first.setdefault(node.name, path)
