@@ -234,13 +234,13 @@ async def running_node(
     `cancel_holders`, tasks that hold locks outlive the block, and lose them as in an outage.
     """
     machine_of_all = with_objects(machine)
-    async with serve_log(settings, place, machine_of_all, node_id=node, **serving) as server:
-        tls = settings.load_tls(node)  # there may be no certificate of a client here
-        connecting = None if tls is None else tls.connecting
-        async with LogClient(settings, node_id=node, tls=connecting, rng=rng) as client:
-            made = ObjectCluster(settings, client, server, timeout)
-            async with ticking(server), _closing(made, cancel_holders=cancel_holders):
-                yield made
+    async with (
+        serve_log(settings, place, machine_of_all, node_id=node, **serving) as server,
+        server.client(rng=rng) as client,
+    ):
+        made = ObjectCluster(settings, client, server, timeout)
+        async with ticking(server), _closing(made, cancel_holders=cancel_holders):
+            yield made
 
 
 @asynccontextmanager

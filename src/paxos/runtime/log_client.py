@@ -478,11 +478,13 @@ class LogClient:
         if caller.deadline < NEVER:
             self._timer = loop.call_at(caller.deadline, self._perform)
 
+    async def _dial(self, address: Address) -> NodeConnection:
+        make = partial(NodeConnection, self, has_tls=self._tls is not None)
+        return (await connect(make, address, self._tls))[1]
+
     async def _connect(self, target: str) -> None:
         try:
-            address = Address.parse(target)  # a node may have reported it
-            make = partial(NodeConnection, self, has_tls=self._tls is not None)
-            _, connection = await connect(make, address, self._tls)
+            connection = await self._dial(Address.parse(target))  # a node may have reported it
         except (OSError, MisuseError) as error:
             self._is_outside = target not in map(str, self._cluster.addresses.values())
             self.lost(None, reason_of(error) if isinstance(error, OSError) else str(error))

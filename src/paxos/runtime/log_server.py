@@ -16,6 +16,7 @@ import time
 from collections.abc import AsyncGenerator, Callable, Iterable
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
+from random import Random
 from time import perf_counter
 from typing import cast
 
@@ -61,15 +62,18 @@ from paxos.runtime._data_dir.recover import Recovered, recover
 from paxos.runtime._driver.disk_thread import DiskThread
 from paxos.runtime._driver.loop import AsyncioWorld, StoppedError, running
 from paxos.runtime._http.health import answering
+from paxos.runtime._in_process import AppliedCallbacks, InProcessClient
 from paxos.runtime._net import log_protocol as wire
 from paxos.runtime._net.hooks import PeerGreeting, ServerHooks
 from paxos.runtime._net.inbound import Connection, require_own
 from paxos.runtime._net.outbound import JITTER
 from paxos.runtime.cluster_file import LARGEST_COMMAND_BYTES, Address, Cluster, read_cluster_file
+from paxos.runtime.log_client import DEFAULT_TIMEOUT, LogClient
 from paxos.runtime.tls import TLS, first_end
 from paxos.state_machine.application import StateMachine
 from paxos.state_machine.replica import Make, Replica, WithObjects, adapted
 from paxos.state_machine.sessions import DEFAULT_LIMITS, Outcome, SessionLimits, Verdict
+from paxos.state_machine.snapshots import APPLIED_BELOW
 from paxos.store.jobs import CloseStore, KeepNote
 
 
@@ -134,7 +138,9 @@ async def serve_log(
             works, lambda tasks: LogServer(cluster, found, works, tasks, tls, jitter, clock)
         ) as server:
             health.serves(server, data_dir)
-            yield server
+            async with server.client(pinned=True) as reader:
+                server._reader = reader  # pyright: ignore[reportPrivateUsage] - its own factory
+                yield server
 
 
 @compatible
@@ -184,6 +190,8 @@ class LogServer:
         self._note_timer: asyncio.TimerHandle | None = None
         self._known_to_clients = self._members()
         self._removed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._applied = AppliedCallbacks(lambda: self.replica.applied_below)
+        self._reader: LogClient | None = None
         self.world = AsyncioWorld(
             cluster, self.identity, self._service, self._kind(found), disk, tasks, tls, jitter
         )
@@ -210,6 +218,7 @@ class LogServer:
             members=self._members,
             told=self._told,
             finish=self._finish,
+            performed=self._applied.check,
             refused=self._refused,
             give_way=lambda: self.world.feed(GiveWay()),
         )
@@ -282,6 +291,47 @@ class LogServer:
         any, and `StoppedError` if it was stopped.
         """
         return self.world.watch(told)
+
+    def on_applied(self, callback: Callable[[int], object]) -> Callable[[], None]:
+        """Call a function after entries were applied, or a snapshot was installed.
+
+        Args:
+            callback: Gets `replica.applied_below`, at most once per event loop iteration. After a
+                snapshot, `replica.machine` is a new object. An exception in the callback goes to
+                the event loop's exception handler, and the node keeps running.
+
+        Returns:
+            A function that unregisters the callback.
+        """
+        return self._applied.add(callback)
+
+    def client(self, *, pinned: bool = False, rng: Random | None = None) -> LogClient:
+        """Return a client that reaches this node without a socket, for use with `async with`.
+
+        It connects to the leader if that is another node, with this node's certificate.
+
+        Args:
+            pinned: Use only this node.
+            rng: The source of the session ID and of retry delays.
+        """
+        return InProcessClient(self.cluster, self.identity.node_id, self.world, pinned, rng)
+
+    async def read_barrier(self, *, timeout: float = DEFAULT_TIMEOUT) -> None:
+        """Wait until this replica has applied every command acknowledged before the call.
+
+        Reading `replica.machine` afterward is linearizable, on followers too.
+
+        Args:
+            timeout: How many seconds to wait.
+
+        Raises:
+            UnreachableError: No quorum confirmed the read in time.
+            StoppedError: The node has stopped.
+        """
+        self.world.raise_what_ended_it()
+        if self.world.is_closed or self._reader is None:
+            raise StoppedError("the node stopped before it knew")
+        await self._reader.query(APPLIED_BELOW.payload, timeout=timeout)
 
     def status(self) -> LogStatus:
         """Return this node's status. Raises the error that ended it, if any.

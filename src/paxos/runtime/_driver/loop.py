@@ -218,6 +218,10 @@ class AsyncioWorld(World[D], Generic[D, E]):
         self.watchers.add(told)
         return lambda: self.watchers.discard(told)
 
+    def accept(self) -> asyncio.Protocol:
+        """Return this node's side of a new connection."""
+        return Connection(self._connections)
+
     # Inputs.
 
     def feed(self, *inputs: object) -> None:
@@ -271,6 +275,7 @@ class AsyncioWorld(World[D], Generic[D, E]):
         if self._service.may_stop:
             self._may_stop.set()
         self._set_timer()
+        self._kind.performed()
 
     def _set_timer(self) -> None:
         """Make sure that a tick comes at the deadline. An earlier one does no harm."""

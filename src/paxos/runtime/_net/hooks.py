@@ -79,6 +79,9 @@ class ServerHooks(Generic[D, E]):
     work: Callable[[Job], object] = lambda _job: None
     """Does a job of the service, on the disk's thread."""
 
+    performed: Callable[[], object] = lambda: None
+    """Called after each round of effects."""
+
     give_way: Callable[[], object] = lambda: None
     """Lets another node lead, because new clients cannot connect to this one."""
 

@@ -1,0 +1,120 @@
+"""What a node offers to the application in its own process: a client, and change notifications."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from random import Random
+from typing import Any
+
+from paxos.runtime._driver.loop import AsyncioWorld
+from paxos.runtime.cluster_file import Address, Cluster
+from paxos.runtime.log_client import LogClient, NodeConnection
+
+
+class AppliedCallbacks:
+    """Notifies the application when the replica has advanced."""
+
+    def __init__(self, applied_below: Callable[[], int]) -> None:
+        self._applied_below = applied_below
+        self._callbacks: list[Callable[[int], object]] = []
+        self._reported = 0
+        self._is_scheduled = False
+
+    def add(self, callback: Callable[[int], object]) -> Callable[[], None]:
+        """Register a callback, and return the function that unregisters it."""
+        if not self._callbacks:
+            self._reported = self._applied_below()
+        self._callbacks.append(callback)
+        return lambda: self._callbacks.remove(callback) if callback in self._callbacks else None
+
+    def check(self) -> None:
+        """Schedule the callbacks if they are due. They never run in the middle of an effect."""
+        if self._callbacks and not self._is_scheduled and self._applied_below() != self._reported:
+            self._is_scheduled = True
+            asyncio.get_running_loop().call_soon(self._notify)
+
+    def _notify(self) -> None:
+        self._is_scheduled, self._reported = False, self._applied_below()
+        for callback in tuple(self._callbacks):
+            try:
+                callback(self._reported)
+            except Exception as error:  # noqa: BLE001 - the other callbacks must still run
+                context = {"message": "a callback of on_applied failed", "exception": error}
+                asyncio.get_running_loop().call_exception_handler(context)
+
+
+class InProcessClient(LogClient):
+    """A client that talks to its own node through a `Pipe`, and to all others over TCP."""
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        node_id: str,
+        world: AsyncioWorld[Any, Any],
+        pinned: bool,
+        rng: Random | None,
+    ) -> None:
+        tls = None if world.tls is None else world.tls.connecting
+        super().__init__(cluster, node_id=node_id, pinned=pinned, tls=tls, rng=rng)
+        self._own_address = cluster.addresses[node_id]
+        self._world = world
+
+    async def _dial(self, address: Address) -> NodeConnection:
+        if address != self._own_address:
+            return await super()._dial(address)
+        connection = NodeConnection(self, has_tls=True)
+        Pipe.connect(connection, self._world.accept())
+        return connection
+
+
+class Pipe(asyncio.Transport):
+    """One end of a connection without a socket. Data arrives in the next loop iteration."""
+
+    _other: Pipe
+
+    def __init__(self, protocol: asyncio.Protocol) -> None:
+        super().__init__()
+        self._protocol = protocol
+        self._loop = asyncio.get_running_loop()
+        self._unread = bytearray()
+        self._is_paused = self._is_closing = False
+
+    @classmethod
+    def connect(cls, client: asyncio.Protocol, server: asyncio.Protocol) -> None:
+        """Connect two protocols to each other."""
+        near, far = cls(client), cls(server)
+        near._other, far._other = far, near
+        client.connection_made(near)
+        server.connection_made(far)
+
+    def write(self, data: Any) -> None:
+        if not self._is_closing:
+            self._other._unread += data
+            self._loop.call_soon(self._other._deliver)
+
+    def _deliver(self) -> None:
+        if self._unread and not self._is_paused:
+            data, self._unread = bytes(self._unread), bytearray()
+            self._protocol.data_received(data)
+
+    def close(self) -> None:
+        if not self._is_closing:
+            for end in self, self._other:
+                end._is_closing = True
+                self._loop.call_soon(end._protocol.connection_lost, None)
+
+    abort = close
+
+    def is_closing(self) -> bool:
+        return self._is_closing
+
+    def pause_reading(self) -> None:
+        self._is_paused = True
+
+    def resume_reading(self) -> None:
+        self._is_paused = False
+        self._loop.call_soon(self._deliver)
+
+    def get_write_buffer_size(self) -> int:
+        return len(self._other._unread)
