@@ -282,7 +282,9 @@ class Heartbeats(Immutable):
         """
         if now >= self.persist_due:
             return Reaction(self)
-        patience = self.timing.window * min(1 + self.attempt, MAX_CHALLENGE_WINDOWS) + self.disk_lag
+        # The Prepare and a Promise may each wait behind another persist, and the lag covers three.
+        windows = min(1 + self.attempt, MAX_CHALLENGE_WINDOWS)
+        patience = self.timing.window * windows + 2 * self.disk_lag
         challenger = self._turn(Stance.CHALLENGING, now + patience, followed=NOBODY)
         return challenger._round(now)._replace(challenge=True)
 

@@ -36,3 +36,9 @@ def test_a_disk_that_is_slow_each_time_gets_as_long_as_it_needs() -> None:
 
 def test_one_quick_persist_ends_such_a_long_wait() -> None:
     assert after(*[50.0] * 4, 0.1) == 0.9 * MOST
+
+
+def test_a_challenge_outlasts_four_slow_persists_in_a_row() -> None:
+    beats = Heartbeats.begin("A", Quorums.majority("ABC"), Timing(interval=0.1, window=WINDOW), 0.0)
+    slow = beats.persist_began(100.0).persist_ended(103.0)
+    assert slow.challenge(103.0).heartbeats.waits_until > 103.0 + 4 * 3.0
