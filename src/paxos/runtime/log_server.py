@@ -11,7 +11,6 @@ in the block.
 from __future__ import annotations
 
 import asyncio
-import secrets
 import time
 from collections.abc import AsyncGenerator, Callable, Iterable
 from contextlib import asynccontextmanager, suppress
@@ -130,7 +129,7 @@ async def serve_log(
         if name in cluster.joining and isinstance(cast("object", make), WithObjects):
             make = adapted(make, await machine_of_peers(cluster, name, tls))
         found = await worker.run_blocking(
-            lambda: _with_new_run(recover(data_dir, cluster, make, sessions, disk)),
+            lambda: recover(data_dir, cluster, make, sessions, disk),
             lambda late: late.archive.close(),
         )
         works = worker(found.archive.close, data_dir)
@@ -500,19 +499,6 @@ class LogServer:
         # The last write records which slots are known to be chosen, for the next start.
         self.world.work(KeepNote(self._peer_disks.note()))
         self.world.work(CloseStore(self.node.durable))
-
-
-def _with_new_run(found: Recovered) -> Recovered:
-    """Add this run to the lineage of its data directory. Blocks."""
-    try:
-        job = found.peer_disks.start(1 + secrets.randbits(62), found.archive.store.began)
-        job(found.archive)
-    except durable.FullError:  # a node must be able to start on a full disk
-        found.peer_disks.start_failed()
-    except BaseException:
-        found.archive.store.close()
-        raise
-    return found
 
 
 def _flaw_in_addresses(call: calls.AskForMembers) -> str:

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import logging
+import secrets
 import time
 from dataclasses import dataclass
 from pathlib import Path
 
-from paxos.durable import Disk
+from paxos.durable import Disk, FullError
 from paxos.engine.catch_up import catch_up
 from paxos.engine.rollback_detection import PeerDisks
 from paxos.errors import MisuseError
@@ -69,6 +70,10 @@ def recover(
         catch_up(replica, store, archive.stored_chunks(CHUNK_BYTES))
         owner = store.owner
         peer_disks = PeerDisks(store.note(), (owner.node_id, owner.incarnation))
+        try:
+            peer_disks.start(1 + secrets.randbits(62), store.began)(archive)
+        except FullError:  # a node must be able to start on a full disk
+            peer_disks.start_failed()
     except BaseException:
         store.close()
         raise
