@@ -1,9 +1,9 @@
 """Every error that `join`, `connect` and the calls of objects raise, or its base class."""
 
-from paxos.durable import StorageError
 from paxos.errors import FaultError, MisuseError, PaxosError
 from paxos.objects.client import OlderNodeError
 from paxos.objects.lock_handle import LockLostError, UnavailableError
+from paxos.runtime._data_dir.errors import StorageError
 from paxos.runtime._driver.disk_thread import SyncHungError
 from paxos.runtime._net.listen import AddressTakenError
 from paxos.runtime.client import RefusedError, UnreachableError
