@@ -8,7 +8,6 @@ from datetime import datetime
 from enum import Enum
 from functools import cached_property
 from math import nan
-from types import FunctionType
 from typing import Annotated, Any, Generic, NamedTuple, TypeAlias, TypedDict, TypeVar
 from zoneinfo import ZoneInfo
 
@@ -18,7 +17,6 @@ from msgspec import Meta, Struct
 from paxos.errors import MisuseError
 from paxos.proof.sim.log.key_value import KeyValueAsk, KeyValueMachine, encode_ask
 from paxos.state_machine import TypedStateMachine, command
-from paxos.state_machine._typed.lint import computed_by
 from paxos.state_machine.replica import Replica
 from state_machine.machines import apply_next, plain, restarted
 
@@ -404,24 +402,6 @@ def test_a_field_that_a_record_computes_is_undone_with_the_others() -> None:
     with pytest.raises(MisuseError, match=r"Job\.cost cannot hold"):
         machine.order(5)
     assert machine.lines["a"] == Line()
-
-
-def test_a_large_attribute_is_copied_only_if_its_records_could_remember_old_results() -> None:
-    """Each command copies it as a whole, and a node that works for long loses its leadership."""
-    copied = {name for name, shape in Jobs._attributes.items() if shape.is_opaque}
-    of_records = {"carts", "weights", "sorted", "passed", "counted"}
-    assert copied == {"entries", "boxes", "raw"} | of_records
-
-
-def test_a_record_from_a_shell_may_compute_anything() -> None:
-    """Its source cannot be read."""
-
-    class Typed(Sorted):
-        __post_init__ = FunctionType(
-            Sorted.__post_init__.__code__.replace(co_filename="<stdin>"), globals()
-        )
-
-    assert "" in computed_by(Typed).sets
 
 
 def test_an_object_that_is_no_part_of_the_state_may_hold_anything() -> None:

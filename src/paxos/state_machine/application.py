@@ -14,10 +14,10 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import wraps
 from inspect import iscoroutinefunction, signature
-from itertools import chain
+from types import SimpleNamespace
 from typing import (
     TYPE_CHECKING,
     Any,
@@ -38,10 +38,11 @@ from msgspec.structs import astuple
 
 from paxos.codec.decision import MAX_NAME_LENGTH, UNREADABLE, MalformedError
 from paxos.errors import MisuseError
-from paxos.state_machine._typed.chunking import Value, join_parts
+from paxos.state_machine._typed.chunking import encode_lazily, join_parts
 from paxos.state_machine._typed.lint import refuse_lost_state
 from paxos.state_machine._typed.schemas import arguments_of, attributes_of, decoder_of
-from paxos.state_machine._typed.undo import Changes, Shape, State
+from paxos.state_machine._typed.shapes import Shape
+from paxos.state_machine._typed.undo import Changes, Journal, State
 from paxos.state_machine._typed.versions import Since, VersionedCodec, loses
 from paxos.state_machine.errors import (
     MAX_REASON_LENGTH,
@@ -168,7 +169,12 @@ class Call(Generic[R]):
     """Either "command" or "query"."""
 
     payload: bytes
-    answers: msgspec.msgpack.Decoder[R]
+    answers: msgspec.msgpack.Decoder[R] = field(compare=False)
+
+    def __reduce__(self) -> tuple[object, ...]:
+        # Neither a decoder nor a `Meta` can be pickled. `get_type_hints` strips the latter.
+        hints = get_type_hints(SimpleNamespace(__annotations__={"answer": self.answers.type}))
+        return _call_of, (self.name, self.kind, self.payload, hints["answer"])
 
     def decode(self, answer: bytes) -> R:
         """Decode an answer. Raises `MalformedError` if the bytes are not one."""
@@ -176,6 +182,10 @@ class Call(Generic[R]):
             return self.answers.decode(answer)
         except UNREADABLE as error:
             raise MalformedError(f"this is not an answer of {self.name}: {error}") from error
+
+
+def _call_of(name: str, kind: str, payload: bytes, answer: Any) -> Call[Any]:
+    return Call(name, kind, payload, msgspec.msgpack.Decoder(answer))
 
 
 class MachineMethod(Generic[S, P, R]):
@@ -250,14 +260,15 @@ class MachineMethod(Generic[S, P, R]):
         changes: Changes = vars(machine)[Changes.KEY]
         run = changes.run if self.kind == "command" else changes.look
         try:
-            return run(vars(machine), self._answer, machine, arguments)
+            return run(vars(machine), self._answer, machine, arguments, changes.journal)
         except BaseException as error:
             error.add_note(f"in {self.kind} {self.name}")
             raise
 
-    def _answer(self, machine: TypedStateMachine, arguments: Struct) -> bytes:
+    def _answer(self, machine: TypedStateMachine, arguments: Struct, journal: Journal) -> bytes:
         function: Callable[..., R] = self.function
-        return self._answers.encode(function(machine, *astuple(arguments)), machine.active_version)
+        answer = function(machine, *astuple(arguments))
+        return journal.encode(self._answers, answer, machine.active_version)
 
     if not TYPE_CHECKING:  # type checkers report this mistake where the call stands
 
@@ -388,18 +399,15 @@ class TypedStateMachine(StateMachine):
     def snapshot(self) -> Iterator[bytes]:
         """Yield the attributes in the order of their annotations, large ones in parts.
 
-        Commands are applied meanwhile, so everything is copied or encoded first. That takes 20 to
-        100 ms for a million items. If that is too long for one step of a node, write
-        `snapshot_stays = False` in the class.
+        Commands may be applied meanwhile: the chunks show the state at the time of this call.
         """
-        version, stays = self.active_version, self.snapshot_stays
-        return chain.from_iterable(
-            [
-                shape.chunks(getattr(self, name), version, stays=stays)
-                for name, shape in self._attributes.items()
-                if shape.since <= version  # older code must yield the same chunks
-            ]
-        )
+        attributes = [
+            (shape, getattr(self, name))
+            for name, shape in self._attributes.items()
+            if shape.since <= self.active_version  # older code must yield the same chunks
+        ]
+        journal = _changes_of(self).journal
+        return encode_lazily(attributes, self.active_version, journal, stays=self.snapshot_stays)
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Load the attributes from a snapshot. One that is not in it keeps its initial value."""
@@ -426,13 +434,13 @@ class TypedStateMachine(StateMachine):
 
     def run_undone(self, run: Callable[[], object]) -> None:
         """Run this, and undo what it changes in the state."""
-        _changes_of(self).look(vars(self), run)
+        _changes_of(self).clean_up(vars(self), run)
 
     def run_kept(self, run: Callable[[], object]) -> None:
         """Run this as a command is run: all its changes stay, or none."""
         _changes_of(self).run(vars(self), run)
 
-    def _parts(self, chunks: Iterable[bytes]) -> Iterator[tuple[Shape, Value, bytes]]:
+    def _parts(self, chunks: Iterable[bytes]) -> Iterator[tuple[Shape, Any, bytes]]:
         """Yield each part with its attribute and its bytes. Skip empty attributes of other code.
 
         Raises `MisuseError` for one that is not empty.
@@ -460,7 +468,7 @@ def _settling(init: Callable[..., None]) -> Callable[..., None]:
     """Wrap an `__init__`, so that state that no snapshot can hold is refused at once."""
 
     @wraps(init)
-    def settling(machine: TypedStateMachine, /, *args: Value, **kwargs: Value) -> None:
+    def settling(machine: TypedStateMachine, /, *args: Any, **kwargs: Any) -> None:
         init(machine, *args, **kwargs)
         if type(machine).__init__ is settling:  # otherwise a subclass has more to do
             changes = _changes_of(machine)

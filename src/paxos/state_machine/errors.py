@@ -3,13 +3,19 @@
 from __future__ import annotations
 
 import errno
-from contextlib import suppress
-from dis import opmap
+import signal
+from collections.abc import Callable, Generator
+from contextlib import ExitStack, contextmanager, suppress
 from enum import IntEnum
-from types import FrameType, TracebackType
-from typing import Final, cast
+from functools import partial
+from sys import getrecursionlimit, setrecursionlimit
+from traceback import walk_stack, walk_tb
+from types import FrameType
+from typing import Any, Final, TypeVar
 
 from paxos.errors import FaultError, MisuseError, PaxosError
+
+R = TypeVar("R")
 
 SHORTAGES: Final = frozenset(
     {errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOSPC, errno.EDQUOT, errno.EIO}
@@ -88,7 +94,7 @@ def causes_of(error: BaseException, before: BaseException | None = None) -> list
 
 def reach_of(error: BaseException) -> Reach:
     """Tell on which nodes a command fails with this error, apart from its causes."""
-    if isinstance(error, MachineError | TooEarlyError) or is_of_signal(error):
+    if isinstance(error, MachineError | TooEarlyError) or _is_of_handler(error):
         return Reach.HERE
     if isinstance(error, MemoryError) or (isinstance(error, OSError) and error.errno in SHORTAGES):
         return Reach.SHORT
@@ -103,29 +109,61 @@ def being_handled() -> BaseException | None:
         return probe.__context__
 
 
-def is_of_signal(error: BaseException) -> bool:
-    """Whether a signal has caused this exception: its handler raised it.
+def with_more_room(run: Callable[[], R]) -> R:
+    """Run this with twice the usual depth of recursion, counted from here.
 
-    A handler is the only function on the way to an error that is given a frame.
+    How deep a command may go the first time depends on its caller. Here, it is the same on all
+    nodes, so a recursion that still does not end fails everywhere.
     """
-    step, last = error.__traceback__, None
-    while step is not None:
-        if any(map(_is_frame, step.tb_frame.f_locals.values())):
-            return True
-        step, last = step.tb_next, step
-    return isinstance(error, KeyboardInterrupt) and not (last and _is_raise(last))
+    limit = getrecursionlimit()
+    depth = sum(1 for _ in walk_stack(None))
+    setrecursionlimit(2 * limit + depth)
+    try:
+        return run()
+    finally:
+        setrecursionlimit(limit)
 
 
-def _is_raise(step: TracebackType) -> bool:
-    """Whether a `raise` of the program is the last instruction on the way to an error."""
-    return step.tb_frame.f_code.co_code[step.tb_lasti] == opmap["RAISE_VARARGS"]
+def is_of_signal(error: BaseException) -> bool:
+    """Whether a signal may have caused this exception."""
+    is_default = signal.getsignal(signal.SIGINT) is signal.default_int_handler
+    return (is_default and isinstance(error, KeyboardInterrupt)) or _is_of_handler(error)
 
 
-def _is_frame(given: object) -> bool:
-    """Whether this is a frame, or `*args` that end with one."""
-    if type(given) is tuple:
-        return FrameType in map(type, cast("tuple[object, ...]", given)[-1:])
-    return type(given) is FrameType
+@contextmanager
+def traceable_interrupts() -> Generator[None]:
+    """Handle Ctrl-C in Python, because the default handler does not appear in a traceback."""
+    with ExitStack() as stack:
+        if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
+            with suppress(ValueError):  # only the main thread runs handlers
+                before = signal.signal(signal.SIGINT, _interrupt)
+                stack.callback(signal.signal, signal.SIGINT, before)
+        yield
+
+
+def _interrupt(*_: object) -> None:
+    raise KeyboardInterrupt
+
+
+def _is_of_handler(error: BaseException) -> bool:
+    """Whether one of the installed signal handlers is in the traceback."""
+    handlers = filter(callable, map(signal.getsignal, signal.valid_signals()))
+    frames = [frame for frame, _ in walk_tb(error.__traceback__)]
+    return any(_is_call_of(handler, frame) for handler in handlers for frame in frames)
+
+
+def _is_call_of(function: Any, frame: FrameType) -> bool:
+    while isinstance(function, partial):
+        function = function.func
+    if not hasattr(function, "__code__"):
+        function = function.__call__
+    if getattr(function, "__code__", None) is not frame.f_code:
+        return False
+    # All functions that one decorator has wrapped share their code, but not their closures.
+    cells = zip(frame.f_code.co_freevars, function.__closure__ or (), strict=True)
+    return all(
+        frame.f_locals[name] is it.cell_contents for name, it in cells if name in frame.f_locals
+    )
 
 
 def words(error: BaseException) -> str:

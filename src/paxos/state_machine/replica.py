@@ -19,8 +19,7 @@ from functools import partial
 from hashlib import blake2b
 from inspect import isgeneratorfunction
 from itertools import chain, takewhile
-from sys import getrecursionlimit, setrecursionlimit
-from traceback import clear_frames, walk_stack
+from traceback import clear_frames
 from typing import Any, Final, Generic, NoReturn, Protocol, TypeAlias, TypeVar, runtime_checkable
 
 import msgspec
@@ -28,6 +27,7 @@ import msgspec
 from paxos.codec.decision import MAX_VALUE_BYTES, UNREADABLE, MalformedError
 from paxos.errors import FaultError, MisuseError
 from paxos.log.entries import NO_CONFIGURATIONS, Change, Commands, Configurations, Entry
+from paxos.state_machine._typed.chunking import NESTED_ITEMS_A_PART
 from paxos.state_machine._typed.versions import BOOTSTRAP, joined, knows, version_text
 from paxos.state_machine.application import CommandError, MachineError, StateMachine
 from paxos.state_machine.errors import (
@@ -38,6 +38,8 @@ from paxos.state_machine.errors import (
     line_of,
     notes_of,
     reach_of,
+    traceable_interrupts,
+    with_more_room,
     words,
 )
 from paxos.state_machine.sessions import (
@@ -61,6 +63,7 @@ from paxos.state_machine.snapshots import (
     MAX_COMPARED,
     STATE_DIGESTS,
     Description,
+    Digest,
     PartKind,
     Savepoint,
     SnapshotError,
@@ -72,7 +75,6 @@ from paxos.state_machine.snapshots import (
 )
 
 M = TypeVar("M", bound=StateMachine)
-R = TypeVar("R")
 
 Make: TypeAlias = Callable[[], M]
 """Makes a machine in its initial state: a class, or a function without arguments."""
@@ -135,6 +137,7 @@ class Restored(Generic[M]):
     sessions: Sessions
     machine: M
     savepoint: Savepoint[M] | None
+    digest: Digest
 
 
 class Replica(Generic[M]):
@@ -182,8 +185,8 @@ class Replica(Generic[M]):
         self._sessions = Sessions(limits)
         self._failure: FaultError | None = None
         self._taking: SnapshotStream | None = None
-        self._newest: Description | None = None
-        """The description of the newest snapshot that was taken or restored."""
+        self._newest: tuple[int, int, bytes] | None = None
+        """The slot, size and digest of the newest snapshot, as this code would write it."""
 
         self._savepoint = None if self.machine.undoes_failures else Savepoint(make)
 
@@ -281,13 +284,16 @@ class Replica(Generic[M]):
         return digest_of(self._stream()).value()
 
     def _state_digests(self) -> dict[int, bytes]:
-        """The digest of the newest snapshot, and of this moment if the state is small, by slot."""
-        newest, found = self._newest, dict[int, bytes]()
-        if newest is not None:
-            found[newest.chosen_below] = newest.state_digest
-        if self._taking is None and (newest is None or newest.size <= MAX_COMPARED):
-            found[self.applied_below] = self.state_digest()
-        return found
+        """The digest of the newest snapshot, and of this moment if the state is small, by slot.
+
+        Releases before 0.4 cut large states into other parts, so their digests differ. A negated
+        slot keeps the two kinds from being compared.
+        """
+        found = [] if self._newest is None else [self._newest]
+        if self._taking is None and all(size <= MAX_COMPARED for _, size, _ in found):
+            digest = digest_of(self._stream())
+            found.append((self.applied_below, digest.size, digest.value()))
+        return {slot if size <= NESTED_ITEMS_A_PART else -slot: it for slot, size, it in found}
 
     def restore(self, description: Description, chunks: Iterable[bytes]) -> None:
         """Replace the state by that of a snapshot.
@@ -329,7 +335,7 @@ class Replica(Generic[M]):
         self.configurations = description.configurations
         self.applied_below = description.chosen_below
         self.digest = description.log_digest
-        self._newest = description
+        self._newest = self.applied_below, restored.digest.size, restored.digest.value()
         is_first = RESTORED_FROM <= self.applied_below == self.configurations.start
         self.is_blank = is_first and not self._sessions and self.origin is None
 
@@ -372,13 +378,23 @@ class Replica(Generic[M]):
         reach = max(map(reach_of, causes))
         self._undo(here, causes)
         if reach in {Reach.DEEP, Reach.SHORT} and not is_second:
-            return _with_more_room(partial(self._run, here, command, is_second=True))
-        if reach >= Reach.SHORT:
+            return with_more_room(partial(self._run, here, command, is_second=True))
+        is_exit = not is_second and not all(isinstance(cause, Exception) for cause in causes)
+        if reach >= Reach.SHORT or (is_exit and not self._recurs(here, command, error)):
             self._fail(here, error)
         self._remember(here, error)
         # The text of an exception differs between releases of Python, so only its name is kept.
         name = ENDLESS if type(error) is RecursionError else type(error).__name__
         raise CommandError(f"the state machine failed with {name}") from error
+
+    def _recurs(self, here: SessionID, command: bytes, error: BaseException) -> bool:
+        """Whether a command fails in the same way again. If not, a signal caused its exit."""
+        try:
+            with traceable_interrupts():
+                self._run(here, command, is_second=True)
+        except CommandError as again:
+            return type(again.__cause__) is type(error)
+        return False
 
     def _undo(self, here: SessionID, errors: Iterable[BaseException]) -> None:
         """Undo what a command has changed before it failed with these errors.
@@ -471,8 +487,8 @@ class Replica(Generic[M]):
             machine.active_version = description.active_version
             sessions = Sessions.of_parts(_session_parts(chunks), self.limits)
             machine.restore(machine_parts(chunks))
-            again = digest_of(_stream(sessions, machine)).value()
-            is_same = again == description.state_digest or machine.has_converted(
+            again = digest_of(_stream(sessions, machine))
+            is_same = again.value() == description.state_digest or machine.has_converted(
                 machine_parts(chunks)
             )
         except BaseException as error:
@@ -484,7 +500,7 @@ class Replica(Generic[M]):
         savepoint = None
         if not machine.undoes_failures:
             savepoint = Savepoint(self._make, description.active_version, chunks)
-        return Restored(description, sessions, machine, savepoint)
+        return Restored(description, sessions, machine, savepoint, again)
 
     def _stream(self) -> Iterator[bytes]:
         try:
@@ -516,7 +532,7 @@ class Replica(Generic[M]):
         """Note that a snapshot is complete or given up. It replaces the savepoint `before` it."""
         self._taking = None
         if description is not None:
-            self._newest = description
+            self._newest = description.chosen_below, description.size, description.state_digest
             if before is not None and before is self._savepoint:
                 version, later = description.active_version, before.steps[count:]
                 self._savepoint = Savepoint(self._make, version, chunks, later)
@@ -577,18 +593,3 @@ def _bytes(answer: object) -> bytes:
     if type(answer) is not bytes:
         raise TypeError(f"a machine answers in bytes, not {type(answer).__name__}: encode it")
     return answer
-
-
-def _with_more_room(run: Callable[[], R]) -> R:
-    """Run this with twice the usual depth of recursion, counted from here.
-
-    How deep a command may go the first time depends on its caller. Here, it is the same on all
-    nodes, so a recursion that still does not end fails everywhere.
-    """
-    limit = getrecursionlimit()
-    depth = sum(1 for _ in walk_stack(None))
-    setrecursionlimit(2 * limit + depth)
-    try:
-        return run()
-    finally:
-        setrecursionlimit(limit)

@@ -243,7 +243,7 @@ class SnapshotStream:
     def close(self) -> None:
         """Give up the snapshot, unless it is complete. The replica may go on."""
         if self._description is None and not self._closed:
-            self._closed = True
+            self._closed, self._stream = True, iter(())  # frees what the machine keeps for it
             self._ended(None, [])
 
     def _finish(self) -> None:
@@ -300,6 +300,7 @@ STATE_DIGESTS: Final[Call[dict[int, bytes]]] = Call(
 )
 """A query that replicas answer themselves: the digest of the whole state, by slot. It shows a
 difference that no answer has revealed. Ask each node with `stale=True`. Older nodes do not know it.
+The slot is negated unless the state is small: see `Replica._state_digests`.
 """
 
 

@@ -1,14 +1,23 @@
-"""Large values in parts, so that a node that encodes them can answer between two parts."""
+"""Encodes a typed machine's state lazily and in small parts, while commands keep changing it."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
+from copy import copy
+from dataclasses import fields, is_dataclass
 from functools import cache
-from itertools import islice
-from typing import Annotated, Any, Final, TypeAlias, get_args, get_origin
+from math import inf
+from operator import length_hint
+from typing import Any, Final
+from weakref import finalize
 
-from msgspec import Struct, inspect
-from msgspec.structs import fields, replace
+from msgspec import Struct, structs
+from msgspec.structs import astuple, force_setattr
+
+from paxos.errors import MisuseError
+from paxos.state_machine._typed.annotations import kind_of
+from paxos.state_machine._typed.shapes import CollectionShape, RecordShape, Shape, View
+from paxos.state_machine._typed.undo import Journal
 
 ITEMS_A_PART: Final = 512
 """How many items of a dict or list are encoded at once. A part with small items has about ten
@@ -17,108 +26,174 @@ kilobytes and takes well under a millisecond, during which the node does nothing
 NESTED_ITEMS_A_PART: Final = 1 << 14
 """How many nested items a part may have. More would take over ten milliseconds."""
 
-Value: TypeAlias = Any
-"""A value of the state. Its annotation says what it is, and msgspec checks that."""
+PART_BYTES: Final = 1 << 20
+"""How many bytes and characters the strings in a part may have, unless it is a single value."""
 
-Annotation: TypeAlias = Any
-"""A type, as it stands in an annotation. Python has no type for it."""
-
-Container: TypeAlias = dict[Value, Value] | list[Value]
-Dividable: TypeAlias = Container | Struct | None
-"""Values that may come in parts."""
-
-_SINGLE = {int, str, float, bytes, bool, type(None)}
+_SCALARS: Final = frozenset({int, str, float, bytes, bytearray, bool, type(None)})
 
 
-def parts_of(value: Dividable, *, is_flat: bool = False) -> Iterator[Value]:
-    """Yield a large dict or list in parts, in its own order; anything else as it is.
+def encode_lazily(
+    attributes: list[tuple[Shape, Any]], version: int, journal: Journal, *, stays: bool
+) -> Iterator[bytes]:
+    """Return the encoded parts of these values as they are now.
 
-    A large value inside a dict or struct comes in parts, too. Each part repeats the key or the
-    struct, without its other dicts and lists. If `is_flat`, no nested value can be large.
+    If the result `stays` valid, commands may change the values before it is read.
     """
-    if isinstance(value, dict | list):
-        for part in _slices(value, ITEMS_A_PART):
-            if is_flat or _weight(part) <= NESTED_ITEMS_A_PART:
-                yield part
-            elif isinstance(part, list):
-                yield from _slices(part, 1)
+    view: View = {}
+
+    def close() -> None:
+        journal.views = tuple(other for other in journal.views if other is not view)
+
+    def encode() -> Iterator[bytes]:
+        for shape, value in attributes:
+            head = shape.head
+            for part in _parts(shape, value, view, is_attribute=True):
+                yield head + _readable(shape, part, version)
+        closed()
+
+    journal.restore_order(inf)
+    journal.views += (view,)
+    chunks = encode()
+    closed = finalize(chunks, close)  # also if the snapshot is abandoned
+    for shape, value in attributes if stays else ():
+        shape.visit(value, journal, None, None)
+    return chunks
+
+
+def _readable(shape: Shape, part: Any, version: int) -> bytes:
+    """Encode a part, and notice wrong types now, before the log below the snapshot is gone.
+
+    For example, an integer in the place of a float is read back as a float.
+    """
+    data = shape.codec.encode(part, version)
+    if shape.codec.encode(shape.codec.decode(data), version) != data:
+        raise MisuseError(
+            f"{shape.name} holds other types than its annotation says, or an object whose "
+            "`__post_init__` changes its fields each time it is restored"
+        )
+    return data
+
+
+def _parts(shape: Shape, value: Any, view: View, *, is_attribute: bool = False) -> Iterator[Any]:
+    """Yield copies of a large dict, list or struct in parts, and of anything else as a whole.
+
+    Each part of a nested value repeats the key or struct around it, without its other dicts and
+    lists. A part must be valid by itself, so a nested value with a minimum length or a
+    `__post_init__` stays whole.
+    """
+    shape = shape.of(value)
+    if isinstance(shape, CollectionShape) and (is_attribute or not _has_minimum(shape)):
+        keys, values = shape.contents(value, view)
+        for start in range(0, len(values) or 1, ITEMS_A_PART):
+            some = slice(start, start + ITEMS_A_PART)
+            yield from _split(shape, keys[some], values[some], view)
+    elif isinstance(shape, RecordShape) and (growing := _fields_to_split(shape, value, view)):
+        contents, rest = shape.contents(value, view), copy(value)
+        for name, field in shape.fields.items():
+            if name in growing:
+                force_setattr(rest, name, growing[name].build([], [], view))
             else:
-                for key, inside in part.items():
-                    yield from ({key: each} for each in parts_of(inside))
-    elif isinstance(value, Struct) and _weight(value) > NESTED_ITEMS_A_PART:
-        large = {name: getattr(value, name) for name in _growing(type(value))}
-        empty: dict[str, Dividable] = {
-            name: [] if isinstance(each, list) else {} for name, each in large.items()
-        }
-        rest = replace(value, **empty)
-        for name, each in large.items():
-            for part in parts_of(each):
-                yield replace(rest, **{name: part})
+                force_setattr(rest, name, field.copy(contents[name], view))
+        for name, field in growing.items():
+            for part in _parts(field, contents[name], view):
+                piece = copy(rest)
+                force_setattr(piece, name, part)
+                yield piece
     else:
-        yield value
+        yield shape.copy(value, view)
 
 
-def join_parts(whole: Dividable, part: Value) -> None:
+def _split(shape: CollectionShape, keys: list[Any], values: list[Any], view: View) -> Iterator[Any]:
+    """Yield these items of a dict or list as one part, or as several if they are too large."""
+    inside, half = shape.inside, len(values) // 2
+    if _weight(inside, values, view) <= NESTED_ITEMS_A_PART:
+        part = shape.build(keys, values, view)
+        if _size([part]) <= PART_BYTES:
+            yield part
+            return
+        if half:
+            yield from _split(shape, keys[:half], values[:half], view)
+            yield from _split(shape, keys[half:], values[half:], view)
+            return
+    for place, value in enumerate(values):
+        if shape.is_dict and inside is not None:
+            yield from ({keys[place]: part} for part in _parts(inside, value, view))
+        else:
+            yield shape.build(keys[place : place + 1], [value], view)
+
+
+def join_parts(whole: Any, part: Any) -> None:
     """Add the next part to a value. Raises `TypeError` if the value cannot have parts."""
     if isinstance(whole, list):
-        whole.extend(part)
+        list[Any].extend(whole, part)
     elif isinstance(whole, dict):
-        for key in whole.keys() & part.keys():
-            join_parts(whole[key], part.pop(key))
-        whole.update(part)
+        items: dict[Any, Any] = whole
+        for key in items.keys() & part.keys():
+            join_parts(items[key], part.pop(key))
+        items.update(part)
     elif isinstance(whole, Struct):
-        for name in _growing(type(whole)):
+        for name in _collections_of(type(whole)):
             join_parts(getattr(whole, name), getattr(part, name))
     else:
         raise TypeError(f"{whole.__class__.__name__} has no parts")
 
 
-def _slices(value: Container, size: int) -> Iterator[Container]:
-    """Cut a dict or list into pieces of `size` items. An empty one gives one empty piece."""
-    items = iter(value if isinstance(value, list) else value.items())
-    kind = list if isinstance(value, list) else dict
-    for _ in range(0, len(value) or 1, size):
-        yield kind(islice(items, size))
+@cache
+def _collections_of(struct: type[Struct]) -> list[str]:
+    return [field.name for field in structs.fields(struct) if kind_of(field.type)]
 
 
-def _weight(value: Dividable) -> int:
-    """Count the nested items, and stop when there are too many."""
-    members: Iterable[Value] = value if isinstance(value, list) else ()
-    if isinstance(value, dict):
-        members = value.values()
-    elif isinstance(value, Struct):
-        members = [getattr(value, name) for name in _growing(type(value))]
-    weight = 0
-    for each in members:
-        weight += 1 if each.__class__ in _SINGLE else 1 + _weight(each)
-        if weight > NESTED_ITEMS_A_PART:
+def _has_minimum(shape: CollectionShape) -> bool:
+    return shape.lengths is not None and shape.lengths[0] > 0
+
+
+def _growing(shape: RecordShape) -> dict[str, CollectionShape]:
+    """Return the dicts and lists among the fields of a struct. Other records have no parts."""
+    found = shape.mutable.items() if shape.is_struct else ()
+    return {name: field for name, field in found if isinstance(field, CollectionShape)}
+
+
+def _fields_to_split(shape: RecordShape, value: object, view: View) -> dict[str, CollectionShape]:
+    """Return the dicts and lists of a struct that is too large for one part, if it can be split."""
+    growing, contents = _growing(shape), shape.contents(value, view)
+    if shape.post_init is not None or any(map(_has_minimum, growing.values())):
+        return {}
+    is_large = _weight(shape, [value], view) > NESTED_ITEMS_A_PART + 1 or (
+        _size([field.copy(contents[name], view) for name, field in growing.items()]) > PART_BYTES
+    )
+    return growing if is_large else {}
+
+
+def _weight(shape: Shape | None, values: list[Any], view: View) -> int:
+    """Count these values and the items inside them, and stop when there are too many."""
+    weight = len(values)
+    for value in values if shape else ():
+        if weight > NESTED_ITEMS_A_PART + 1:
             break
+        own = shape and shape.of(value)
+        if isinstance(own, CollectionShape):
+            contents = own.contents(value, view)
+            if len(contents[1]) > NESTED_ITEMS_A_PART:  # copy it only once
+                view.setdefault(id(value), (value, contents))
+            weight += _weight(own.inside, contents[1], view)
+        elif isinstance(own, RecordShape):
+            for name, field in _growing(own).items():
+                weight += _weight(field, [own.contents(value, view)[name]], view)
     return weight
 
 
-@cache
-def _growing(struct: type[Struct]) -> tuple[str, ...]:
-    """Return the fields of a struct that are dicts or lists."""
-    return tuple(each.name for each in fields(struct) if kind_of(each.type))
-
-
-def kind_of(annotation: Annotation) -> type[Container] | None:
-    """Return whether values of this type are dicts or lists: the class, or None."""
-    found = inspect.type_info(plain_type(annotation))
-    if isinstance(found, inspect.DictType):
-        return dict
-    return list if isinstance(found, inspect.ListType) else None
-
-
-def origin_of(annotation: Annotation) -> Annotation:
-    """Return the class of a type with parameters, and any other type as it is."""
-    found: Annotation = get_origin(annotation)
-    return annotation if found is None else found
-
-
-def plain_type(annotation: Annotation) -> Annotation:
-    """Return the underlying type of an `Annotated`, a `NewType` or a type alias."""
-    if origin_of(annotation) is Annotated:
-        return plain_type(get_args(annotation)[0])
-    named = getattr(annotation, "__supertype__", None) or getattr(annotation, "__value__", None)
-    return annotation if named is None else plain_type(named)
+def _size(values: Any) -> int:
+    """Return the total length of the strings and bytes in these plain values."""
+    if _SCALARS.issuperset(map(type, values)):
+        return sum(map(length_hint, values))
+    size = 0
+    for value in values:
+        if type(value) in _SCALARS:
+            size += length_hint(value)
+        elif isinstance(value, dict):
+            size += _size(value.keys()) + _size(value.values())
+        elif isinstance(value, list | tuple | Struct):
+            size += _size(astuple(value) if isinstance(value, Struct) else value)
+        elif is_dataclass(value):
+            size += _size([getattr(value, field.name) for field in fields(value)])
+    return size

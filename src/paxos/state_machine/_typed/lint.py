@@ -1,4 +1,4 @@
-"""Finds what snapshots lack: class attributes that commands change, and what records compute."""
+"""Lints a typed machine: finds class attributes and module variables that commands change."""
 
 from __future__ import annotations
 
@@ -12,13 +12,11 @@ from collections.abc import (
     MutableSequence,
     MutableSet,
 )
-from dis import get_instructions
-from functools import cache, cached_property
 from importlib.util import find_spec
 from inspect import getattr_static, getsource, isfunction, unwrap
 from textwrap import dedent
 from types import FunctionType
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from paxos.errors import MisuseError
 
@@ -29,9 +27,6 @@ CHANGING: Final = {
     "update",
 }
 """The methods that change dicts, lists, sets and similar types."""
-
-SETTING: Final = frozenset({"__dict__", "__setattr__", "force_setattr", "setattr", "vars"})
-"""The names by which a function sets attributes that its code does not show."""
 
 HEAPS: Final = frozenset({"heappush", "heappop", "heapify", "heapreplace", "heappushpop"})
 
@@ -57,41 +52,6 @@ def refuse_lost_state(
                     f"it in the class, as in `{name}: dict[str, int]`. Only a cache may be a "
                     "ClassVar"
                 )
-
-
-class Computation(NamedTuple):
-    """Attributes of a class. An empty name stands for those that the code hides."""
-
-    sets: frozenset[str]
-    """The attributes in which they remember results."""
-
-    reads: frozenset[str]
-    """The attributes from which these may be computed."""
-
-
-@cache
-def computed_by(record: type) -> Computation:
-    """Return what objects of a class compute in `__post_init__`, or once when it is needed.
-
-    A restored object computes it anew, so it may differ from one that has changed since.
-    """
-    members = [each for base in record.__mro__ for each in vars(base).items()]
-    cached = {name: each for name, each in members if isinstance(each, cached_property)}
-    functions: list[Any] = [each for name, each in members if name == "__post_init__"]
-    functions = [*filter(isfunction, (*functions, *(each.func for each in cached.values())))]
-    sets, reads = {*cached}, set[str]()
-    for function in functions:  # grows during the loop
-        names = function.__code__.co_names
-        steps = get_instructions(function)
-        sets |= {each.argval for each in steps if each.opname == "STORE_ATTR"}
-        sets |= {*_changed_by(function, record)}
-        if SETTING.intersection(names) or not _source_of(function).body:
-            sets.add("")
-        reads |= _read_by(function)
-        called = {name: each for name, each in members if name in names and isfunction(each)}
-        functions += [each for each in called.values() if each not in functions]
-        reads -= called.keys()
-    return Computation(frozenset(sets), frozenset(reads))
 
 
 def warnings_of(machine: Any) -> Iterator[str]:
@@ -173,20 +133,6 @@ def _changed_by(method: FunctionType, cls: type) -> Iterator[str]:
                 yield other_names[name]
             case _:
                 pass
-
-
-def _read_by(method: FunctionType) -> set[str]:
-    """Return the attributes that a method reads of its object, and "" if others may read more."""
-    nodes = list(ast.walk(_source_of(method)))
-    (me, *_) = method.__code__.co_varnames or ("self",)
-    found, own = set[str](), set[ast.expr]()
-    for node in nodes:
-        if isinstance(node, ast.Attribute) and ast.unparse(node.value) == me:
-            own.add(node.value)
-            if isinstance(node.ctx, ast.Load):
-                found.add(node.attr)
-    is_passed_on = any(isinstance(it, ast.Name) and it.id == me and it not in own for it in nodes)
-    return found | {""} if is_passed_on or not own else found
 
 
 def _changed_in(source: ast.AST) -> Iterator[ast.expr]:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
-from inspect import Parameter, signature
+from inspect import Parameter, isfunction, signature
 from itertools import repeat
 from math import isnan
 from typing import Any, ClassVar, Final, TypeAlias, Union, get_args, get_type_hints
@@ -21,9 +21,15 @@ from msgspec.structs import force_setattr
 
 from paxos.errors import MisuseError
 from paxos.heartbeat import NEVER
-from paxos.state_machine._typed.chunking import Annotation, Value, kind_of, origin_of, plain_type
-from paxos.state_machine._typed.lint import computed_by
-from paxos.state_machine._typed.undo import NEWEST, Fields, Hold, Journal, Shape
+from paxos.state_machine._typed.annotations import Annotation, kind_of, origin_of, plain_type
+from paxos.state_machine._typed.shapes import (
+    CollectionShape,
+    RecordShape,
+    Shape,
+    TupleShape,
+    UnionShape,
+)
+from paxos.state_machine._typed.undo import NEWEST
 from paxos.state_machine._typed.versions import *  # noqa: F403 - 0.3.0 had these names here
 from paxos.state_machine._typed.versions import VersionedCodec, since_in, without_since
 
@@ -40,8 +46,11 @@ _WITHOUT_SCHEMA = (
 )
 _LENIENT = (inspect.DataclassType, inspect.TypedDictType)
 _RECORDS = (inspect.StructType, inspect.DataclassType)
+_COLLECTIONS = (inspect.ListType, inspect.DictType)
+_UNTRACKED = (inspect.TypedDictType, inspect.ByteArrayType)
+_MUTABLE = _COLLECTIONS + _UNTRACKED
 
-_FITS: Final[Mapping[type, Callable[[Value], bool]]] = {
+_FITS: Final[Mapping[type, Callable[[Any], bool]]] = {
     bool: lambda value: type(value) is bool,
     float: lambda value: type(value) is float and not isnan(value),  # no copy equals nan
     int: lambda value: type(value) is int and -NEWEST <= value <= NEWEST,
@@ -51,7 +60,7 @@ _FITS: Final[Mapping[type, Callable[[Value], bool]]] = {
 _encode = msgspec.msgpack.Encoder().encode
 
 
-def decoder_of(structs: Iterable[type[Struct]]) -> msgspec.msgpack.Decoder[Value]:
+def decoder_of(structs: Iterable[type[Struct]]) -> msgspec.msgpack.Decoder[Any]:
     """Return a decoder for exactly these structs, which are told apart by their tags."""
     members = tuple(structs)
     union: Annotation = Union[members] if members else None  # noqa: UP007 - `|` takes no tuple
@@ -66,7 +75,7 @@ def arguments_of(function: Callable[..., object]) -> tuple[type[Struct], Annotat
     where = function.__qualname__
     hints = _hints(function, where)
     parameters = list(signature(function).parameters.values())[1:]
-    fields: list[Value] = []
+    fields: list[Any] = []
     for parameter in parameters:
         _check_parameter(parameter, hints, where)
         annotation = hints[parameter.name]
@@ -126,96 +135,63 @@ def _attribute(cls: type, name: str, annotation: Annotation) -> Shape:
     return _shape(name, annotation, since=since_in(annotation), first=first)
 
 
-def _shape(name: str, annotation: Annotation, **more: Value) -> Shape:
-    """Describe a type. The codec of a dict or list knows no limits of length: parts are short."""
+def _shape(name: str, annotation: Annotation, **more: Any) -> Shape:
+    """Describe a type of the state."""
     plain = plain_type(annotation)
-    kind, found = kind_of(plain), inspect.type_info(plain)
-    parts = [*_children(found)] if kind else [found]
-    can_change = any(_holds(each, _can_change) for each in parts)
-    return Shape(
-        name=name,
-        codec=VersionedCodec[Value](plain if kind else without_since(annotation)),
-        kind=kind,
-        inside=_shape(name, get_args(plain)[-1]) if kind and can_change else None,
-        replace=_replacement(name, plain) if can_change and not kind else None,
-        lengths=_lengths(annotation) if kind else None,
-        fits=_FITS.get(annotation) if isinstance(annotation, type) else None,
-        is_flat=not any(_holds(each, _is_container) for each in _children(found)),
-        is_opaque=_holds(found, _is_opaque),
-        has_records=_holds(found, _is_open),
-        **more,
-    )
-
-
-def _replacement(name: str, annotation: Annotation) -> Hold | None:
-    """Return how to replace the dicts and lists inside values of this type, if there are any."""
-    plain = plain_type(annotation)
-    origin, inside, found = origin_of(plain), get_args(plain), inspect.type_info(plain)
-    if _is_opaque(found) or not _holds(found, _can_change):
-        return None
-    if kind_of(plain):
-        return _shape(name, plain).hold
+    kind, inside, found = kind_of(plain), get_args(plain), inspect.type_info(plain)
+    more |= {"name": name, "codec": VersionedCodec(plain if kind else without_since(annotation))}
+    if kind:
+        is_nested = any(_holds(child, _can_change) for child in _children(found))
+        return CollectionShape(
+            is_dict=kind is dict,
+            inside=_shape(name, inside[-1]) if is_nested else None,
+            lengths=_lengths(annotation),
+            may_be_heap=kind is list and any(map(_is_sortable, _children(found))),
+            **more,
+        )
+    if not _holds(found, _can_change):
+        return Shape(fits=_FITS.get(annotation) if isinstance(annotation, type) else None, **more)
+    if _is_opaque(found):
+        return Shape(is_opaque=True, **more)
     if isinstance(found, inspect.UnionType):
-        return _of_union({_class_of(each): _replacement(name, each) for each in inside})
-    if origin is tuple:
-        is_long = inside[-1] is Ellipsis
-        items = [_replacement(name, each) for each in inside if each is not Ellipsis]
-        return _of_tuple(tuple, repeat(items[0]) if is_long else items)
-    return _of_record(origin, found)
+        members = {_class_of(member): _shape(name, member) for member in inside}
+        return UnionShape(members=members, other=Shape(**more), **more)
+    if origin_of(plain) is tuple:
+        items = [_shape(name, item) for item in inside if item is not Ellipsis]
+        return TupleShape(
+            make=tuple, items=repeat(items[0]) if Ellipsis in inside else items, **more
+        )
+    return _record_shape(plain, found, more)
 
 
-def _of_union(replacements: Mapping[object, Hold | None]) -> Hold:
-    def replace(value: Value, journal: Journal) -> Value:
-        found = replacements.get(value.__class__)
-        return value if found is None else found(value, journal)
-
-    return replace
-
-
-def _of_tuple(
-    make: Callable[[Iterator[Value]], Value], replacements: Iterable[Hold | None]
-) -> Hold:
-    return lambda value, journal: make(
-        each if replace is None else replace(each, journal)
-        for each, replace in zip(value, replacements, strict=False)
-    )
-
-
-def _of_record(record: Annotation, found: Found) -> Hold | None:
-    """Return how to replace dicts and lists in the fields of a record.
-
-    If its fields can be set, its objects report that from now on.
-    """
+def _record_shape(record: Annotation, found: Found, more: dict[str, Any]) -> Shape:
     is_struct = isinstance(found, inspect.StructType)
     types = (
-        {each.name: each.type for each in fields_of(record)}
+        {field.name: field.type for field in fields_of(record)}
         if is_struct
         else get_type_hints(record, include_extras=True)
     )
-    shapes = {
-        each.name: _shape(
-            f"{record.__name__}.{each.name}",
-            types[each.name],
-            since=since_in(types[each.name]),
-            first=partial(_first_of, each),
+    fields = {
+        field.name: _shape(
+            f"{record.__name__}.{field.name}",
+            types[field.name],
+            since=since_in(types[field.name]),
+            first=partial(_first_of, field),
         )
-        for each in found.fields
+        for field in found.fields
     }
     if isinstance(found, inspect.NamedTupleType):
-        return _of_tuple(record._make, [shape.hold for shape in shapes.values()])
-    if _is_open(found):
-        has_more = hasattr(record, "__post_init__")
-        whole = Shape(name=record.__name__, codec=VersionedCodec(record)) if has_more else None
-        Fields(record, shapes, whole)
-    held = {name: shape for name, shape in shapes.items() if shape.kind or shape.replace}
-    put = force_setattr if is_struct else object.__setattr__
-
-    def replace(value: Value, journal: Journal) -> Value:
-        for name, shape in held.items():
-            put(value, name, shape.hold(getattr(value, name), journal))
-        return value
-
-    return replace if held else None
+        return TupleShape(make=record._make, items=[*fields.values()], **more)
+    return RecordShape(
+        fields=fields,
+        mutable={name: shape for name, shape in fields.items() if shape.is_mutable},
+        tracked={name: shape for name, shape in fields.items() if shape.is_tracked},
+        post_init=getattr(record, "__post_init__", getattr(record, "__attrs_post_init__", None)),
+        has_dict=record.__dictoffset__ != 0,
+        is_struct=is_struct,
+        set=force_setattr if is_struct else object.__setattr__,
+        **more,
+    )
 
 
 def _lengths(annotation: Annotation) -> tuple[int, float] | None:
@@ -226,14 +202,14 @@ def _lengths(annotation: Annotation) -> tuple[int, float] | None:
     return None if least is most is None else (least or 0, NEVER if most is None else most)
 
 
-def _first_value(cls: type, name: str, annotation: Annotation, where: str) -> Callable[[], Value]:
+def _first_value(cls: type, name: str, annotation: Annotation, where: str) -> Callable[[], Any]:
     """Return a function that decodes a new copy for each machine, so that none share a list."""
     kind, value = kind_of(annotation), getattr(cls, name, None)
     if not hasattr(cls, name) and kind is not None:
         value = kind()
     elif not hasattr(cls, name):
         raise MisuseError(f"{where}: give it an initial value, as in `{name}: int = 0`")
-    decoder: msgspec.msgpack.Decoder[Value] = msgspec.msgpack.Decoder(annotation)
+    decoder: msgspec.msgpack.Decoder[Any] = msgspec.msgpack.Decoder(annotation)
     try:
         encoded = _encode(value)
         decoder.decode(encoded)
@@ -242,7 +218,7 @@ def _first_value(cls: type, name: str, annotation: Annotation, where: str) -> Ca
     return lambda: decoder.decode(encoded)
 
 
-def _struct(name: str, fields: list[Value], where: str) -> type[Struct]:
+def _struct(name: str, fields: list[Any], where: str) -> type[Struct]:
     try:
         return msgspec.defstruct(
             name, fields, tag=name, array_like=True, forbid_unknown_fields=True, frozen=True
@@ -301,17 +277,13 @@ def _children(found: Found) -> Iterator[inspect.Type]:
         yield field.type
 
 
-def _holds(found: inspect.Type, test: Callable[[Value], bool]) -> bool:
+def _holds(found: inspect.Type, test: Callable[[Any], bool]) -> bool:
     """Whether this type, or one inside it, passes the test."""
     return test(found) or any(_holds(each, test) for each in _children(found))
 
 
-def _is_container(found: Found) -> bool:
-    return isinstance(found, inspect.ListType | inspect.DictType)
-
-
 def _can_change(found: Found) -> bool:
-    return _is_container(found) or _is_opaque(found) or _is_open(found)
+    return isinstance(found, _MUTABLE) or _is_open(found)
 
 
 def _is_open(found: Found) -> bool:
@@ -329,24 +301,24 @@ def _first_of(field: inspect.Field) -> Annotation:
     return field.default if field.default_factory is NODEFAULT else field.default_factory()
 
 
-def _class_of(annotation: Annotation) -> object:
+def _class_of(annotation: Annotation) -> Annotation:
     plain = plain_type(annotation)
     return kind_of(plain) or origin_of(plain)
 
 
 def _is_opaque(found: Found) -> bool:
-    """Whether such a value can change, and cannot record that."""
-    if isinstance(found, inspect.TypedDictType | inspect.ByteArrayType):
+    """Whether such a value holds something untrackable, outside of its dicts and lists."""
+    if isinstance(found, _MUTABLE):
+        return isinstance(found, _UNTRACKED)
+    if get_args(getattr(found, "cls", None)):  # a generic record
+        return _holds(found, _can_change)
+    return any(map(_is_opaque, _children(found)))
+
+
+def _is_sortable(found: Found) -> bool:
+    """Whether such values are tuples, or records that define `<`."""
+    if isinstance(found, inspect.StructType) and origin_of(found.cls).__struct_config__.order:
         return True
-    if not isinstance(found, _RECORDS):
-        return False
-    record = origin_of(found.cls)
-    fields = {it.name for it in found.fields}
-    changing = {it.name for it in found.fields if _holds(it.type, _can_change)}
-    if record is not found.cls:
-        return bool(changing) or _is_open(found)
-    sets, reads = computed_by(record)
-    # Once a field is set, all are computed anew: see `Fields`. Other attributes are not.
-    has_others = record.__dictoffset__ != 0 and not sets <= fields
-    depends = bool(sets and changing) and not reads <= fields - changing
-    return depends or (has_others and _is_open(found))
+    if isinstance(found, _RECORDS):
+        return isfunction(origin_of(found.cls).__lt__)
+    return isinstance(found, inspect.TupleType | inspect.VarTupleType | inspect.NamedTupleType)

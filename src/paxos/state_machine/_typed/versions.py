@@ -6,7 +6,17 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from operator import ge
 from types import UnionType
-from typing import Annotated, Final, Generic, TypeVar, Union, get_args, get_origin, get_type_hints
+from typing import (
+    Annotated,
+    Any,
+    Final,
+    Generic,
+    TypeVar,
+    Union,
+    get_args,
+    get_origin,
+    get_type_hints,
+)
 from zlib import crc32
 
 import msgspec
@@ -16,7 +26,7 @@ from msgspec.structs import fields as fields_of
 
 from paxos.codec.decision import UNREADABLE
 from paxos.errors import MisuseError
-from paxos.state_machine._typed.chunking import Annotation, Value, origin_of
+from paxos.state_machine._typed.annotations import Annotation, origin_of
 from paxos.state_machine.errors import TooEarlyError, shown
 
 T = TypeVar("T")
@@ -43,7 +53,7 @@ class VersionedCodec(Generic[T]):
 
         self.decoder = msgspec.msgpack.Decoder[T](annotation)
         self.decode = self.decoder.decode
-        self._decoders: dict[tuple[int, bool], msgspec.msgpack.Decoder[Value]] = {}
+        self._decoders: dict[tuple[int, bool], msgspec.msgpack.Decoder[Any]] = {}
 
     def encode(self, value: T, version: int) -> bytes:
         """Encode a value as code of this version does.
@@ -80,7 +90,7 @@ class VersionedCodec(Generic[T]):
             return False
         return True
 
-    def _older(self, version: int, *, strict: bool = False) -> msgspec.msgpack.Decoder[Value]:
+    def _older(self, version: int, *, strict: bool = False) -> msgspec.msgpack.Decoder[Any]:
         key = (version, strict)
         if key not in self._decoders:
             older = _older_type(self.annotation, version, strict=strict)
@@ -252,7 +262,7 @@ def _older_type(annotation: Annotation, version: int, *, strict: bool) -> Annota
     )
 
 
-def _default_of(field: FieldInfo) -> tuple[Value, ...]:
+def _default_of(field: FieldInfo) -> tuple[Any, ...]:
     if field.required:
         return ()
     if field.default is NODEFAULT:
@@ -260,7 +270,7 @@ def _default_of(field: FieldInfo) -> tuple[Value, ...]:
     return (field.default,)
 
 
-def loses(before: Value, after: Value) -> bool:
+def loses(before: Any, after: Any) -> bool:
     """Whether data lacks anything after other code has decoded and encoded it.
 
     That code skips the fields that it does not know. A missing empty value does not count, because

@@ -1,0 +1,32 @@
+"""Helpers that read type annotations."""
+
+from __future__ import annotations
+
+from typing import Annotated, Any, TypeAlias, get_args, get_origin
+
+from msgspec import inspect
+
+Annotation: TypeAlias = Any
+"""A type, as written in an annotation. Python has no type for it."""
+
+
+def kind_of(annotation: Annotation) -> type | None:
+    """Return whether values of this type are dicts or lists: the class, or None."""
+    found = inspect.type_info(plain_type(annotation))
+    if isinstance(found, inspect.DictType):
+        return dict
+    return list if isinstance(found, inspect.ListType) else None
+
+
+def origin_of(annotation: Annotation) -> Annotation:
+    """Return the class of a type with parameters, and any other type as it is."""
+    found: Annotation = get_origin(annotation)
+    return annotation if found is None else found
+
+
+def plain_type(annotation: Annotation) -> Annotation:
+    """Return the underlying type of an `Annotated`, a `NewType` or a type alias."""
+    if origin_of(annotation) is Annotated:
+        return plain_type(get_args(annotation)[0])
+    named = getattr(annotation, "__supertype__", None) or getattr(annotation, "__value__", None)
+    return annotation if named is None else plain_type(named)

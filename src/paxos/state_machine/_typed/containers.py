@@ -1,0 +1,355 @@
+"""The dicts and lists of a typed machine's state. They log each change in the journal.
+
+The `Nested` variants hold mutable values, and also report each value that they hand out. Every
+change is logged before it is made, so that a `RecursionError` cannot leave one without its undo.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, ItemsView, Iterable, Iterator, ValuesView
+from itertools import count
+from typing import TYPE_CHECKING, Any, Final, SupportsIndex, TypeAlias, TypeVar
+
+from paxos.state_machine._typed.undo import MISSING, Journal
+
+if TYPE_CHECKING:
+    from paxos.state_machine._typed.shapes import CollectionShape
+
+K = TypeVar("K")
+V = TypeVar("V")
+
+Place: TypeAlias = "SupportsIndex | slice[Any, Any, Any]"
+
+_DICT: Final[type[dict[Any, Any]]] = dict
+_LIST: Final[type[list[Any]]] = list
+
+
+class _Logged:
+    """What dicts and lists have in common."""
+
+    __slots__ = ()
+
+    _journal: Journal
+    _shape: CollectionShape
+
+    def _note(self, undo: Callable[..., object], *arguments: Any) -> None:
+        journal, shape = self._journal, self._shape
+        if journal.is_open:
+            journal.undo.append((undo, self, *arguments))
+        if shape.lengths is not None:
+            journal.unsettled.append((shape.check_length, self))
+
+    def _add(self, settle: Callable[..., None], place: object, value: object) -> None:
+        """Have a new mutable value replaced by a private copy when the command ends."""
+        self._journal.unsettled.append((settle, self, place, value))
+        self._journal.seen.setdefault(id(value), (value, None, None))
+
+    def _read(self, place: object, value: Any) -> Any:
+        """Prepare a value for being changed in place."""
+        journal, inside = self._journal, self._shape.inside
+        if inside is None or id(value) in journal.seen:
+            return value
+        if inside.is_opaque and journal.is_open:
+            value = inside.check(value, journal)
+            self._swap(place, value)
+        elif journal.is_open or journal.views:
+            inside.visit(value, journal, self, place)
+        return value
+
+    def _swap(self, place: Any, copy: Any) -> None:
+        """Replace a value by a copy that the command may change."""
+        raise NotImplementedError
+
+
+def _in_order(method: Callable[..., Any]) -> Any:
+    def run(self: StateDict[Any, Any]) -> Any:
+        self.restore_order()
+        return method(self)
+
+    return run
+
+
+class StateDict(_Logged, dict[K, V]):
+    """A dict that is part of a machine's state.
+
+    A dict cannot insert a key in the middle. So undo appends a removed key, and the order is
+    restored from `_keys` when somebody depends on it.
+    """
+
+    __slots__ = ("_journal", "_keys", "_shape")
+
+    def __init__(self, items: dict[K, V], journal: Journal, shape: CollectionShape) -> None:
+        """Start with these items, which are already checked."""
+        super().__init__(items)
+        self._journal, self._shape = journal, shape
+        self._keys: list[K] | None = None
+        """All keys in order, including removed ones, since a command first removed one. Only the
+        last occurrence of a key counts."""
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return dict, (dict(self),)  # a copy is a plain dict
+
+    # Since `__iter__` is overridden, `copy`, `|` and `**` use `keys` and `__getitem__`.
+    __iter__ = _in_order(_DICT.__iter__)
+    __reversed__ = _in_order(_DICT.__reversed__)
+    __repr__ = _in_order(_DICT.__repr__)
+    keys = _in_order(_DICT.keys)
+    values = _in_order(_DICT.values)
+    items = _in_order(_DICT.items)
+
+    def restore_order(self) -> None:
+        """Move the keys that undo has put back to their places."""
+        if id(self) in self._journal.disordered:
+            keys = [*filter(self.__contains__, dict.fromkeys(reversed(self._keys or ())))][::-1]
+            values = [*map(super().__getitem__, keys)]
+            super().clear()
+            super().update(zip(keys, values, strict=True))
+            del self._journal.disordered[id(self)]
+
+    def _keep_order(self) -> None:
+        """Before keys are removed, note how to restore their order."""
+        journal, keys = self._journal, self._keys
+        if journal.is_open and id(self) not in journal.reduced:
+            if keys is None or len(keys) > 2 * len(self) + 99:
+                keys = self._keys = list(self)
+            self._note(StateDict._rewind_keys, keys, len(keys))
+            journal.reduced.add(id(self))
+
+    def _rewind_keys(self, keys: list[K], length: int) -> None:
+        del keys[length:]
+        self._journal.disordered[id(self)] = self
+
+    def _settle(self, key: K, value: V, *, is_new_key: bool = True) -> None:
+        if self._shape.inside is not None and _DICT.get(self, key, MISSING) is value:
+            ((own, copy),) = self._shape.check({key: value}, self._journal).items()
+            if is_new_key and repr(own) != repr(key):  # 1 for 1.0: a dict would keep the old key
+                del self[key]
+            self._store(own, self._shape.inside.hold(copy, self._journal))
+
+    def _swap(self, place: K, copy: V) -> None:
+        self._add(lambda *step: StateDict._settle(*step, is_new_key=False), place, copy)
+        self._store(place, copy)
+
+    def _store(self, key: K, value: V) -> None:
+        if key in self:
+            self._note(_DICT.__setitem__, key, _DICT.__getitem__(self, key))
+        else:
+            self._note(_DICT.__delitem__, key)
+            if self._keys is not None:
+                self._keys.append(key)
+        _DICT.__setitem__(self, key, value)
+
+    def __setitem__(self, key: K, value: V) -> None:
+        if self._shape.inside is None:
+            key, value = self._shape.check({key: value}, self._journal).popitem()
+        elif _DICT.get(self, key, MISSING) is not value:  # `+=` puts a long list back
+            self._add(StateDict._settle, key, value)
+        self._store(key, value)
+
+    def __delitem__(self, key: K) -> None:
+        value = _DICT.__getitem__(self, key)
+        self._keep_order()
+        self._note(_DICT.__setitem__, key, value)
+        _DICT.__delitem__(self, key)
+
+    def __ior__(self, others: Any) -> Any:  # type: ignore[misc]  # `|` gives a plain dict
+        self.update(others)
+        return self
+
+    def update(self, *others: Any, **named: Any) -> None:
+        new = _DICT(*others, **named)
+        is_flat = self._shape.inside is None
+        for key, value in (self._shape.check(new, self._journal) if is_flat else new).items():
+            (self._store if is_flat else self.__setitem__)(key, value)
+
+    def setdefault(self, key: K, default: Any = None) -> Any:
+        if key not in self:
+            self[key] = default
+        return self[key]
+
+    def pop(self, key: K, *default: Any) -> Any:
+        if key not in self:
+            return super().pop(key, *default)
+        value = self[key]
+        del self[key]
+        return value
+
+    def popitem(self) -> tuple[K, V]:
+        if not self:
+            return super().popitem()
+        keys: Any = self._keys if id(self) in self._journal.disordered else self
+        key = next(filter(self.__contains__, reversed(keys)))
+        return key, self.pop(key)
+
+    def clear(self) -> None:
+        self._keep_order()
+        self._note(_DICT.update, [*_DICT.items(self)])
+        super().clear()
+
+
+class _Values(ValuesView[Any]):
+    _mapping: dict[Any, Any]
+
+    def __reversed__(self) -> Iterator[Any]:
+        return map(self._mapping.__getitem__, reversed(self._mapping))
+
+
+class _Items(ItemsView[Any, Any]):
+    _mapping: dict[Any, Any]
+
+    def __reversed__(self) -> Iterator[Any]:
+        return ((key, self._mapping[key]) for key in reversed(self._mapping))
+
+
+class NestedDict(StateDict[K, V]):
+    """A dict of the state whose values are mutable."""
+
+    __slots__ = ()
+
+    def __getitem__(self, key: K) -> Any:
+        return self._read(key, _DICT.__getitem__(self, key))
+
+    def get(self, key: K, default: Any = None) -> Any:
+        return self._read(key, _DICT.__getitem__(self, key)) if key in self else default
+
+    def values(self) -> Any:
+        return _Values(self)
+
+    def items(self) -> Any:
+        return _Items(self)
+
+
+class StateList(_Logged, list[V]):
+    """A list that is part of a machine's state."""
+
+    __slots__ = ("_journal", "_shape")
+
+    def __init__(self, items: list[V], journal: Journal, shape: CollectionShape) -> None:
+        """Start with these items, which are already checked."""
+        super().__init__(items)
+        self._journal, self._shape = journal, shape
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return list, (list(self),)  # a copy is a plain list
+
+    def _settle(self, added_at: int, value: V) -> None:
+        """Replace a new value by a copy. Later changes may have shifted it, usually not far."""
+        inside, start = self._shape.inside, min(added_at, len(self))
+        for distance in range(len(self) + 1):
+            for place in (start - distance, start + distance):
+                if inside and 0 <= place < len(self) and _LIST.__getitem__(self, place) is value:
+                    (copy,) = self._shape.check([value], self._journal)
+                    self._splice(slice(place, place + 1), [inside.hold(copy, self._journal)])
+                    return
+
+    def _swap(self, place: int, copy: V) -> None:
+        self[place] = copy
+
+    def _checked(self, items: Iterable[V], place: Place) -> list[V]:
+        new = list(items)
+        if self._shape.inside is None:
+            return list[V](self._shape.check(new, self._journal))
+        start, _, step = (place if isinstance(place, slice) else slice(place, None)).indices(
+            len(self)
+        )
+        for index, value in zip(count(start, step), new, strict=False):
+            self._add(StateList._settle, index, value)
+        return new
+
+    def _splice(self, place: slice[Any, Any, Any], new: list[V]) -> None:
+        start, _, step = place.indices(len(self))
+        changed = slice(start, start + len(new)) if step == 1 else place
+        self._note(_LIST.__setitem__, changed, _LIST.__getitem__(self, place))
+        _LIST.__setitem__(self, place, new)
+
+    def _note_all(self) -> None:
+        self._note(_LIST.__setitem__, slice(None), _LIST.copy(self))
+
+    def _slice_of(self, place: Place) -> slice[Any, Any, Any]:
+        if isinstance(place, slice):
+            return place
+        index = range(len(self))[place]
+        return slice(index, index + 1)
+
+    def __setitem__(self, place: Place, value: Any) -> None:
+        new = self._checked(value if isinstance(place, slice) else [value], place)
+        self._splice(self._slice_of(place), new)
+
+    def __delitem__(self, place: Place) -> None:
+        if isinstance(place, slice) and place.step is not None:
+            self._note_all()
+            super().__delitem__(place)
+        else:
+            self._splice(self._slice_of(place), [])
+
+    def __iadd__(self, values: Any) -> Any:  # type: ignore[misc]  # `+` gives a plain list
+        self.extend(values)
+        return self
+
+    def __imul__(self, times: SupportsIndex) -> Any:
+        self[:] = list(self) * times
+        return self
+
+    def append(self, value: V) -> None:
+        self.extend((value,))
+
+    def extend(self, values: Iterable[V]) -> None:
+        new = self._checked(values, len(self))
+        self._splice(slice(len(self), None), new)
+
+    def insert(self, place: SupportsIndex, value: V) -> None:
+        self[place:place] = [value]
+
+    def pop(self, place: SupportsIndex = -1) -> V:
+        value = self[place]
+        del self[place]
+        return value
+
+    def remove(self, value: V) -> None:
+        del self[self.index(value)]
+
+    def clear(self) -> None:
+        del self[:]
+
+    def reverse(self) -> None:
+        self._note_all()
+        super().reverse()
+
+    def sort(self, **options: Any) -> None:
+        self.copy()  # the key function reads every item
+        self._note_all()
+        super().sort(**options)
+
+
+class NestedList(StateList[V]):
+    """A list of the state whose items are mutable."""
+
+    __slots__ = ()
+
+    def __getitem__(self, place: Place) -> Any:
+        value = _LIST.__getitem__(self, place)
+        places = range(len(self))[place]
+        if isinstance(places, range):
+            return [*map(self._read, places, value)]
+        return self._read(places, value)
+
+    def __iter__(self) -> Iterator[V]:
+        return map(self._read, count(), super().__iter__())
+
+    def __reversed__(self) -> Iterator[V]:
+        return map(self._read, count(len(self) - 1, -1), super().__reversed__())
+
+    def copy(self) -> list[V]:
+        return [*self]
+
+    def __add__(self, other: Any) -> Any:
+        return self.copy() + other
+
+    def __radd__(self, other: Any) -> Any:
+        self.copy()  # `other` is about to read every item
+        return NotImplemented
+
+    def __mul__(self, times: SupportsIndex) -> list[V]:
+        return self.copy() * times
+
+    __rmul__ = __mul__

@@ -1,0 +1,306 @@
+"""Shapes: how the values of each type in a machine's state are checked, tracked and copied."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from itertools import compress, repeat
+from operator import is_not
+from typing import Any, Final, TypeAlias
+
+from msgspec.msgpack import encode
+from msgspec.structs import astuple
+
+from paxos.codec.decision import UNREADABLE
+from paxos.errors import MisuseError
+from paxos.state_machine._typed.containers import NestedDict, NestedList, StateDict, StateList
+from paxos.state_machine._typed.undo import Journal, State
+from paxos.state_machine._typed.versions import VersionedCodec
+from paxos.state_machine.errors import TooEarlyError, shown
+
+View: TypeAlias = dict[int, tuple[Any, Any]]
+"""The state at the start of a snapshot: each object that was reached since, by ID, with its former
+contents. All other objects are unchanged."""
+
+_UNFIT: Final = (AttributeError, TypeError, OverflowError, *UNREADABLE)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Shape:
+    """The type of an attribute, a field or an item. This base class treats it as one value."""
+
+    name: str
+    """The name of the attribute or field."""
+
+    codec: VersionedCodec[Any]
+    """The codec for the value, or a part of it."""
+
+    since: int = 1
+    """The version that added it."""
+
+    first: Callable[[], Any] = lambda: None
+    """Makes a new copy of its initial value."""
+
+    fits: Callable[[Any], bool] | None = None
+    """A fast test for values that `check` would return unchanged."""
+
+    is_opaque: bool = False
+    """Whether it is mutable but cannot be tracked. A command that reads it gets a copy."""
+
+    @property
+    def is_mutable(self) -> bool:
+        """Whether anything in such a value can change in place."""
+        return self.is_opaque or type(self) is not Shape
+
+    @property
+    def is_read_with_parent(self) -> bool:
+        """Whether a command can change it without calling a method of a dict or list."""
+        return self.is_mutable and not isinstance(self, CollectionShape)
+
+    @property
+    def is_tracked(self) -> bool:
+        """Whether anything about such a value is checked when a command ends."""
+        return self.is_mutable
+
+    @property
+    def head(self) -> bytes:
+        """The first bytes of each encoded part: an array with the name and a value."""
+        return b"\x92" + encode(self.name)
+
+    def of(self, value: object) -> Shape:
+        """Return the shape of this particular value."""
+        return self
+
+    def check(self, part: Any, journal: Journal) -> Any:
+        """Return a copy of this value, or part of it, as a snapshot would restore it.
+
+        Raises `MisuseError` if no snapshot can hold it, or if the active version lacks it.
+        """
+        if journal.version < self.since and part != self.first():
+            raise TooEarlyError(
+                f"{self.name} belongs to version {self.since}, and nodes with old code lack it: "
+                "leave it as it is until the log has activated that version"
+            )
+        try:
+            if journal.disordered:
+                return self.codec.decode(journal.encode(self.codec, part, journal.version))
+            return self.codec.decode(self.codec.encode(part, journal.version))
+        except _UNFIT as error:
+            raise MisuseError(f"{self.name} cannot hold {shown(part)}: {error}") from error
+
+    def adopt(self, value: Any, journal: Journal) -> Any:
+        """Return a checked copy of this value that is tracked. Raises `MisuseError`."""
+        if self.fits is not None and self.fits(value):
+            return value
+        return self.hold(self.check(value, journal), journal)
+
+    def hold(self, value: Any, journal: Journal) -> Any:
+        """Return this private copy, with dicts and lists that log their changes."""
+        return value
+
+    def visit(self, value: Any, journal: Journal, parent: object, place: object) -> None:
+        """Save what is needed for undo and for snapshots before a command gets this value."""
+
+    def copy(self, value: Any, view: View) -> Any:
+        """Return the value as it was at the start of a snapshot. No command changes the result."""
+        return value
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class UnionShape(Shape):
+    """A union with mutable members."""
+
+    members: Mapping[type, Shape]
+    """The mutable members, by class."""
+
+    other: Shape
+
+    def of(self, value: object) -> Shape:
+        kind = dict if isinstance(value, dict) else list if isinstance(value, list) else type(value)
+        return self.members.get(kind, self.other)
+
+    def hold(self, value: Any, journal: Journal) -> Any:
+        return self.of(value).hold(value, journal)
+
+    def visit(self, value: Any, journal: Journal, parent: object, place: object) -> None:
+        self.of(value).visit(value, journal, parent, place)
+
+    def copy(self, value: Any, view: View) -> Any:
+        return self.of(value).copy(value, view)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TupleShape(Shape):
+    """A tuple or named tuple with mutable items."""
+
+    make: Callable[[Iterable[Any]], Any]
+    items: Iterable[Shape]
+
+    def hold(self, value: Any, journal: Journal) -> Any:
+        return self.make(
+            it.hold(item, journal) for item, it in zip(value, self.items, strict=False)
+        )
+
+    def visit(self, value: Any, journal: Journal, parent: object, place: object) -> None:
+        for item, shape in zip(value, self.items, strict=False):
+            shape.visit(item, journal, value, None)
+        if journal.is_open:
+            journal.seen[id(value)] = value, parent, place
+
+    def copy(self, value: Any, view: View) -> Any:
+        return self.make(it.copy(item, view) for item, it in zip(value, self.items, strict=False))
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CollectionShape(Shape):
+    """A dict or list. Its codec ignores the limits on its length, because parts are short."""
+
+    is_dict: bool
+
+    inside: Shape | None
+    """The shape of its values, if they are mutable."""
+
+    lengths: tuple[int, float] | None
+    """The smallest and largest number of items, if there are such limits."""
+
+    may_be_heap: bool
+    """Whether `heapq`, which bypasses the methods of a list, could hand out its mutable items."""
+
+    @property
+    def is_tracked(self) -> bool:
+        return self.inside is not None or self.lengths is not None
+
+    def check_length(self, value: Sequence[Any]) -> None:
+        """Raise `MisuseError` for too many or too few items."""
+        if self.lengths and not self.lengths[0] <= len(value) <= self.lengths[1]:
+            least, most = self.lengths
+            raise MisuseError(f"{self.name} has {len(value)} items, not {least} to {most}")
+
+    def adopt(self, value: Any, journal: Journal) -> Any:
+        copy = self.check(value, journal)
+        self.check_length(copy)
+        return self.hold(copy, journal)
+
+    def hold(self, value: Any, journal: Journal) -> Any:
+        if self.inside is None:
+            return (StateDict if self.is_dict else StateList)(value, journal, self)
+        for place in value if self.is_dict else range(len(value)):
+            value[place] = self.inside.hold(value[place], journal)
+        return (NestedDict if self.is_dict else NestedList)(value, journal, self)
+
+    def visit(self, value: Any, journal: Journal, parent: object, place: object) -> None:
+        for view in journal.views:
+            view.setdefault(id(value), (value, self.contents(value, view)))
+        if journal.is_open:
+            journal.seen[id(value)] = value, parent, place
+
+    def contents(self, value: Any, view: View) -> tuple[list[Any], list[Any]]:
+        """Return the keys, if any, and the values at the start of a snapshot: a shallow copy."""
+        if id(value) not in view:
+            if self.is_dict:
+                now = [*dict[Any, Any].keys(value)], [*dict[Any, Any].values(value)]
+            else:
+                now = [], list[Any].copy(value) if isinstance(value, list) else [*value]
+            if self.may_be_heap and self.inside:
+                now = [], [self.inside.copy(item, view) for item in now[1]]
+            if id(value) not in view:  # unless a command on another thread has reached it since
+                return now
+        saved: tuple[list[Any], list[Any]] = view[id(value)][1]
+        return saved
+
+    def build(self, keys: list[Any], values: list[Any], view: View) -> Any:
+        """Return a plain dict or list with copies of these `contents`."""
+        if self.inside is not None:
+            values = [*map(self.inside.copy, values, repeat(view))]
+        return dict(zip(keys, values, strict=True)) if self.is_dict else values
+
+    def copy(self, value: Any, view: View) -> Any:
+        return self.build(*self.contents(value, view), view)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RecordShape(Shape):
+    """A struct or dataclass that is mutable, or has mutable fields. Its class is never modified."""
+
+    fields: Mapping[str, Shape]
+
+    mutable: Mapping[str, Shape]
+    """The fields whose values can change in place."""
+
+    tracked: Mapping[str, Shape]
+    """Those of them that undo must visit. A dict or list of plain values takes care of itself."""
+
+    post_init: Callable[[Any], object] | None
+    has_dict: bool
+    is_struct: bool
+
+    set: Callable[[Any, str, Any], None]
+    """Sets a field as decoding does: without the class's `__setattr__`, even if it is frozen."""
+
+    def hold(self, value: Any, journal: Journal) -> Any:
+        for name, shape in self.mutable.items():
+            self.set(value, name, shape.hold(getattr(value, name), journal))
+        return value
+
+    def visit(self, value: Any, journal: Journal, parent: object, place: object) -> None:
+        before, attributes = self._values(value), vars(value).copy() if self.has_dict else None
+        for view in journal.views:
+            view.setdefault(id(value), (value, before))
+        if journal.is_open:
+            journal.records.append((self, value, before, attributes))
+        for name, shape in (self.mutable if journal.views else self.tracked).items():
+            shape.visit(getattr(value, name), journal, value, name)
+        if journal.is_open:
+            if attributes and not attributes.keys() <= self.fields.keys():
+                self._recompute(value)  # undo cannot track attributes that are not fields
+            journal.seen[id(value)] = value, parent, place
+
+    def settle(self, value: Any, before: Sequence[Any], journal: Journal) -> None:
+        """Make a record that a command has reached equal to what a snapshot would restore."""
+        self._adopt_fields(value, before, journal)
+        if self.post_init is not None or self.has_dict:
+            before = self._values(value)
+            self._recompute(value)
+            self._adopt_fields(value, before, journal)
+
+    def restore(self, value: Any, before: Sequence[Any], attributes: State | None) -> None:
+        """Undo all changes of a record's attributes."""
+        if attributes is not None:
+            vars(value).clear()
+            vars(value).update(attributes)
+        any(map(self.set, repeat(value), self.fields, before))
+
+    def contents(self, value: Any, view: View) -> dict[str, Any]:
+        """Return the fields at the start of a snapshot."""
+        now = value, self._values(value)  # first, in case a command runs on another thread
+        return dict(zip(self.fields, view.get(id(value), now)[1], strict=True))
+
+    def copy(self, value: Any, view: View) -> Any:
+        copy: Any = value.__copy__() if self.is_struct else object.__new__(value.__class__)
+        for name, field in self.contents(value, view).items():
+            self.set(
+                copy, name, self.mutable[name].copy(field, view) if name in self.mutable else field
+            )
+        return copy
+
+    def _values(self, value: Any) -> Sequence[Any]:
+        try:
+            return astuple(value) if self.is_struct else [getattr(value, it) for it in self.fields]
+        except AttributeError as error:
+            name = next(it.name for name, it in self.fields.items() if not hasattr(value, name))
+            raise MisuseError(f"{name} was deleted: set it to a value instead") from error
+
+    def _adopt_fields(self, value: Any, before: Sequence[Any], journal: Journal) -> None:
+        for name in compress(self.fields, map(is_not, self._values(value), before)):
+            self.set(value, name, self.fields[name].adopt(getattr(value, name), journal))
+
+    def _recompute(self, value: Any) -> None:
+        """Drop the attributes that are not fields, and call `__post_init__`, as decoding does."""
+        for name in getattr(value, "__dict__", {}).keys() - self.fields.keys():
+            del vars(value)[name]
+        try:
+            if self.post_init is not None:
+                self.post_init(value)
+        except _UNFIT as error:
+            name = type(value).__name__
+            raise MisuseError(f"{name} cannot hold {shown(value)}: {error}") from error
