@@ -26,6 +26,7 @@ from paxos.engine.rpc import (
     Want,
 )
 from paxos.errors import FaultError, MisuseError
+from paxos.heartbeat import NEVER
 from paxos.log.entries import NO_CONFIGURATIONS
 from paxos.log.events import Installed
 from paxos.log.messages import Decisions
@@ -72,6 +73,15 @@ REPLAY_BYTES = 4 << 20
 STALL = 1.0
 """Seconds without a piece, after which the snapshot is requested again, perhaps from another node.
 A piece takes a fraction of that, and nodes repeat their offers."""
+
+SLOT_BYTES = 1024
+"""Snapshots are spaced so that they write at most this many bytes per slot."""
+
+MIN_STRETCHED = 10_000
+"""A shorter interval between snapshots than this default is a request to keep exactly that one."""
+
+TURN_BYTES, TURN = 4 << 20, 0.25
+"""Members take turns at writing a snapshot. A turn lasts `TURN` seconds per `TURN_BYTES`."""
 
 NO_SNAPSHOT = SnapshotInfo(0, NO_CONFIGURATIONS, 0, b"")
 
@@ -158,11 +168,16 @@ class CatchUp:
         self._begun_at = -1
         """How many slots were applied when a snapshot was begun for a client."""
 
-    def begin_snapshot(self) -> None:
-        """Take a snapshot, unless one is being taken or a more recent one is being fetched."""
+    def begin_snapshot(self, node_id: str = "", now: float = 0.0) -> None:
+        """Take a snapshot, unless one is being taken or a more recent one is being fetched.
+
+        With a `node_id`, writing waits for that member's turn.
+        """
         own_below = self._answering.replica.applied_below
-        if not self.taking.is_under_way and self._fetching.gives_way_to(own_below):
-            self.taking.begin()
+        if self.taking.is_under_way:
+            self.taking.resume()
+        elif self._fetching.gives_way_to(own_below):
+            self.taking.begin(node_id, now)
 
     def read_for(self, recipient: str, slot: int, now: float) -> None:
         """Send a node the entries from this slot on, unless it is being helped already."""
@@ -178,9 +193,12 @@ class CatchUp:
         match part:
             case Want(chosen_below, offset):
                 self._tasks.go_on(self._send_piece(sender, chosen_below, offset, now))
-            case Offer(chosen_below):
-                if chosen_below > known_below and not self.taking.is_under_way:
+            case Offer(chosen_below) if chosen_below > known_below:
+                self.taking.resume()
+                if not self.taking.is_under_way:
                     self._fetching.consider(sender, part)
+            case Offer():
+                pass
             case Piece():
                 self._fetching.add(sender, part)
 
@@ -224,6 +242,7 @@ class CatchUp:
                 call.number, name_of(self._answering.replica.machine), info.description, data
             )
         elif self.taking.is_under_way or self._answering.replica.applied_below < call.below:
+            self.taking.resume()
             reply = Overloaded(call.number)  # so the client asks again
         elif self._begun_at >= call.below:
             self._begun_at = -1
@@ -259,6 +278,9 @@ class SnapshotTaking:
         self.is_written = False
         """Whether all chunks are on disk. If so, call `finish`."""
 
+        self.resume_at = NEVER
+        """When it is this node's turn to write the snapshot. From then on, call `resume`."""
+
         self._task: Steps | None = None
 
     @property
@@ -266,11 +288,27 @@ class SnapshotTaking:
         """Whether a snapshot is being taken."""
         return self._task is not None
 
-    def begin(self) -> None:
-        """Begin a snapshot of the current state."""
-        self.count_from(self._answering.replica.applied_below)
+    def begin(self, node_id: str = "", now: float = 0.0) -> None:
+        """Capture the current state, and write it when it is this member's turn.
+
+        All members capture the same slot, so that their digests can be compared. They encode and
+        write it one after another, so that the others can form a quorum at full speed.
+        """
+        replica = self._answering.replica
+        self.count_from(replica.applied_below)
+        delay = self._size() // TURN_BYTES * TURN
+        if delay:
+            delay *= sum(it.node_id < node_id for it in replica.configurations.newest.members)
+        if delay and replica.machine.snapshot_stays:
+            self.resume_at = now + delay
         self._task = self._take()
         self._tasks.go_on(self._task)
+
+    def resume(self) -> None:
+        """Stop waiting for this node's turn."""
+        if self.resume_at < NEVER:
+            self.resume_at = NEVER
+            self.gather()
 
     def gather(self) -> None:
         """Take the next chunk into memory. After the last one, the replica goes on."""
@@ -295,6 +333,8 @@ class SnapshotTaking:
             chunks = self._chunks(taking)
             if not replica.machine.snapshot_stays:
                 chunks = iter((yield from self._gather(chunks)))
+            if self.resume_at < NEVER:
+                yield None  # until `resume`
             has_begun = True
             yield BeginSnapshot()
             for chunk in chunks:
@@ -303,12 +343,13 @@ class SnapshotTaking:
             state, now = yield None  # from `finish`
             yield FinishSnapshot(info_of(taking.description), state, now)
             below = taking.description.chosen_below
+            self.due_at = self._after(below)  # its size is known now
             out.notes.append(Note(f"has a snapshot of all slots below {below}"))
         except REFUSALS:  # it is tried again when the next one is due
             self._let_go()
             if has_begun:
                 out.jobs.append(DropSnapshot())
-        self._task = None
+        self._task, self.resume_at = None, NEVER
         if taking is not None:
             taking.close()
 
@@ -350,8 +391,17 @@ class SnapshotTaking:
         self.due_at_bytes = self._store.log_bytes + most_log_bytes(self._store.snapshot)
 
     def _after(self, below: int) -> int:
-        """Return when the next one is due: alike on all nodes, so that their digests compare."""
-        return below - below % self._every + self._every
+        """Return when the next one is due: alike on all nodes, so that their digests compare.
+
+        The interval grows by doubling, so nodes whose last sizes differ still meet at some slots.
+        """
+        every = self._every
+        while MIN_STRETCHED <= every < self._size() // SLOT_BYTES:
+            every *= 2
+        return below - below % every + every
+
+    def _size(self) -> int:
+        return (self._store.snapshot or NO_SNAPSHOT).size
 
 
 class SnapshotFetching:

@@ -351,7 +351,9 @@ class LogService(Generic[M]):
         taking, applied_below = self._taking, self.replica.applied_below
         is_due = applied_below >= taking.due_at or self._store.log_bytes >= taking.due_at_bytes
         if is_due and not self.is_stopping:
-            self._catching_up.begin_snapshot()
+            self._catching_up.begin_snapshot(self.node.node_id, self._now)
+        if self._now >= taking.resume_at:
+            taking.resume()
         if self._taking.is_written:
             self._taking.finish(self.node.durable, self._now)
         if self._lost_leadership:

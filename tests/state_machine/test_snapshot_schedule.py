@@ -1,0 +1,71 @@
+"""When nodes take snapshots of large states, and which of their digests are compared."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from paxos.engine import catch_up
+from paxos.engine.catch_up import SnapshotTaking
+from paxos.engine.rpc import SnapshotPart
+from paxos.log import Configuration, Configurations, Member
+from paxos.state_machine import Replica
+from paxos.state_machine._typed import chunking
+from paxos.state_machine.snapshots import differing
+from state_machine.machines import apply_next, plain, restarted
+from state_machine.test_digests import digests_of
+from state_machine.test_service import Ledger, Node
+from state_machine.test_snapshots_for_clients import asked
+
+
+@pytest.mark.parametrize(
+    ("every", "megabytes", "due_at"),
+    [(10_000, 9, 10_000), (10_000, 15, 20_000), (10_000, 100, 160_000), (200, 100, 200)],
+)
+def test_a_larger_state_gets_fewer_snapshots_unless_more_are_requested(every, megabytes, due_at):
+    store = SimpleNamespace(snapshot=SimpleNamespace(chosen_below=0, size=megabytes << 20))
+    assert SnapshotTaking(None, None, store, every).due_at == due_at
+
+
+@pytest.fixture
+def waiting(monkeypatch):
+    """A node whose second snapshot is due, while it is another member's turn."""
+    node = Node(every=10)
+    while node.archive.store.snapshot is None:
+        node.add()
+        node.do_jobs()
+    monkeypatch.setattr(catch_up, "TURN_BYTES", node.archive.store.snapshot.size)
+    members = Configuration.of([Member("0", "first"), Member("A", "of A")])
+    node.service.replica.configurations = Configurations.fixed(members)
+    while node.service.replica.applied_below < 23:
+        node.add()
+    return node
+
+
+def test_a_member_writes_the_common_slot_when_it_is_its_turn(waiting):
+    due = waiting.now + catch_up.TURN
+    assert not waiting.jobs
+    while not waiting.jobs:
+        assert waiting.now < due
+        waiting.wait()
+    waiting.do_jobs()
+    assert waiting.archive.store.snapshot.chosen_below == 20
+
+
+def test_a_backup_does_not_wait_for_the_turn(waiting):
+    asked(waiting, 20)
+    assert isinstance(asked(waiting, 20), SnapshotPart)
+
+
+def test_digests_agree_after_restoring_a_snapshot_that_was_cut_differently(monkeypatch):
+    one = Replica(Ledger)
+    apply_next(one, plain(*(Ledger.add.call(f"{n:0999}").payload for n in range(20))))
+    as_released = {one.applied_below: one.state_digest()}
+    taking = one.snapshot()
+    chunks = [*taking]
+    monkeypatch.setattr(chunking, "PART_BYTES", 5000)
+    monkeypatch.setattr("paxos.state_machine.replica.MAX_COMPARED", 0)
+    other = Replica(Ledger)
+    other.restore(taking.description, chunks)
+    new = digests_of(restarted(one))
+    assert digests_of(other) == new
+    assert not differing({"old": as_released, "new": new})
