@@ -7,16 +7,14 @@ from dataclasses import dataclass
 
 import pytest
 
-from paxos.log.entries import Commands
-from paxos.objects.combined import MARK
 from paxos.objects.machine import Objects
 from paxos.proof.scenario.commands import SetClock
 from paxos.proof.scenario.happenings import Commanded
 from paxos.proof.sim.claims import Verdicts
-from paxos.proof.sim.log.commands import Applied
+from paxos.proof.sim.log.activity import AppliedCall
 from paxos.proof.sim.log.locks import LockJudge
 from paxos.proof.sim.timeline import Timeline
-from paxos.state_machine.sessions import ClientRequest, Outcome, Verdict, encode_request
+from paxos.state_machine.sessions import Outcome, Verdict
 
 PUT = Objects.put.call("stock", "dict[str, int]", b"bolt", b"3").payload
 
@@ -46,12 +44,10 @@ class Court:
     def broken(self) -> list[str]:
         return [broke.invariant for broke in self.verdicts.broken]
 
-    def write(self, slot: int, token: int, verdict: Verdict = Verdict.ANSWERED) -> None:
+    def write(self, token: int, verdict: Verdict = Verdict.ANSWERED) -> None:
         """A node applies a write that depends on the lock."""
-        command = MARK + Objects.guarded.call("invoices", token, PUT).payload
-        entry = Commands((encode_request(ClientRequest(None, 0, 0, command)),))
-        outcomes = [Outcome(None, 0, verdict)]
-        self.judge.handlers[Applied](Applied("A", slot, slot, entry, outcomes, b""))
+        call = AppliedCall("guarded", ["invoices", token, PUT], Outcome(None, 0, verdict))
+        self.judge.applied([call])
 
 
 def test_one_holder_after_the_other_is_right() -> None:
@@ -100,10 +96,9 @@ def test_a_resource_refuses_old_tokens_and_no_others() -> None:
 
 def test_a_write_with_an_old_token_fails_in_the_log() -> None:
     court = Court()
-    court.write(0, token=2)
-    court.write(1, token=1, verdict=Verdict.REJECTED)
-    court.write(0, token=1)  # another node applies an earlier slot
+    court.write(token=2)
+    court.write(token=1, verdict=Verdict.REJECTED)
     assert court.broken == []
     assert court.verdicts.reached == {"old-tokens-fail"}
-    court.write(2, token=1)
+    court.write(token=1)
     assert court.broken == ["old-tokens-fail"]

@@ -21,11 +21,14 @@ NOT_FOUND = {rule.id for rule in RULES if rule.is_of_a_log and rule.found_by is 
 
 SHOWN_BY = {
     "clients-learn-the-members": 45,
+    "ephemeral-keys-end": 10,
+    "ephemeral-keys-return": 10,
     "holder-watches-its-own-clock": 187,
     "hung-disk-is-silence": 143,
     "outdated-nodes-never-vote": 335,
     "read-asks-a-quorum": 175,
     "restart-makes-no-difference": 36,
+    "watchers-learn-of-gaps": 41,
 }
 """A seed for each of those that few seeds find. It is tried first, which saves minutes."""
 

@@ -23,6 +23,7 @@ WISH = LogWish(3, 3)
 CALM = LogWish(3, 3, faults=())
 CLAIMS = (
     *("locks-exclude", "tokens-rise", "old-tokens-fail", "locks-come-free", "items-are-kept"),
+    *("ephemeral-keys", "watches-follow"),
 )
 
 
@@ -64,6 +65,6 @@ def test_a_block_that_fails_gives_its_item_back(fails: bool) -> None:
     block = program.want("", lengths=0.0)
     block.token = block.wanted.token = 1
     block.item, block.fails = "tea", fails
-    block.good_until = program._holder.good_until = NEVER
+    block.good_until = program.holder.good_until = NEVER
     program._turn()
     assert (block.goes_on(), block.is_asking) == (not fails, not fails)

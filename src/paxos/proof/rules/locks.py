@@ -9,11 +9,13 @@ from __future__ import annotations
 from typing import Any
 
 from paxos.heartbeat import NEVER
+from paxos.objects._machine.leases import LeaseStore
+from paxos.objects._machine.store import ObjectStore
 from paxos.objects.lease_client import Holder, Order
 from paxos.objects.machine import Objects
-from paxos.objects.records import Taken
+from paxos.objects.records import RawChange, Taken
 from paxos.objects.ticking import Ticker
-from paxos.state_machine.application import Call, command
+from paxos.state_machine.application import Call, command, query
 
 
 class HoldsUntilItIsTold(Holder):
@@ -59,19 +61,19 @@ class CountsTheWholeFirstTick(Objects):
     """Takes a renewed lease to be as old as the tick before it."""
 
     @command
-    def tick(self: Objects, seen: int, passed: int) -> None:
+    def tick(self: LeaseStore, seen: int, passed: int) -> None:
         for lease in self.leases.values():
             if lease.ends is None:
                 lease.ends = self.now + lease.length
-        Objects.tick.function(self, seen, passed)
+        LeaseStore.tick.function(self, seen, passed)
 
 
 class CountsEveryTick(Objects):
     """Lets time pass although another tick has done so for the same moment."""
 
     @command
-    def tick(self: Objects, seen: int, passed: int) -> None:
-        Objects.tick.function(self, self.now, passed)
+    def tick(self: LeaseStore, seen: int, passed: int) -> None:
+        LeaseStore.tick.function(self, self.now, passed)
 
 
 class GrantsOneTokenForAll(Objects):
@@ -86,8 +88,43 @@ class HeedsOldTokens(Objects):
     """Carries out a write whose program has lost the lock."""
 
     @command
-    def guarded(self: Objects, lock: str, token: int, call: bytes) -> bytes:
+    def guarded(self: LeaseStore, lock: str, token: int, call: bytes) -> bytes:
         return self.apply(call)
+
+
+class KeepsEphemeralKeys(Objects):
+    """Forgets which lease owns a key."""
+
+    @command(since=2)
+    def put_under(
+        self: LeaseStore,
+        name: str,
+        kind: str,
+        key: bytes,
+        value: bytes,
+        lease: int,
+        earlier: list[int],
+    ) -> bool | None:
+        ObjectStore.put.function(self, name, kind, key, value)
+        return lease in self.leases or None
+
+
+class SetsKeysOnce(Holder):
+    """Gives up its ephemeral keys with its lease."""
+
+    def _end_lease(self) -> None:
+        super()._end_lease()
+        self._keys.clear()
+
+
+class HidesGaps(Objects):
+    """Answers a watcher with the changes that are still kept, although some are gone."""
+
+    @query
+    def since(self: ObjectStore, name: str, kind: str, number: int) -> list[RawChange] | None:
+        return ObjectStore.since.function(
+            self, name, kind, max(number, self.last - len(self.changes))
+        )
 
 
 class LosesTakenItems(Objects):

@@ -35,6 +35,8 @@ OUTCOMES = {
     "an old holder's write succeeds": "old-tokens-fail",
     "a lock stays taken for ever": "locks-come-free",
     "an item of a queue is lost": "items-are-kept",
+    "an ephemeral key does not follow its program": "ephemeral-keys",
+    "a watcher has a state that never was": "watches-follow",
 }
 """The possible failures without a rule, in the words of its text, with their IDs."""
 

@@ -116,178 +116,168 @@ OF_ONE_DECISION = (*OF_BOTH, TICK_MOVES_ON, NO_CONFLICT, LEADER_EXISTS, SILENCE)
 
 # In a log only.
 
-ONE_VALUE_A_SLOT = Invariant(
+OF_A_LOG = [*OF_BOTH, DURABLE_FIRST, WITHIN_THE_WINDOW, IN_ORDER]
+
+
+def _of_a_log(id: str, always: str, source: str, sometimes: str) -> Invariant:
+    OF_A_LOG.append(Invariant(id, always, source, sometimes))
+    return OF_A_LOG[-1]
+
+
+ONE_VALUE_A_SLOT = _of_a_log(
     "one-value-a-slot",
     "At most one entry is chosen in a slot, and nodes learn only that one.",
     "PMS 2.1: only a single value is chosen",
     "An entry is chosen a second time, under a later ballot.",
 )
-ONE_VALUE_AN_ID = Invariant(
+ONE_VALUE_AN_ID = _of_a_log(
     "one-value-an-id",
     "Under one ID, one entry is proposed in a slot, and only what P2c allows.",
     "PMS 2.2, P2c",
     "A leader proposes what it found in a promise.",
 )
-PROMISES_ARE_KEPT = Invariant(
+PROMISES_ARE_KEPT = _of_a_log(
     "promises-are-kept",
     "A node never votes below its promise, and reports its votes to higher ballots.",
     "PMS 2.2, P1a",
     "A promise has more than one page.",
 )
-CHOSEN_IS_CHOSEN = Invariant(
+CHOSEN_IS_CHOSEN = _of_a_log(
     "chosen-is-chosen",
     "Every entry that a node reports as chosen is chosen.",
     "PMS 2.3: a learner must find out that a proposal was accepted by a majority",
     "A node learns entries that it did not vote for.",
 )
-SAME_STATE = Invariant(
+SAME_STATE = _of_a_log(
     "same-state",
     "All nodes that have applied the same slots have the same digests.",
     "Schneider 1990: replica coordination",
     "Digests of whole states are compared.",
 )
-EXACTLY_ONCE = Invariant(
+EXACTLY_ONCE = _of_a_log(
     "exactly-once",
     "No command of a session is applied twice, and none is in the log more often than it was asked"
     " for.",
     "Ongaro 2014, section 6.3",
     "A command that is chosen again is answered from its session.",
 )
-REFUSED_IS_REFUSED = Invariant(
+REFUSED_IS_REFUSED = _of_a_log(
     "refused-is-refused",
     "A command that was refused is not chosen.",
     "paxos.log.events: surely not proposed",
     "Commands are refused.",
 )
-ACKNOWLEDGED_STAYS = Invariant(
+ACKNOWLEDGED_STAYS = _of_a_log(
     "acknowledged-stays",
     "A command that was acknowledged to a client stays on the disks.",
     "paxos.log.slots: the newest vote of a chosen slot is what was chosen",
     "A node starts from a snapshot.",
 )
-READS_ARE_FRESH = Invariant(
+READS_ARE_FRESH = _of_a_log(
     "reads-are-fresh",
     "A read reflects every command that any node had applied when the read was requested.",
     "paxos.log.reads",
     "A read is confirmed for a follower.",
 )
-LEASES_HOLD = Invariant(
+LEASES_HOLD = _of_a_log(
     "leases-hold",
     "A read under a lease is as fresh, as long as the clocks drift no more than configured.",
     "paxos.log.reads",
     "A read is answered without a round.",
 )
-LINEARIZABLE = Invariant(
+LINEARIZABLE = _of_a_log(
     "linearizable",
     "The clients' history is linearizable.",
     "Herlihy and Wing 1990",
     "The history has an operation with an unknown outcome.",
 )
-CRASH_IN_A_CHORE = Invariant(
+CRASH_IN_A_CHORE = _of_a_log(
     "crash-in-a-chore",
     "A crash during a snapshot or a trim loses nothing.",
     "paxos.durable.write_ahead_log: commit changes all in one step, that of the manifest",
     "A node crashes between two disk calls of a snapshot or a trim.",
 )
-INSTALLED = Invariant(
+INSTALLED = _of_a_log(
     "installed",
     "An installed snapshot equals the state of all other nodes at that slot.",
     "paxos.state_machine.replica: restore",
     "A node installs a snapshot that came in chunks.",
 )
-CALLS_ARE_ANSWERED = Invariant(
+CALLS_ARE_ANSWERED = _of_a_log(
     "calls-are-answered",
     "Every call gets one reply, unless its node ends.",
     "paxos.engine.rpc: a node that does not know the outcome of a call reports that",
     "A node reports that the outcome of a call is unknown.",
 )
-CLIENTS_GO_ON = Invariant(
+CLIENTS_GO_ON = _of_a_log(
     "clients-go-on",
     "A client is answered within a bound, once a member is well of which a node has told it.",
     "paxos.engine.client: in time, all nodes known before may be replaced",
     "Every node that a client began with has been replaced.",
 )
-OLDER_IS_REFUSED = Invariant(
+OLDER_IS_REFUSED = _of_a_log(
     "older-is-refused",
     "No member listens to a node with an older copy of its folder, once all have saved how far that"
     " node's disk had come.",
     "paxos.engine.rollback_detection",
     "A node with an older copy is refused.",
 )
-REMOVED_IS_FREE = Invariant(
+REMOVED_IS_FREE = _of_a_log(
     "removed-is-free",
     "A removed node reports that it is free only once the present members can do without it: every"
     " phase-1 quorum of them has one whose disk knows that all earlier slots are chosen.",
     "Viewstamped Replication Revisited, section 7",
     "A removed node reports that it is free.",
 )
-HANDED_OVER = Invariant(
+HANDED_OVER = _of_a_log(
     "handed-over",
     "A leader that hands over stops leading, and no other node leads under its ballot.",
     "paxos.log.messages: TakeOver",
     "A node that was asked to take over leads.",
 )
-LOCKS_EXCLUDE = Invariant(
+LOCKS_EXCLUDE = _of_a_log(
     "locks-exclude",
     "No two programs believe that they have one lock, while no node's clock is faster than theirs.",
     "paxos.objects.lease_client: nobody else has a lock as long as this program believes in it",
     "A lock goes to another program.",
 )
-TOKENS_RISE = Invariant(
+TOKENS_RISE = _of_a_log(
     "tokens-rise",
     "No two programs have a lock with one token, and no holder's token is lower than an older one.",
     "paxos.objects.locks: let other services refuse lower tokens",
     "A resource refuses a late write, because its token is an old one.",
 )
-OLD_TOKENS_FAIL = Invariant(
+OLD_TOKENS_FAIL = _of_a_log(
     "old-tokens-fail",
     "No write to the log that depends on a lock succeeds after one with a higher token.",
     "paxos.objects.machine: guarded",
     "A write fails because its program has lost the lock.",
 )
-ITEMS_ARE_KEPT = Invariant(
+ITEMS_ARE_KEPT = _of_a_log(
     "items-are-kept",
     "An item that was taken from a queue returns if its program dies. It is finished once, and"
     " never lost.",
     "paxos.objects.machine: take",
     "An item is taken by a second program.",
 )
-LOCKS_COME_FREE = Invariant(
+LOCKS_COME_FREE = _of_a_log(
     "locks-come-free",
     "Once nobody wants a lock any more, another program gets it within a bound, even if its last"
     " holder is dead.",
     "paxos.objects.ticking: a program that dies loses its locks",
     "A lock is wanted after the last fault.",
 )
-
-OF_A_LOG = (
-    *OF_BOTH,
-    ONE_VALUE_A_SLOT,
-    ONE_VALUE_AN_ID,
-    DURABLE_FIRST,
-    PROMISES_ARE_KEPT,
-    WITHIN_THE_WINDOW,
-    CHOSEN_IS_CHOSEN,
-    IN_ORDER,
-    SAME_STATE,
-    EXACTLY_ONCE,
-    REFUSED_IS_REFUSED,
-    ACKNOWLEDGED_STAYS,
-    READS_ARE_FRESH,
-    LEASES_HOLD,
-    LINEARIZABLE,
-    CRASH_IN_A_CHORE,
-    INSTALLED,
-    CALLS_ARE_ANSWERED,
-    CLIENTS_GO_ON,
-    OLDER_IS_REFUSED,
-    REMOVED_IS_FREE,
-    HANDED_OVER,
-    LOCKS_EXCLUDE,
-    TOKENS_RISE,
-    OLD_TOKENS_FAIL,
-    ITEMS_ARE_KEPT,
-    LOCKS_COME_FREE,
+EPHEMERAL_KEYS = _of_a_log(
+    "ephemeral-keys",
+    "An ephemeral key exists as long as its lease. A living program sets it again.",
+    "paxos.objects.lease_client: ephemeral keys end with the lease",
+    "An ephemeral key is removed.",
+)
+WATCHES_FOLLOW = _of_a_log(
+    "watches-follow",
+    "A watcher sees the true states of its object, in order, and catches up after the last fault.",
+    "paxos.objects.reader: watch",
+    "A watcher has missed changes, and reads the object again.",
 )
 
 WITNESSED = {

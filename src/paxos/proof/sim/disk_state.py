@@ -32,8 +32,8 @@ _ZEROS = bytes(SECTOR_BYTES)
 
 T = TypeVar("T")
 
-_make: Any = tuple.__new__
-"""Creates a named tuple three times as fast as its constructor. A run creates very many."""
+_make: Callable[..., Cell[Any]] = vars(tuple)["__new__"]
+"""Creates a cell faster than its constructor does. A run creates very many."""
 
 
 class Cell(NamedTuple, Generic[T]):

@@ -199,7 +199,7 @@ class Server(World[State]):
     def can_be_torn(self) -> bool:
         """Whether some data is unsynced: a persist under way, or the rest of an earlier one."""
         state, (known, is_settled) = self.disk.state, self._settled
-        if state is not known:  # to look at every sector takes long
+        if state is not known and not self.is_saving:  # to look at every sector takes long
             is_settled = state.is_settled
             self._settled = state, is_settled
         return self.is_saving or not is_settled

@@ -212,9 +212,11 @@ class DecisionModel(NodeModel):
 
     def is_delivered(self, envelope: AnyEnvelope) -> bool:
         """If two quorums are disjoint, use only those: that leads straight to two chosen values."""
-        if self._disjoint is not None and isinstance(envelope.message, Prepare | Accept):
-            promisers, voters = self._disjoint
-            return envelope.recipient in (voters if type(envelope.message) is Accept else promisers)
+        if self._disjoint is not None:
+            quorum_for: dict[type, tuple[str, ...]]
+            quorum_for = dict(zip((Prepare, Accept), self._disjoint, strict=True))
+            if type(envelope.message) in quorum_for:
+                return envelope.recipient in quorum_for[type(envelope.message)]
         has_hints = self.bounds.hints and self._disjoint is None
         return has_hints or not isinstance(envelope.message, Nack | Chosen)
 

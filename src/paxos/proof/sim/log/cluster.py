@@ -66,6 +66,9 @@ class LogCluster:
     typed: int = 0
     """The state machine: one of bytes (0), one with types (1), or with types and objects (2)."""
 
+    changes: int = 0
+    """How many changes the objects keep for watchers, with tiny pages; 0 for the real limits."""
+
     notes: float = 0.0
     """After how many seconds nodes save the positions of other disks; 0 if they do not compare
     them."""

@@ -149,17 +149,20 @@ WITH_OBJECTS = 2
 """The kind of machine that has types and objects. 0 has bytes, and 1 has types."""
 
 
-def machine_of(kind: int, broken: Breakage) -> type[Any]:
+def machine_of(kind: int, broken: Breakage, changes: int = 0) -> type[Any]:
     """Return the class of a cluster's state machines, made of the mutant's parts."""
     if kind < WITH_OBJECTS:
         return broken.part((KeyValueMachine, RecordMachine)[kind])
-    return _with_objects(broken.part(RecordMachine), broken.part(Objects))
+    return _with_objects(broken.part(RecordMachine), broken.part(Objects), changes)
 
 
 @lru_cache
-def _with_objects(own: type[RecordMachine], objects: type[Objects]) -> type[Any]:
+def _with_objects(own: type[RecordMachine], objects: type[Objects], changes: int) -> type[Any]:
     """Return a machine with objects from the first slot on, as a log of this release has."""
     combined: Any = with_objects(own)
+    if changes:
+        limits = {"max_changes": changes, "page_items": 2, "page_bytes": 200}
+        objects = type(objects.__name__, (objects,), limits)
 
     def begin(self: Any) -> None:
         combined.__init__(self)

@@ -10,18 +10,14 @@ import math
 from collections import defaultdict
 from typing import Protocol
 
-from msgspec import msgpack
-
-from paxos.log.entries import Commands
-from paxos.objects.combined import MARK
 from paxos.objects.machine import Objects
 from paxos.proof.scenario.commands import SetClock
 from paxos.proof.scenario.happenings import Commanded
 from paxos.proof.sim.claims import LOCKS_EXCLUDE, OLD_TOKENS_FAIL, TOKENS_RISE, Verdicts
-from paxos.proof.sim.log.commands import Applied
+from paxos.proof.sim.log.activity import AppliedCall
 from paxos.proof.sim.timeline import Timeline
 from paxos.proof.sim.watchers import Handlers
-from paxos.state_machine.sessions import ClientRequest, Verdict, decode_request
+from paxos.state_machine.sessions import Verdict
 
 
 class Holding(Protocol):
@@ -56,8 +52,7 @@ class LockJudge:
         self._chosen = defaultdict[str, int](int)
         """The highest token with which the log has accepted a write, for each lock."""
 
-        self._applied_below = 0
-        self.handlers: Handlers = {Commanded: self._commanded, Applied: self._applied}
+        self.handlers: Handlers = {Commanded: self._commanded}
 
     def _commanded(self, commanded: Commanded) -> None:
         command = commanded.command
@@ -96,19 +91,10 @@ class LockJudge:
     def _may_rely_on(self, holding: Holding) -> bool:
         return holding.rate >= self._fastest
 
-    def _applied(self, applied: Applied) -> None:
-        """Check the writes to the log that depend on a lock."""
-        if applied.slot < self._applied_below:
-            return  # another node did so before
-        self._applied_below = applied.slot + 1
-        if not isinstance(applied.entry, Commands):
-            return
-        for data, outcome in zip(applied.entry.commands, applied.outcomes, strict=False):
-            request = decode_request(data)
-            if not isinstance(request, ClientRequest) or request.command[:1] != MARK:
-                continue
-            name, *arguments = msgpack.decode(request.command[1:])
-            if name != Objects.guarded.name or outcome.repeated:
+    def applied(self, calls: list[AppliedCall]) -> None:
+        """Check the writes of a slot that depend on a lock."""
+        for name, arguments, outcome in calls:
+            if name != Objects.guarded.name:
                 continue
             lock, token, _ = arguments
             if outcome.verdict is not Verdict.ANSWERED:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import lru_cache
 from hashlib import blake2b
 from typing import Any, cast
@@ -115,8 +115,9 @@ class LogNodes(Nodes):
     def leave(self, server: Server, envelope: AnyEnvelope) -> None:
         """See `Nodes`."""
         self._sent[_kind_of(envelope)].appendleft(envelope)
-        run = len(server.backups)
-        self._positions[server.identity, server.copy] = run, store_of(server).report(run)
+        if self._own.notes:
+            run = len(server.backups)
+            self._positions[server.identity, server.copy] = run, store_of(server).report(run)
         if server.copy:
             self._of_copies[id(envelope)] = server.copy, envelope
 
@@ -207,6 +208,9 @@ class KeptLog:
     peer_disks: PeerDisks | None = None
     """The positions of other disks, if this node compares them."""
 
+    replica: Replica[KeyValueMachine] = field(init=False)
+    """That of the newest process, also while it starts."""
+
     def report(self, run: int) -> bytes:
         """Encode the position of this disk, as the runtime reports it."""
         return encode_position(run, self.archive.store.began, self.archive.store.synced)
@@ -226,8 +230,8 @@ class KeptLog:
         """Start a service. Raises `StorageError` if its store turns out to be damaged."""
         cluster, store, broken = self.cluster, self.archive.store, self.cluster.breakage
         mutant: Any = broken.part(Replica[KeyValueMachine])
-        replica = _watched(mutant)(
-            machine_of(cluster.typed, broken),
+        replica = self.replica = _watched(mutant)(
+            machine_of(cluster.typed, broken, cluster.changes),
             limits=SessionLimits(cluster.sessions, 8, VALUE_BYTES, 1 << 20),
             window=store.window,
         )

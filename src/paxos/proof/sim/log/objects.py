@@ -69,10 +69,5 @@ class TimeKeepers:
 
     def _objects(self, node_id: str) -> Objects | None:
         service = service_of(self._run.stage.servers[node_id])
-        return None if service is None else objects_of(service.replica.machine)
-
-
-def objects_of(machine: Any) -> Objects:
-    """Return the objects beside the keys and values."""
-    objects: Objects = machine.objects
-    return objects
+        machine: Any = service and service.replica.machine
+        return None if machine is None else machine.objects

@@ -214,7 +214,7 @@ def _with_objects(plan: LogPlan, sharing: Sharing) -> LogPlan:
     ]
     return replace(
         plan,
-        cluster=replace(plan.cluster, typed=WITH_OBJECTS),
+        cluster=replace(plan.cluster, typed=WITH_OBJECTS, changes=(0, 2, 4, 16)[plan.seed % 4]),
         habits=replace(plan.habits, pace=LEISURE),
         spells=tuple(spells),
         strikes=tuple(strikes),

@@ -8,6 +8,7 @@ word.
 from __future__ import annotations
 
 import random
+from collections.abc import Sequence
 from typing import Any
 
 from msgspec import msgpack
@@ -20,13 +21,14 @@ from paxos.objects.combined import MARK
 from paxos.objects.lease_client import RETRY_DELAY, Holder, LockRequest, Order
 from paxos.objects.machine import Objects
 from paxos.proof.sim.clock import Clock
+from paxos.proof.sim.log.activity import Activity
 from paxos.proof.sim.log.calls import Calls
 from paxos.proof.sim.log.line import ClientLine
 from paxos.proof.sim.log.locks import LockJudge
 from paxos.proof.sim.log.plan import LogPlan, Sharing
 from paxos.proof.sim.log.tasks import TASKS, TaskJudge
 from paxos.proof.sim.log.workloads import DICT, operation_of
-from paxos.state_machine.sessions import Outcome, Verdict
+from paxos.state_machine.sessions import Verdict
 
 LONGEST_PAUSE = 4.0
 """Of a program, in seconds. The log ends a lease of a second after two to three."""
@@ -79,14 +81,16 @@ class Program:
         calls: Calls,
         judge: LockJudge,
         tasks: TaskJudge,
+        activities: Sequence[Activity],
     ) -> None:
-        self._number = number
+        self.number = number
         self._plan = plan
         self._sharing = sharing
         self._calls = calls
         self._time = calls.time
         self._judge = judge
         self._tasks = tasks
+        self._activities = activities
         self._items = 0
         self._rng = random.Random(f"{plan.seed}/program {number}")  # noqa: S311 - it must be repeatable
         self._clock = Clock()
@@ -99,12 +103,12 @@ class Program:
         self._start()
 
     def _start(self) -> None:
-        """Begin without any lock."""
-        self._holder = self._plan.cluster.breakage.part(Holder)(self._sharing.length, self._rng)
+        """Start a process without any lock. Each one has a `holder` of its own."""
+        self.holder = self._plan.cluster.breakage.part(Holder)(self._sharing.length, self._rng)
         self.line = ClientLine(self._plan, self._rng, self._calls, self._ended)
         self._blocks: list[LockedBlock] = []
-        self._orders: dict[PendingOperation, Order] = {}
-        self._heard: bytes | None = None
+        self._orders: dict[PendingOperation, tuple[Order, bytes | None]] = {}
+        self._tokens = b""
         """The last answer to the holder's question."""
 
     def act(self) -> None:
@@ -123,12 +127,14 @@ class Program:
             self.want(lock, rng.uniform(0.0, 2.0))
         if not self.is_stopped and rng.random() < 0.1:
             self._put_an_item()
+        for activity in () if self.is_stopped else self._activities:
+            activity.act(self)
         self._turn()
 
     def want(self, lock: str, lengths: float) -> LockedBlock:
         """Wait for a lock, for so many lengths of a lease at most. "" stands for an item."""
         leave_at = self._time.now + lengths * self._sharing.length
-        wanted = self._holder.want(lock) if lock else self._holder.take(*TASKS)
+        wanted = self.holder.want(lock) if lock else self.holder.take(*TASKS)
         block = LockedBlock(lock, wanted, self._clock, self._calls, leave_at)
         self._blocks.append(block)
         return block
@@ -148,24 +154,25 @@ class Program:
     def _turn(self) -> None:
         """See to the blocks, and send what the holder orders."""
         now = self._clock.reading(self._time.now)
-        orders = self._holder.orders(now)
+        orders = self.holder.orders(now)
         for block in tuple(self._blocks):
             self._see_to(block, now)
         for order in orders:
-            self._send(order)
+            self.send(order, self._tokens if order.call.name == Objects.tokens.name else None)
 
-    def _send(self, order: Order) -> None:
+    def send(self, order: Order, unless: bytes | None = None) -> None:
+        """Send a call. With `unless`, it is a query that waits for a different answer."""
         operation = operation_of(order.call)
-        if order.call.name == Objects.tokens.name:  # the holder's question: wait for news
-            query = when_changed(MARK + order.call.payload, self._heard)
+        if unless is not None:
+            query = when_changed(MARK + order.call.payload, unless or None)
             operation = PendingOperation(Ask(0, query, False), changes=False)
-        self._orders[operation] = order
+        self._orders[operation] = order, unless
         self._time.put_in(self._plan.habits.patience, self._give_up, operation)
         self.line.begin(operation)
 
     def _see_to(self, block: LockedBlock, now: float) -> None:
         """Enter a block once it has its lock. End it when it is done, or has lost the lock."""
-        wanted, good_until = block.wanted, self._holder.good_until
+        wanted, good_until = block.wanted, self.holder.good_until
         has_entered = block.token > 0
         is_lost = wanted.is_lost or now >= (block.good_until if has_entered else good_until)
         has_work = has_entered and block.item is not None and not block.fails
@@ -189,7 +196,7 @@ class Program:
         block.good_until = -NEVER
         if block in self._blocks:
             self._blocks.remove(block)
-            self._holder.give_back(block.wanted)
+            self.holder.give_back(block.wanted)
 
     def _write(self, block: LockedBlock) -> None:
         """Write to the log, and to a resource outside. Some writes are on their way for long."""
@@ -206,9 +213,9 @@ class Program:
 
     def _put_an_item(self) -> None:
         self._items += 1
-        item = f"{self._number}.{self._items}"
+        item = f"{self.number}.{self._items}"
         call = Objects.append.call(*TASKS, msgpack.encode(item))
-        self._send(Order(call, lambda _, __: self._tasks.put(item), lambda _: None))
+        self.send(Order(call, lambda _, __: self._tasks.put(item), lambda _: None))
 
     def _ask_for_item(self, block: LockedBlock) -> None:
         """Ask which item it is. The block begins with the answer."""
@@ -218,7 +225,7 @@ class Program:
 
         def answered(item: bytes | None, now: float) -> None:
             block.is_asking = False
-            is_lost = not block.wanted.token or now >= self._holder.good_until
+            is_lost = not block.wanted.token or now >= self.holder.good_until
             if item is None or is_lost:  # perhaps the program has paused meanwhile
                 self._leave(block)
             else:
@@ -227,8 +234,8 @@ class Program:
                 block.lock = f"item {block.item}"
                 self._tasks.takes(block.item)
 
-        call = Objects.item.call(self._holder.lease, block.wanted.number)
-        self._send(Order(call, answered, block.stop_asking))
+        call = Objects.item.call(self.holder.lease, block.wanted.number)
+        self.send(Order(call, answered, block.stop_asking))
 
     def _finish(self, block: LockedBlock, item: str) -> None:
         """Finish an item, which then is gone for good. The block ends with the answer."""
@@ -238,11 +245,11 @@ class Program:
         def answered(is_finished: bool, _: float) -> None:
             if is_finished:
                 self._tasks.finished(item)
-                self._holder.finished(block.wanted)
+                self.holder.finished(block.wanted)
             self._leave(block)
 
-        call = Objects.finish.call(self._holder.lease, block.wanted.number)
-        self._send(Order(call, answered, block.stop_asking))
+        call = Objects.finish.call(self.holder.lease, block.wanted.number)
+        self.send(Order(call, answered, block.stop_asking))
 
     # Answers.
 
@@ -253,24 +260,22 @@ class Program:
 
     def _ended(self, operation: PendingOperation) -> None:
         """Hear how an order ended, after a pause if it pauses."""
-        order = self._orders.pop(operation, None)
-        if order is not None:
+        if operation in self._orders:
             at = max(self._time.now, self._paused_until)
-            self._time.put(at, self._hear, self._holder, order, operation.reply)
+            self._time.put(
+                at, self._hear, self.holder, *self._orders.pop(operation), operation.reply
+            )
 
-    def _hear(self, holder: Holder, order: Order, reply: Any) -> None:
-        if holder is not self._holder:
+    def _hear(self, holder: Holder, order: Order, unless: bytes | None, reply: Any) -> None:
+        if holder is not self.holder:
             return  # that program is dead
         now = self._clock.reading(self._time.now)
         if isinstance(reply, Answered) and reply.outcome.verdict is Verdict.ANSWERED:
-            order.answered(order.call.decode(self._answer(order, reply.outcome)), now)
+            is_new = unless is None or reply.outcome.sequence == CHANGED
+            answer = reply.outcome.answer if is_new else unless or b""
+            if order.call.name == Objects.tokens.name:
+                self._tokens = answer
+            order.answered(order.call.decode(answer), now)
         else:
             order.failed(now)
         self._turn()
-
-    def _answer(self, order: Order, outcome: Outcome) -> bytes:
-        if order.call.name != Objects.tokens.name:
-            return outcome.answer
-        if outcome.sequence == CHANGED:
-            self._heard = outcome.answer
-        return self._heard or b""

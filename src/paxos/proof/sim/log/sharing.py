@@ -2,22 +2,34 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
+from msgspec import msgpack
+
+from paxos.log.entries import Commands
+from paxos.objects.combined import MARK
 from paxos.objects.machine import Objects
 from paxos.proof.sim.claims import LOCKS_COME_FREE
+from paxos.proof.sim.log.activity import Activity, AppliedCall
 from paxos.proof.sim.log.clients import SimulatedClient
+from paxos.proof.sim.log.commands import Applied
+from paxos.proof.sim.log.ephemeral import EphemeralKeys
 from paxos.proof.sim.log.locks import LockJudge
-from paxos.proof.sim.log.nodes import service_of
-from paxos.proof.sim.log.objects import TimeKeepers, objects_of
+from paxos.proof.sim.log.nodes import store_of
+from paxos.proof.sim.log.objects import TimeKeepers
 from paxos.proof.sim.log.plan import Sharing
 from paxos.proof.sim.log.programs import Program
 from paxos.proof.sim.log.tasks import TaskJudge
+from paxos.proof.sim.log.watches import Watches
 from paxos.proof.sim.log.workloads import ObjectWorkload
 from paxos.proof.sim.swarm import dice
+from paxos.proof.sim.watchers import Handlers
+from paxos.state_machine.sessions import ClientRequest, Verdict, decode_request
 
 if TYPE_CHECKING:
     from paxos.proof.sim.log.life import LogWorkload
+
+ACTIVITIES: tuple[type[Activity], ...] = (EphemeralKeys, Watches)
 
 WINDOWS_TO_LOCK = 80.0
 """Until a program has a lock that nobody else wants, in liveness windows. Its dead holder may have
@@ -34,9 +46,17 @@ class SharedLife:
         self._time = TimeKeepers(run, calls)
         self._judge = LockJudge(run.time, run.verdicts)
         self._tasks = TaskJudge(run.verdicts)
-        self.handlers = self._judge.handlers
+        rngs = {kind: dice(plan.seed, kind.__name__) for kind in ACTIVITIES}
+        self.activities = [
+            kind(run.time, run.verdicts, rng) for kind, rng in rngs.items() if rng.random() < 0.5
+        ]
+        self._applied_below = 0
+        self._objects = Objects()
+        """Those of the node that has applied most."""
+
+        self.handlers: Handlers = {**self._judge.handlers, Applied: self._applied}
         self.programs = [
-            Program(number, plan, sharing, calls, self._judge, self._tasks)
+            Program(number, plan, sharing, calls, self._judge, self._tasks, self.activities)
             for number in range(sharing.programs)
         ]
         luck = dice(plan.seed, "users")
@@ -71,14 +91,35 @@ class SharedLife:
             self._run.verdicts.find(LOCKS_COME_FREE, sentence)
             return False
         self._run.verdicts.reach(LOCKS_COME_FREE)
-        self._tasks.look_at(self._newest(well))
-        return True
+        self._tasks.look_at(self._objects)
+        return all(self._settles(activity, able[0]) for activity in self.activities)
 
-    def _newest(self, well: list[str]) -> Objects:
-        """Return the objects of the node that has applied most."""
-        services = [service_of(self._run.stage.servers[node_id]) for node_id in well]
-        newest = max(
-            (service.replica for service in services if service is not None),
-            key=lambda replica: replica.applied_below,
-        )
-        return objects_of(newest.machine)
+    def _settles(self, activity: Activity, program: Program) -> bool:
+        def unmet() -> str | None:
+            return activity.unmet(program, self._objects)
+
+        is_met = self._run.within(activity.claim.id, WINDOWS_TO_LOCK, lambda: unmet() is None)
+        if not is_met:
+            sentence = f"{unmet()}, {WINDOWS_TO_LOCK:.0f} windows after the last fault"
+            self._run.verdicts.find(activity.claim, sentence)
+        return is_met
+
+    def _applied(self, applied: Applied) -> None:
+        """Show a slot to the checkers, when the first node has applied it."""
+        if applied.slot < self._applied_below:
+            return
+        self._applied_below = applied.slot + 1
+        self._run.time.news += 1
+        machine: Any = store_of(self._run.stage.servers[applied.node_id]).replica.machine
+        self._objects, calls = machine.objects, list[AppliedCall]()
+        commands = applied.entry.commands if isinstance(applied.entry, Commands) else ()
+        for request, outcome in zip(map(decode_request, commands), applied.outcomes, strict=False):
+            is_run = (
+                outcome.verdict in (Verdict.ANSWERED, Verdict.REJECTED) and not outcome.repeated
+            )
+            if is_run and isinstance(request, ClientRequest) and request.command[:1] == MARK:
+                name, *arguments = msgpack.decode(request.command[1:])
+                calls.append(AppliedCall(name, arguments, outcome))
+        self._judge.applied(calls)
+        for activity in self.activities:
+            activity.applied(calls, self._objects)

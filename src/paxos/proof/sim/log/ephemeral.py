@@ -1,0 +1,78 @@
+"""Programs keep ephemeral keys and overwrite each other's. A model follows who owns each key."""
+
+from __future__ import annotations
+
+from functools import partial
+from random import Random
+
+from msgspec import msgpack
+
+from paxos.objects.lease_client import Holder
+from paxos.objects.machine import Objects
+from paxos.proof.sim.claims import EPHEMERAL_KEYS, Verdicts
+from paxos.proof.sim.log.activity import Activity, AppliedCall, entries_of
+from paxos.proof.sim.log.programs import Program
+from paxos.proof.sim.log.workloads import DICT, operation_of
+from paxos.proof.sim.timeline import Timeline
+
+KEYS = [msgpack.encode(f"member {number}") for number in range(4)]
+"""The key of each program."""
+
+
+class EphemeralKeys(Activity):
+    """A key exists as long as the lease of its last writer, and a living program sets it again."""
+
+    claim = EPHEMERAL_KEYS
+
+    def __init__(self, time: Timeline, verdicts: Verdicts, rng: Random) -> None:
+        super().__init__(time, verdicts, rng)
+        self._values: dict[Holder, bytes] = {}
+        """The value that each process keeps, or kept until it died."""
+
+        self._written: dict[bytes, tuple[bytes, int | None]] = {}
+        """The last value of each key, and its lease; None if it is permanent."""
+
+        self._programs: dict[int, Program] = {}
+
+    def act(self, program: Program) -> None:
+        """Keep the program's key, or overwrite that of the next program."""
+        self._programs[program.number] = program
+        luck, key = self.rng.random(), KEYS[program.number]
+        if luck < 0.2 and program.holder not in self._values:
+            value = self._values[program.holder] = msgpack.encode(f"process {len(self._values)}")
+            program.holder.keep(DICT[0], key, partial(Objects.put_under.call, *DICT, key, value))
+        elif luck > 0.98:
+            call = Objects.put.call(*DICT, KEYS[program.number - 1], msgpack.encode("permanent"))
+            program.line.begin(operation_of(call))
+
+    def applied(self, calls: list[AppliedCall], objects: Objects) -> None:
+        """Compare the keys with the model."""
+        for name, arguments, outcome in calls:
+            if name == Objects.put.name and arguments[2] in KEYS:
+                self._written[arguments[2]] = arguments[3], None
+            elif name == Objects.put_under.name and outcome.answer == msgpack.encode(True):
+                _, _, key, value, lease, earlier = arguments
+                if earlier and self._written[key][1] is None:
+                    self.verdicts.find(self.claim, f"setting {key!r} again overwrites a new value")
+                self._written[key] = value, lease
+        expected = {
+            key: value
+            for key, (value, lease) in self._written.items()
+            if lease is None or lease in objects.leases
+        }
+        found = {key: value for key, value in entries_of(objects, DICT[0]).items() if key in KEYS}
+        if found != expected:
+            self.verdicts.find(self.claim, f"the leases imply {expected}, but there is {found}")
+        elif len(expected) < len(self._written):
+            self.verdicts.reach(self.claim)
+
+    def unmet(self, program: Program, objects: Objects) -> str | None:
+        """Require that the keys of dead processes are gone, and that this program's is back."""
+        entries = entries_of(objects, DICT[0])
+        living = {each.holder for each in self._programs.values()}
+        for holder, value in self._values.items():
+            if holder not in living and value in entries.values():
+                return f"the key of the dead {msgpack.decode(value)} is still there"
+        key, own = KEYS[program.number], self._values.get(program.holder)
+        is_missing = key in self._written and self._written[key][0] == own and key not in entries
+        return f"the program that keeps {key!r} has not set it again" if is_missing else None

@@ -1,0 +1,105 @@
+"""Programs watch the dict that all others change, each with a real `ObjectReader`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from random import Random
+
+from msgspec import msgpack
+
+from paxos.objects.lease_client import Holder, Order
+from paxos.objects.machine import Objects
+from paxos.objects.reader import RETRY_DELAY, Entries, ObjectReader, Step
+from paxos.objects.records import RawChange, Watched
+from paxos.proof.sim.claims import WATCHES_FOLLOW, Verdicts
+from paxos.proof.sim.log.activity import Activity, AppliedCall, entries_of
+from paxos.proof.sim.log.programs import Program
+from paxos.proof.sim.log.workloads import DICT
+from paxos.proof.sim.timeline import Timeline
+from paxos.state_machine.application import Call
+
+WATCHERS = 2
+NO_NEWS = msgpack.encode({})
+
+
+class Watches(Activity):
+    """Each watcher's copy goes through the states of the dict, and catches up in the end."""
+
+    claim = WATCHES_FOLLOW
+
+    def __init__(self, time: Timeline, verdicts: Verdicts, rng: Random) -> None:
+        super().__init__(time, verdicts, rng)
+        self._copies: dict[Holder, Entries] = {}
+        """What the updates so far add up to, in each process."""
+
+        self._states: dict[int, Entries] = {}
+        """The dict at the end of each slot, by the number of its latest change."""
+
+    def act(self, program: Program) -> None:
+        """Start to watch, once in each process."""
+        if program.number >= WATCHERS or program.holder in self._copies or self.rng.random() > 0.2:
+            return
+        holder, steps = program.holder, ObjectReader(*DICT).watch()
+        copy = self._copies[holder] = Entries()
+
+        def resume(answer: object = None) -> None:
+            while isinstance(step := steps.send(answer), list):
+                answer = None
+                for key, value in step:
+                    copy.pop(key, None) if value is None else copy.update({key: value})
+            if isinstance(step, Watched) and self._states.get(step.number, copy) != copy:
+                true = f"{self._states[step.number]} after change {step.number}"
+                self.verdicts.find(self.claim, f"a watcher has {copy}, but there was {true}")
+            self.time.news += 1
+            self._perform(program, holder, step, resume)
+
+        resume()
+
+    def _perform(
+        self, program: Program, holder: Holder, step: Step, resume: Callable[[object], None]
+    ) -> None:
+        """Do one step of a watch, again and again if it fails, unless its process is dead."""
+
+        def retry(_: float) -> None:
+            self.time.put_in(RETRY_DELAY, self._perform, program, holder, step, resume)
+
+        if program.holder is not holder:
+            return
+        if isinstance(step, Watched):
+
+            def answered(news: dict[int, list[RawChange] | None], _: float) -> None:
+                if not news:
+                    self._perform(program, holder, step, resume)
+                    return
+                self._check_changes(step.number, news[0])
+                resume(news[0])
+
+            program.send(Order(Objects.news.call([step]), answered, retry), unless=NO_NEWS)
+        elif isinstance(step, Call):
+            program.send(Order(step, lambda answer, _: resume(answer), retry))
+        elif isinstance(step, float):
+            self.time.put_in(step, resume, None)
+
+    def _check_changes(self, after: int, changes: list[RawChange] | None) -> None:
+        """Check that no change is skipped, unless the node admits that some are gone."""
+        if changes is None:
+            self.verdicts.reach(self.claim)
+            return
+        numbers = [after, *(change.number for change in changes)]
+        known = {number for number in self._states if after < number < numbers[-1]}
+        if numbers != sorted({*numbers, *known}):
+            sentence = (
+                f"a watcher gets the changes {numbers[1:]} after {after}, not {sorted(known)}"
+            )
+            self.verdicts.find(self.claim, sentence)
+
+    def applied(self, calls: list[AppliedCall], objects: Objects) -> None:
+        """Remember the state of the dict."""
+        if DICT[0] in objects.objects:
+            self._states[objects.objects[DICT[0]].changed] = entries_of(objects, DICT[0])
+
+    def unmet(self, program: Program, objects: Objects) -> str | None:
+        """Require that the watcher has caught up."""
+        entries = entries_of(objects, DICT[0])
+        copy = self._copies.get(program.holder, entries)
+        return None if copy == entries else f"a watcher still has {copy}, and not {entries}"
