@@ -94,9 +94,13 @@ class Site:
                 stack.enter_async_context(PROGRAMS[program](self.cluster, node, self.root / node))
                 for node in self.cluster.addresses
             ]
-            for result in await asyncio.gather(*starts, return_exceptions=True):
-                if isinstance(result, BaseException):
-                    raise result
+            tasks = [asyncio.create_task(start) for start in starts]
+            try:
+                await asyncio.gather(*tasks)
+            finally:  # if one node is refused during the bootstrap, the others wait for it
+                for task in tasks:
+                    task.cancel()
+                await asyncio.wait(tasks)
             yield
 
     def emptied(self, name):
