@@ -140,3 +140,10 @@ def test_a_refusal_has_no_room_where_the_state_is_what_it_expects() -> None:
 
 def written(value: str, invoked: int, returned: int) -> Operation:
     return Operation(1, "write", value, Missing.NO_VALUE, invoked, returned)
+
+
+def test_of_two_minimal_conflicts_the_one_with_the_later_operations_is_named() -> None:
+    old, new = written("old", 1, 2), written("new", 3, 4)
+    fresh, stale = Operation(2, "read", None, "new", 5, 6), Operation(3, "read", None, "old", 7, 8)
+    found = check_history(History((old, new, fresh, stale)), Register())
+    assert found.conflict.operations == (old, fresh, stale)

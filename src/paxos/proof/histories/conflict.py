@@ -160,11 +160,13 @@ class _Shrinking:
         weaker = [each for each in map(self._weakened, far) if each is not None]
         if far and self._has_none([*near, *rest, *weaker]):
             core, rest = near, [*rest, *weaker]
-        reads = [each for each in core if self._weakened(each) is None]
-        writes = [each for each in core if self._weakened(each) is not None]
-        reads, _ = self._needed(reads, [*writes, *rest])  # first: few reads make searches short
-        writes, weaker = self._needed(writes, [*reads, *rest])
-        return [*reads, *writes], [*rest, *weaker], not self._unsure
+        # Where states build on each other, as with appends, fewer reads make searches shorter.
+        is_hard = any(self._model.makes(each) is Hint.VARIES for each in core)
+        reads = [each for each in core if is_hard and self._weakened(each) is None]
+        others = [each for each in core if not is_hard or self._weakened(each) is not None]
+        reads, _ = self._needed(reads, [*others, *rest])
+        others, weaker = self._needed(others, [*reads, *rest])
+        return [*reads, *others], [*rest, *weaker], not self._unsure
 
     def _needed(
         self, core: list[Operation], others: Sequence[Operation]
