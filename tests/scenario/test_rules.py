@@ -44,8 +44,8 @@ def test_a_lesson_is_a_question_with_different_answers_one_of_them_right() -> No
 
 
 def test_the_right_answer_is_not_always_at_the_same_place() -> None:
-    places = [rule.lesson.right for rule in RULES]
-    assert min(places.count(place) for place in (0, 1, 2)) >= 3
+    places = [rule.lesson.right for rule in RULES if not rule.is_of_a_log]
+    assert min(places.count(place) for place in (0, 1, 2)) >= len(places) / 4
 
 
 def test_the_test_of_a_rule_is_there() -> None:
