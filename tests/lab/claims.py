@@ -314,7 +314,7 @@ CLAIMS: dict[str, Check] = {
     ),
     f"{N} has saved its state.": lambda f, n: saves(f.now, n, SaveEnded),
     # What is chosen, and who knows it.
-    f"{V} ha(?:s|ve) voted for {V}: it is chosen, and no computer knows it yet.": lambda f, w, v: (
+    f"{V} ha(?:s|ve) voted for {V}: it is chosen, and no node knows it yet.": lambda f, w, v: (
         is_chosen(f, w, v) and nobody_knows(f)
     ),
     f"{V} ha(?:s|ve) voted for {V}: it is chosen.": is_chosen,
@@ -338,7 +338,7 @@ CLAIMS: dict[str, Check] = {
     ),
     f"Nothing new for {N}: it knows that {V} is chosen.": lambda f, n, v: f.knows(n, v),
     f"All {V} know that {V} is chosen. What still arrives changes nothing.": lambda f, who, v: (
-        (who == "computers") == (up(f) == set(f.node_ids)) and all(f.knows(n, v) for n in up(f))
+        (who == "nodes") == (up(f) == set(f.node_ids)) and all(f.knows(n, v) for n in up(f))
     ),
     f"{N} hears {N}, and nothing changes.": lambda f, n, m: (
         m in [e.sender.node_id for e in f.heard(n)] and not f.told(n, ValueChosen)
@@ -359,13 +359,13 @@ CLAIMS: dict[str, Check] = {
     f"{N} leads with ballot {B}.": lambda f, n, b: (
         b in [str(e.id) for e in f.told(n, LeadershipAcquired)]
     ),
-    f"{N} leads no longer: {V}.": lambda f, n, why: (
+    f"{N} no longer leads: {V}.": lambda f, n, why: (
         why in [e.reason for e in f.told(n, LeadershipLost)]
     ),
-    f"{N} stops: it has met two drinks where there can be only one.": lambda f, n: isinstance(
+    f"{N} halts: it saw two different values where only one is possible.": lambda f, n: isinstance(
         f.told(n, Stopped)[0].error, ConflictError
     ),
-    f"{N} stops: {V}.": lambda f, n, why: why in str(f.told(n, Stopped)[0].error),
+    f"{N} halts: {V}.": lambda f, n, why: why in str(f.told(n, Stopped)[0].error),
     f"{N} ignores {N}: {V}.": lambda f, n, m, why: (
         (m, why) in [(e.sender.node_id, e.reason) for e in f.told(n, EnvelopeRefused)]
     ),
@@ -373,10 +373,18 @@ CLAIMS: dict[str, Check] = {
         what in [str(h.command) for h in f.now if isinstance(h, Commanded)]
     ),
     "Time passes, and nothing new happens.": lambda f: not f.news(),
-    f"No longer true: {V}.": lambda f, what: (
-        f"{what}." in [EVERY[h.invariant] for h in f.now if isinstance(h, Broke)]
+    f"Violated: {V}.": lambda f, what: any(
+        f"{what}." in (EVERY[h.invariant], f"{h.sentence}.") for h in f.now if isinstance(h, Broke)
     ),
-    f"{N} has not saved its (ballot|promise|vote).": lambda f, n, what: (
+    f"Ballot {B} now proposes both {V} and {V}.": lambda f, b, v, w: (
+        v != w
+        and {f"{b}={v}", f"{b}={w}"}
+        <= {words(a.proposal) for n in f.node_ids for a in f.sent(n, Accept, f.all_up_to_now)}
+    ),
+    f"{N} ignores {N}, which lost its disk and forgot its promises.": lambda f, n, m: any(
+        e.sender.node_id == m and e.sender.incarnation != "1" for e in f.told(n, EnvelopeRefused)
+    ),
+    f"{N} sent its (ballot|promise|vote) before saving it.": lambda f, n, what: (
         f.sent(n, SAID[what]) != []
         and next(h.invariant for h in f.now if isinstance(h, Broke)) == "durable-first"
     ),
@@ -396,10 +404,10 @@ CLAIMS: dict[str, Check] = {
     f"A message from {N} to {N} is lost.": lambda f, n, m: f.lost()[-1] == (n, m),
     "Messages are lost.": lambda f: bool(f.lost()),
     "(\\d+) messages are lost.": lambda f, many: int(many) == len(f.lost()),
-    f"The cable (?:from )?{N}(?:-| to ){N} is (cut|whole again).": lambda f, n, m, how: (
+    f"The link (?:from )?{N}(?:-| to ){N} is (cut|restored).": lambda f, n, m, how: (
         ((n, m) in f.cut) == (how == "cut")
     ),
-    f"These cables are (cut|whole again): {V}.": lambda f, how, which: all(
+    f"These links are (cut|restored): {V}.": lambda f, how, which: all(
         (tuple(each.split("-")) in f.cut) == (how == "cut")
         for each in which.split(", ")
         if "-" in each

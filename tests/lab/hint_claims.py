@@ -19,11 +19,11 @@ NEEDS = (
     r" needs (one|two|three) more(?:: (\d) of \d are enough\.|, but none is coming\.)"
 )
 LOST = (
-    rf"(?:Ballot {B} cannot win|(\w+) cannot be chosen in {B}) any more:"
+    rf"(?:Ballot {B} cannot win|(\w+) cannot be chosen in {B}) anymore:"
     rf" (.+) ha(?:s|ve) promised (?:{B}|higher ballots)\."
 )
 SAID_NO = r"(.+) said no to (\w+)\."
-BUTTON = r"(Let \w+ ask again|Restart \w+|Mend a cable\.)?"
+BUTTON = r"(Let \w+ retry|Restart \w+|Reconnect a link\.)?"
 NUMBERS = {"one": 1, "two": 2, "three": 3}
 
 

@@ -165,7 +165,7 @@ LOG_CLAIMS: dict[str, Check] = {
         )
     ),
     f"{N} leads with ballot {B}.": lambda f, n, b: has(f, n, LeadershipAcquired, id=b),
-    f"{N} leads no longer: {V}.": lambda f, n, why: has(f, n, LeadershipLost, reason=why),
+    f"{N} no longer leads: {V}.": lambda f, n, why: has(f, n, LeadershipLost, reason=why),
     f"{N} asks for votes for slot {S}: {V}.": lambda f, n, s, v: any(
         accept.slot == int(s) and is_entry(v, accept.proposal.value)
         for accept in f.sent(n, log.AcceptIn)
@@ -261,8 +261,8 @@ LOG_CLAIMS: dict[str, Check] = {
     f"The disk of {N} is slow from now on.": lambda f, n: commanded(f, "hang", n),
     f"The disk of {N} is fast again.": lambda f, n: commanded(f, "free", n),
     "Messages are lost.": lambda f: bool(f.lost()),
-    f"No longer true: {V}.": CLAIMS[f"No longer true: {V}."],
-    f"(?:The cable|These cables) {V} (cut|whole again){V}": lambda f, which, how, _: (
+    f"Violated: {V}.": CLAIMS[f"Violated: {V}."],
+    f"(?:The cable|These links) {V} (cut|restored){V}": lambda f, which, how, _: (
         bool(f.cut) or how != "cut"
     ),
     "Time passes, and nothing new happens.": lambda f: not any(isinstance(h, Broke) for h in f.now),

@@ -60,4 +60,4 @@ class Reader:
     def _first(self, pattern: str) -> str:
         found = re.search(pattern, self.html, re.DOTALL)
         assert found is not None, pattern
-        return unescape(re.sub(r"<[^>]*>", "", found[1]))
+        return unescape(re.sub(r"<[^>]*>", "", found[1])).lstrip()

@@ -22,7 +22,7 @@ def test_without_a_rule_two_drinks_are_chosen_and_with_it_one() -> None:
     reader = Reader().do("start break-disk-before-vote").do("go", "99").click("Compare with the")
     assert "cocoa: it is chosen, although tea is chosen, too!" in reader.headline
     assert "Chosen above: tea and cocoa. Chosen below: cocoa." in reader.html
-    assert reader.click("Go on with all rules").place == (12, 12)
+    assert reader.click("Continue with all rules").place == (12, 12)
     assert reader.headline.startswith("B and C have voted for cocoa: it is chosen, and no")
     assert "Removed:" not in reader.html
 
@@ -47,7 +47,7 @@ def test_two_runs_of_a_log_stand_side_by_side() -> None:
 
 def test_what_is_broken_in_a_log_is_told_without_bytes() -> None:
     broke = Broke("same-state", "B has applied slot 3, Commands(b'\\x01'), with another outcome")
-    told = "No longer true: All nodes that have applied the same slots have the same digests."
+    told = "Violated: All nodes that have applied the same slots have the same digests."
     assert text_of_broken(broke, is_log=True) == told
 
 

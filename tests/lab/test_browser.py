@@ -1,6 +1,6 @@
 """The page in a real browser: what only its script can break.
 
-The pictures in the documentation are made here. To write them anew, name their folder:
+The pictures in the documentation are made here. To regenerate them, name their directory:
 
     PICTURES=docs .venv/bin/pytest -m long tests/lab/test_browser.py
 """
@@ -16,13 +16,17 @@ import threading
 from collections.abc import Iterator
 from functools import partial
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
+from io import BytesIO
 from pathlib import Path
 
 import pytest
 from axe_playwright_python.sync_playwright import Axe
+from PIL import Image
 from playwright.sync_api import Browser, BrowserContext, Page, expect, sync_playwright
 
+from paxos.lab._text.lessons import DEMO, LESSONS
 from paxos.lab.server import LabServer
+from paxos.proof.scenario.transcript import shipped
 
 pytestmark = pytest.mark.long
 
@@ -75,6 +79,23 @@ def headline(page: Page, words: str) -> None:
     expect(page.locator(".now")).to_contain_text(words)
 
 
+def pictures(default: Path) -> Path:
+    return Path(os.environ.get("PICTURES", default))
+
+
+def show(page: Page, link: str) -> None:
+    """Follow a link, and wait until the page shows it."""
+    page.evaluate(
+        """async (link) => {
+            const { style } = document.documentElement;
+            style.removeProperty("--pace"); // every answer sets it again
+            location.hash = link;
+            while (!style.getPropertyValue("--pace")) await new Promise((r) => setTimeout(r, 2));
+        }""",
+        link,
+    )
+
+
 def deliver(page: Page, *messages: str) -> None:
     """Click messages, one after the other, and wait until each has arrived."""
     for words in messages:
@@ -87,11 +108,11 @@ def deliver(page: Page, *messages: str) -> None:
 def choose_tea(page: Page) -> None:
     page.get_by_role("button", name="Tea, please!").click()
     deliver(page, "May I begin", "Yes.", "Please vote")
-    headline(page, "it is chosen, and no computer knows it yet")
+    headline(page, "it is chosen, and no node knows it yet")
 
 
 def write_a_log(page: Page) -> None:
-    page.get_by_role("button", name="Start again").click()
+    page.get_by_role("button", name="Start over").click()
     page.get_by_role("button", name="Write a log").click()
     page.get_by_role("button", name="Write", exact=True).click()
     headline(page, "A client asks A: write tea = hot. So A asks for votes for slot 0.")
@@ -127,9 +148,9 @@ def test_a_decision_by_keyboard_alone(page: Page) -> None:
     for told in ("A wants tea", "B says yes", "", "", ""):
         page.keyboard.press("Enter")
         headline(page, told)
-        page.wait_for_function("document.activeElement.matches('.open, .play')")
+        expect(page.locator(".open:focus, .play:focus")).to_have_count(1)
     page.keyboard.press("Home")
-    headline(page, "Three computers must agree")
+    headline(page, "Three nodes must agree")
     page.keyboard.press("End")
     expect(page.locator("output")).to_have_text(re.compile(r"^(\d+) / \1$"))
     page.keyboard.press("PageUp")
@@ -171,7 +192,7 @@ def test_a_link_leads_to_its_step_and_a_damaged_one_to_a_new_run(page: Page) -> 
 def test_a_story_plays_by_itself_until_somebody_stops_it(page: Page) -> None:
     page.get_by_role("button", name="Watch a story").click()
     headline(page, "A wants tea")
-    page.get_by_role("button", name="Pause").click()
+    page.locator(".play").click()
     expect(page.locator(".play")).to_have_text("Play")
 
 
@@ -179,7 +200,7 @@ def test_the_page_answers_while_it_searches_for_a_failure(page: Page) -> None:
     page.evaluate("location.hash = 'without-vote-survives'")
     page.get_by_role("button", name="Find a failure").click()
     expect(page.locator(".hint")).to_contain_text("no failure yet")
-    page.get_by_role("button", name="Tea, please!").click()
+    page.get_by_role("button", name="Propose").first.click()
     headline(page, "A wants tea")
     expect(page.locator("[data-after]")).to_have_count(0)
 
@@ -205,9 +226,13 @@ def test_an_exercise_is_copied_without_the_steps_that_follow(page: Page) -> None
     choose_tea(page)
     page.get_by_label("Step", exact=True).fill("1")
     headline(page, "A wants tea")
+    page.get_by_role("button", name="Share").click()
+    page.get_by_label("Question").fill("Can coffee win?")
     page.get_by_role("button", name="Copy as exercise").click()
+    expect(page.locator(".task")).to_have_text("Can coffee win?")
     expect(page.locator("output")).to_have_text("1 / 1")
-    page.wait_for_function("async () => (await navigator.clipboard.readText()) === location.href")
+    copied = page.evaluate("navigator.clipboard.readText()")
+    assert copied == f"paxos lab {page.url.partition('#')[2]}"
 
 
 def test_a_server_that_is_gone_is_named(browser: Browser) -> None:
@@ -233,12 +258,16 @@ def test_people_who_cannot_see_the_page_can_use_it(page: Page, scheme: str) -> N
         lambda: page.get_by_role("button", name="Stories", exact=True).click(),
         lambda: page.get_by_role("button", name="Close").click(),
         lambda: page.get_by_role("button", name="Break a rule", exact=True).click(),
-        lambda: page.get_by_role("button", name="A computer that hears of votes").click(),
+        lambda: page.get_by_role("button", name="A node that hears of votes").click(),
         lambda: page.get_by_role("button", name="Watch what goes wrong").click(),
         lambda: page.get_by_role("button", name="Compare with the rule").click(),
         lambda: write_a_log(page),
+        lambda: show(page, "lesson-4"),
+        lambda: show(page, "lecture.2.12"),
+        lambda: show(page, "lecture.5"),
     ):
         prepare()
+        expect(page.locator("body.busy")).to_have_count(0)
         found = Axe().run(page, options={"resultTypes": ["violations"]})
         assert found.violations_count == 0, found.generate_report()
 
@@ -261,8 +290,8 @@ def test_everything_fits_and_a_picture_is_made(
     assert page.evaluate("document.documentElement.scrollWidth <= innerWidth")
     if width > height:
         assert page.evaluate("document.documentElement.scrollHeight <= innerHeight")
-    page.screenshot(path=Path(os.environ.get("PICTURES", tmp_path)) / f"{name}.png")
-    for dialog in ("Lessons", "Stories", "Break a rule"):
+    page.screenshot(path=(pictures(tmp_path) if name == "lab" else tmp_path) / f"{name}.png")
+    for dialog in ("Lessons", "Stories", "Cluster", "Break a rule"):
         page.get_by_role("button", name=dialog, exact=True).click()
         place = page.get_by_role("dialog").bounding_box()
         assert place is not None
@@ -275,13 +304,13 @@ def test_everything_fits_and_a_picture_is_made(
 def test_a_picture_of_a_log_is_made(page: Page, tmp_path: Path) -> None:
     page.get_by_role("button", name="Stories", exact=True).click()
     page.get_by_role("button", name="A new leader fills a hole in the log").click()
-    page.get_by_role("button", name="Pause").click()
+    page.locator(".play").click()
     while "Slot 0 is chosen: a no-op." not in (before := page.locator(".now").inner_text()):
         page.keyboard.press("PageDown")
         expect(page.locator(".now")).not_to_have_text(before)
     page.evaluate("document.activeElement.blur()")
     assert page.evaluate("document.documentElement.scrollHeight <= innerHeight")
-    page.screenshot(path=Path(os.environ.get("PICTURES", tmp_path)) / "lab-log.png")
+    page.screenshot(path=pictures(tmp_path) / "lab-log.png")
 
 
 def test_a_picture_of_two_runs_is_made(page: Page, tmp_path: Path) -> None:
@@ -291,7 +320,111 @@ def test_a_picture_of_two_runs_is_made(page: Page, tmp_path: Path) -> None:
     expect(page.locator(".beside")).to_contain_text("Chosen above: tea and cocoa.")
     page.evaluate("document.activeElement.blur()")
     assert page.evaluate("document.documentElement.scrollHeight <= innerHeight")
-    page.screenshot(path=Path(os.environ.get("PICTURES", tmp_path)) / "lab-two-runs.png")
+    page.screenshot(path=pictures(tmp_path) / "lab-two-runs.png")
+
+
+LAYOUT_PROBLEMS = """() => {
+  const problems = [], box = (element) => element.getBoundingClientRect();
+  const labels = [...document.querySelectorAll(".space-time text")].map((e) => [e, box(e)]);
+  labels.forEach(([one, a], i) => {
+    const frame = box(one.ownerSVGElement);
+    if (a.left < frame.left - 1 || a.right > frame.right + 1) problems.push(one.textContent);
+    for (const [other, b] of labels.slice(i + 1)) {
+      const wide = Math.min(a.right, b.right) - Math.max(a.left, b.left);
+      const high = Math.min(a.bottom, b.bottom) - Math.max(a.top, b.top);
+      if (wide > 1 && high > 1) problems.push(`overlap: ${one.textContent} / ${other.textContent}`);
+    }
+  });
+  for (const control of document.querySelectorAll(".page :is(button, input):not([hidden])")) {
+    const a = box(control), frame = box(control.closest(".card, .node, .page"));
+    const sides = [frame.left - a.left, a.right - frame.right];
+    const overhang = Math.max(...sides, frame.top - a.top, a.bottom - frame.bottom);
+    if (a.width && overhang > 1) problems.push(`clipped: ${control.textContent}`);
+  }
+  if (document.documentElement.scrollWidth > innerWidth) problems.push("the page is too wide");
+  if (box(document.querySelector(".time")).bottom > innerHeight) problems.push("no playback");
+  return problems;
+}"""
+
+
+@pytest.mark.parametrize(("width", "height"), [(1280, 720), (390, 750)])
+def test_no_story_or_lesson_has_overlapping_labels_or_clipped_controls(
+    page: Page, width: int, height: int
+) -> None:
+    page.set_viewport_size({"width": width, "height": height})
+    stories = [f"{name}.{step}" for name in shipped() for step in (7, 999)]
+    lessons = [f"lesson-{number + 1}" for number in range(len(LESSONS))]
+    lecture = [f"lecture.{number}.999" for number in (1, 2, 3, 4)]
+    problems = {}
+    for link in (*stories, *lessons, *lecture):
+        show(page, link)
+        problems[link] = page.evaluate(LAYOUT_PROBLEMS)
+        if link.endswith(".999") and link in stories:
+            page.evaluate("document.querySelector('[data-do=take]').click()")
+            page.wait_for_selector(".post", state="attached")
+            problems[f"{link}, taken over"] = page.evaluate(LAYOUT_PROBLEMS)
+    assert {link: found for link, found in problems.items() if found} == {}
+
+
+def test_a_long_value_does_not_widen_the_page(page: Page) -> None:
+    show(page, "without-adopts-a-vote")
+    page.get_by_label("What A wants").fill("w" * 200)
+    page.get_by_label("What A wants").press("Enter")
+    deliver(page, "May I begin", "Yes.", "Please vote")
+    assert page.evaluate("document.documentElement.scrollWidth <= innerWidth")
+
+
+def test_solved_lessons_and_paper_terms_survive_a_reload(page: Page) -> None:
+    show(page, "lesson-1")
+    deliver(page, "May I begin", "Yes.", "Please vote")
+    page.get_by_label("Paper terms").click()
+    expect(page.locator(".letter", has_text="Accepted(1.A, tea)")).to_be_visible()
+    page.reload()
+    expect(page.locator(".letter", has_text="Accepted(1.A, tea)")).to_be_visible()
+    page.get_by_role("button", name="Lessons", exact=True).click()
+    expect(page.locator(".lessons .solved")).to_have_text("1. What is a decision?")
+
+
+def test_a_message_travels_unless_motion_is_reduced(page: Page) -> None:
+    page.get_by_role("button", name="Tea, please!").click()
+    deliver(page, "May I begin")
+    assert page.evaluate("document.getAnimations().length") == 0
+    page.emulate_media(reduced_motion="no-preference")
+    note = "({ animationName }) => document.head.classList.add(animationName)"
+    page.evaluate(f"addEventListener('animationstart', {note})")
+    deliver(page, "Yes.")
+    expect(page.locator("head.travel.write")).to_have_count(1)
+
+
+def test_the_first_screen_plays_by_itself_and_makes_the_animation(
+    browser: Browser, lab: LabServer, tmp_path: Path
+) -> None:
+    context = browser.new_context(viewport={"width": 1280, "height": 720})
+    context.clock.install(time=0)
+    context.clock.pause_at(1)
+    page = opened(context, lab.origin)
+    seek = "(ms) => document.getAnimations().forEach((a) => { a.pause(); a.currentTime = ms; })"
+    instants = (120, 240, 360, 480, 600, 780, 1000, 1350, 2400)
+    frames, durations = [], []
+    for _, caption in DEMO:
+        expect(page.locator(".captions .new")).to_have_text(caption)
+        for instant in instants:
+            page.evaluate(seek, instant)
+            shot = page.screenshot(clip=page.locator(".demo").bounding_box())
+            frames.append(Image.open(BytesIO(shot)).convert("RGB"))
+            durations.append(1500 if instant == instants[-1] else 120)
+        page.evaluate("document.getAnimations().forEach((a) => a.finish())")
+        context.clock.run_for(2700)
+    context.close()
+    sample = Image.new("RGB", (frames[0].width, 4 * frames[0].height))
+    for place, number in enumerate((12, 40, 66, -1)):
+        sample.paste(frames[number], (0, place * frames[0].height))
+    palette = sample.quantize(96, Image.Quantize.FASTOCTREE)
+    first, *rest = (frame.quantize(palette=palette, dither=Image.Dither.NONE) for frame in frames)
+    file = pictures(tmp_path) / "lab.gif"
+    first.save(file, save_all=True, append_images=rest, duration=[*durations[:-1], 4000], loop=0)
+    assert len({frame.tobytes() for frame in frames}) > 4 * len(DEMO)
+    assert file.stat().st_size < 1_000_000
 
 
 def test_the_web_site_runs_python_in_the_browser(browser: Browser, tmp_path: Path) -> None:

@@ -28,9 +28,10 @@ def test_each_story_is_offered_once_and_the_first_ones_first() -> None:
     assert stories[0] == "01-three-nodes-agree"
 
 
-def test_each_rule_with_a_story_is_offered_once() -> None:
+def test_each_rule_whose_failure_a_run_can_show_is_offered_once() -> None:
     rules = offered(Reader().do("open rules"), "rule")
-    assert sorted(rules) == sorted(rule.id for rule in RULES if rule.scenario)
+    shown = [rule for rule in RULES if rule.scenario or (rule.is_of_a_log and rule.shown_by)]
+    assert sorted(rules) == sorted(rule.id for rule in shown)
 
 
 def test_questions_lead_through_all_rules() -> None:
@@ -43,7 +44,7 @@ def test_questions_lead_through_all_rules() -> None:
 
 def test_a_question_explains_its_terms() -> None:
     reader = Reader().do("open questions").do("rule quorum-of-votes")
-    assert "To accept a drink is to vote for it." in reader.html
+    assert "To accept a value is to vote for it." in reader.html
 
 
 @pytest.mark.parametrize(

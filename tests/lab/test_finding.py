@@ -37,7 +37,7 @@ def test_without_a_rule_two_drinks_are_chosen_from_here(steps: list[str]) -> Non
 def test_with_all_rules_there_is_no_failure() -> None:
     reader = found(Reader().do("act propose A tea").do("act deliver A>B prepare 1.A"))
     assert reader.hint.startswith(
-        "6,138 situations that can follow were tried, with up to 2 ballots: no failure."
+        "6,138 reachable states were checked, with up to 2 ballots: no failure."
     )
 
 

@@ -58,16 +58,16 @@ def test_a_hint_leaves_a_ballot_that_cannot_win() -> None:
     reader = Reader().click("Coffee, please!").click("May I begin").click("Yes.")
     reader.do("act propose C cocoa").do("act deliver C>A prepare 1.C")
     reader.do("act deliver B>A accept 1.B=coffee")
-    lost = "Coffee cannot be chosen in 1.B any more: A and C have promised 1.C."
+    lost = "Coffee cannot be chosen in 1.B anymore: A and C have promised 1.C."
     assert reader.hint.strip() == f"{lost} C can go on: A's yes is on the way."
-    assert re.findall(r'class="letter \w+ next".*?title="([^"]*)"', reader.html, re.DOTALL) == [
-        "Let it arrive at C: Yes. I have not voted yet."
+    assert re.findall(r'class="letter next \w+".*?title="([^"]*)"', reader.html, re.DOTALL) == [
+        "Deliver to C: Yes. I have not voted yet."
     ]
     reader.do("act deliver B>C accept 1.B=coffee")
     assert reader.hint.strip() == "A and C said no to B. C can go on: A's yes is on the way."
     reader.do("act crash C").do("act lose A>B nack 1.B promised 1.C")
     assert reader.hint.strip() == lost
-    reader.do("act deliver C>B nack 1.B promised 1.C").click("Let B ask again")
+    reader.do("act deliver C>B nack 1.B promised 1.C").click("Let B retry")
     assert reader.headline == "B wants coffee. So it asks: may I begin ballot 2.B?"
 
 
@@ -85,9 +85,7 @@ def test_a_late_report_of_a_vote_does_no_harm_and_the_page_says_why() -> None:
     reader = Reader().click("Tea, please!").click("May I").click("Yes.").do("act propose C cocoa")
     reader.do("act deliver C>B prepare 1.C").do("act deliver C>A prepare 1.C")
     reader.do("act deliver B>C promise 1.C nothing").do("act deliver A>C promise 1.C 1.A=tea")
-    assert reader.hint.startswith(
-        "Tea cannot be chosen in 1.A any more: B and C have promised 1.C."
-    )
+    assert reader.hint.startswith("Tea cannot be chosen in 1.A anymore: B and C have promised 1.C.")
 
 
 @pytest.mark.parametrize("name", STORIES)

@@ -32,7 +32,7 @@ def begin(folder: Path, name: str) -> Reader:
 
 def test_an_own_class_can_get_two_drinks_chosen_and_ours_cannot(tmp_path: Path) -> None:
     reader = begin(tmp_path, "Forgetful")
-    assert "All computers run your Forgetful." in reader.html
+    assert "All nodes run your Forgetful." in reader.html
     for action in (
         "propose A tea",
         "deliver A>B prepare 1.A",
@@ -48,7 +48,7 @@ def test_an_own_class_can_get_two_drinks_chosen_and_ours_cannot(tmp_path: Path) 
     assert "cocoa: it is chosen, although tea is chosen, too!" in reader.headline
     reader.click("See the same steps with our code")
     assert "Chosen above: tea and cocoa. Chosen below: cocoa." in reader.html
-    reader.click("Go on with all rules")
+    reader.click("Continue with all rules")
     assert "Forgetful" not in reader.html
 
 
@@ -57,5 +57,5 @@ def test_a_slip_shows_its_line_and_the_steps_before_it(tmp_path: Path) -> None:
     reader.do("act propose A tea").do("play")
     assert "my.py:11: `return accept.no_such_field`" in reader.hint
     assert reader.place[1] >= 2
-    assert reader.click("Start again").headline == "Three computers must agree on one drink."
-    assert "All computers run your Slip." in reader.html
+    assert reader.click("Start over").headline == "Three nodes must agree on one value."
+    assert "All nodes run your Slip." in reader.html

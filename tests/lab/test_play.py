@@ -47,13 +47,13 @@ def test_two_clicks_lead_to_a_decision() -> None:
     reader = Reader().click("Tea, please!").click("Deliver everything")
     while reader.state.get("plays"):
         reader.do("on")
-    assert reader.html.count("tea is chosen</dd>") == 3
+    assert reader.html.count("tea is chosen</p>") == 3
 
 
 def test_a_chosen_drink_cannot_be_changed() -> None:
     reader = with_tea_chosen()
     assert reader.headline == (
-        "A and B have voted for tea: it is chosen, and no computer knows it yet."
+        "A and B have voted for tea: it is chosen, and no node knows it yet."
     )
     reader.click("Let C ask for cocoa").click("May I begin ballot 1.C").click("Yes. In 1.A")
     assert reader.headline == (
@@ -77,7 +77,7 @@ def test_going_back_changes_nothing() -> None:
 
 
 def test_a_run_that_is_ended_here_is_an_exercise() -> None:
-    reader = with_tea_chosen().do("go", "2").click("Copy as exercise")
+    reader = with_tea_chosen().do("go", "2").do("cut")
     assert reader.place == (2, 2)
     assert Reader().do("link", reader.link).place == (2, 2)
     assert reader.copy == f"paxos lab {reader.link[1:]}"  # an address of this machine helps nobody
@@ -86,7 +86,7 @@ def test_a_run_that_is_ended_here_is_an_exercise() -> None:
 def test_on_a_web_site_an_exercise_is_a_link() -> None:
     reader = with_tea_chosen()
     reader.site = "https://example.org/lab/"
-    reader.click("Copy as exercise")
+    reader.do("cut")
     assert reader.copy == f"https://example.org/lab/{reader.link}"
 
 
@@ -106,7 +106,7 @@ def test_stories_lessons_and_missing_rules_have_short_links(action: str, link: s
     again = Reader().do("link", at_the_end.link)
     assert (again.headline, again.link) == (reader.headline, reader.link)
     assert Reader().do("link", link).link == link
-    assert link not in reader.do("act cut A-B").link
+    assert reader.do("act cut A-B").link.count(".") == 1 + ("lesson" in link)
 
 
 def test_a_link_to_nothing_says_so() -> None:
@@ -121,11 +121,10 @@ def test_a_lecture_leads_from_story_to_story_by_page_down_alone() -> None:
         assert found is not None
         if reader.place[0] == 0:
             titles.append(reader.headline)
-        if "disabled" in found[0]:
+        if reader.do(found[1]).headline == "Why Paxos never chooses two values":
             break
-        reader.do(found[1])
     assert len(titles) == 4
-    assert "Story 4 of 4" in reader.html
+    assert reader.link == "#lecture.5"
     assert reader.click("End the lecture").headline == "Three computers must agree on one drink."
 
 
@@ -147,15 +146,15 @@ def test_a_click_shows_its_first_step_and_then_plays_the_others() -> None:
     assert reader.place == (1, 2)
     assert reader.state["plays"]
     assert reader.headline == "A wants tea. So it asks: may I begin ballot 1.A?"
-    assert reader.do("on").headline == "A has not saved its promise."
+    assert reader.do("on").headline == "A sent its promise before saving it."
 
 
 def test_messages_behind_a_cut_cable_wait() -> None:
     reader = Reader().do("act cut A-B").do("act propose A tea").do("play")
     while reader.state.get("plays"):
         reader.do("on")
-    assert "Let it arrive at B" in reader.html
-    assert reader.do("act heal A-B").headline == "The cable A-B is whole again."
+    assert "Deliver to B" in reader.html
+    assert reader.do("act heal A-B").headline == "The link A-B is restored."
 
 
 @pytest.mark.parametrize(
@@ -179,7 +178,7 @@ def test_what_people_type_stays_text(value: str) -> None:
         ("start no-such-story", "", "there is no story 'no-such-story'"),
         ("dance", "", "the lab does not know 'dance'"),
         ("link", "#3.damaged", "That link is damaged, so here is a new run."),
-        ("link", "#3.!!!", "That link is damaged, so here is a new run."),
+        ("link", "#3.%%%", "That link is damaged, so here is a new run."),
         ("link", f"#0.{pack('cluster node A')[:-4]}", "That link is damaged"),
         ("link", f"#0.{pack('propose A x')}", "a scenario begins with its cluster"),
     ],
@@ -187,7 +186,7 @@ def test_what_people_type_stays_text(value: str) -> None:
 def test_an_impossible_click_says_why(action: str, value: str, told: str) -> None:
     reader = Reader().do(action, value)
     assert told in reader.hint
-    assert reader.do("look").hint.startswith("Messages get lost")
+    assert reader.do("look").hint.startswith("That is hard")
 
 
 def test_a_question_that_no_page_asks_is_refused() -> None:
@@ -285,7 +284,7 @@ def test_a_client_writes_and_each_node_knows_it() -> None:
     assert reader.headline == (
         'A client asks A: write tea = "very hot". So A asks for votes for slot 0.'
     )
-    reader.click("A Slot 0:")
+    reader.click("A→B Slot 0:")
     assert reader.headline.startswith("A and B have voted. Slot 0 is chosen:")
     reader.do("play")
     while reader.state.get("plays"):
@@ -300,8 +299,8 @@ def test_single_messages_of_a_log_can_be_lost_also_in_the_past() -> None:
     assert len(losing) == 1
     reader.do(losing[0].replace("&gt;", ">"))
     assert reader.headline == "Messages are lost."
-    assert "Let it arrive at B" not in reader.html
-    assert "Let it arrive at C" in reader.html
+    assert "Deliver to B" not in reader.html
+    assert "Deliver to C" in reader.html
 
 
 def test_a_client_whose_leader_dies_asks_again() -> None:
@@ -353,9 +352,8 @@ def test_without_its_leader_a_log_gets_another_one() -> None:
 
 def test_hints_lead_from_the_first_click_to_the_next_lesson() -> None:
     reader = Reader()
-    assert reader.hint.endswith("Click a drink to begin.")
     reader.click("Tea, please!")
-    assert "Click a message to let it arrive" in reader.hint
+    assert "Click a message to deliver it" in reader.hint
     reader.click("May I begin")
     assert reader.hint.endswith("A can go on: B's yes is on the way.")
     reader.click("Yes.")
@@ -377,38 +375,43 @@ def test_after_a_crash_the_hint_lets_somebody_else_go_on() -> None:
         "A has left ballot 1.A, but others can begin one. Let C ask for cocoa"
     )
     reader.click("Let C ask").do("play").do("go", "99")
-    assert reader.headline.startswith("All that are up know that cocoa is chosen.")
-    assert reader.hint.strip().startswith("Nothing can change it any more.")
+    assert reader.headline.startswith("All running nodes know that cocoa is chosen.")
+    assert reader.hint.strip().startswith("Nothing can change it anymore.")
 
 
 def test_hints_in_a_log_lead_from_a_leader_to_its_crash() -> None:
     reader = Reader().click("Write a log")
     assert "write something at A." in reader.hint
     reader.do("act ask A put KEY", "tea hot")
-    assert reader.hint.endswith("Click a message to let it arrive, or let time pass.")
+    assert reader.hint.endswith("Click a message to deliver it, or let time pass.")
     reader.do("play").do("go", "99")
     assert reader.hint.strip() == "Write more, or crash A and let time pass."
     assert 'value="tea = cold"' in reader.html
 
 
 def test_the_picture_of_a_run_is_a_file_with_its_values_as_text() -> None:
-    reader = Reader().do("act propose A VALUE", "<b>tea</b>").do("play").click("Picture")
+    reader = (
+        Reader().do("act propose A VALUE", "<b>tea</b>").do("play").do("go 99").do("open picture")
+    )
     found = re.search(r'href="data:image/svg\+xml,([^"]*)"', reader.html)
     assert found is not None
     drawn = unquote(found[1])
     assert drawn.startswith("<svg")
     assert "&lt;b&gt;tea" in drawn
+    on_screen = re.search(r'<svg class="space-time"[^>]*>(.*?)</svg>', reader.html)
+    assert on_screen is not None
+    assert on_screen[1] in drawn.replace("\n", "")
 
 
 def test_a_ballot_whose_messages_are_lost_can_ask_again() -> None:
     reader = Reader().click("Tea, please!").click("✕").click("✕")
     assert reader.headline == "2 messages are lost."
     assert reader.hint.strip() == (
-        "Besides its own yes, A still needs one more, but none is coming. Let A ask again"
+        "Besides its own yes, A still needs one more, but none is coming. Let A retry"
     )
-    assert reader.click("Let A ask again").headline == "A asks again: may I begin ballot 1.A?"
+    assert reader.click("Let A retry").headline == "A asks again: may I begin ballot 1.A?"
     reader.click("May I begin").click("Yes.").click("✕").click("✕").click("✕")
-    assert reader.click("Let A ask again").headline == "A asks again for votes for tea."
+    assert reader.click("Let A retry").headline == "A asks again for votes for tea."
     assert reader.html.count(">votes tea</text>") == 1
     reader.click("Please vote")
     assert "it is chosen" in reader.headline
@@ -417,8 +420,8 @@ def test_a_ballot_whose_messages_are_lost_can_ask_again() -> None:
 def test_a_lesson_goes_on_after_a_lost_answer() -> None:
     reader = Reader().do("lesson 1").do("act propose C cocoa").do("act deliver C>B prepare 1.C")
     reader.do("act lose B>C promise 1.C 1.A=tea")
-    assert reader.hint.endswith("but none is coming. Let C ask again")
-    reader.click("Ask again")  # on the card of C
+    assert reader.hint.endswith("but none is coming. Let C retry")
+    reader.click("Retry")  # on the card of C
     reader.do("act deliver C>B prepare 1.C").click("Yes. In 1.A")
     assert reader.headline.endswith("C must propose it, not cocoa.")
 
@@ -426,7 +429,7 @@ def test_a_lesson_goes_on_after_a_lost_answer() -> None:
 def test_after_a_no_a_node_asks_again_with_a_higher_ballot() -> None:
     reader = Reader().do("act crash C").do("act propose A tea").do("act propose B coffee")
     reader.do("act deliver A>B prepare 1.A").do("act deliver B>A nack 1.A promised 1.B")
-    assert reader.click("Ask again").headline == "A wants tea. So it asks: may I begin ballot 2.A?"
+    assert reader.click("Retry").headline == "A wants tea. So it asks: may I begin ballot 2.A?"
 
 
 def test_nobody_asks_again_while_too_few_can_answer() -> None:

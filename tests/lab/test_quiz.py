@@ -61,7 +61,7 @@ REASONS: dict[str, Check] = {
     f"No. {N} voted for {V}, and (?:its yes must report that|in no later ballot).": (
         lambda f, m, n, vote: isinstance(m, Prepare) and votes(f, n)[-1] == vote
     ),
-    f"No. {N} voted for {V}, but may vote for another drink in a higher ballot.": (
+    f"No. {N} voted for {V}, but may vote for another value in a higher ballot.": (
         lambda f, m, n, vote: (
             isinstance(m, Accept)
             and votes(f, n)[-1] == vote
@@ -87,7 +87,7 @@ REASONS: dict[str, Check] = {
     f"No. {N} has heard of votes in different ballots, and they do not add up.": (
         lambda f, m, n: len({m.proposal.id, *(e.message.proposal.id for e in told(f, n))}) > 1
     ),
-    f"No. {N} must propose the drink of the highest ballot that it heard of.": lambda f, m, n: (
+    f"No. {N} must propose the value of the highest ballot that it heard of.": lambda f, m, n: (
         isinstance(m, Promise)
     ),
 }

@@ -40,4 +40,6 @@ def test_random_clicks_are_answered(seed: int) -> None:
         assert "</main>" in reader.html, (seed, action)
     reader.do("close")
     again = Reader(reader.width).do("link", reader.link)
+    if reader.state.get("paper"):  # the browser remembers this, not the link
+        again.do("terms")
     assert (again.headline, again.link) == (reader.headline, reader.link), seed

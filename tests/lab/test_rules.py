@@ -8,7 +8,6 @@ import pytest
 
 from lab.reader import Reader
 from paxos.lab._model.quiz import OF_THE_ROLES, possible_answers
-from paxos.lab._text.glossary import plain
 from paxos.lab.play import played
 from paxos.proof.rules.table import RULES, rule_of
 
@@ -35,8 +34,8 @@ def test_the_first_message_brings_the_first_question() -> None:
     assert reader.headline == "B hears: “May I begin ballot 1.A?” What will it say?"
     assert reader.click("I vote for tea.").headline == "Not yet: A has only asked to begin."
     assert reader.hint.startswith("B says: “Yes. I have not voted yet.”")
-    assert "Go on without the rule" not in reader.html  # B would say the same
-    assert reader.click("Go on").headline == "B says yes to ballot 1.A. It has not voted yet."
+    assert "Continue without the rule" not in reader.html  # B would say the same
+    assert reader.click("Continue").headline == "B says yes to ballot 1.A. It has not voted yet."
 
 
 def test_in_a_log_the_quiz_says_where_it_asks() -> None:
@@ -58,7 +57,7 @@ def test_a_wrong_proposal_is_answered_with_the_vote_that_forbids_it() -> None:
     reader.do("act deliver B>C promise 2.C nothing").click("Please vote for cocoa.")
     why = "C voted for tea in 1.A, so tea may be chosen already. C must propose it, not cocoa."
     assert reader.headline == f"No. {why}"
-    assert reader.click("Go on").headline == why
+    assert reader.click("Continue").headline == why
 
 
 def test_a_promise_is_not_taken_for_a_vote() -> None:
@@ -77,11 +76,11 @@ def test_a_right_guess_lets_the_message_arrive() -> None:
 
 def test_a_wrong_guess_is_corrected_and_leads_to_two_drinks_without_it() -> None:
     reader = asked_for_cocoa().click("May I begin ballot 1.C").click("I have not voted yet")
-    rule = plain(rule_of("promise-tells-of-the-vote").rule)
+    rule = rule_of("promise-tells-of-the-vote").rule
     assert reader.headline == "No. A voted for tea in 1.A, and its yes must report that."
-    reader.click("Go on without the rule")
+    reader.click("Continue without the rule")
     assert f"<s>{rule}</s>" in reader.html.replace("&#x27;", "'")
-    reader.click("Yes. I have not voted yet.").click("C Please vote for cocoa")
+    reader.click("Yes. I have not voted yet.").click("C→A Please vote for cocoa")
     assert reader.headline == (
         "A and C have voted for cocoa: it is chosen, although tea is chosen, too!"
     )
@@ -90,17 +89,17 @@ def test_a_wrong_guess_is_corrected_and_leads_to_two_drinks_without_it() -> None
 
 def test_a_late_report_of_a_vote_is_no_danger_once_its_ballot_is_lost() -> None:
     reader = Reader().click("Coffee, please!").click("May I begin").click("Yes.")
-    reader.do("act propose C cocoa").do("act deliver C>A prepare 1.C").click("A Yes.")
+    reader.do("act propose C cocoa").do("act deliver C>A prepare 1.C").click("A→C Yes.")
     reader.do("act deliver C>B prepare 1.C").do("quiz").click("Yes. In 1.B").click("for coffee")
     assert reader.headline == "No. C proposes only once in each ballot."
-    assert reader.hint.startswith("C says nothing. Go on")
-    assert reader.click("Go on").hint.startswith(
-        "Coffee cannot be chosen in 1.B any more: A and C have promised 1.C."
+    assert reader.hint.startswith("C says nothing. Continue")
+    assert reader.click("Continue").hint.startswith(
+        "Coffee cannot be chosen in 1.B anymore: A and C have promised 1.C."
     )
 
 
 def test_the_quiz_says_how_to_begin() -> None:
-    assert Reader().do("quiz").hint.strip().endswith("if that matters. Click a drink to begin.")
+    assert Reader().do("quiz").hint.strip().endswith("predict the reply. Click a drink to begin.")
 
 
 def test_whoever_does_not_guess_goes_on() -> None:
@@ -112,15 +111,15 @@ def test_whoever_does_not_guess_goes_on() -> None:
 @pytest.mark.parametrize("rule", SHOWN, ids=[rule.id for rule in SHOWN])
 def test_a_rule_is_asked_about_and_removed(rule: object) -> None:
     reader = Reader().do("open questions").do(f"rule {rule.id}")
-    assert plain(rule.lesson.question) in unescape(reader.html)
-    assert plain(rule.rule) not in unescape(reader.html)  # which is the answer
+    assert rule.lesson.question in unescape(reader.html)
+    assert rule.rule not in unescape(reader.html)  # which is the answer
     reader.do(f"pick {rule.lesson.right}")
     assert 'class="right"' in reader.html
     assert 'class="wrong"' not in reader.html
-    assert plain(rule.rule) in unescape(reader.html)
+    assert rule.rule in unescape(reader.html)
     reader.do("open rules").do(f"rule {rule.id}").click("Play without this rule")
-    assert reader.headline.startswith("Can you make it happen that ")
-    assert "Tea, please!" in reader.html
+    assert reader.headline.startswith("Without this rule, ")
+    assert "Click Propose" in reader.hint
 
 
 def test_each_role_has_wrong_answers() -> None:

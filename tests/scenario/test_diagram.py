@@ -25,7 +25,7 @@ from paxos.proof.scenario.cluster import ClusterModel
 from paxos.proof.scenario.commands import Hang
 from paxos.proof.scenario.diagram import mermaid, svg
 from paxos.proof.scenario.diagram.chart import Chart
-from paxos.proof.scenario.diagram.style import BALLOT_STYLES
+from paxos.proof.scenario.diagram.picture import COLORS, stylesheet, width_of
 from paxos.proof.scenario.happenings import Arrived, Broke, Commanded, SaveEnded, Told, TraceEvent
 from paxos.proof.scenario.transcript import shipped
 from paxos.proof.sim.player import Player, play
@@ -82,18 +82,26 @@ def test_the_played_fixture_is_what_its_file_says(small: Player) -> None:
     assert small.text == SMALL
 
 
-def test_each_arrival_has_an_arrow_and_each_loss_a_cross(small: Player) -> None:
-    picture = picture_of(small)
-    arrivals = [each for each in small.happenings if isinstance(each, Arrived)]
-    in_run = [each for each in parts(picture, "message") if each.find(f"{SVG}title") is not None]
-    arrows = [each for each in in_run if parts(each, "line") and parts(each, "tip")]
-    assert len(arrows) == len(arrivals)
-    lost = parts(picture, "message lost")
-    assert titles(picture, "message lost") == [
-        'A sends to itself: accept 1.A="x & <y>"; this never arrives',
-        'B sends to A: accepted 1.A="x & <y>"; this never arrives',
+def labels(picture: ET.Element, css: str) -> list[str]:
+    """The visible texts inside the elements of these classes."""
+    return [text.text or "" for each in parts(picture, css) for text in each.iter(f"{SVG}text")]
+
+
+def test_each_message_between_nodes_has_an_arrow(small: Player) -> None:
+    assert titles(picture_of(small), "arrow") == [
+        "A → B: prepare 1.A (arrived)",
+        "A → B: prepare 1.A, again (arrived)",
+        "B → A: promise 1.A nothing (arrived)",
+        "B → A: promise 1.A nothing, again (arrived)",
+        'A → B: accept 1.A="x & <y>" (arrived)',
+        'B → A: accepted 1.A="x & <y>" (waiting)',
     ]
-    assert all(parts(each, "cross") for each in lost)
+
+
+def test_a_lost_message_differs_from_one_in_flight() -> None:
+    picture = drawn("cluster node A B C\n\npropose A x\nlose A>B prepare 1.A\n")
+    assert titles(picture, "lost") == ["A → B: prepare 1.A (lost)"]
+    assert titles(picture, "waiting") == ["A → C: prepare 1.A (waiting)"]
 
 
 def test_of_two_equal_messages_the_one_that_was_lost_is_drawn_as_lost() -> None:
@@ -110,71 +118,49 @@ def test_of_two_equal_messages_the_one_that_was_lost_is_drawn_as_lost() -> None:
     assert second.arrived is not None
 
 
-def test_an_arrow_leads_from_where_it_left_to_where_it_arrives(small: Player) -> None:
-    picture = picture_of(small)
-    first = next(
-        each
-        for each in parts(picture, "message")
-        if each.findtext(f"{SVG}title")
-        == "A to B: prepare 1.A; leaves in step 1, arrives in step 3"
-    )
-    line = next(iter(parts(first, "line")))
-    assert float(line.attrib["x1"]) < float(line.attrib["x2"])
-    assert float(line.attrib["y1"]) < float(line.attrib["y2"])
+def test_an_arrow_leads_from_its_sender_to_a_later_step_of_its_recipient(small: Player) -> None:
+    shaft = parts(picture_of(small), "shaft")[0].attrib["d"]
+    x1, y1, _, _, x2, y2 = map(float, re.findall(r"[\d.]+", shaft))
+    assert x1 < x2
+    assert y1 < y2
 
 
-def test_a_message_that_comes_twice_says_so(small: Player) -> None:
-    picture = picture_of(small)
-    assert "prepare 1.A, again" in said(picture, "said")
-    again = [each for each in titles(picture, "message") if "again" in each]
-    assert "A to B: prepare 1.A; leaves in step 1, arrives again in step 7" in again
-
-
-def test_a_persist_is_a_bar_and_one_cut_short_is_told_apart(small: Player) -> None:
-    picture = picture_of(small)
-    bars = [each for each in parts(picture, "persist") if parts(each, "bar")]
+def test_each_completed_disk_write_is_marked(small: Player) -> None:
     ended = [each for each in small.happenings if isinstance(each, SaveEnded)]
-    cut_short = [each for each in bars if "undone" in each.attrib["class"].split()]
-    in_legend = 1
-    assert len(bars) - len(cut_short) - in_legend == len(ended)
-    assert [each.findtext(f"{SVG}title") for each in cut_short] == [
-        "B persists: promised 1.A (cut short by a crash)"
-    ]
+    assert len(parts(picture_of(small), "disk")) == len(ended)
 
 
 def test_crash_and_restart_are_marked_and_the_line_has_a_gap(small: Player) -> None:
     picture = picture_of(small)
-    assert "✕ crash: power torn" in said(picture, "chip-text")
-    assert "restart" in said(picture, "chip-text")
-    assert "finds nothing" in said(picture, "disk")
-    in_legend = 1
-    assert len(parts(picture, "outage")) - in_legend == 1
+    assert labels(picture, "crash") == ["crash: power torn"]
+    assert titles(picture, "restart") == ["restarts and finds nothing"]
+    assert len(parts(picture, "outage")) == 1
 
 
 def test_a_node_that_stays_down_says_why() -> None:
     picture = drawn(
         "cluster node A B C\n\npropose A x\ndeliver A>A prepare 1.A\nrot A\ncrash A\nrestart A\n"
     )
-    assert "stays down" in said(picture, "chip-text")
+    assert "stays down" in labels(picture, "trouble")
     assert any("damaged" in title for title in titles(picture, "trouble"))
 
 
 def test_a_failing_disk_is_marked() -> None:
     picture = drawn("cluster node A B C\n\nhang A\npropose A x\nfail A io\n")
-    assert {"disk: fail io", "disk fails"} <= set(said(picture, "chip-text"))
-    assert "A persists: prepared 1 (failed)" in titles(picture, "persist")
+    assert {"disk: fail io", "disk fails"} <= set(labels(picture, "trouble"))
 
 
-def test_what_is_chosen_stands_out() -> None:
-    picture = drawn("cluster node A\n\npropose A x\nrun\n")
-    assert [said(each, "chip-text") for each in parts(picture, "chosen")] == [["chosen 1.A=x"]]
+def test_both_phases_and_the_decision_are_marked() -> None:
+    picture = drawn("cluster node A B C\n\npropose A x\nrun\n")
+    assert labels(picture, "phase") == ["1.A · phase 1", "1.A · phase 2"]
+    assert labels(picture, "milestone") == ["x is chosen"]
 
 
-def test_the_step_that_broke_something_is_framed_and_has_its_sentence(small: Player) -> None:
+def test_a_violation_is_marked_and_explained(small: Player) -> None:
     picture = picture_of(small, also=[Broke("agreement", "'x' is chosen, and 'y' is")])
-    assert len(parts(picture, "broken")) == 1
-    assert said(picture, "sentence") == ["agreement: 'x' is chosen, and 'y' is"]
-    assert "In step 12 this breaks agreement" in picture.findtext(f"{SVG}desc", "")
+    assert labels(picture, "milestone bad") == ["breaks agreement"]
+    assert "Step 12 breaks agreement: 'x' is chosen, and 'y' is." in said(picture, "footnote")
+    assert "Step 12 breaks agreement" in picture.findtext(f"{SVG}desc", "")
 
 
 def test_mermaid_names_the_step_that_broke_something(small: Player) -> None:
@@ -206,7 +192,7 @@ def test_the_picture_tells_its_title_and_each_step_to_those_who_cannot_see_it(
 
 def test_the_picture_has_colours_for_a_dark_ground(small: Player) -> None:
     text = svg(small.cluster, small.happenings, TITLE)
-    assert "@media (prefers-color-scheme:dark)" in text
+    assert "@media (prefers-color-scheme: dark)" in text
 
 
 def luminance(colour: str) -> float:
@@ -221,16 +207,13 @@ def contrast(one: str, other: str) -> float:
     return (brighter + 0.05) / (darker + 0.05)
 
 
-@pytest.mark.parametrize("style", BALLOT_STYLES)
-def test_each_ballots_colour_can_be_read_on_both_grounds(style: tuple[str, str, str]) -> None:
-    light, dark, _ = style
-    assert contrast(light, "#ffffff") >= 4.5
-    assert contrast(dark, "#15181c") >= 4.5
-
-
-def test_ballots_differ_without_colour() -> None:
-    dashes = [style[2] for style in BALLOT_STYLES]
-    assert len(set(dashes)) == len(dashes)
+@pytest.mark.parametrize("ballot", range(COLORS))
+def test_each_ballot_color_is_legible_in_light_and_dark_mode(ballot: int) -> None:
+    colors, grounds = (
+        re.findall(rf"--{name}: (#\w+)", stylesheet()) for name in (f"b{ballot}", "paper")
+    )
+    assert len(colors) == 2
+    assert all(contrast(*pair) >= 4.5 for pair in zip(colors, grounds, strict=True))
 
 
 NASTY = [
@@ -247,7 +230,7 @@ NASTY = [
 @pytest.mark.parametrize("value", NASTY)
 def test_no_value_breaks_the_picture(value: str) -> None:
     picture = drawn(f"cluster node A\n\npropose A {value}\nrun\n", title=f"<&\x00{value}")
-    assert len(parts(picture, "chosen")) == 1
+    assert len(parts(picture, "milestone")) == 1
 
 
 @pytest.mark.parametrize("value", NASTY)
@@ -262,50 +245,31 @@ def test_no_value_breaks_the_mermaid_text(value: str) -> None:
 def test_a_long_value_is_shortened_and_whole_when_pointed_at() -> None:
     value = "v" * 300
     picture = drawn(f"cluster node A B C\n\npropose A {value}\nrun\n")
-    labels = said(picture, "said")
-    assert max(map(len, labels)) < 60
-    assert any("…" in label for label in labels)
-    assert any(value in title for title in titles(picture, "message"))
+    assert max(map(len, labels(picture, "mark"))) < 60
+    assert any("…" in label for label in labels(picture, "mark"))
+    assert any(value in title for title in titles(picture, "arrow"))
 
 
-def test_nodes_without_a_vote_stand_left_and_look_different() -> None:
+def test_nodes_without_a_vote_come_first_and_look_different() -> None:
     picture = drawn("cluster node A B C proposers=P\n\npropose P x\nrun\n")
-    assert said(picture, "name")[::2] == ["P", "A", "B", "C"]
-    assert len(parts(picture, "no-vote")) == 2  # above and below
-
-
-def test_lost_copies_of_one_broadcast_share_a_line() -> None:
-    picture = drawn("cluster node A B C\n\npropose A x\n")
-    assert said(picture, "said") == ["prepare 1.A → itself, B, C"]
-
-
-def test_disks_that_are_told_to_wait_share_a_line_and_are_no_step() -> None:
-    picture = drawn("cluster node A B\n\nhang A\nhang B\npropose A x\npersist A\n")
-    assert said(picture, "number") == ["1", "2"]
-    chips = [each for each in parts(picture, "chip") if each.get("y")]
-    assert chips[0].attrib["y"] == chips[1].attrib["y"] != chips[2].attrib["y"]
+    assert labels(picture, "lane") == ["P", "A", "B", "C"]
+    assert labels(picture, "no-vote") == ["P"]
 
 
 def test_wide_letters_get_more_room() -> None:
-    narrow, wide = (
-        drawn("cluster node A\n\npropose A iii\n"),
-        drawn("cluster node A\n\npropose A 茶茶茶\n"),
-    )
-    widths = [float(parts(each, "chip")[0].attrib["width"]) for each in (narrow, wide)]
-    assert widths[0] < widths[1]
+    assert width_of("iii", 12) < width_of("aaa", 12) < width_of("茶茶茶", 12)
 
 
 def test_what_happens_before_the_first_command_is_no_step(small: Player) -> None:
     first = [Told("A", LeaderChanged(NO_PROPOSAL)), *small.happenings]
     text = svg(small.cluster, first, TITLE)
     assert "hears no leader" in text
-    assert "The steps: all nodes start; 1. propose A" in text.replace("&quot;", '"')
+    assert "The steps: all nodes start; 1. propose A" in text
 
 
 def test_heartbeats_are_drawn_without_their_rounds() -> None:
     picture = drawn("cluster heartbeat A B C\n\ntimeout A\ndeliver all to B\n")
-    assert "may I lead?" in said(picture, "said")
-    assert any("round" in title for title in titles(picture, "hint"))
+    assert "may I lead?" in labels(picture, "mark")
 
 
 @pytest.mark.long
@@ -315,9 +279,9 @@ def test_every_shipped_scenario_can_be_drawn() -> None:
             continue  # a diagram shows one decision
         played = play(text)
         picture = picture_of(played, name)
-        arrivals = [each for each in played.happenings if isinstance(each, Arrived)]
-        told = [title for title in titles(picture, "message") if ", arrives" in title]
-        assert len(told) == 2 * len(arrivals), name  # the line and its words
+        arrivals = [each.envelope for each in played.happenings if isinstance(each, Arrived)]
+        between = [each for each in arrivals if each.sender.node_id != each.recipient]
+        assert len(parts(picture, "arrived")) == len(between), name
         assert mermaid(played.cluster, played.happenings, name)
 
 

@@ -31,7 +31,9 @@ def lab(options: argparse.Namespace, out: Output) -> Answer:
         out.print(f"The site is in {options.site}. Any web server can serve it.")
         return OK, {"site": str(options.site)}
     place, at, text = "", "0", None
-    if options.scenario is not None:
+    if re.fullmatch(r"lesson-\d+|lecture", options.scenario or "") and options.own is None:
+        place = f"#{options.scenario}"
+    elif options.scenario is not None:
         at, text = _find(options.scenario)
     if options.own is not None:
         text = with_own_code(text or FRESH, options.own)
@@ -56,7 +58,7 @@ def _find(scenario: str) -> tuple[str, str]:
     try:
         return link[1], unpack(link[2])
     except (ValueError, zlib.error) as error:
-        raise MisuseError(f"this run is damaged: copy the whole command ({error})") from error
+        raise MisuseError("this run is damaged: copy the whole command") from error
 
 
 def _listen(port: int | None) -> LabServer:

@@ -17,12 +17,13 @@ import msgspec
 from paxos.errors import MisuseError
 from paxos.lab._html import page
 from paxos.lab._html.comparison import with_all_rules
+from paxos.lab._html.dialogs import ORDER
 from paxos.lab._model.quiz import ELSEWHERE, possible_answers, text_without
-from paxos.lab._model.recording import OwnCodeError, Recording
+from paxos.lab._model.recording import PREPARATION, OwnCodeError, Recording
 from paxos.lab._model.search import search_at
 from paxos.lab._text.captions import text_of_broken
-from paxos.lab._text.lessons import AGREEMENT, LECTURE, LESSONS, LOG
-from paxos.lab._text.stories import parts
+from paxos.lab._text.lessons import AGREEMENT, LESSONS
+from paxos.lab._text.stories import EXERCISE, parts
 from paxos.lab.state import FRESH, PageState, pack, unpack
 from paxos.proof.rules.table import rule_of
 from paxos.proof.scenario.diagram.chart import ballot_of
@@ -30,8 +31,9 @@ from paxos.proof.scenario.happenings import Broke
 from paxos.proof.scenario.transcript import Line, numbered, shipped
 from paxos.proof.scenario.words import text_of_value
 
-FRESH_LOG = f"# A log is a numbered list of decisions. A leads: write something.\n\n{LOG}"
-"""A log to play with, in which A leads already."""
+SNAPSHOT_EVERY = 8
+NODES = "ABCDEFGH"
+YOUR_TURN = "Your turn: click a message to deliver it, drop it with ✕, or crash a node."
 
 MAX_KEPT = 4
 _kept: OrderedDict[str, Recording] = OrderedDict()
@@ -82,8 +84,7 @@ def answer(question: str | bytes) -> str:
         run = _run_of(state)
     state.at = max(0, min(state.at, run.last))
     copy = _exercise(state, asked.site) if asked.do == "cut" else ""
-    width = round(asked.width / page.zoom(state))
-    html = page.body(run, state, max(320, min(width, 4000)))
+    html = page.body(run, state, max(320, min(asked.width, 4000)))
     return msgspec.json.encode(PageAnswer(str(html), state, state.link, copy)).decode()
 
 
@@ -92,9 +93,9 @@ def _act(asked: Click, state: PageState) -> Recording:
     verb, _, rest = asked.do.partition(" ")
     if verb not in ("look", "seek"):
         state.seeks = False
-    if verb not in ("look", "on"):
+    if verb not in ("look", "on", "terms"):
         state.plays = False
-    if verb not in ("look", "guess", "say", "drop"):
+    if verb not in ("look", "guess", "say", "drop", "terms"):
         state.asked, state.guess = "", -1
     if verb not in ACTIONS:
         raise MisuseError(f"the lab does not know {verb!r}")
@@ -115,10 +116,13 @@ def _open(state: PageState, name: str, *, plays: bool = True) -> Recording:
     """Open a story, a lesson or a new cluster by the name that its link has."""
     kind, _, which = name.partition("-")
     if name == "log":
-        run = _begin(state, FRESH_LOG)
+        run = _begin(state, _new_log())
         state.at = run.last
     elif kind == "lesson" and which.isdecimal():
         run = _take_lesson(state, int(which) - 1)
+    elif kind == "without" and rule_of(which).is_of_a_log:
+        run = _begin(state, _new_log(options=f"breaks={which}"))
+        state.at = run.last
     elif kind == "without":
         run = _begin(state, f"{FRESH.strip()} breaks={rule_of(which).id}")
     else:
@@ -136,26 +140,120 @@ def _take_lesson(state: PageState, number: int) -> Recording:
     return run
 
 
-def _lecture(state: PageState, rest: str, _value: str) -> Recording:
-    """Open one story of the lecture. It waits for the lecturer."""
-    number = _place(rest, "", 1)
-    run = _open(state, LECTURE[max(0, min(number, len(LECTURE)) - 1)], plays=False)
-    state.lecture = number
+def _new_log(members: str = "ABC", options: str = "") -> str:
+    """Return a log to play with: it has a leader, and a spare node that can join."""
+    spare = NODES[len(members)]
+    return (
+        "# A log is a numbered list of decisions.\n\n"
+        f"cluster log {' '.join(members)} spares={spare} seed=1 disks=1 window=4 batch=1"
+        f" snapshot={SNAPSHOT_EVERY} {options}\n\n"
+        f"# {PREPARATION}, the spare node is switched off.\ncrash {spare}\n\nrun 0.4\n"
+    )
+
+
+def _join(state: PageState, rest: str, _value: str) -> Recording:
+    """Start a node if it is down, and ask for the membership change that follows its name."""
+    name, _, line = rest.partition(" ")
+    start, view = state.at, _run_of(state).beats[state.at].nodes.get(name)
+    is_down = view is not None and not view.is_up
+    for first in (f"restart {name}", "run 1") * is_down:  # a new member must connect first
+        state.at = _perform(state, first).last
+    run = _perform(state, line)
+    state.at, state.plays = start + 1, start + 1 < run.last
     return run
 
 
-def _cut(state: PageState, _rest: str, _value: str) -> Recording:
-    """Drop what follows, so that others can go on from here."""
-    run = _run_until(state)
-    _keep(state, run)
-    state.name = ""
+def _new_cluster(state: PageState, _rest: str, value: str) -> Recording:
+    """Start the cluster of the dialog: its kind, its size, and the sizes of both quorums."""
+    found = re.fullmatch(r"(node|log) ([1-7]) (\d) (\d)", value)
+    if found is None:
+        raise MisuseError(f"{value!r} is not a cluster: choose one in the dialog")
+    state.dialog, members = "", NODES[: int(found[2])]
+    options = " ".join(
+        f"phase{n}={size}" for n, size in enumerate(found.groups()[2:], 1) if size != "0"
+    )
+    sizes = [int(size) or len(members) // 2 + 1 for size in found.groups()[2:]]
+    if found[1] == "node" and sum(sizes) <= len(members):
+        options += " breaks=quorums-meet"
+    text = f"# {len(members)} nodes must agree on one value.\ncluster node {' '.join(members)} "
+    run = _begin(state, _new_log(members, options) if found[1] == "log" else text + options)
+    state.at = run.last
+    return run
+
+
+def _solve(state: PageState, _rest: str, _value: str) -> Recording:
+    """Restart the lesson, and play a solution."""
+    run = _open(state, f"lesson-{state.lesson + 1}")
+    for line in LESSONS[state.lesson].solution.split("; "):
+        run = _go_on(state) if line == "play" else _perform(state, line)
+        state.at = run.last
+    state.at, state.plays, state.is_shown, state.note = (
+        state.home + 1,
+        run.last > state.home + 1,
+        True,
+        "",
+    )
+    return run
+
+
+def _lecture(state: PageState, rest: str, _value: str) -> Recording:
+    """Open one story of the lecture, paused. The summary follows the last story."""
+    playlist, stories = state.playlist, state.stories
+    number = max(1, min(_place(rest.removesuffix(" end"), "", 1), len(stories) + 1))
+    run = _open(state, stories[min(number, len(stories)) - 1], plays=False)
+    state.lecture, state.playlist = number, playlist
+    state.at = run.last if rest.endswith(" end") else state.at
+    return run
+
+
+def _set_playlist(state: PageState, _rest: str, value: str) -> Recording:
+    for name in value.split():
+        story(name)  # raises for an unknown one
+    state.playlist = "".join(f"+{name}" for name in value.split())
+    return _lecture(state, "1", "")
+
+
+def _take_over(state: PageState, _rest: str, _value: str) -> None:
+    """Turn a story into the reader's own run, so that its messages can be clicked."""
+    state.name, state.note = "", YOUR_TURN
+
+
+def _take_demo(state: PageState, rest: str, _value: str) -> Recording:
+    """Continue the run of the first screen from one of its steps."""
+    steps = page.demo().steps_until(max(1, _place(rest, "", 1)))
+    run = _begin(state, "\n".join(steps))
+    state.at, state.note = run.last, YOUR_TURN * (run.last > 1)
+    return run
+
+
+def _fill_to_snapshot(state: PageState, leader: str, _value: str) -> Recording:
+    """Write entries until the next snapshot is due. Nodes take one every few slots."""
+    run = _run_of(state)
+    if not run.is_log or leader not in run.cluster.node_ids or run.cluster.snapshot > 20:
+        raise MisuseError("this run takes no early snapshots: start a new log")
+    below, every = run.beats[state.at].nodes[leader].below, run.cluster.snapshot
+    for slot in range(below, below - below % every + every):
+        for line in f"ask {leader} put count {slot}", "run 0.01":
+            run = _perform(state, line)
+            state.at, state.plays = run.last, False
+    state.note = f"Each node saves a snapshot every {every} slots, so that it can drop old entries."
+    return run
+
+
+def _cut(state: PageState, _rest: str, question: str) -> Recording:
+    """Drop the steps that follow, so that others can continue from here."""
+    text = _run_of(state).text_until(state.at)
+    if question.strip():
+        commands = [line for line in text.split("\n") if not line.startswith("#")]
+        text = "\n".join([f"# {EXERCISE}{' '.join(question.split())}", *commands])
+    run = _begin(state, text)
+    state.at = run.last
     return run
 
 
 def _exercise(state: PageState, site: str) -> str:
     """Return what opens this run for somebody else: a link, or a command if there is no site."""
-    what = "A link" if site else "A command"
-    state.note = f"{what} is copied that opens this run for others. It ends at this step."
+    state.note = f"Copied {'a link' if site else 'a command'} that opens this run."
     return f"{site}{state.link}" if site else f"paxos lab {state.link.lstrip('#')}".strip()
 
 
@@ -189,8 +287,8 @@ def _seek(state: PageState, _rest: str, _value: str) -> Recording | None:
     return run
 
 
-def _set_beside(state: PageState, _rest: str, _value: str) -> None:
-    state.beside = not state.beside
+def _toggle(field: str, state: PageState, _rest: str, _value: str) -> None:
+    setattr(state, field, not getattr(state, field))
 
 
 def _set_dialog(state: PageState, rest: str, _value: str) -> None:
@@ -202,7 +300,9 @@ def _set_rule(state: PageState, rest: str, _value: str) -> None:
 
 
 def _pick(state: PageState, rest: str, value: str) -> None:
-    state.picked = _place(rest, value, 0)
+    is_first, state.picked = state.picked < 0, _place(rest, value, 0)
+    state.guesses += is_first
+    state.right += is_first and state.picked == rule_of(state.rule or ORDER[0]).lesson.right
 
 
 def _set_quiz(state: PageState, rest: str, _value: str) -> None:
@@ -216,9 +316,9 @@ def _set_quiz(state: PageState, rest: str, _value: str) -> None:
         state.note = (
             ELSEWHERE
             if run.has_time or run.cluster.breaks
-            else "Good. Before a message arrives, I ask what its reader will say, if that matters."
+            else "Quiz is on: before a message arrives, predict the reply."
         )
-        if run.last == 0 and not run.is_log:
+        if state.is_home:
             state.note += " Click a drink to begin."
 
 
@@ -226,8 +326,10 @@ def _guess(state: PageState, rest: str, value: str) -> Recording | None:
     """Compare a guess with the truth. If it is right, the message arrives."""
     state.guess = _place(rest, value, 0)
     answers = list(possible_answers(_run_of(state), state.asked).items())
+    state.guesses += 1
     if not 0 <= state.guess < len(answers) or answers[state.guess][1]:
         return None
+    state.right += 1
     return _say(state, "", "Right.")
 
 
@@ -335,30 +437,32 @@ def _deliver_everything(run: Recording) -> None:
 
 
 def _follow(state: PageState, _rest: str, link: str) -> Recording:
-    """Open the run of a link: a packed one, a story by its name, or a lesson by its number."""
-    at, _, packed = link.lstrip("#").partition(".")
-    if at == "lecture":
-        return _lecture(state, packed or "1", "")
-    if at and not at.isdecimal():
-        run = _open(state, at, plays=False)
-        state.at = _place(packed, "", 0) if packed else state.at
-        return run
-    if not packed:
-        return _begin(state, FRESH)
+    """Open a link: see `PageState.link`. Punctuation after it is ignored."""
+    words = link.lstrip("#").rstrip(".,;:!?)]>'\"").split(".")
+    name = "" if words[0].isdecimal() else words.pop(0)
+    if name.partition("+")[0] == "lecture":
+        _set_playlist(state, "", " ".join(name.split("+")[1:]))
+        run = _lecture(state, words.pop(0) if words else "1", "")
+    else:
+        run = _open(state, name, plays=False) if name else _begin(state, FRESH)
     try:
-        run = _begin(state, unpack(packed))
-        state.at = int(at)
+        if len(words) > 1:
+            run = played(unpack(words[1]))
+            _keep(state, run)
+        state.at = int(words[0]) if words else state.at
     except (MisuseError, ValueError, zlib.error) as error:
         run = _begin(state, FRESH)
-        state.note = f"That link is damaged, so here is a new run. ({error})"
-        state.is_trouble = True
+        why = f" ({error})" if isinstance(error, MisuseError) else ""
+        state.note, state.is_trouble = f"That link is damaged, so here is a new run.{why}", True
     return run
 
 
 def _begin(state: PageState, text: str, *, plays: bool = False) -> Recording:
     """Begin another run, and forget everything else."""
     run = played(text)
-    for name, value in msgspec.structs.asdict(PageState(quiz=state.quiz)).items():
+    for name, value in msgspec.structs.asdict(
+        PageState(quiz=state.quiz, paper=state.paper)
+    ).items():
         setattr(state, name, value)
     _keep(state, run)
     state.plays = plays and run.last > 0
@@ -439,7 +543,17 @@ ACTIONS: dict[str, Callable[[PageState, str, str], Recording | None]] = {
     "pick": _pick,
     "quiz": _set_quiz,
     "seek": _seek,
-    "beside": _set_beside,
+    "beside": partial(_toggle, "beside"),
+    "terms": partial(_toggle, "paper"),
+    "hint": partial(_toggle, "shows_hint"),
+    "solve": _solve,
+    "join": _join,
+    "take": _take_over,
+    "demo": _take_demo,
+    "cluster": _new_cluster,
+    "playlist": _set_playlist,
+    "snapshot": _fill_to_snapshot,
+    "type": lambda state, _, line: _perform(state, " ".join(line.splitlines())),
     "guess": _guess,
     "say": _say,
     "without": lambda state, rest, _: _open(state, f"without-{rest}"),

@@ -16,6 +16,7 @@ from typing import cast
 import msgspec
 
 from paxos.lab.play import answer
+from paxos.proof.scenario.diagram.picture import stylesheet
 
 HOST = "127.0.0.1"
 MAX_BYTES = 8 << 20
@@ -24,13 +25,22 @@ MAX_BYTES = 8 << 20
 KINDS = {
     "index.html": "text/html",
     "style.css": "text/css",
+    "picture.css": "text/css",
     "lab.js": "text/javascript",
+    "motion.js": "text/javascript",
     "python.js": "text/javascript",
     "icon.svg": "image/svg+xml",
 }
 """The files of the page, with their types."""
 
 _one_at_a_time = Lock()
+
+
+def page_file(name: str) -> bytes:
+    """Return one of the files in `KINDS`."""
+    if name == "picture.css":
+        return stylesheet().encode()
+    return (files("paxos.lab") / "page" / name).read_bytes()
 
 
 class LabServer(ThreadingHTTPServer):
@@ -57,7 +67,7 @@ class _Handler(BaseHTTPRequestHandler):
         if name not in KINDS:
             self._send(HTTPStatus.NOT_FOUND, "text/plain", b"there is no such page")
             return
-        self._send(HTTPStatus.OK, KINDS[name], (files("paxos.lab") / "page" / name).read_bytes())
+        self._send(HTTPStatus.OK, KINDS[name], page_file(name))
 
     def do_POST(self) -> None:
         """Answer a click."""

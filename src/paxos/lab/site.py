@@ -1,4 +1,4 @@
-"""Writes the lab as a folder of files that needs no server: `paxos lab --site FOLDER`.
+"""Writes the lab as a directory of static files: `paxos lab --site FOLDER`.
 
 The same Python answers there, in the reader's own browser, by Pyodide. Pyodide and msgspec come
 from their registries, in the versions below. Nobody waits for Python: a page is a function of its
@@ -22,9 +22,11 @@ from tempfile import TemporaryDirectory
 from zipfile import ZIP_DEFLATED, ZipFile
 
 from paxos.errors import FaultError, MisuseError
-from paxos.lab._html.page import NARROW
+from paxos.lab._html.page import NARROW, demo
+from paxos.lab._text.lessons import LESSONS
 from paxos.lab.play import answer
-from paxos.lab.server import KINDS
+from paxos.lab.server import KINDS, page_file
+from paxos.proof.scenario.transcript import shipped
 
 PYODIDE = "pyodide@314.0.8", "9a52704e0ae5b07aaacb8e4fed9f1658e8024694a078695ea45ac79dee4cefcb"
 MSGSPEC = "msgspec==0.23.0", "1836f50ad87e7c56600b648a1b75c3bbcce62835cb1f489435fc5fee8d068831"
@@ -75,7 +77,7 @@ def _write_page(folder: Path) -> None:
     """Write the page, and this library for its Python."""
     page = files("paxos.lab") / "page"
     for name in KINDS:
-        (folder / name).write_bytes((page / name).read_bytes())
+        (folder / name).write_bytes(page_file(name))
     for name in ("python.js", "worker.js"):
         (folder / name).write_bytes((page / "site" / name).read_bytes())
     with (
@@ -140,13 +142,15 @@ def first_answers() -> str:
     pages: dict[str, int] = {}
     answers: dict[str, int] = {}
     for width in WIDTHS:
-        ahead = [("link", "null", 0)]
+        ahead = [(f"link{name}", "null", DEPTH * bool(name)) for name in ("", *_short_links())]
         while ahead:
             action, state, depth = ahead.pop()
             question = f"{width} {action} {state}"
             if question in answers:
                 continue
-            page = answer(f'{{"do": {json.dumps(action)}, "state": {state}, "width": {width}}}')
+            do, mark, name = action.partition("#")
+            click = {"do": do, "value": mark + name, "state": json.loads(state), "width": width}
+            page = answer(json.dumps(click))
             answers[question] = pages.setdefault(page, len(pages))
             told = json.loads(page)
             shown = json.dumps(told["state"], separators=(",", ":"), ensure_ascii=False)
@@ -157,15 +161,24 @@ def first_answers() -> str:
     return json.dumps(known, separators=(",", ":"), ensure_ascii=False)
 
 
+def _short_links() -> list[str]:
+    """Return the links that teachers hand out, which must open without waiting for Python."""
+    lessons = [f"lesson-{number + 1}" for number in range(len(LESSONS))]
+    return [f"#{name}" for name in ("lecture", "log", *lessons, *shipped())]
+
+
 def _next_clicks(html: str, action: str, depth: int) -> list[tuple[str, int]]:
     """Return the clicks that a reader is likely to do next, each with its depth."""
     if action == "link":
-        wishes = re.findall(r'data-do="(act propose \w+ \w+|start [^"]+|open \w+|lesson 0)"', html)
-        return [(do, 1) for do in wishes]
+        wishes = re.findall(
+            r'data-do="(act propose \w+ \w+|start [^"]+|open \w+|lesson 0|lecture 1)"', html
+        )
+        takeovers = [(f"demo {step + 1}", DEPTH) for step in range(demo().last)]
+        return [(do, 1) for do in wishes] + takeovers
     if action.startswith(("act", "lesson")) and depth < DEPTH:
         letters = [(unescape(do), depth + 1) for do in LETTER.findall(html)]
         return letters + [("play", DEPTH)] * (depth == 1)
     is_over = re.search(r"<output>(\d+) / \1<", html)
-    if action.startswith(("act", "lesson")) or is_over:
+    if action.startswith(("act", "lesson", "link", "demo")) or is_over:
         return []
     return [(do, DEPTH) for do in STEPS if f'data-do="{do}"' in html]

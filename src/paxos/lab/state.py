@@ -10,6 +10,14 @@ import msgspec
 FRESH = "cluster node A B C\n"
 """The scenario of the first screen."""
 
+LECTURE = (
+    "agreement",
+    "03-a-dead-proposers-value-lives",
+    "break-adopts-a-vote",
+    "log-a-hole-is-filled",
+)
+"""The default lecture: four stories for a quarter of an hour."""
+
 MAX_LETTERS = 4_000_000
 """The longest scenario in a link."""
 
@@ -50,6 +58,20 @@ class PageState(msgspec.Struct, omit_defaults=True):
     lecture: int = 0
     """The place of this story in the lecture, from 1."""
 
+    playlist: str = ""
+    """The stories of the lecture, each after a plus sign. Empty for `LECTURE`."""
+
+    paper: bool = False
+    """Whether messages have the names of the papers."""
+
+    shows_hint: bool = False
+    is_shown: bool = False
+    """Whether the lesson was solved by "Show me"."""
+
+    guesses: int = 0
+    right: int = 0
+    """The quiz score."""
+
     seeks: bool = False
     """Whether a search for a failure goes on by itself."""
 
@@ -68,11 +90,24 @@ class PageState(msgspec.Struct, omit_defaults=True):
     """Whether the note says why that click was impossible."""
 
     @property
+    def is_home(self) -> bool:
+        """Whether the page shows its first screen."""
+        return not self.run and not self.name and self.lesson < 0
+
+    @property
+    def stories(self) -> tuple[str, ...]:
+        """The stories of the lecture."""
+        return tuple(self.playlist.split("+")[1:]) or LECTURE
+
+    @property
     def link(self) -> str:
-        """The part of the page's address that leads here again."""
+        """The URL fragment that leads here again: a name, a step, and the run if it was changed."""
+        name = f"lesson-{self.lesson + 1}" if self.lesson >= 0 else self.name
+        if self.lecture:
+            name = f"lecture{self.playlist}.{self.lecture}"
         if self.name:
-            return f"#{self.name}" if self.at == self.home else f"#{self.name}.{self.at}"
-        return f"#{self.at}.{self.run}" if self.run else "#"
+            return f"#{name}" if self.at == self.home else f"#{name}.{self.at}"
+        return f"#{name}{'.' * bool(name)}{self.at}.{self.run}" if self.run else f"#{name}"
 
 
 def pack(text: str) -> str:

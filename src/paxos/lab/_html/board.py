@@ -1,27 +1,23 @@
-"""The nodes: each with the messages in front of it, and a card that shows its memory."""
+"""The nodes: each has an inbox of messages in flight, and a card that shows its state."""
 
 from __future__ import annotations
 
-from paxos.lab._html.colors import colour
+from paxos.lab._html.colors import color
 from paxos.lab._html.log_board import log_card
 from paxos.lab._html.markup import Child, Html, el
 from paxos.lab._model.ballot_status import asks_again, needs_of
 from paxos.lab._model.recording import Letter, Recording
-from paxos.messages import Proposal, ProposalID
+from paxos.lab._model.tally import missing
+from paxos.lab._text.glossary import message_text
+from paxos.lab.state import PageState
 from paxos.node import Phase
 from paxos.proof.scenario.diagram.chart import ballot_of
 
-WIDTH = 534
-"""The width of messages and cards beside the picture (pixels)."""
+LETTER = 25
+"""The height of a message in an inbox (pixels)."""
 
-WIDER = 130
-"""How much wider the cards of a log are."""
-
-LETTER = 26
-"""The height of a message."""
-
-MAX_STAMPS = 6
-"""How many older messages a node shows."""
+MAX_STAMPS = 7
+"""How many older messages an inbox shows, by their senders only."""
 
 NEXT_LETTER = ".letter .open:enabled"
 
@@ -29,166 +25,120 @@ DRINKS = ("tea", "coffee", "cocoa", "milk", "water", "juice", "soup")
 
 
 def drink(run: Recording, name: str) -> str:
-    """Return what a node wants if nobody says otherwise."""
+    """Return the value that a node proposes by default."""
     names: tuple[str, ...] = run.cluster.node_ids
     return DRINKS[names.index(name) % len(DRINKS)]
 
 
-def height_of_row(run: Recording) -> int:
-    """Return the height of a node's row (pixels), so that up to six fit on a screen."""
-    return max(56, min(112, 336 // len(run.cluster.node_ids)))
-
-
-def _messages_to(run: Recording, at: int, name: str, row: int) -> tuple[list[Letter], list[Letter]]:
-    """Return the messages to a node: the older ones as stamps, and the newest in full.
-
-    Of copies, only the first one is shown, which arrives first.
-    """
-    waiting = [each for each in run.on_their_way(at) if each.ends[1] == name]
-    first = {each.envelope: each for each in reversed(waiting)}
-    letters = [each for each in waiting if first[each.envelope] is each]
-    room = row // LETTER
-    full = len(letters) if len(letters) <= room else room - 1
-    return letters[: len(letters) - full], letters[len(letters) - full :]
-
-
-def places_of_letters(run: Recording, at: int, row: int) -> dict[int, int]:
-    """Return how far below the top of its node's row each message stands (pixels)."""
-    places: dict[int, int] = {}
-    for name in run.cluster.node_ids:
-        older, newest = _messages_to(run, at, name, row)
-        first = LETTER if older else 0
-        places |= {each.id: first + i * LETTER + LETTER // 2 for i, each in enumerate(newest)}
-    return places
-
-
-def node(run: Recording, at: int, name: str, row: int, wanted: frozenset[int]) -> Html:
-    """Return the row of a node. The messages in `wanted` stand out."""
-    view = run.beats[at].nodes[name]
-    older, newest = _messages_to(run, at, name, row)
-    hidden = len(older) - MAX_STAMPS
-    stamps = el(
-        "li", [_stamp(run, each, at) for each in older[-MAX_STAMPS:]], f"+{hidden}" * (hidden > 0)
-    )
-    letters = [_letter(run, each, at, is_wanted=each.id in wanted) for each in newest]
-    post = el(
-        "ul", stamps if older else None, letters, cls="post", aria_label=f"Messages to {name}"
-    )
-    facts = log_card(run, at, view, name) if run.is_log else _memory(run, at, name)
-    card = _card(facts, name, is_up=view.is_up, knows=view.knows and not run.is_log)
-    return el("li", post, card, cls="node" if view.is_up else "node down", data_key=f"node-{name}")
-
-
-def _said(run: Recording, letter: Letter, at: int) -> str:
-    """Return a message in words, with the number of its copies that wait."""
-    many = sum(each.envelope == letter.envelope for each in run.on_their_way(at))
-    copies = f"{many} \u00d7 " if many > 1 else ""
-    return f"{copies}{run.says(letter.envelope.message)}"
-
-
-def _letter(run: Recording, letter: Letter, at: int, *, is_wanted: bool) -> Html:
-    """Return a message that waits: a click lets it arrive, and another button loses it."""
-    sender, recipient = letter.ends
-    message, line = letter.envelope.message, run.line_of(letter, at)
-    said, is_up = _said(run, letter, at), run.beats[at].nodes[recipient].is_up
-    opens = el(
-        "button",
-        el("b", sender),
-        f" {said}",
-        data_do=f"act {line}",
-        data_next=NEXT_LETTER,
-        cls="open",
-        disabled=not is_up,
-        title=f"Let it arrive at {recipient}: {said}"
-        if is_up
-        else f"{recipient} is down: restart it",
-    )
-    loses = el(
-        "button",
-        "✕",
-        data_do=f"act lose {line.partition(' ')[2]}",
-        data_next=NEXT_LETTER,
-        cls="lose",
-        aria_label=f"Lose this message from {sender} to {recipient}",
-    )
-    classes = (
-        f"letter {colour(run, ballot_of(message))}{' next' * is_wanted}{' waits' * (not is_up)}"
-    )
-    return el("li", opens, loses, cls=classes, data_key=f"letter-{letter.id}")
-
-
-def _stamp(run: Recording, letter: Letter, at: int) -> Html:
-    """Return an older message, for which there is little room."""
-    said = f"{letter.ends[0]}: {_said(run, letter, at)}"
-    return el(
-        "button",
-        letter.ends[0],
-        data_do=f"act {run.line_of(letter, at)}",
-        data_key=f"letter-{letter.id}",
-        cls=f"stamp {colour(run, ballot_of(letter.envelope.message))}",
-        title=said,
-        aria_label=said,
-    )
-
-
-def _card(facts: Child, name: str, *, is_up: bool, knows: object) -> Html:
-    """Return what one sees of a node, and a button that crashes or restarts it."""
-    verb = "crash" if is_up else "restart"
-    power = el(
-        "button",
-        verb.capitalize(),
-        data_do=f"act {verb} {name}",
-        data_next=".play",
-        cls="power",
-        aria_label=f"{verb.capitalize()} {name}",
-    )
-    return el("div", el("h2", name), facts, power, cls="card knows" if knows else "card")
-
-
-def _memory(run: Recording, at: int, name: str) -> list[Child]:
-    """Return what a node remembers. New facts are underlined."""
-    view, before = run.beats[at].nodes[name], run.beats[max(at - 1, 0)].nodes[name]
-    facts = [
-        _fact(run, "promised", view.promised, "", is_new=view.promised != before.promised),
-        _fact(run, "voted", view.vote, "{0.value} in {0.id}", is_new=view.vote != before.vote),
-        _fact(run, "knows", view.knows, "{0.value} is chosen", is_new=view.knows != before.knows),
-    ]
-    return [el("dl", facts), _ballot(run, at, name)]
-
-
-def _fact(
-    run: Recording, what: str, fact: Proposal[str] | ProposalID | None, form: str, *, is_new: bool
+def inbox(
+    run: Recording,
+    state: PageState,
+    name: str,
+    waiting: list[Letter],
+    room: int,
+    wanted: frozenset[int],
 ) -> Html:
-    ballot = fact.id if isinstance(fact, Proposal) else fact
-    text = form.format(fact) if form and fact else str(ballot) if ballot and ballot.number else "-"
-    classes = f"{colour(run, ballot)} {'new' if is_new else ''}" if ballot else ""
-    return el("div", el("dt", what), el("dd", text, cls=classes))
+    """Return the messages to a node. Copies appear once, and those in `wanted` stand out."""
+    copies: dict[object, list[Letter]] = {}
+    for letter in waiting:
+        if letter.ends[1] == name:
+            copies.setdefault(letter.envelope, []).append(letter)
+    groups = sorted(copies.values(), key=lambda group: len(copies) > room and group[0].id in wanted)
+    older = groups[: 1 - room or None] if len(groups) > room else []
+    stamps = [_letter(run, state, group, "stamp") for group in older[-MAX_STAMPS:]]
+    more = f"+{len(older) - MAX_STAMPS}" * (len(older) > MAX_STAMPS)
+    letters = [
+        _letter(run, state, group, "letter next" if group[0].id in wanted else "letter")
+        for group in groups[len(older) :]
+    ]
+    first = el("li", stamps, more, cls="older") if older else None
+    return el("ul", first, letters, cls="post", aria_label=f"Messages to {name}")
+
+
+def _letter(run: Recording, state: PageState, copies: list[Letter], kind: str) -> Html:
+    """Return a message in flight: one button delivers it, and another drops it."""
+    letter = copies[0]
+    (sender, recipient), message = letter.ends, letter.envelope.message
+    line, is_up = run.line_of(letter, state.at), run.beats[state.at].nodes[recipient].is_up
+    said = f"{len(copies)} \u00d7 " * (len(copies) > 1) + message_text(
+        run, message, paper=state.paper
+    )
+    title = f"Deliver to {recipient}: {said}" if is_up else f"{recipient} is down: restart it"
+    css, key = f"{kind} {color(run, ballot_of(message))}", f"letter-{letter.id}"
+    if kind == "stamp":
+        return el("button", sender, cls=css, data_do=f"act {line}", data_key=key, title=title,
+                  aria_label=f"From {sender}. {title}", disabled=not is_up)  # fmt: skip
+    return el(
+        "li",
+        el("button", el("b", f"{sender}\u2192{recipient}"), f" {said}", cls="open",
+           data_do=f"act {line}", data_next=NEXT_LETTER, disabled=not is_up, title=title),
+        el("button", "✕", cls="lose", data_do=f"act lose {line.partition(' ')[2]}",
+           data_next=NEXT_LETTER, title="Drop this message",
+           aria_label=f"Drop this message from {sender} to {recipient}"),
+        cls=css, data_key=key, data_from=sender, data_sent=letter.sent,
+    )  # fmt: skip
+
+
+def card(run: Recording, state: PageState, name: str) -> Html:
+    """Return the state of a node, with a button that crashes or restarts it."""
+    at = state.at
+    view = run.beats[at].nodes[name]
+    verb = "Crash" if view.is_up else "Restart"
+    power = el("button", verb, cls="power", data_do=f"act {verb.lower()} {name}",
+               data_next=".play", aria_label=f"{verb} {name}")  # fmt: skip
+    facts = (
+        log_card(run, at, view, name)
+        if run.is_log
+        else [_memory(run, state, name), _ballot(run, at, name)]
+    )
+    css = "card" + " knows" * bool(view.knows and not run.is_log) + " down" * (not view.is_up)
+    return el("div", el("h2", name), facts, power, cls=css)
+
+
+def _memory(run: Recording, state: PageState, name: str) -> Html:
+    """Return a node's promise and vote. A fact that has just changed is highlighted."""
+    view, before = run.beats[state.at].nodes[name], run.beats[max(state.at - 1, 0)].nodes[name]
+    vote = view.vote and f"{view.vote.value} in {view.vote.id}"
+    facts = [
+        ("promised", view.promised.number and f"{view.promised}", view.promised, before.promised),
+        (
+            "accepted" if state.paper else "voted",
+            vote,
+            view.vote and view.vote.id,
+            before.vote and before.vote.id,
+        ),
+    ]
+    rows = [
+        el("div", el("dt", what), el("dd", text or "\u2013", title=text or None,
+           data_key=f"{what}-{now}", cls=f"{color(run, now)}{' new' * (now != then)}"))
+        for what, text, now, then in facts
+    ]  # fmt: skip
+    return el("dl", rows)
 
 
 def _ballot(run: Recording, at: int, name: str) -> Child:
-    """Return the progress of a node's ballot, or a field for its wish."""
+    """Return what a node knows, the progress of its ballot, or a field for a proposal."""
     quorums, view = run.cluster.real_quorums, run.beats[at].nodes[name]
     if not view.is_up:
-        return el("p", "has stopped" if view.has_stopped else "is down", cls="wish")
+        return el("p", "has halted" if view.has_stopped else "is down", cls="wish")
     if view.knows:
-        return None
+        return el("p", f"knows: {view.knows.value} is chosen", cls="wish")
     if view.phase is Phase.IDLE or (view.phase is Phase.LEADING and not view.proposes):
         wish = view.wants or drink(run, name)
-        field = el("input", value=wish, size=7, maxlength=200, aria_label=f"What {name} wants")
-        do = f"act propose {name} VALUE"
-        return el(
-            "form", field, el("button", "Ask for it", data_next=NEXT_LETTER), data_do=do, cls="wish"
+        field = el(
+            "input", name="value", value=wish, maxlength=200, aria_label=f"What {name} wants"
         )
+        button = el("button", "Propose", data_next=NEXT_LETTER)
+        return el("form", field, button, data_do=f"act propose {name} VALUE", cls="wish")
     is_asking = view.phase is Phase.PREPARING
-    needed, what = (quorums.phase1, "promises") if is_asking else (quorums.phase2, "votes")
-    has = quorums.weight(view.supporters)
+    more = missing(quorums, view.supporters, is_phase1=is_asking)
     heard = sorted(view.supporters, key=lambda supporter: (supporter != name, supporter))
-    dots = [el("i", supporter, cls="full") for supporter in heard]
-    dots += [el("i", "?") for _ in range(needed - has)]
-    text = f"{has} of {needed} {what}"
+    dots = [el("i", supporter, cls="voted") for supporter in heard] + [el("i", "?")] * more
+    text: Child = f"{len(heard)} of {len(dots)} {'promises' if is_asking else 'votes'}"
     found = None if run.has_time else needs_of(run, at, view.ballot)
     if found is not None and found.is_stuck:
         do = f"act {asks_again(run, at, name)}"
-        again = el("button", "Ask again", data_do=do, data_next=NEXT_LETTER, title=text)
-        return el("p", dots, " ", again, cls=f"wish {colour(run, view.ballot)}")
-    return el("p", dots, " ", text, cls=f"wish {colour(run, view.ballot)}")
+        text = el("button", "Retry", data_do=do, data_next=NEXT_LETTER, title=str(text))
+    return el(
+        "p", dots if len(dots) < 4 else None, " ", text, cls=f"wish {color(run, view.ballot)}"
+    )

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import re
 
-from paxos.lab._html.diagram import diagram
+from paxos.lab._html.diagram import picture_of
 from paxos.lab._html.markup import Child, Html, el
 from paxos.lab._model.recording import Recording
+from paxos.lab.state import PageState
 
-ROOM = 400
-"""The height of both pictures together (pixels)."""
+ROOM = 290
+"""The height of the nodes of both pictures together (pixels)."""
 
 
 def with_all_rules(run: Recording) -> Recording:
@@ -35,22 +36,22 @@ def parting(run: Recording, right: Recording) -> int | None:
     return min([*differ, *(at for at, _ in run.broken.values())], default=None)
 
 
-def side_by_side(run: Recording, at: int, width: int) -> Html:
-    """Draw both runs until this beat, one above the other."""
-    right = with_all_rules(run)
+def side_by_side(run: Recording, state: PageState, width: int) -> Html:
+    """Draw both runs up to this beat, one above the other."""
+    right, at = with_all_rules(run), state.at
     parts_at, rule = parting(run, right), "our code" if run.own_code else "the rule"
-    row = max(34, min(64, ROOM // (2 * len(run.cluster.node_ids))))
+    row = max(40, min(64, ROOM // (2 * len(run.visible_nodes))))
+    above, below = (
+        picture_of(each, at, width, row, 13, paper=state.paper) for each in (run, right)
+    )
+    below.arrows = [arrow._replace(action="") for arrow in below.arrows]
+    above.parting = below.parting = parts_at if parts_at is not None and parts_at <= at else None
+    caption = right.beats[at].caption.text or "Nothing has happened yet."
     return el(
         "main",
-        diagram(run, at, width, row, {}, parts_at),
-        el(
-            "p",
-            el("b", f"With {rule}: "),
-            right.beats[at].caption.text or "Nothing has happened yet.",
-            cls="other",
-            aria_live="polite",
-        ),
-        diagram(right, at, width, row, {}, parts_at, is_live=False),
+        el("div", Html(above.inline())),
+        el("p", el("b", f"With {rule}: "), caption, cls="other", aria_live="polite"),
+        el("div", Html(below.inline())),
         el("p", _comparison(run, right, at, parts_at), cls="hint"),
         cls="beside",
         data_key="beside",
@@ -65,10 +66,10 @@ def _comparison(run: Recording, right: Recording, at: int, parts_at: int | None)
         go = el("button", f"Go to step {parts_at}", data_do=f"go {parts_at}")
         return ["So far, both are the same. ", go]
     if at == parts_at:
-        return "Here they part."
+        return "Here the runs diverge."
     ends = [
         " and ".join(dict.fromkeys(c.value for c, when in each.tally.chosen.items() if when <= at))
         for each in (run, right)
     ]
-    go_on = el("button", "Go on with all rules", data_do="mend")
+    go_on = el("button", "Continue with all rules", data_do="mend")
     return f"Chosen above: {ends[0] or 'nothing'}. Chosen below: {ends[1] or 'nothing'}. ", go_on

@@ -2,44 +2,43 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from functools import cache
 from urllib.parse import quote
 
 from paxos.lab._html.markup import Child, Html, el
 from paxos.lab._html.source import code
 from paxos.lab._model.recording import Recording
-from paxos.lab._text.glossary import meanings, plain, table
-from paxos.lab._text.lessons import LESSONS
+from paxos.lab._text.glossary import meanings, table
+from paxos.lab._text.lessons import CHAPTERS_OF_LESSONS, LESSONS, SUMMARY, lesson_name
 from paxos.lab._text.stories import FIRST, headline_of, titles, told_in
 from paxos.lab.state import PageState
 from paxos.proof.rules.rule import FoundBy, Rule
-from paxos.proof.rules.table import RULES, rule_of
-from paxos.proof.scenario.diagram import svg
+from paxos.proof.rules.table import CHAPTERS, RULES, rule_of
+from paxos.proof.scenario.diagram.picture import Picture
 from paxos.proof.scenario.transcript import shipped
-from paxos.proof.sim.player import play
 
 
-def dialog(run: Recording, state: PageState) -> Html | None:
-    """Return the open dialog."""
+def dialog(run: Recording, state: PageState, picture: Picture | None) -> Html | None:
+    """Return the open dialog. `picture` is the one on the screen, if it is to be exported."""
     name, _, rest = state.dialog.partition(" ")
-    match name:
-        case "picture" if not run.is_log:
-            return _dialog("Save the picture", _picture(run, state.at))
-        case "stories":
-            return _dialog("Stories", _stories())
-        case "words":
-            return _dialog("Words", table())
-        case "code":
-            return _dialog("The code behind this step", code(run, state.at, rest))
-        case "lessons":
-            return _dialog("Lessons", _lessons())
-        case "rules":
-            return _dialog("Break a rule", el("div", _rules(state), _way(state), cls="rules"))
-        case "questions":
-            return _dialog("A question", _question(rule_of(state.rule or ORDER[0]), state))
-        case _:
-            return None
+    dialogs: dict[str, tuple[str, Callable[[], Child]]] = {
+        "picture": (
+            "Save the picture",
+            lambda: _export(picture, headline_of(run, state.at)) if picture else None,
+        ),
+        "share": ("Share this run as an exercise", _share),
+        "stories": ("Stories", _stories),
+        "lecture": ("Choose the stories of a lecture", lambda: _lecture(state)),
+        "cluster": ("Start a new cluster", _cluster),
+        "words": ("Glossary", table),
+        "code": ("The code behind this step", lambda: code(run, state.at, rest)),
+        "lessons": ("Lessons", _lessons),
+        "end": ("You have reached the end", _ending),
+        "rules": ("Break a rule", lambda: el("div", _rules(state), _way(state), cls="rules")),
+        "questions": ("A question", lambda: _question(rule_of(state.rule or ORDER[0]), state)),
+    }
+    return _dialog(dialogs[name][0], dialogs[name][1]()) if name in dialogs else None
 
 
 def _dialog(title: str, inside: Child) -> Html:
@@ -49,20 +48,105 @@ def _dialog(title: str, inside: Child) -> Html:
     )
 
 
-def _picture(run: Recording, at: int) -> Html:
-    """Offer the run until this step as a file."""
-    played = play(run.text_until(at))
-    drawn = svg(played.cluster, played.happenings, headline_of(run, at))
-    link = el("a", "Save as SVG", href=f"data:image/svg+xml,{quote(drawn)}", download="paxos.svg")
-    return el("p", "It shows all steps until this one, and fits into a paper or a slide. ", link)
+def _export(picture: Picture, title: str) -> Child:
+    """Preview the picture, and offer it as a file."""
+    address = f"data:image/svg+xml,{quote(picture.document(title))}"
+    link = el("a", "Save as SVG", href=address, download="paxos.svg", cls="primary")
+    return [el("div", Html(picture.inline()), cls="preview", inert=True), el("p", link)]
 
 
-def _lessons() -> Html:
-    buttons = [
-        el("li", el("button", el("b", f"{i + 1}. {each.title}"), data_do=f"lesson {i}"), each.task)
-        for i, each in enumerate(LESSONS)
+def _share() -> Html:
+    field = el("input", name="question", maxlength=200, placeholder="Can coffee still be chosen?")
+    about = el("p", "Others get this run up to the current step, with your question above it.")
+    button = el("button", "Copy as exercise", cls="primary")
+    return el(
+        "form",
+        about,
+        el("label", "Question (optional)", field),
+        button,
+        data_do="cut",
+        cls="fields",
+    )
+
+
+def _cluster() -> Html:
+    sizes = {f"{size}": f"{size}" for size in range(1, 8)}
+    fields = {
+        "Kind": {"node": "One decision", "log": "A log"},
+        "Nodes": {f"{size}": f"{size}" for size in (3, 4, 5, 6, 7)},
+        "Promises needed (phase 1)": {"0": "A majority"} | sizes,
+        "Votes needed (phase 2)": {"0": "A majority"} | sizes,
+    }
+    labels = [
+        el(
+            "label",
+            title,
+            el(
+                "select",
+                [el("option", text, value=value) for value, text in options.items()],
+                name="option",
+            ),
+        )
+        for title, options in fields.items()
     ]
-    return el("ol", buttons, cls="lessons")
+    about = el("p", "Paxos is safe only if the two sizes add up to more than the number of nodes.")
+    return el(
+        "form", labels, about, el("button", "Start", cls="primary"), data_do="cluster", cls="fields"
+    )
+
+
+def _lecture(state: PageState) -> Html:
+    names = {"agreement": "Three computers agree on a drink"} | {
+        name: titles()[name] for name in FIRST[1:6]
+    }
+    names |= {f"break-{rule}": f"Without the rule: {rule_of(rule).rule}" for rule in START}
+    names |= {name: titles()[name] for name in FIRST[6:]}
+    boxes = [
+        el(
+            "label",
+            el("input", type="checkbox", name="story", value=name, checked=name in state.stories),
+            " ",
+            title,
+        )
+        for name, title in names.items()
+    ]
+    return el(
+        "form",
+        boxes,
+        el("button", "Start the lecture", cls="primary"),
+        data_do="playlist",
+        cls="playlist",
+    )
+
+
+def _lessons() -> Child:
+    """List the lessons by chapter. The page's script marks those that the reader has solved."""
+    chapters = [
+        el("section", el("h3", title), el("ul", [el("li", _lesson(number)) for number in numbers]))
+        for title, numbers in CHAPTERS_OF_LESSONS.items()
+    ]
+    return [el("p", data_progress=len(LESSONS)), el("div", chapters, cls="lessons")]
+
+
+def _lesson(number: int) -> Html:
+    name = lesson_name(number).removeprefix("Lesson ")
+    return el(
+        "button", f"{name}. {LESSONS[number].title}", data_do=f"lesson {number}", data_lesson=number
+    )
+
+
+def _ending() -> Child:
+    points = el(
+        "ol", [el("li", el("b", title), " ", text) for title, text in SUMMARY], cls="points"
+    )
+    ways = {
+        "Review the lessons": "open lessons",
+        "Quiz me on the rules": "open questions",
+        "Break a rule": "open rules",
+        "Read the algorithm": "open code node.py",
+    }
+    buttons = [el("button", text, data_do=do) for text, do in ways.items()]
+    return [el("p", data_progress=len(LESSONS)), points, el("p", buttons, cls="tools")]
 
 
 @cache
@@ -78,8 +162,8 @@ def _stories() -> Html:
         el("details", el("summary", f"{kinds[kind]}: {len(buttons)} more"), el("ol", buttons))
         for kind, buttons in found.items()
     ]
-    lecture = el("button", "Give a lecture", data_do="lecture 1")
-    about = " Four stories in a row, in large text. Page Down goes on."
+    lecture = el("button", "Give a lecture", data_do="open lecture")
+    about = " Stories of your choice, in large text."
     lists = el("div", first, el("section", more, el("p", lecture, about)), cls="stories")
     return el("div", lists, data_key="stories")
 
@@ -106,27 +190,36 @@ def _ordered() -> list[str]:
 
 
 ORDER = _ordered()
+REMOVABLE = {*ORDER, *(rule.id for rule in RULES if rule.is_of_a_log and rule.shown_by)}
+"""The rules that a reader can remove."""
 
 
 def _rules(state: PageState) -> Html:
     """List the rules that can be removed."""
-    heading = el("h3", "Start here")
-    more = el("details", el("summary", f"{len(ORDER) - len(START)} more"),
-              _listed(ORDER[len(START) :], state.rule))  # fmt: skip
-    ask = el("button", "Quiz me on the rules", data_do="open questions", cls="go")
-    return el("div", heading, _listed(START, state.rule), ask, more, cls="list",
-              data_key="rules")  # fmt: skip
+    chapters = [
+        el(
+            "details",
+            el("summary", title),
+            _listed((rule.id for rule in rules if rule.id not in START), state.rule),
+        )
+        for title, rules in CHAPTERS
+        if any(rule.id in REMOVABLE for rule in rules)
+    ]
+    ask = el("button", "Quiz me on the rules", data_do="open questions", cls="primary")
+    first = [el("h3", "Start here"), _listed(START, state.rule)]
+    return el("div", first, ask, el("h3", "All rules"), chapters, cls="list", data_key="rules")
 
 
 def _listed(rules: Iterable[str], picked: str) -> Html:
     buttons = [
         el(
             "button",
-            plain(rule_of(rule).rule),
+            rule_of(rule).rule,
             data_do=f"rule {rule}",
             cls="picked" * (rule == picked),
         )
         for rule in rules
+        if rule in REMOVABLE
     ]
     return el("ul", [el("li", button) for button in buttons])
 
@@ -137,19 +230,20 @@ def _way(state: PageState) -> Html:
         text = "Each rule looks small. Pick one, and see what happens without it."
         return el("div", el("p", text, cls="question"))
     rule = rule_of(state.rule)
-    without = f"Without it, for example: {plain(told_in(f'break-{rule.id}'))}"
-    return el(
-        "div", el("p", plain(rule.rule), cls="question"), _about(rule, without), data_key="way"
-    )
+    example = told_in(f"break-{rule.id}") if rule.scenario else rule.story
+    without = f"Without it, for example: {example}"
+    return el("div", el("p", rule.rule, cls="question"), _about(rule, without), data_key="way")
 
 
 def _about(rule: Rule, why: str) -> list[Html]:
     """Say why there is a rule, and offer to remove it."""
     ways = [
-        el("button", "Watch what goes wrong", data_do=f"start break-{rule.id}", cls="danger"),
+        el("button", "Watch what goes wrong", data_do=f"start break-{rule.id}", cls="danger")
+        if rule.scenario
+        else None,
         el("button", "Play without this rule", data_do=f"without {rule.id}", cls="danger"),
     ]
-    terms = el("small", meanings(plain(rule.rule) + why))
+    terms = el("small", meanings(rule.rule + why))
     test = el("details", el("summary", "Its test"), el("code", rule.test))
     return [el("p", why), el("p", terms), el("p", ways, cls="ways"), test]
 
@@ -159,16 +253,18 @@ def _question(rule: Rule, state: PageState) -> Html:
     lesson, is_answered = rule.lesson, state.picked >= 0
     verdicts = {state.picked: "wrong", lesson.right: "right"} if is_answered else {}
     answers = [
-        el("button", plain(text), data_do=f"pick {i}", cls=verdicts.get(i, ""))
+        el("button", text, data_do=f"pick {i}", cls=verdicts.get(i, ""))
         for i, text in enumerate(lesson.answers)
     ]
-    following = ORDER[(ORDER.index(rule.id) + 1) % len(ORDER)]
+    following = ORDER[(ORDER.index(rule.id) + 1) % len(ORDER) if rule.scenario else 0]
+    verdict = "Right. " if state.picked == lesson.right else "No. "
     after = [
-        el("p", el("b", "The rule: "), plain(rule.rule)),
-        *_about(rule, plain(lesson.why)),
-        el("p", el("button", "Next question", data_do=f"rule {following}", cls="go")),
+        el("p", el("b", verdict), f"{state.right} of {state.guesses} right so far."),
+        el("p", el("b", "The rule: "), rule.rule),
+        *_about(rule, lesson.why),
+        el("p", el("button", "Next question", data_do=f"rule {following}", cls="primary")),
     ]
-    terms = el("p", el("small", meanings(plain(" ".join([lesson.question, *lesson.answers])))))
-    question = el("p", plain(lesson.question), cls="question")
+    terms = el("p", el("small", meanings(" ".join([lesson.question, *lesson.answers]))))
+    question = el("p", lesson.question, cls="question")
     return el("div", question, answers, after if is_answered else terms, cls="rules one",
               data_key=f"question-{rule.id}")  # fmt: skip

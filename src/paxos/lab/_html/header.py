@@ -2,58 +2,96 @@
 
 from __future__ import annotations
 
-from paxos.lab._html.markup import Child, Html, el
+import re
+
+from paxos.lab._html.markup import Child, Html, el, join
 from paxos.lab._model.quiz import ELSEWHERE, SILENCE, is_said_without, possible_answers
 from paxos.lab._model.recording import Recording
-from paxos.lab._text.glossary import plain
+from paxos.lab._text.glossary import in_paper_terms
 from paxos.lab._text.hints import after_a_loss, new_word, what_to_try
-from paxos.lab._text.lessons import LESSONS
+from paxos.lab._text.lessons import COURSE, LESSONS, SUSPECTS, lesson_name
 from paxos.lab._text.reasons import reason
-from paxos.lab._text.stories import following, goes_on, headline_of, is_story, story_of, titles
+from paxos.lab._text.stories import (
+    DROPPED,
+    EXERCISE,
+    following,
+    goes_on,
+    headline_of,
+    is_simulated,
+    is_story,
+    story_of,
+    titles,
+    verdict,
+)
 from paxos.lab.state import PageState
 from paxos.proof.rules.table import rule_of
 from paxos.proof.scenario.commands import Deliver, parse
 from paxos.proof.scenario.diagram.chart import ballot_of
 
-IN_A_LESSON = (
-    "Ask for a drink, let messages arrive or lose them, crash computers. You can always go back."
-)
+LONG = 76
+"""A headline with more characters than this gets a smaller font."""
 
-LONG = 90
-"""More letters than this make a headline small."""
+WRONG = "Here it goes wrong: "
+"""Starts the sentence of a story that names the mistake."""
+
+WELCOME = (
+    "Three computers must agree on one drink.",
+    (
+        "That is hard because any message can be lost and any computer can crash, and the others"
+        " cannot tell which happened. Paxos makes them agree anyway."
+    ),
+)
 
 
 def guide(run: Recording, state: PageState) -> Html:
-    """Return the headline and the hint."""
+    """Return the context, the task if there is one, the headline and the hint."""
     if state.asked and isinstance(command := parse(state.asked), Deliver):
-        return _question(run, command, state.guess)
-    headline, story = headline_of(run, state.at), story_of(run, state.at)
-    tells = is_story(state.name) and not run.cluster.breaks
-    to_try = None if state.beside or tells else what_to_try(run, state.at)
-    if state.note == ELSEWHERE:
-        hint: Child = [state.note, " ", el("button", "Start the quiz", data_do="quiz begin")]
-    elif state.note:
-        hint = [state.note, " ", None if state.is_trouble else to_try]
-    elif state.at == 0 < run.last and _names_a_rule(run, state):
-        hint = "Nobody here follows the rule that is crossed out."
-    elif run.last == 0 and not run.is_log:
-        hint = "Messages get lost, and computers crash. Click a drink to begin."
+        headline, hint = _question(run, command, state.guess)
+        kind = "answers"
     else:
-        told: Child = [_label(run, state.at, story), story] if story else new_word(run, state.at)
-        hint = [told, " ", to_try, _after_a_story(run, state) if tells else None]
-    if state.lesson >= 0 and state.at == run.last > 0 and not state.is_trouble:
-        hint = _moral(run, state.lesson) or _in_a_lesson(run, state)
-    kind = "trouble" if state.is_trouble else "story" if story and not state.note else ""
-    if len(story) > 240 and not state.note:
-        kind += " long"
-    is_broken = any(at == state.at for at, _ in run.broken.values())
-    return _section(
-        _removed(run, state),
-        _task(state.lesson),
-        el("p", headline, cls="now long" if len(headline) > LONG else "now"),
-        el("p", hint, cls=f"hint {kind}"),
-        cls="guide broken" if is_broken else "guide",
+        headline, hint, kind = _narration(run, state)
+    task = _task(run, state)
+    now = el("p", headline, cls="now long" if len(headline) > LONG else "now")
+    text = join([now, el("p", hint, cls=f"hint {kind}")])
+    if state.paper:
+        text = Html(re.sub(r"(?<=>)[^<]+", lambda found: in_paper_terms(found[0]), text))
+    is_bad = headline.startswith("Stuck") or any(at == state.at for at, _ in run.broken.values())
+    return el(
+        "section",
+        el("div", _context(run, state), _removed(run, state), cls="context"),
+        el("div", el("h2", task, cls="task") if task else None, text, cls="told"),
+        cls="guide" + " broken" * is_bad + " with-task" * bool(task),
+        aria_live="polite",
+        data_key="guide",
     )
+
+
+def _narration(run: Recording, state: PageState) -> tuple[str, Child, str]:
+    """Return the headline of this step, the hint below it, and the class of that hint."""
+    at, trouble = state.at, "trouble" * state.is_trouble
+    if state.is_home:
+        return WELCOME[0], state.note or WELCOME[1], trouble
+    headline, story = headline_of(run, at), story_of(run, at)
+    if state.lesson >= 0 and not state.is_trouble:
+        hint, kind = _in_a_lesson(run, state)
+        return "" if at == state.home and not kind else headline, [state.note, " ", hint], kind
+    tells = is_story(state.name) and not run.cluster.breaks
+    to_try = None if state.beside or tells else what_to_try(run, at)
+    if state.note == ELSEWHERE:
+        return headline, [state.note, " ", el("button", "Start the quiz", data_do="quiz begin")], ""
+    if state.note:
+        return headline, [state.note, " ", None if state.is_trouble else to_try], trouble
+    if at == run.last > 0 and (is_story(state.name) or is_simulated(run)) and (end := verdict(run)):
+        comments = [story_of(run, step) for step in range(run.last + 1)]
+        why = [text for text in comments if WRONG in text] or [text for text in comments if text]
+        label = el("b", "What went wrong: ") if why and WRONG in why[-1] else None
+        return end, [label, "".join(why[-1:]).rpartition(WRONG)[2]], "story"
+    if at == 0 < run.last and (run.broken or is_simulated(run)) and not state.lecture:
+        failure = min((step for step, _ in run.broken.values()), default=run.last)
+        to_try = el("button", "Jump to the failure", data_do=f"go {failure}")
+    told: Child = [_label(run, at, story), story] if story else new_word(run, at)
+    kind = "story" * bool(story) + " long" * (len(story) > 240)
+    return headline, [told, " ", to_try, _after_a_story(run, state) if tells else None], kind
 
 
 def _label(run: Recording, at: int, story: str) -> Html | None:
@@ -68,68 +106,93 @@ def _after_a_story(run: Recording, state: PageState) -> Child:
         return None
     name = following(state.name)
     more = el("button", f"Next story: {titles()[name]}", data_do=f"start {name}") if name else None
-    return ["This story ends here, but you can go on yourself. ", more]
+    return ["The story ends here. ", more]
 
 
-def _section(*parts: Child, cls: str = "guide") -> Html:
-    return el("section", *parts, cls=cls, aria_live="polite", data_key="guide")
-
-
-def _names_a_rule(run: Recording, state: PageState) -> bool:
-    """Whether the page shows which rule is missing."""
-    return bool(run.cluster.breaks) and not run.own_code and not is_secret(run, state.lesson)
+def _context(run: Recording, state: PageState) -> Child:
+    """Say which lesson or story this is. A lesson also gets its help buttons."""
+    if state.lesson >= 0:
+        lesson = LESSONS[state.lesson]
+        helps = {"Hint": "hint", "Show me": "solve", "Try again": f"lesson {state.lesson}"}
+        buttons = [el("button", text, data_do=do) for text, do in helps.items()]
+        return el("p", el("b", f"{lesson_name(state.lesson)}: {lesson.title}"), buttons)
+    place = f"Story {state.lecture} of {len(state.stories)}" if state.lecture else "Story"
+    if not state.lecture and (not is_story(state.name) or run.cluster.breaks):
+        return None
+    how = "Page Down advances." if state.lecture else "Press Play, or Next for single steps."
+    about = how if state.at == 0 and not state.plays else titles().get(state.name, "")
+    return el("p", el("b", place), " ", None if about.startswith(DROPPED) else about)
 
 
 def _removed(run: Recording, state: PageState) -> Html | None:
-    """Name the rule that all nodes ignore, and offer to compare the run with a right one."""
-    if run.cluster.breaks is None or is_secret(run, state.lesson):
+    """Name the rule that all nodes ignore, and offer to compare the run with a correct one."""
+    if run.cluster.breaks is None or is_secret(run, state):
         return None
     what = "our code" if run.own_code else "the rule"
     text = "One run only" if state.beside else f"Compare with {what}"
+    can_seek = not (run.has_time or state.lecture or state.lesson >= 0)
     ways = [
         el("button", text, data_do="beside") if run.last else None,
-        " ",
-        None if run.has_time else el("button", "Find a failure", data_do="seek"),
+        el("button", "Find a failure", data_do="seek") if can_seek else None,
     ]
-    if not _names_a_rule(run, state):
-        return el("p", f"All computers run your {run.own_code}. ", ways, cls="removed")
-    rule = el("s", plain(rule_of(run.cluster.breaks).rule))
-    return el("p", "Removed: ", rule, " ", ways, cls="removed")
+    if run.own_code:
+        return el("p", f"All nodes run your {run.own_code}. ", ways, cls="removed")
+    return el("p", "Removed: ", el("s", rule_of(run.cluster.breaks).rule), " ", ways, cls="removed")
 
 
-def is_secret(run: Recording, lesson: int) -> bool:
+def is_secret(run: Recording, state: PageState) -> bool:
     """Whether the reader still has to find out which rule is missing."""
-    return lesson >= 0 and LESSONS[lesson].is_secret and not LESSONS[lesson].is_done(run)
+    if state.lesson < 0 or not LESSONS[state.lesson].is_secret:
+        return False
+    return not LESSONS[state.lesson].is_done(run) or state.rule != run.cluster.breaks
 
 
-def _task(lesson: int) -> Html | None:
-    """Say what to do in a lesson."""
-    if lesson < 0:
-        return None
-    return el("p", el("b", f"Lesson {lesson + 1}. "), LESSONS[lesson].task, cls="task")
+def _task(run: Recording, state: PageState) -> str:
+    """Return the task of a lesson, or the question of a shared exercise."""
+    if state.lesson >= 0:
+        return LESSONS[state.lesson].task
+    first = run.beats[0].story or ""
+    return first.removeprefix(EXERCISE) if first.startswith(EXERCISE) else ""
 
 
-def _moral(run: Recording, lesson: int) -> Child:
-    """Say what a lesson has shown, once its task is done, and offer the next one."""
-    if not LESSONS[lesson].is_done(run):
-        return None
-    following = el("button", "Next lesson", data_do=f"lesson {lesson + 1}", data_home=True)
-    is_last = lesson + 1 == len(LESSONS)
-    return [el("b", "Done. "), LESSONS[lesson].moral, " ", None if is_last else following]
-
-
-def _in_a_lesson(run: Recording, state: PageState) -> Child:
-    """Say so if the goal of a lesson is out of reach. Otherwise, leave the next click open."""
-    lesson = LESSONS[state.lesson]
-    if lesson.is_missed(run):
+def _in_a_lesson(run: Recording, state: PageState) -> tuple[Child, str]:
+    """Return the hint of a lesson and its class: solved, failed, or still open."""
+    lesson, is_at_end = LESSONS[state.lesson], state.at == run.last
+    if is_at_end and lesson.is_done(run):
+        if is_secret(run, state):
+            ask = (
+                "Not that one. Which rule is missing? " if state.rule else "Which rule is missing? "
+            )
+            rules = [el("button", text, data_do=f"rule {rule}") for rule, text in SUSPECTS.items()]
+            return [el("b", ask), rules], "answers"
+        return _success(state), "solved"
+    if is_at_end and state.at > state.home and lesson.is_missed(run):
+        chosen = next((each.value for each in run.tally.chosen), "a value")
         again = el("button", "Try this lesson again", data_do=f"lesson {state.lesson}")
-        return ["It is decided now, and that misses the goal. ", lesson.help, " ", again]
+        failed = f"{chosen[:1].upper()}{chosen[1:]} was chosen, so this attempt failed. "
+        return [failed, lesson.hint, " ", again], "trouble"
+    if state.shows_hint:
+        return [el("b", "Hint: "), lesson.hint], ""
     if state.at == state.home:
-        return new_word(run, state.at) or IN_A_LESSON
-    return after_a_loss(run) or new_word(run, state.at)
+        does = "Write at the leader" if run.is_log else "Propose a value"
+        return f"{does}, click a message to deliver it, drop it with ✕, or crash a node.", ""
+    return (after_a_loss(run) if is_at_end else None) or new_word(run, state.at), ""
 
 
-def _question(run: Recording, command: Deliver, guess: int) -> Html:
+def _success(state: PageState) -> Child:
+    """Say what a lesson has shown, and lead on. The page's script saves `data-solved`."""
+    following = COURSE[COURSE.index(state.lesson) + 1 :]
+    text, do = ("Next lesson", f"lesson {following[0]}") if following else ("Finish", "open end")
+    badge = el("b", "\u2713 Solved! ", data_solved=state.lesson)
+    return [
+        el("b", "That is one solution. ") if state.is_shown else badge,
+        LESSONS[state.lesson].moral,
+        " ",
+        el("button", text, data_do=do, data_home=True, cls="primary"),
+    ]
+
+
+def _question(run: Recording, command: Deliver, guess: int) -> tuple[str, Child]:
     """Ask what a node will say. After a wrong answer, give the right one, and say why."""
     answers, envelope = possible_answers(run, str(command)), command.envelope
     if 0 <= guess < len(answers):
@@ -140,32 +203,26 @@ def _question(run: Recording, command: Deliver, guess: int) -> Html:
     ]
     heard, ballot = run.says(envelope.message), str(ballot_of(envelope.message))
     of_it = "" if ballot in heard else f" in ballot {ballot}"
-    question = f"{envelope.recipient} hears{of_it}: \u201c{heard}\u201d What will it say?"
-    return _section(el("p", question, cls="now"), el("p", buttons, cls="hint"))
+    return f"{envelope.recipient} hears{of_it}: \u201c{heard}\u201d What will it say?", buttons
 
 
-def _correction(run: Recording, command: Deliver, answers: dict[str, str], wrong: str) -> Html:
-    """Say why an answer is wrong, and which one is right.
-
-    The rule that it forgets can be removed where the node gives this answer then.
-    """
+def _correction(
+    run: Recording, command: Deliver, answers: dict[str, str], wrong: str
+) -> tuple[str, Child]:
+    """Say why an answer is wrong. Offer to remove the rule that it overlooks."""
     rule, who = answers[wrong], command.envelope.recipient
     right = next(text for text, forgotten in answers.items() if not forgotten)
     says = "says nothing." if right == SILENCE else f"says: \u201c{right}\u201d"
-    title, drop = plain(rule_of(rule).rule), None
+    drop = None
     if is_said_without(run, str(command), wrong, rule):
-        text = "Go on without the rule"
-        drop = el("button", text, data_do=f"drop {rule}", cls="danger", title=title)
-    ways = [el("button", "Go on", data_do="say", data_home=True), " ", drop]
-    hint = [f"{who} {says} ", ways]
-    told = reason(run, command, rule)
-    return _section(
-        el("p", told, cls="now long" if len(told) > LONG else "now"), el("p", hint, cls="hint")
-    )
+        text = "Continue without the rule"
+        drop = el("button", text, data_do=f"drop {rule}", cls="danger", title=rule_of(rule).rule)
+    ways = [el("button", "Continue", data_do="say", data_home=True), " ", drop]
+    return reason(run, command, rule), [f"{who} {says} ", ways]
 
 
 def reading_time(run: Recording, at: int) -> int:
     """Return how long a beat stays while the run plays (ms): long enough to read it."""
     letters = len(headline_of(run, at)) + len(story_of(run, at) or new_word(run, at))
     time = min(9000, 900 + 40 * letters)
-    return time if run.beats[0].story else time * 2 // 3  # who has clicked knows what comes
+    return time if run.beats[0].story else max(1600, time * 2 // 3)  # the reader expects it

@@ -1,158 +1,188 @@
-"""The whole page for one run and one place in it."""
+"""The whole page, for one run and one step of it."""
 
 from __future__ import annotations
 
-from paxos.lab._html import board, dialogs
-from paxos.lab._html import header as guide
-from paxos.lab._html import panels as below
+from functools import cache
+
+from paxos.lab._html import board, dialogs, header, panels
 from paxos.lab._html.comparison import side_by_side
-from paxos.lab._html.diagram import diagram
-from paxos.lab._html.markup import Html, el, join
+from paxos.lab._html.diagram import picture_of
+from paxos.lab._html.markup import Child, Html, el, join
 from paxos.lab._model.recording import Recording
 from paxos.lab._text.hints import next_letters
-from paxos.lab._text.lessons import LECTURE, LESSONS
-from paxos.lab._text.stories import DROPPED, is_story, titles
+from paxos.lab._text.lessons import DEMO, LESSONS, SUMMARY
+from paxos.lab._text.stories import is_story
 from paxos.lab.state import FRESH, PageState
+from paxos.proof.scenario.diagram.picture import Picture
 
-NARROW = 900
-"""Below this width (pixels), the picture stands above the nodes."""
+NARROW = 1000
+"""Below this width (pixels), the picture is above the nodes."""
 
-WIDEST = 1500
+WIDEST, MARGIN, INBOX, CARD, LOG_CARD = 1600, 40, 296, 290, 372
+"""Widths in pixels, as in `style.css`."""
+
+DOORS = (
+    ("lesson 0", "Take the lessons", f"{len(LESSONS)} puzzles, with hints."),
+    ("start 03-a-dead-proposers-value-lives", "Watch a story", "A crash changes nothing."),
+    ("start log", "Write a log", "One decision after another."),
+    ("open rules", "Break a rule", "Get two values chosen."),
+    ("lecture 1", "Give a lecture", "Large text, step by step."),
+)
 
 
 def body(run: Recording, state: PageState, width: int) -> Html:
-    """Return all that stands in the page's body."""
-    is_fresh = run.last == 0 and not run.is_log
-    is_beside = state.beside and run.cluster.breaks is not None and not is_fresh
-    if is_fresh:
-        main = _wishes(run)
-    elif is_beside:
-        main = side_by_side(run, state.at, min(width, WIDEST) - 40)
+    """Return the contents of the page's body."""
+    kind, parts = "", [header.guide(run, state)]
+    if state.is_home:
+        kind, parts = "home", [*parts, _welcome(state, width)]
+    elif state.lecture > len(state.stories):
+        kind, parts = "summary", [_summary(state)]
+    elif state.beside and run.cluster.breaks is not None:
+        room = min(width, WIDEST) - (24 if width < NARROW else MARGIN)
+        parts += [side_by_side(run, state, room), _controls(run, state)]
     else:
-        is_led = state.at == run.last and state.lesson < 1 and not is_story(state.name)
-        main = _board(run, state.at, width, next_letters(run) if is_led else frozenset())
-    parts = [_header(state), guide.guide(run, state), main]
-    if is_fresh:
-        parts += [] if run.cluster.breaks else [_doors(state)]
-    else:
-        parts.append(_time(run, state))
-        if not (is_beside or state.lecture):
-            is_secret = guide.is_secret(run, state.lesson)
-            parts.append(
-                below.below(run, state.at, is_secret=is_secret, is_first=_is_first(run, state))
-            )
+        kind = "watching" * is_story(state.name)
+        parts += [_board(run, state, width), _controls(run, state), panels.below(run, state)]
     if state.seeks:
         parts.append(el("i", hidden=True, data_do="seek", data_after=0))
-    kind = f"{' fresh' * is_fresh}{' log-page' * run.is_log}"
-    classes = f"page of-{min(len(run.cluster.node_ids), 7)}{kind}"
-    return join(
-        [
-            el("div", parts, cls=classes, data_key="page", data_zoom=zoom(state)),
-            dialogs.dialog(run, state),
-        ]
-    )
-
-
-def _is_first(run: Recording, state: PageState) -> bool:
-    """Whether the reader is in a first ballot of free play, and has chosen nothing yet."""
-    is_free = run.text_until(0) == FRESH and state.lesson < 1
-    return is_free and len(run.tally.ballots) < 2 and not run.tally.chosen
-
-
-def zoom(state: PageState) -> float:
-    """Return how much larger than usual everything is."""
-    return 1.25 if state.lecture else 1.0
+    css = f"page {kind}{' log-page' * run.is_log}{' lecture' * bool(state.lecture)}"
+    shown = el("div", _header(state), parts, cls=css, data_key="page")
+    export = _picture(run, state, max(width, NARROW)) if state.dialog == "picture" else None
+    return join([shown, dialogs.dialog(run, state, export)])
 
 
 def _header(state: PageState) -> Html:
-    if state.lecture:
-        place = el("span", f"Story {state.lecture} of {len(LECTURE)}")
-        more = state.lecture < len(LECTURE)
-        following = el("button", "Next story", data_do=f"lecture {state.lecture + 1}")
-        end = el("button", "End the lecture", data_do="start")
-        return el("header", el("h1", "Paxos lab"), el("nav", place, more and following, end))
+    box = el("input", type="checkbox", role="switch", data_do="terms", checked=state.paper)
+    terms = el("label", box, " Paper terms", title="Prepare, Promise, Accept, Accepted")
     buttons = [
-        el("button", "Start again", data_do="start"),
+        el("button", "Start over", data_do="start"),
         el("button", "Lessons", data_do="open lessons"),
         el("button", "Stories", data_do="open stories"),
-        el("button", "Words", data_do="open words"),
+        el("button", "Cluster", data_do="open cluster"),
+        el("button", "Glossary", data_do="open words"),
         el("button", "Break a rule", data_do="open rules", cls="danger"),
     ]
-    title = titles().get(state.name, DROPPED)
-    how = "it plays by itself." if state.plays else "press Play."
-    about = title if state.at else f"{how} Next shows single steps."
-    story = None if title.startswith(DROPPED) else el("p", el("b", "Story: "), about)
-    return el("header", el("h1", "Paxos lab"), story, el("nav", buttons))
+    if state.lecture:
+        more = state.lecture <= len(state.stories)
+        following = "Summary" if state.lecture == len(state.stories) else "Next story"
+        buttons = [
+            *[el("button", following, data_do=f"lecture {state.lecture + 1}")] * more,
+            el("button", "Choose stories", data_do="open lecture"),
+            el("button", "End the lecture", data_do="start"),
+        ]
+    return el("header", el("h1", "Paxos lab"), el("nav", terms, buttons))
 
 
-def _wishes(run: Recording) -> Html:
-    """Everybody wants another drink. A click on a wish begins the first ballot."""
-    wishes = [
-        el(
-            "button",
-            f"{board.drink(run, name).capitalize()}, please!",
-            data_do=f"act propose {name} {board.drink(run, name)}",
-            data_next=".letter button",
-        )
-        for name in run.cluster.node_ids
-    ]
-    lines = [
-        el("li", el("b", name), wish)
-        for name, wish in zip(run.cluster.node_ids, wishes, strict=True)
-    ]
-    return el("main", el("ol", lines, cls="wishes"))
+@cache
+def demo() -> Recording:
+    """Return the run that the first screen plays. Each of its beats has a comment."""
+    run = Recording(FRESH.strip())
+    for line, comment in DEMO:
+        run.perform(line, comment)
+        run.settle()
+    return run
 
 
-def _doors(state: PageState) -> Html:
-    doors = [
-        ("lesson 0", "Take a lesson", f"{len(LESSONS)} small puzzles, a minute each."),
-        (
-            "start 03-a-dead-proposers-value-lives",
-            "Watch a story",
-            "A computer dies. What it wanted lives on.",
-        ),
-        ("start log", "Write a log", "One leader, and one decision after the other."),
-        (
-            "open rules",
-            "Break a rule",
-            "Paxos never chooses two drinks. Without a rule, it can.",
-        ),
-    ]
-    code = el("button", "See the code", data_do="open code")
-    own = ["This page runs the library's own code: a cluster of yours would do the same. ", code]
-    return el(
+def _welcome(state: PageState, width: int) -> Html:
+    """Return the first screen. The page's script reveals the demo's steps one by one."""
+    run, is_narrow = demo(), width < NARROW
+    room = width - 44 if is_narrow else min(width, WIDEST) - MARGIN - 400
+    row, font = (52, 12) if is_narrow else (80, 15)
+    picture = picture_of(run, run.last, room, row, font, paper=state.paper)
+    captions = [el("p", beat.story, data_step=at) for at, beat in enumerate(run.beats) if at]
+    stage = el(
         "section",
-        [
-            el("button", el("b", title), about, data_do=do, cls="danger" if "rules" in do else "")
-            for do, title, about in doors
-        ],
-        el("p", own, " \u2003", _quiz(state)),
-        cls="doors",
-        aria_label="Other ways to begin",
+        panels.ring(run.cluster.node_ids, frozenset(), is_live=False),
+        el("div", captions, cls="captions"),
+        el("div", Html(picture.inline()), cls="timeline"),
+        cls="demo", data_key="demo", aria_label="An example run",
+    )  # fmt: skip
+    wishes = [
+        el("button", el("b", name), f" {board.drink(run, name).capitalize()}, please!",
+           data_do=f"act propose {name} {board.drink(run, name)}", data_next=board.NEXT_LETTER)
+        for name in run.cluster.node_ids
+    ]  # fmt: skip
+    turn = [
+        el("button", "Pause", data_pause=True),
+        el("button", "Take over from here", data_do=f"demo {run.last}", cls="primary take"),
+        el("span", "or start your own run:"),
+    ]
+    doors = [el("button", el("b", title), about, data_do=do) for do, title, about in DOORS]
+    code = el("button", "See the code", data_do="open code")
+    about = el(
+        "p", "Every step here runs the real code of the Plain Paxos library. ", code, _quiz(state)
+    )
+    return el(
+        "main", stage, el("p", turn, wishes, cls="wishes"), el("div", doors, about, cls="doors")
     )
 
 
-def _board(run: Recording, at: int, width: int, wanted: frozenset[int]) -> Html:
-    is_narrow = width < NARROW
-    row = 60 if is_narrow else board.height_of_row(run)
-    beside = board.WIDTH + (board.WIDER if run.is_log else 0)
-    room = width - 24 if is_narrow else min(width, WIDEST) - 40 - beside
-    places = board.places_of_letters(run, at, row)
-    nodes = [board.node(run, at, name, row, wanted) for name in run.cluster.node_ids]
-    picture = diagram(run, at, room, row, {} if is_narrow else places)
-    return el("main", el("ol", nodes, cls="nodes"), picture, cls="board", data_key="board")
+def _summary(state: PageState) -> Html:
+    points = [el("li", el("b", title), " ", text) for title, text in SUMMARY]
+    back = el(
+        "button",
+        "\u25c0 Back",
+        data_do=f"lecture {state.lecture - 1} end",
+        data_keys="ArrowLeft PageUp",
+    )
+    lessons = el("button", "Take the lessons", data_do="lesson 0", cls="primary")
+    title = el("p", "Why Paxos never chooses two values", cls="now")
+    return el("main", title, el("ol", points), el("p", back, " ", lessons))
+
+
+def _row(run: Recording) -> int:
+    """Return the height of a node's row (pixels), as in `style.css`."""
+    return (
+        92
+        if run.is_log
+        else {4: 76, 5: 62, 6: 52}.get(n := len(run.visible_nodes), 50 if n > 6 else 100)
+    )
+
+
+def _picture(run: Recording, state: PageState, width: int) -> Picture:
+    if width < NARROW:
+        return picture_of(run, state.at, width - 24, 50, 12, paper=state.paper)
+    is_watching, row = is_story(state.name), _row(run)
+    room = (
+        min(width, WIDEST) - MARGIN - (LOG_CARD if run.is_log else CARD) - INBOX * (not is_watching)
+    )
+    font = min(18 if state.lecture else 16 if is_watching else 15, row // 4 + 1)
+    return picture_of(run, state.at, room, row, font, paper=state.paper)
+
+
+def _board(run: Recording, state: PageState, width: int) -> Html:
+    """Return the picture and the nodes. While a story plays, the picture replaces the inboxes."""
+    is_led = state.at == run.last and state.lesson < 1
+    wanted = next_letters(run) if is_led else frozenset[int]()
+    waiting, room = run.on_their_way(state.at), 4 if width < NARROW else _row(run) // board.LETTER
+    nodes = [
+        el(
+            "li",
+            None if is_story(state.name) else board.inbox(run, state, name, waiting, room, wanted),
+            board.card(run, state, name),
+            cls="node",
+            data_key=f"node-{name}",
+        )
+        for name in run.visible_nodes
+    ]
+    picture = Html(_picture(run, state, width).inline())
+    css = f"board row-{_row(run)}{' compact' * (_row(run) < 90)}"
+    return el("main", el("ol", nodes, cls="nodes"), picture, cls=css, data_key="board")
 
 
 def _quiz(state: PageState) -> Html:
     box = el("input", type="checkbox", data_do="quiz", checked=state.quiz)
-    return el("label", box, " Quiz me", title="Say what a node will answer, before it does")
+    score = f": {state.right} of {state.guesses} right" * bool(state.guesses)
+    return el("label", box, f" Quiz me{score}", title="Predict a node's reply before it is sent")
 
 
-def _time(run: Recording, state: PageState) -> Html:
+def _controls(run: Recording, state: PageState) -> Html:
     at, last = state.at, run.last
-    following = "go +1"
-    if at == last and 0 < state.lecture < len(LECTURE):
+    back, following = "go -1", "go +1"
+    if at == last and state.lecture:
         following = f"lecture {state.lecture + 1}"
+    if at == 0 and state.lecture > 1:
+        back = f"lecture {state.lecture - 1} end"
     if state.plays:
         play, can_play = "Pause", True
     elif at < last:
@@ -162,18 +192,22 @@ def _time(run: Recording, state: PageState) -> Html:
     else:
         play, can_play = "Deliver everything", bool(run.deliverable())
     keys = {"go 0": "Home", f"go {last}": "End"}
+    take: Child = el(
+        "button", "Take over", data_do="take", title="Deliver and drop messages yourself"
+    )
     return el(
         "section",
-        el("button", "◀", el("span", " Back"), data_do="go -1", data_keys="ArrowLeft PageUp",
-           data_next=".play", disabled=at == 0, aria_label="Back"),
-        el("button", play, cls="play", data_do="pause" if state.plays else "play",
-           disabled=not can_play, data_home=True),
+        el("button", "◀", el("span", " Back"), data_do=back, data_keys="ArrowLeft PageUp",
+           data_next=".play", disabled=at == 0 and back == "go -1", aria_label="Back"),
+        el("button", play, cls="play primary", data_do="pause" if state.plays else "play",
+           disabled=not can_play, data_home=True, data_keys="p"),
         el("button", el("span", "Next "), "▶", data_do=following, data_keys="ArrowRight PageDown",
            data_next=".play", disabled=at == last and following == "go +1", aria_label="Next"),
         el("input", type="range", min=0, max=last, value=at, data_do="go", aria_label="Step"),
         el("output", f"{at} / {last}"),
+        el("button", "1\u00d7", data_speed=True, title="Playback speed"),
         [el("button", hidden=True, data_do=do, data_keys=key) for do, key in keys.items()],
-        _quiz(state),
-        state.plays and el("i", hidden=True, data_do="on", data_after=guide.reading_time(run, at)),
-        cls="time", aria_label="Time", data_key="time",
+        take if is_story(state.name) else _quiz(state),
+        state.plays and el("i", hidden=True, data_do="on", data_after=header.reading_time(run, at)),
+        cls="time", aria_label="Playback", data_key="time",
     )  # fmt: skip

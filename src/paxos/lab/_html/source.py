@@ -32,7 +32,7 @@ BEHIND: dict[str, tuple[type[Any], str]] = {
 FILES = {
     "node.py": "promises, proposals and votes",
     "quorum.py": "how many are enough",
-    "messages.py": "what computers say",
+    "messages.py": "what nodes send",
     "machine.py": "first save, then send",
     "heartbeat.py": "who leads",
     "log/log.py": "a decision for each slot",
@@ -57,7 +57,7 @@ def code(run: Recording, at: int, file: str) -> list[Child]:
 def _step(run: Recording, at: int) -> list[Html]:
     """Show the function behind a step; without a message, the one that casts each vote."""
     role, name = BEHIND["Accept"]
-    said = "This function casts each vote on this page, and in a cluster of yours:"
+    said = "This function casts each vote on this page, and in a real cluster:"
     for letter in run.letters:
         (sender, recipient), message = letter.ends, letter.envelope.message
         if at in letter.arrived and not letter.is_own and type(message).__name__ in BEHIND:

@@ -7,6 +7,7 @@ from typing import NamedTuple
 from paxos.lab._html.markup import Child, Html, el
 from paxos.lab._model.outlook import may_vote, why_lost_by
 from paxos.lab._model.recording import Letter, Recording
+from paxos.lab._model.tally import enough, missing
 from paxos.lab._text.captions import names
 from paxos.messages import Accept, Accepted, Nack, Prepare, Promise, ProposalID
 from paxos.node import Phase
@@ -25,7 +26,9 @@ class Needs(NamedTuple):
     """The nodes from which it has one. Its own counts from when it is asked for."""
 
     needed: int
-    members: int
+    enough: str
+    """The size of a quorum in words, if any members will do."""
+
     answers: list[Letter]
     """The answers on their way to it."""
 
@@ -70,23 +73,26 @@ def needs_of(run: Recording, at: int, ballot: ProposalID) -> Needs | None:
     if not view.is_up or view.knows or view.ballot != ballot or view.phase is Phase.IDLE:
         return None
     is_asking = view.phase is Phase.PREPARING
-    needed, what = (quorums.phase1, "yes") if is_asking else (quorums.phase2, "vote")
+    what = "yes" if is_asking else "vote"
     question, answer = (Prepare, Promise) if is_asking else (Accept, Accepted)
     why_lost, may = why_lost_by(run, at, ballot), may_vote(run, at, ballot)
     has = {*view.supporters}
     if name in may and _answers_itself(run, at, ballot):
         has.add(name)
     letters = [each for each in run.deliverable(at) if ballot_of(each.envelope.message) == ballot]
-    missing = [each for each in letters if {*each.ends} - {name} - has]
+    useful = [each for each in letters if {*each.ends} - {name} - has]
     wanted = Nack if why_lost else answer  # only a no lets its node begin a higher ballot
-    answers = [each for each in missing if isinstance(each.envelope.message, wanted)]
+    answers = [each for each in useful if isinstance(each.envelope.message, wanted)]
     questions = [
         each
-        for each in missing
+        for each in useful
         if isinstance(each.envelope.message, question) and (why_lost or each.ends[1] in may)
     ]
-    members = quorums.weight(quorums.members)
-    return Needs(ballot, what, has, needed, members, answers, questions, why_lost)
+    needed, size = (
+        len(has) + missing(quorums, has, is_phase1=is_asking),
+        enough(quorums, is_phase1=is_asking),
+    )
+    return Needs(ballot, what, has, needed, size, answers, questions, why_lost)
 
 
 def _answers_itself(run: Recording, at: int, ballot: ProposalID) -> bool:
@@ -108,15 +114,15 @@ def current(run: Recording) -> ProposalID:
 def words_of(found: Needs) -> str:
     """Say what a ballot has, and what it still needs."""
     name, what, senders = found.node_id, found.what, found.senders
-    missing = found.needed - len(found.has)
-    if len(senders) >= missing:
+    lacking = found.needed - len(found.has)
+    if len(senders) >= lacking and found.enough:
         whose = names([f"{sender}'s" for sender in senders])
         are = "is" if len(senders) == 1 else "are"
         return f"{name} can go on: {whose} {what} {are} on the way." if senders else ""
     own = f"Besides its own {what}, " * (name in found.has)
-    more = f"{own}{name} still needs {_number(missing)} more"
-    enough = f"{found.needed} of {found.members} are enough"
-    return f"{more}, but none is coming." if found.is_stuck else f"{more}: {enough}."
+    more = f"{own}{name} still needs {_number(lacking)} more"
+    size = f"{found.enough} are enough" if found.enough else "they must form a quorum"
+    return f"{more}, but none is coming." if found.is_stuck else f"{more}: {size}."
 
 
 def _number(many: int) -> str:
@@ -165,9 +171,9 @@ def _way_on(run: Recording, found: Needs) -> Child:
     }
     is_enough = quorums.has_phase1 if found.what == "yes" else quorums.has_phase2
     if is_enough(near):
-        return _button(f"Let {name} ask again", asks_again(run, run.last, name))
+        return _button(f"Let {name} retry", asks_again(run, run.last, name))
     down = [other for other, view in nodes.items() if not view.is_up]
-    return _button(f"Restart {down[0]}", f"restart {down[0]}") if down else "Mend a cable."
+    return _button(f"Restart {down[0]}", f"restart {down[0]}") if down else "Reconnect a link."
 
 
 def _button(text: str, command: str) -> Html:

@@ -36,4 +36,4 @@ def why_lost_by(run: Recording, at: int, ballot: ProposalID) -> str:
     higher = {nodes[name].disk.promised for name in refuse}
     promised = higher.pop() if len(higher) == 1 else "higher ballots"
     have = "has" if len(refuse) == 1 else "have"
-    return f"{what} any more: {names(refuse)} {have} promised {promised}."
+    return f"{what} anymore: {names(refuse)} {have} promised {promised}."

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from copy import copy, deepcopy
 from dataclasses import dataclass, field, replace
 from operator import attrgetter
@@ -45,6 +46,7 @@ from paxos.proof.scenario.happenings import (
     Lost,
     Question,
     Replied,
+    SaveEnded,
     Told,
     TraceEvent,
 )
@@ -53,7 +55,6 @@ from paxos.proof.scenario.words import says, text_of_envelope
 from paxos.proof.sim.log.cluster import LogCluster
 from paxos.proof.sim.log.commands import Arrive
 from paxos.proof.sim.player import PlayedStep, Player
-from paxos.quorum import Quorums
 
 
 @dataclass(eq=False, slots=True, frozen=True)
@@ -99,6 +100,9 @@ class Beat:
     steps: int = 0
     marks: dict[str, str] = field(default_factory=dict[str, str])
     """A word for what each node did."""
+
+    saved: frozenset[str] = frozenset()
+    """The nodes that completed a disk write."""
 
     lost: int = 0
     """The number of lost messages, if it shows nothing else."""
@@ -162,7 +166,11 @@ class Recording:
         cluster = parse_opening(opening)
         self.is_log = isinstance(cluster, LogCluster)
         self.cluster: Any = cluster
-        self.tally = VoteCount(self._quorums_at)
+        self.tally = VoteCount(
+            cluster.initial.at(0).quorums
+            if isinstance(cluster, LogCluster)
+            else cluster.real_quorums
+        )
         self.player = Player(cluster, self._listen)
         self.beats = [Beat(Caption(""), self._look(), frozenset(), story, steps=1)]
         self._track_messages(self.player.happenings, 0)
@@ -171,6 +179,13 @@ class Recording:
     def last(self) -> int:
         """The index of the last beat."""
         return len(self.beats) - 1
+
+    @property
+    def visible_nodes(self) -> tuple[str, ...]:
+        """The nodes that the page shows: all but the spares that have been down from the start."""
+        spares = self.cluster.spares if self.is_log else ()
+        unused = {name for name in spares if not any(b.nodes[name].is_up for b in self.beats)}
+        return tuple(name for name in self.cluster.node_ids if name not in unused)
 
     @property
     def has_time(self) -> bool:
@@ -306,8 +321,8 @@ class Recording:
     def until(self, at: int) -> Recording:
         """Return the same run up to this beat. It grows on its own."""
         end = len(self.steps_until(at))
-        if end == len(self._steps):
-            return copy(self)
+        if end == len(self._steps) and (same := self._copy()):
+            return same
         earlier = [each for each in self._copies if len(each._steps) <= end]
         run = copy(earlier[-1]) if earlier else Recording(self._steps[0], self.beats[0].story or "")
         stories = {typed.first: typed.story for typed in self._typed}
@@ -323,6 +338,12 @@ class Recording:
         run._copies = earlier
         return run
 
+    def _copy(self) -> Recording | None:
+        """Return a copy, or None while a node takes a snapshot: generators cannot be copied."""
+        with suppress(TypeError):
+            return copy(self)
+        return None
+
     def __copy__(self) -> Recording:
         """Return the same run. It shares all values, and grows on its own."""
         copied = object.__new__(Recording)
@@ -330,7 +351,7 @@ class Recording:
             is_mutable = isinstance(value, list | dict)
             setattr(copied, name, value.copy() if is_mutable else value)
         copied.beats[-1] = replace(self.beats[-1], marks=dict(self.beats[-1].marks))
-        copied.tally = self.tally.copied(copied._quorums_at)
+        copied.tally = self.tally.copied()
         copied.player = deepcopy(self.player)
         copied.player.listen = copied._listen
         return copied
@@ -346,7 +367,8 @@ class Recording:
         else:
             nodes = self._look()
             votes = self.tally.new_votes(happenings, self._disks(nodes))
-            chosen = next(filter(None, map(self.tally.count, votes)), None)
+            choices = [self.tally.count(vote) for vote in votes]
+            chosen = next(filter(None, choices), None)
             facts = self._facts(happenings, nodes, chosen)
             told = log_caption(facts) if self.is_log else caption(facts)
             is_new = nodes != facts.before or facts.broke or self._is_news(happenings)
@@ -356,13 +378,14 @@ class Recording:
             is_quiet &= (not self.is_log and facts.is_over) or not _left(happenings)
             at = self._add(step.line, told, nodes, self._joins(happenings), is_quiet=is_quiet)
             self.tally.note(happenings, votes, at)
+            self.beats[at].saved |= {e.node_id for e in happenings if isinstance(e, SaveEnded)}
             self.tally.is_known |= any(view.knows for view in nodes.values())
             self._track_clients(happenings, at)
         self._track_messages(happenings, self.last)
         many = len(self._steps)
         if many - self._copied_at >= max(BETWEEN_COPIES, many // 20):
             self._copied_at = many
-            self._copies.append(copy(self))
+            self._copies += filter(None, [self._copy()])
 
     def _track_clients(self, happenings: Iterable[TraceEvent], at: int) -> None:
         """Note which clients have no answer, and what is broken."""
@@ -416,18 +439,6 @@ class Recording:
         if self.is_log or self.cluster.breaks:
             return {}
         return {name: view.disk for name, view in nodes.items() if view.is_first_disk}
-
-    def _quorums_at(self, slot: int) -> Quorums:
-        """Return the quorums that decide in a slot, as the most advanced node knows them."""
-        if not self.is_log:
-            own: Quorums = self.cluster.real_quorums
-            return own
-        up = [server.process for server in self.player.servers.values() if server.process]
-        logs = [process.machine.node.log for process in up]
-        newest = max(logs, key=lambda log: log.chosen_below, default=None)
-        known = newest.configurations if newest else self.cluster.initial
-        quorums: Quorums = known.at(slot).quorums
-        return quorums
 
     def _facts(
         self, happenings: Sequence[TraceEvent], nodes: Mapping[str, Any], chosen: Choice | None

@@ -50,7 +50,7 @@ class FailureSearch:
     def __init__(self, run: Recording, at: int) -> None:
         """Prepare the search. Raises `MisuseError` if the explorer cannot start there."""
         if run.is_log or run.cluster.kind is not Kind.NODE:
-            raise MisuseError("the search needs computers without timers: start again")
+            raise MisuseError("the search needs nodes without timers: start over")
         steps: list[Any] = []
         for line in run.steps_until(at)[1:]:
             step = commands.parse(line)
@@ -70,7 +70,7 @@ class FailureSearch:
     def told(self) -> str:
         """A sentence about its progress."""
         states, ballots = self._search.progress.states, self._search.table.model.bounds.ballots
-        tried = f"{states:,} situations that can follow were tried, with up to {ballots} ballots"
+        tried = f"{states:,} reachable states were checked, with up to {ballots} ballots"
         return f"{tried}: {'no failure' if self.is_over else 'no failure yet'}."
 
     def go_on(self) -> None:

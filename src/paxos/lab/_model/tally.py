@@ -5,15 +5,18 @@ One decision is slot 0 of a log that has no others.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
-from typing import Any, NamedTuple
+from collections.abc import Collection, Iterable, Mapping
+from copy import copy
+from itertools import combinations
+from typing import Any, NamedTuple, cast
 
 from paxos.lab._text.log_words import say_entry
+from paxos.log.events import MembersChanged
 from paxos.log.messages import AcceptedIn, AcceptIn
 from paxos.messages import NOTHING_ACCEPTED, Accept, Accepted, ProposalID
 from paxos.proof.scenario.cluster import FIRST_INCARNATION
 from paxos.proof.scenario.diagram.chart import ballot_of
-from paxos.proof.scenario.happenings import Left, TraceEvent
+from paxos.proof.scenario.happenings import Left, Told, TraceEvent
 from paxos.quorum import Quorums
 
 
@@ -48,8 +51,11 @@ class Choice(NamedTuple):
 class VoteCount:
     """Counts votes, and knows in which beat each was cast."""
 
-    def __init__(self, quorums_at: Callable[[int], Quorums]) -> None:
-        """`quorums_at` returns the quorums that decide in a slot."""
+    def __init__(self, initial: Quorums) -> None:
+        """Start counting, with the quorums of the initial members."""
+        self.configurations = {0: initial}
+        """The quorums of each membership, by the first slot in which it decides."""
+
         self.ballots: dict[ProposalID, int] = {}
         """All ballots in the order in which they began, each with its first beat."""
 
@@ -64,35 +70,37 @@ class VoteCount:
         self.chosen: dict[Candidate, int] = {}
         """The candidates with a quorum of votes, each with the beat in which it got it."""
 
-        self.quorums: dict[int, Quorums] = {}
-        """The quorums of each slot in which somebody has voted."""
-
         self.is_known = False
         """Whether a node has learned that something is chosen."""
 
-        self._quorums_at = quorums_at
         self._values: dict[tuple[int, ProposalID], str] = {}
         self._voters: dict[Candidate, tuple[str, ...]] = {}
 
-    def copied(self, quorums_at: Callable[[int], Quorums]) -> VoteCount:
-        """Return the same count, which goes on by itself."""
-        count = VoteCount(quorums_at)
-        for name, value in vars(self).items():
-            if name != "_quorums_at":
-                setattr(count, name, value.copy() if isinstance(value, dict) else value)
+    def copied(self) -> VoteCount:
+        """Return an independent copy."""
+        count = copy(self)
+        vars(count).update({name: copy(value) for name, value in vars(self).items()})
         return count
+
+    def quorums_at(self, slot: int) -> Quorums:
+        """Return the quorums that decide in a slot."""
+        return self.configurations[max(first for first in self.configurations if first <= slot)]
 
     def new_votes(self, happenings: Iterable[TraceEvent], disks: Mapping[str, Any]) -> list[Vote]:
         """Return the votes that were sent, or are found on these disks, for the first time."""
         found: dict[Vote, None] = {}
         for each in happenings:
+            if isinstance(each, Told) and isinstance(
+                event := cast("Any", each.event), MembersChanged
+            ):
+                self.configurations[event.slot] = event.configuration.quorums
             if not isinstance(each, Left):
                 continue
             sender, message = each.envelope.sender, each.envelope.message
             if (proposed := proposal_in(message)) is not None:
                 self._values[proposed.slot, proposed.id] = proposed.value
-            elif sender.incarnation == FIRST_INCARNATION and (cast := self._vote_in(message)):
-                found[Vote(cast, sender.node_id)] = None
+            elif sender.incarnation == FIRST_INCARNATION and (voted := self._vote_in(message)):
+                found[Vote(voted, sender.node_id)] = None
         for name, disk in disks.items():
             if disk.accepted is not NOTHING_ACCEPTED:
                 found[Vote(Candidate(disk.accepted.id, disk.accepted.value), name)] = None
@@ -110,8 +118,7 @@ class VoteCount:
     def count(self, vote: Vote) -> Choice | None:
         """Count a vote. Return the choice if it makes one."""
         candidate, voter = vote
-        quorums = self.quorums.get(candidate.slot) or self._quorums_at(candidate.slot)
-        self.quorums[candidate.slot] = quorums
+        quorums = self.quorums_at(candidate.slot)
         before = self._voters.get(candidate, ())
         was_chosen = quorums.has_phase2(before)
         voters = self._voters[candidate] = (*before, voter)
@@ -137,8 +144,26 @@ class VoteCount:
         for vote in votes:
             self.votes[vote] = at
             self.voters.setdefault(vote.voter, at)
-            if self.quorums[vote.candidate.slot].has_phase2(self._voters[vote.candidate]):
+            if self.quorums_at(vote.candidate.slot).has_phase2(self._voters[vote.candidate]):
                 self.chosen.setdefault(vote.candidate, at)
+
+
+def missing(quorums: Quorums, supporters: Collection[str], *, is_phase1: bool) -> int:
+    """Return the fewest further members that complete a quorum, for any kind of quorums."""
+    is_enough = quorums.has_phase1 if is_phase1 else quorums.has_phase2
+    others = [name for name in quorums.members if name not in supporters]
+    for size in range(len(others)):
+        if any(is_enough({*supporters, *more}) for more in combinations(others, size)):
+            return size
+    return len(others)
+
+
+def enough(quorums: Quorums, *, is_phase1: bool) -> str:
+    """Say how many members make a quorum. Empty if that depends on which members they are."""
+    size = missing(quorums, (), is_phase1=is_phase1)
+    is_enough = quorums.has_phase1 if is_phase1 else quorums.has_phase2
+    is_any = all(map(is_enough, combinations(quorums.members, size)))
+    return f"{size} of {len(quorums.members)}" if is_any else ""
 
 
 BEGIN = ("Prepare", "Accept", "PrepareFrom", "AcceptIn")

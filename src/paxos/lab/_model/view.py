@@ -18,7 +18,7 @@ from paxos.messages import (
 from paxos.node import DurableState, Phase, Proposer
 from paxos.proof.rules.breakage import AnyNode
 from paxos.proof.scenario.cluster import FIRST_INCARNATION
-from paxos.proof.sim.log.nodes import service_of
+from paxos.proof.sim.log.nodes import service_of, store_of
 from paxos.proof.sim.server import Server
 
 
@@ -123,6 +123,9 @@ class LogView(NamedTuple):
     holds: str = ""
     """The data of its application."""
 
+    snapshot_below: int = 0
+    """Its newest snapshot covers the slots below this one."""
+
     @property
     def knows(self) -> bool:
         """Whether it has learned anything."""
@@ -150,7 +153,10 @@ def view_of_log_node(server: Server) -> LogView:
         is_saving=server.is_saving,
         leads=service.node.heartbeats.leads,
         ballot=log.ballot,
-        holds=", ".join(f"{key} = {value}" for key, value in values),
+        holds=", ".join(f"{key} = {str(value).rstrip('.')}" for key, value in values),
+        snapshot_below=snapshot.chosen_below
+        if (snapshot := store_of(server).archive.store.snapshot)
+        else 0,
     )
 
 

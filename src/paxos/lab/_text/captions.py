@@ -6,6 +6,7 @@ scenarios.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
@@ -13,7 +14,7 @@ from typing import Any, NamedTuple
 
 from paxos.engine.rpc import LogCall
 from paxos.errors import ConflictError
-from paxos.lab._model.tally import Choice
+from paxos.lab._model.tally import Choice, enough, missing
 from paxos.messages import (
     NOTHING_ACCEPTED,
     Accept,
@@ -148,18 +149,21 @@ def caption(facts: StepFacts) -> Caption:
 
 
 def text_of_broken(broke: Broke, *, is_log: bool = False) -> str:
-    """Say what no longer holds. Judges of a log may quote its commands, which are bytes."""
+    """Say what was violated. A sentence that quotes raw bytes gives way to the invariant."""
     if is_log:
-        return f"No longer true: {ALWAYS[broke.invariant]}"
+        is_readable = not re.search(r"\bb['\"]", broke.sentence)
+        return f"Violated: {f'{broke.sentence}.' if is_readable else ALWAYS[broke.invariant]}"
     if broke.invariant == NO_CONFLICT.id:
         return f"{broke.sentence.partition(':')[0]}: {TWO_VALUES}."
     if broke.invariant == DURABLE_FIRST.id:
         node_id, verb, *_ = broke.sentence.split()
-        return f"{node_id} has not saved its {SAID[verb]}."
+        return f"{node_id} sent its {SAID[verb]} before saving it."
+    if found := re.fullmatch(r"'(.*)' and '(.*)' are proposed under one ID, (.+)", broke.sentence):
+        return f"Ballot {found[3]} now proposes both {found[1]} and {found[2]}."
     return f"{broke.sentence[:1].upper()}{broke.sentence[1:]}."
 
 
-TWO_VALUES = "it has met two drinks where there can be only one"
+TWO_VALUES = "it saw two different values where only one is possible"
 SAID = {"prepares": "ballot", "promises": "promise", "votes": "vote"}
 """The thing that must be on a disk first, by the verb of the sentence that says it is not."""
 
@@ -172,14 +176,14 @@ def _event(facts: StepFacts) -> Caption | None:
     for happening in facts.happenings:
         match happening:
             case Told(_, Stopped(error)):
-                return Caption(f"{node_id} stops: {_clause(error)}.", 3, node_id, "stops")
+                return Caption(f"{node_id} halts: {_clause(error)}.", 3, node_id, "stops")
             case Told(_, ValueChosen(proposal)):
                 return _learned(facts, proposal.value)
             case Told(_, LeadershipAcquired(id)) if facts.first(Accept) is None:
                 return Caption(f"{node_id} leads with ballot {id}.", 2, node_id, "leads")
             case Told(_, LeadershipLost(_, reason)):
-                text = f"{node_id} leads no longer: {reason}."
-                return Caption(text, 3, node_id, "leads no more")
+                text = f"{node_id} no longer leads: {reason}."
+                return Caption(text, 3, node_id, "steps down")
             case _:
                 pass
     return None
@@ -187,7 +191,7 @@ def _event(facts: StepFacts) -> Caption | None:
 
 def _over(facts: StepFacts) -> Caption:
     """Tell that everybody knows the decision."""
-    who = "All computers" if all(view.is_up for view in facts.after.values()) else "All that are up"
+    who = "All nodes" if all(view.is_up for view in facts.after.values()) else "All running nodes"
     value = facts.after[facts.node_id].knows.value
     return Caption(f"{who} know that {value} is chosen. What still arrives changes nothing.", 1)
 
@@ -233,7 +237,7 @@ def _chosen(choice: Choice, nodes: Mapping[str, Any]) -> Caption:
     elif choice.is_known:
         so = "it is chosen."
     else:
-        so = "it is chosen, and no computer knows it yet."
+        so = "it is chosen, and no node knows it yet."
     return Caption(f"{told}: {so}", 3, choice.voter, f"votes {value}")
 
 
@@ -256,8 +260,8 @@ def _asks_for_votes(facts: StepFacts, value: str) -> Caption:
     why = _must_propose(facts, value, f", not {wants}" if is_other else "")
     if why and facts.cluster.breaks is None:
         return Caption(why, 3, node_id, f"must propose {value}")
-    enough = f"{names(_promisers(facts))} said yes. So {node_id} asks for votes for {value}."
-    return Caption(enough, 3, node_id, mark)
+    text = f"{names(_promisers(facts))} said yes. So {node_id} asks for votes for {value}."
+    return Caption(text, 3, node_id, mark)
 
 
 def _promisers(facts: StepFacts) -> list[str]:
@@ -294,7 +298,10 @@ def _heard(facts: StepFacts, envelope: Envelope[Message[str]]) -> Caption:
     sender, node_id = envelope.sender.node_id, envelope.recipient
     after = facts.after[node_id]
     if (refused := facts.first(EnvelopeRefused)) is not None:
-        return Caption(f"{node_id} ignores {sender}: {refused.reason}.", 2, node_id, "ignores")
+        why = f": {refused.reason}"
+        if "lost its disk" in why:
+            why = ", which lost its disk and forgot its promises"
+        return Caption(f"{node_id} ignores {sender}{why}.", 2, node_id, "ignores")
     if (answer := _answer(facts, node_id, sender)) is not None:
         return answer
     if isinstance(envelope.message, Heartbeat | HeartbeatAnswer):
@@ -312,14 +319,15 @@ def _changes(facts: StepFacts, sender: str, message: Message[str]) -> Caption | 
     """Tell what a message changes in a node that does not answer it. None if nothing changes."""
     node_id, quorums = facts.node_id, facts.cluster.real_quorums
     before, after = facts.before[node_id], facts.after[node_id]
-    counts, has = after.supporters != before.supporters, quorums.weight(after.supporters)
-    needed = quorums.phase1 if after.phase is Phase.PREPARING else quorums.phase2
+    counts, has = after.supporters != before.supporters, len(after.supporters)
+    is_phase1 = after.phase is Phase.PREPARING
+    needed = has + missing(quorums, after.supporters, is_phase1=is_phase1)
     match message:
         case Prepare() | Accept() if facts.first(SaveBegan):
             return Caption(f"{node_id} saves its answer before it sends it.", 2, node_id, "saves")
-        case Promise() if counts and after.phase is Phase.PREPARING and quorums.phase1 > has:
+        case Promise() if counts and is_phase1 and needed > has:
             whose = _whose(after.supporters, node_id)
-            text = f"{node_id} has {has} of the {quorums.phase1} promises that it needs: {whose}."
+            text = f"{node_id} has {has} of the {needed} promises that it needs: {whose}."
             return Caption(text, 1, node_id)
         case Promise() | Accepted() if counts and not after.knows and has >= needed:
             what = "yes" if isinstance(message, Promise) else "vote"
@@ -330,9 +338,9 @@ def _changes(facts: StepFacts, sender: str, message: Message[str]) -> Caption | 
         case Promise(id) if id == before.ballot and before.phase is Phase.LEADING:
             text = f"{sender}'s yes comes late: {node_id} had enough, and has asked for votes."
             return Caption(text, 1, node_id)
-        case Accepted() if counts and after.proposes and quorums.phase2 > has:
+        case Accepted() if counts and after.proposes and needed > has:
             whose = _whose(after.supporters, node_id)
-            text = f"{node_id} has {has} of the {quorums.phase2} votes that it needs: {whose}."
+            text = f"{node_id} has {has} of the {needed} votes that it needs: {whose}."
             return Caption(text, 1, node_id)
         case Nack(id, promised) if id == before.ballot and before.phase is not Phase.IDLE:
             if after.phase is Phase.IDLE:
@@ -340,7 +348,8 @@ def _changes(facts: StepFacts, sender: str, message: Message[str]) -> Caption | 
                 text = f"{node_id} gives up ballot {id}: {who} has promised {promised}."
                 return Caption(text, 2, node_id, "gives up")
             who = f"{node_id} itself" if sender == node_id else sender
-            hope = f"But {needed} of {quorums.weight(quorums.members)} are enough"
+            size = enough(quorums, is_phase1=is_phase1)
+            hope = f"But {size} are enough" if size else "But the others can form a quorum"
             text = f"{who} has promised {promised}. {hope}, so {node_id} does not give up."
             return Caption(text, 2, node_id)
         case Request(value) if after.wants == value != before.wants:
@@ -452,17 +461,17 @@ def caption_of_losses(many: int, envelope: Envelope[Message[str]]) -> Caption:
 
 
 def caption_of_links(before: frozenset[Link], after: frozenset[Link]) -> Caption:
-    """Return the sentence for cables that were cut or mended."""
+    """Return the sentence for links that were cut or restored."""
     changed = before ^ after
     cables = [
         f"{a}-{b}" if (b, a) in changed else f"from {a} to {b}"
         for a, b in sorted(changed)
         if a < b or (b, a) not in changed
     ]
-    verb = "cut" if after - before else "whole again"
+    verb = "cut" if after - before else "restored"
     if len(cables) == 1:
-        return Caption(f"The cable {cables[0]} is {verb}.", 2)
-    return Caption(f"These cables are {verb}: {', '.join(cables)}.", 2)
+        return Caption(f"The link {cables[0]} is {verb}.", 2)
+    return Caption(f"These links are {verb}: {', '.join(cables)}.", 2)
 
 
 def names(names: Sequence[str]) -> str:

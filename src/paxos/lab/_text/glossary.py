@@ -1,77 +1,109 @@
-"""The words of this page, and what papers and Raft call the same things."""
+"""The terms of this page, and what the Paxos papers and Raft call the same things."""
 
 from __future__ import annotations
 
 import re
-from functools import cache
-from typing import NamedTuple
+from typing import TYPE_CHECKING, Any
 
 from paxos.lab._html.markup import Html, el
+from paxos.lab._text.log_words import say_entry
+from paxos.log import messages as log
+from paxos.messages import NOTHING_ACCEPTED, Accept, Accepted, Chosen, Nack, Prepare, Promise
 
-
-class Word(NamedTuple):
-    """One thing, and its names."""
-
-    here: str
-    paxos: str
-    raft: str
-
+if TYPE_CHECKING:
+    from paxos.lab._model.recording import Recording
 
 WORDS = (
-    Word("computer", "node; an acceptor when it votes, a proposer when it asks", "server"),
-    Word("ballot", "ballot, or round; its name is the proposal ID", "term"),
-    Word("\u201cMay I begin?\u201d", "Prepare (phase 1a)", "RequestVote"),
-    Word("yes, a promise", "Promise (phase 1b)", "a vote in an election"),
-    Word("\u201cPlease vote\u201d", "Accept (phase 2a)", "AppendEntries"),
-    Word("vote", "Accepted (phase 2b)", "the answer to AppendEntries"),
-    Word("no", "nack", "an answer with a higher term"),
-    Word("majority", "quorum", "majority"),
-    Word("drink", "value", "command, or log entry"),
-    Word("chosen", "chosen, or decided", "committed"),
-    Word("what a computer knows", "what a learner has learned", "the commit index"),
-    Word("slot", "instance", "index"),
+    ("node, computer", "an acceptor when it votes, a proposer when it asks", "server"),
+    ("ballot, such as 1.A", "ballot, round, or proposal number", "term"),
+    ("\u201cMay I begin?\u201d", "Prepare (phase 1a)", "RequestVote"),
+    ("yes, a promise", "Promise (phase 1b)", "a vote in an election"),
+    ("\u201cPlease vote\u201d", "Accept (phase 2a)", "AppendEntries"),
+    ("vote", "Accepted (phase 2b)", "the reply to AppendEntries"),
+    ("no", "Nack", "a reply with a higher term"),
+    ("quorum, usually a majority", "quorum", "majority"),
+    ("value, drink", "value", "command, or log entry"),
+    ("chosen", "chosen, or decided", "committed"),
+    ("what a node knows", "what a learner has learned", "the commit index"),
+    ("slot", "instance", "index"),
 )
 
 TERMS = {
     r"Prepares?": "A Prepare asks: may I begin this ballot?",
     r"Accepts?": "An Accept asks for a vote.",
-    r"accept(s|ed)?": "To accept a drink is to vote for it.",
+    r"accept(s|ed)?": "To accept a value is to vote for it.",
     r"nacks?": "A nack is a no.",
     r"[Qq]uorums?": "A quorum is enough members: usually a majority.",
     r"IDs?": "An ID is the name of a ballot, such as 1.A.",
 }
 """Terms that the texts of the rules use, each with its meaning."""
 
-
-PLAIN = {
-    "node|acceptor|learner|proposer": "computer",
-    "value": "drink",
-    "quorums": "majorities",
-    "(?<!is a )quorum(?! for each)": "majority",  # for one rule, quorums have other sizes
+PAPER = {
+    r"asks( again|, for every [^:]+)?: may I begin ballot (\S+)\?": r"sends Prepare(\2)\1.",
+    r"May I begin ballot (\S+)\?": r"Prepare(\1)",
+    r"says yes to (?:its own )?ballot (\d+\.\w+)": r"sends Promise(\1)",
+    r"says no to (?:its own )?ballot": "sends a Nack for ballot",
+    r"asks( again)? for votes for": r"sends Accept\1 for",
+    r"said yes": "promised",
+    r"said no to": "sent a Nack to",
+    r"Yes\. I have not voted yet\.": "Promise(nothing accepted)",
+    r"Yes\. In (\S+), I voted for ([^.]+)\.": r"Promise(accepted \2 in \1)",
+    r"No\. I have promised (\d+\.\w+)\.": r"Nack(promised \1)",
+    r"Please vote for ([^.]+)\.": r"Accept(\1)",
+    r"I vote for ([^.]+)\.": r"Accepted(\1)",
+    r"\b(own|s) yes\b": r"\1 Promise",
+    r"\bvoted for\b": "accepted",
+    r"\bnot voted yet": "not accepted anything yet",
+    r"^(\w+) votes for\b": r"\1 accepts",
+    r"^asks$": "Prepare",
+    r"^promises$": "Promise",
+    r"^(must propose|proposes) ": "Accept ",
+    r"^votes ": "Accepted ",
+    r"^says no$": "Nack",
+    r"^knows$": "learns",
 }
-"""The words of this page for terms of the rules, which would be new to many readers."""
+"""Rewrites captions and labels with the message names of the papers."""
 
 
-@cache
-def plain(text: str) -> str:
-    """Write a rule in the words of this page."""
-    for terms, word in PLAIN.items():
-        text = re.sub(rf"\b([Aa])n (?={terms})", r"\1 ", text)
-        text = re.sub(rf"\b(?:{terms})(s?)\b", rf"{word}\1", text)
-        text = re.sub(rf"\b(?:{terms.title()})(s?)\b", rf"{word.title()}\1", text)
+def in_paper_terms(text: str) -> str:
+    """Rewrite a caption or a label with Prepare, Promise, Accept and Accepted."""
+    for pattern, replacement in PAPER.items():
+        text = re.sub(pattern, replacement, text)
     return text
 
 
+def message_text(run: Recording, message: Any, *, paper: bool) -> str:
+    """Return a message as a person would say it, or as a paper would write it."""
+    match message if paper else None:
+        case Prepare(id):
+            return f"Prepare({id})"
+        case Promise(id, vote):
+            voted = "none" if vote is NOTHING_ACCEPTED else f"{vote.value} in {vote.id}"
+            return f"Promise({id}, {voted})"
+        case Accept(proposal) | Accepted(proposal) | Chosen(proposal):
+            return f"{type(message).__name__}({proposal.id}, {proposal.value})"
+        case Nack(id, promised):
+            return f"Nack({id}, promised {promised})"
+        case log.PrepareFrom() | log.PromiseFrom():
+            return f"{type(message).__name__[:-4]}({message.id}, slots \u2265 {message.slot})"
+        case log.AcceptIn():
+            return f"Accept(slot {message.slot}, {say_entry(message.proposal.value)})"
+        case log.AcceptedIn(slot, id):
+            return f"Accepted({id}, slot {slot})"
+        case _:
+            return run.says(message)
+
+
 def meanings(text: str) -> str:
-    """Explain the terms that stand in a text."""
+    """Explain the terms that occur in a text."""
     return " ".join(told for term, told in TERMS.items() if re.search(rf"\b{term}\b", text))
 
 
 def table() -> Html:
-    """Return the words as a table."""
+    """Return the glossary as a table."""
     head = el("tr", *(el("th", title) for title in ("On this page", "In papers on Paxos", "Raft")))
     rows = [
-        el("tr", el("th", word.here), el("td", word.paxos), el("td", word.raft)) for word in WORDS
+        el("tr", el("th", here), el("td", paxos), el("td", raft)) for here, paxos, raft in WORDS
     ]
     about = (
         "Raft elects only a node with an up-to-date log. In Paxos, any node may lead: it learns"

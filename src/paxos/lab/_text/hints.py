@@ -10,7 +10,7 @@ from paxos.lab._html.markup import Child, Html, el
 from paxos.lab._model.ballot_status import advice, current, needs, needs_of
 from paxos.lab._model.outlook import why_lost_by
 from paxos.lab._model.recording import Recording
-from paxos.lab._model.tally import proposal_in
+from paxos.lab._model.tally import enough, proposal_in
 from paxos.lab._text.captions import names
 from paxos.lab._text.log_words import say_call
 from paxos.messages import NOTHING_ACCEPTED, Accept
@@ -19,10 +19,10 @@ from paxos.proof.sim.log.commands import words_of_call
 
 WORDS = {
     "asks": "A ballot is one attempt to agree.",
-    "promises": "A promise is no vote yet. It says: no more votes in older ballots.",
+    "promises": "A promise is not a vote. It means: I won't vote in any lower ballot.",
     "votes": "One vote decides nothing. Votes count together if they are in the same ballot.",
-    "must": "Otherwise, two drinks could be chosen. This rule is the heart of Paxos.",
-    "knows": "A drink may be chosen long before anybody knows it.",
+    "must": "Otherwise, two values could be chosen. This rule is the heart of Paxos.",
+    "knows": "A value may be chosen long before anybody knows it.",
     "leads": "A leader proposes for everybody.",
 }
 """Explanations of the words in the picture. Each is shown where its word appears first."""
@@ -146,12 +146,14 @@ def _is_chosen(run: Recording) -> bool:
 
 def what_to_try(run: Recording, at: int) -> Child:
     """Suggest the next click."""
-    if at == run.last and run.is_log and not run.cluster.breaks:
+    if at == run.last and run.is_log and not run.broken:
         return _in_a_log(run)
     if at < run.last:
         return None
+    if at == 0 and not run.deliverable():
+        return [el("b", "Click Propose"), " at any node to start a ballot."]
     if at == 1 and run.deliverable():
-        return [el("b", "Click a message"), " to let it arrive, or ✕ to lose it."]
+        return [el("b", "Click a message"), " to deliver it, or its ✕ to drop it."]
     if run.cluster.breaks and (run.broken or not run.own_code):
         return _without_a_rule(run)
     if run.has_time or run.own_code or not run.tally.ballots:
@@ -160,7 +162,7 @@ def what_to_try(run: Recording, at: int) -> Child:
     if up and all(view.knows for view in up):
         lessons = el("button", "Take lesson 2", data_do="lesson 1")
         rules = el("button", "Break a rule", data_do="open rules", cls="danger")
-        return ["Nothing can change it any more. That was lesson 1. ", lessons, " ", rules]
+        return ["Nothing can change it anymore. That was lesson 1. ", lessons, " ", rules]
     if not _is_chosen(run) and (found := needs(run)) is not None:
         if "knows" in run.beats[at].marks.values() and not (found.is_stuck or found.why_lost):
             return f"{found.node_id} does not know it yet, and goes on with its ballot."
@@ -184,16 +186,18 @@ def _another_wish(run: Recording) -> Child:
         over = f"{newest.node_id} has left ballot {newest}, but others can begin one. "
         return [over, _wish(run, others[-1])] if others else None
     if others and len(run.tally.ballots) == 1:
-        quorums = run.cluster.real_quorums
-        enough = f"{quorums.phase2} of {quorums.weight(quorums.members)} votes in one ballot decide"
-        return [f"{enough}. Can that still change? ", _wish(run, others[-1])]
+        size = enough(run.cluster.real_quorums, is_phase1=False) or "A quorum of"
+        return [
+            f"{size} votes in one ballot decide. Can that still change? ",
+            _wish(run, others[-1]),
+        ]
     if run.deliverable():
         return ["Let them find out. ", el("button", "Deliver everything", data_do="play")]
     if stuck := after_a_loss(run):
         return stuck
     if not others:
         return None
-    told = f"{others[-1]} does not know it, and finds out if it asks for a drink. "
+    told = f"{others[-1]} does not know it, and finds out if it asks for a value. "
     return [told, _wish(run, others[-1])]
 
 
@@ -217,12 +221,12 @@ def _without_a_rule(run: Recording) -> Child:
         return again
     if rule_of(run.cluster.breaks).breaks == "agreement" and "agreement" not in run.broken:
         if run.broken:
-            return "That is not allowed. Now get two drinks chosen."
+            return "That is not allowed. Now get two values chosen."
         others = [name for name in run.cluster.node_ids if not run.has_time and _may_ask(run, name)]
         wish = _wish(run, others[-1]) if others and _is_chosen(run) else None
         if not run.has_time and all(view.knows for view in run.beats[-1].nodes.values()):
-            return "Too late for another drink: all know this one. Go back, and ask earlier."
-        return ["Now get another drink chosen, too. ", wish] if run.tally.chosen else None
+            return "Too late for another value: all know this one. Go back, and ask earlier."
+        return ["Now get another value chosen, too. ", wish] if run.tally.chosen else None
     done = "" if run.beats[0].story else "You did it. "
     return [done, again] if run.broken else None
 
@@ -239,14 +243,14 @@ def _in_a_log(run: Recording) -> Child:
     if twice := _written_twice(run):
         return _about_a_command_that_stands_twice(run, *twice)
     up = {name for name, view in run.beats[-1].nodes.items() if view.is_up}
-    down = sorted(run.beats[-1].nodes.keys() - up)
+    down = sorted({*run.visible_nodes} - up)
     back = el("button", f"Restart {down[0]}", data_do=f"act restart {down[0]}") if down else None
     if not _can_decide(run, up):
-        return ["Too few computers run, so nothing can be chosen. ", back]
+        return ["Too few nodes are up, so nothing can be chosen. ", back]
     if not led:
         return "Nobody leads. Let time pass: soon another one takes over."
     if run.deliverable():
-        return "Click a message to let it arrive, or let time pass."
+        return "Click a message to deliver it, or let time pass."
     if not _can_decide(run, up - {led[0]}):
         return ["Write more. If another one crashes, nothing can be chosen. ", back]
     if run.tally.proposed:
@@ -256,8 +260,7 @@ def _in_a_log(run: Recording) -> Child:
 
 def _can_decide(run: Recording, names: set[str]) -> bool:
     """Whether these nodes are enough for the newest slot."""
-    known = run.tally.quorums
-    quorums = known[max(known)] if known else run.cluster.initial.at(0).quorums
+    quorums = run.tally.quorums_at(max(run.tally.configurations))
     return bool(quorums.has_phase1(names) and quorums.has_phase2(names))
 
 

@@ -77,7 +77,9 @@ def _asked(facts: StepFacts, asked: calls.LogCall) -> Caption:
     """Tell what a client asks, and why no slot is begun for it."""
     node_id, view = facts.node_id, facts.after[facts.node_id]
     taken, why = sum(not cell.is_known for cell in view.cells), ""
-    if asked in facts.unanswered:
+    if isinstance(reply := getattr(facts.first(Replied), "reply", None), calls.Declined):
+        why = f" {node_id} declines: {reply.reason}."
+    elif asked in facts.unanswered:
         why = " Another client has just asked for the same, so one slot is enough."
     elif facts.first(log.AskToRead):
         leader = next(
@@ -143,10 +145,10 @@ TELL: dict[type[Any], Callable[[str, Any], Caption | None]] = {
         else Caption(f"{n} has crashed.", 3, n, "crashes")
     ),
     TookOn: lambda n, each: Caption(
-        f"{n} loads a snapshot of all slots below {each.applied_below}.", 3, n, "loads"
+        f"{n} loads a snapshot of all slots below {each.applied_below}.", 3, n, "loads snapshot"
     ),
     LeadershipLost: lambda n, each: Caption(
-        f"{n} leads no longer: {each.reason}.", 3, n, "leads no more"
+        f"{n} no longer leads: {each.reason}.", 3, n, "steps down"
     ),
     LeadershipAcquired: lambda n, each: Caption(f"{n} leads with ballot {each.id}.", 3, n, "leads"),
     MembersChanged: lambda n, each: Caption(
@@ -174,7 +176,7 @@ TELL: dict[type[Any], Callable[[str, Any], Caption | None]] = {
         f"{n} does not know slot {each.slot}, and asks for it.", 2, n, f"lacks slot {each.slot}"
     ),
     log.Decisions: lambda n, _: Caption(
-        f"{n} sends what another node has missed.", 2, n, "teaches"
+        f"{n} sends what another node has missed.", 2, n, "sends entries"
     ),
 }
 """The sentence for each message or event of a step. The most important ones come first."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from functools import lru_cache
 from typing import Any
@@ -46,11 +47,11 @@ def say(words: Sequence[str]) -> str:
     if len(words) > 4 and words[-4] == "in":
         of, sequence = words[-3:-1]
         words, number = words[:-4], f" (no. {sequence})" * (of != "()")
-    verb, *rest = words
+    verb, *rest = (re.sub(r"\.{4,}$", "", word) for word in words)  # padding makes values large
     if verb in ("object", "look"):
         text = OF_OBJECTS.get(rest[0], rest[0].replace("_", " "))
     else:
-        text = PLAIN[verb].format(*rest) if verb in PLAIN else " ".join(words)
+        text = PLAIN[verb].format(*rest) if verb in PLAIN else " ".join([verb, *rest])
     return text + number
 
 

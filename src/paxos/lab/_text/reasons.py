@@ -1,9 +1,8 @@
-"""Says why an answer of the quiz is wrong: one sentence about the computer that was asked."""
+"""Says why an answer of the quiz is wrong: one sentence about the node that was asked."""
 
 from __future__ import annotations
 
 from paxos.lab._model.recording import Recording
-from paxos.lab._text.glossary import plain
 from paxos.messages import Prepare
 from paxos.proof.rules.table import rule_of
 from paxos.proof.scenario.commands import Deliver
@@ -19,8 +18,8 @@ REASONS = {
     "equal-prepare-equal-answer": (
         "has voted in {ballot} already, so this question comes too late"
     ),
-    "vote-may-change": f"{OWN_VOTE}, but may vote for another drink in a higher ballot",
-    "adopts-the-highest": "must propose the drink of the highest ballot that it heard of",
+    "vote-may-change": f"{OWN_VOTE}, but may vote for another value in a higher ballot",
+    "adopts-the-highest": "must propose the value of the highest ballot that it heard of",
     "promises-of-this-ballot": (
         "has begun {view.ballot} since, and a yes to {ballot} does not count there"
     ),
@@ -30,7 +29,7 @@ REASONS = {
     "votes-of-one-ballot": "has heard of votes in different ballots, and they do not add up",
     "each-voter-once": "counts only one vote of {sender}",
 }
-"""The facts about the computer that a wrong answer overlooks, by the rule that it forgets."""
+"""The facts about the node that a wrong answer overlooks, by the rule that it forgets."""
 
 
 def reason(run: Recording, command: Deliver, rule: str) -> str:
@@ -48,4 +47,4 @@ def reason(run: Recording, command: Deliver, rule: str) -> str:
     if rule in REASONS:
         why = REASONS[rule].format(view=view, ballot=ballot_of(message), sender=sender)
         return f"No. {name} {why}."
-    return f"No. That forgets a rule: {plain(rule_of(rule).rule)}"
+    return f"No. That forgets a rule: {rule_of(rule).rule}"

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from functools import cache
 
 from paxos.lab._model.recording import Recording
+from paxos.lab._text.captions import names
 from paxos.proof.rules.rule import OUTCOMES
 from paxos.proof.rules.table import rule_of
 from paxos.proof.scenario.transcript import Line, parse, shipped
@@ -30,6 +31,9 @@ SOURCES = re.compile(r"\s*\((?:PMS|Ongaro|Lamport|Gray|Howard|CASSANDRA|see |htt
 
 DROPPED = "Dropped:"
 """The first word of a scenario in which a rule is missing."""
+
+EXERCISE = "Exercise: "
+"""Starts the first comment of a run that somebody has shared with a question."""
 
 NUMBERS = {1: "One", 2: "Two", 3: "Three", 4: "Four", 5: "Five", 6: "Six", 7: "Seven"}
 
@@ -59,29 +63,45 @@ def headline_of(run: Recording, at: int) -> str:
     if at:
         return run.beats[at].caption.text
     story = run.beats[0].story or ""
-    if run.cluster.breaks and not run.own_code:
-        outcome = _outcome_without(run.cluster.breaks, is_log=run.is_log)
+    if run.cluster.breaks and not run.own_code and not is_simulated(run):
+        outcome = _outcome_without(run.cluster.breaks)
         if story.startswith(DROPPED):
-            return f"Watch how it happens that {outcome}." if outcome else "Watch what happens."
-        return f"Can you make it happen that {outcome or 'anything goes wrong'}?"
+            return f"Without this rule, {outcome}. Watch how." if outcome else "Watch what happens."
+        return f"Without this rule, {outcome or 'little changes'}. Can you make that happen?"
     if title := sentences(story)[:1]:
         return title[0]
-    many = len(run.cluster.node_ids)
-    what = "write one log" if run.is_log else "must agree on one drink"
-    return f"{NUMBERS.get(many, many)} computers {what}."
+    many = len(run.visible_nodes)
+    what = "write one log" if run.is_log else "must agree on one value"
+    return f"{NUMBERS.get(many, many)} nodes {what}."
 
 
-def _outcome_without(rule_id: str, *, is_log: bool) -> str:
+def _outcome_without(rule_id: str) -> str:
     """Say what goes wrong without a rule. Empty if a run cannot show it."""
     breaks = rule_of(rule_id).breaks
     outcome = next(words for words, outcome_id in OUTCOMES.items() if outcome_id == breaks)
     if breaks == "nothing":
         return ""
-    return (
-        outcome
-        if is_log
-        else outcome.replace("value", "drink").replace("under one ID", "in one ballot")
-    )
+    return outcome.replace("under one ID", "in one ballot")
+
+
+def verdict(run: Recording) -> str:
+    """Say how a run ends that breaks a rule of progress, or that the simulator saved as failed."""
+    breaks, nodes = run.cluster.breaks, run.beats[-1].nodes
+    is_about_progress = breaks and not run.own_code and rule_of(breaks).breaks == "progress"
+    is_failure = (run.beats[0].story or "").startswith(DROPPED) and is_about_progress
+    if is_simulated(run) and not run.broken:
+        return f"Stuck: {headline_of(run, 0).partition('is broken: ')[2]}"
+    if run.is_log or run.broken or not is_failure:
+        return ""
+    unaware = [name for name, view in nodes.items() if view.is_up and not view.knows]
+    if not run.tally.chosen:
+        return "Stuck: nothing is chosen."
+    return f"Stuck: a value is chosen, but {names(unaware)} never learned it." * bool(unaware)
+
+
+def is_simulated(run: Recording) -> bool:
+    """Whether the simulator saved this run: its comment has the verdict and the command."""
+    return bool(re.search(r"is broken:.*paxos\s+sim\s", run.beats[0].story or "", re.DOTALL))
 
 
 def sentences(story: str) -> list[str]:

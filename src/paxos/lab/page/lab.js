@@ -2,10 +2,10 @@
 //
 // data-do="ACTION"       a click, a new value or a submitted form sends this action
 // data-after="700"       the action follows by itself after so many milliseconds
-// data-zoom="1.25"       everything is larger by this factor
 // data-keys="ArrowLeft"  these keys click the element
 // data-key="node-A"      this is the same thing in each answer: it keeps its focus, its text and its animation
 // data-next="SELECTOR"   gets the focus if the focused element disappears; otherwise the one with data-home does
+import { animate, pace } from "./motion.js";
 import { ask } from "./python.js";
 
 let state = null; // what the page shows, in Python's own words
@@ -14,6 +14,31 @@ const waiting = []; // actions that Python has not answered yet, the current one
 
 // A large screen shows a large page, so that the last row of a classroom can read it.
 const zoom = () => Math.max(1, Math.min(innerWidth / 1280, innerHeight / 720, 2));
+
+// Solved lessons and the choice of terms stay in this browser. Without storage, they last until a reload.
+let saved = { solved: [], paper: false };
+try {
+  saved = { ...saved, ...JSON.parse(localStorage.getItem("paxos-lab")) };
+} catch (error) {
+  console.warn(error);
+}
+
+function remember(action) {
+  const solved = document.querySelector("[data-solved]")?.dataset.solved;
+  if (solved && !saved.solved.includes(solved)) saved.solved.push(solved);
+  if (action === "terms") saved.paper = Boolean(state.paper);
+  for (const button of document.querySelectorAll("[data-lesson]")) {
+    button.classList.toggle("solved", saved.solved.includes(button.dataset.lesson));
+  }
+  for (const line of document.querySelectorAll("[data-progress]")) {
+    line.textContent = `You have solved ${saved.solved.length} of ${line.dataset.progress} lessons.`;
+  }
+  try {
+    localStorage.setItem("paxos-lab", JSON.stringify(saved));
+  } catch (error) {
+    console.warn(error);
+  }
+}
 
 async function send(action, value = "") {
   const isMoving = value !== "" && waiting.length > 1 && waiting.at(-1)[0] === action;
@@ -28,7 +53,7 @@ async function send(action, value = "") {
       delete document.body.dataset.trouble;
     } catch (error) {
       waiting.length = 1;
-      document.body.dataset.trouble = `Python does not answer. Start it again, then reload this page. (${error.message})`;
+      document.body.dataset.trouble = `Python does not answer. Restart it, then reload this page. (${error.message})`;
     }
     waiting.shift();
   }
@@ -45,17 +70,19 @@ function show(answer, action) {
   fresh.innerHTML = answer.html;
   updateChildren(document.body, fresh.content);
   const { style } = document.documentElement;
-  style.zoom = zoom() * document.querySelector("[data-zoom]").dataset.zoom;
+  style.zoom = zoom();
   style.setProperty("--zoom", style.zoom); // lengths like 88vh grow with it, but the window does not
   document.querySelectorAll("dialog:not([open])").forEach((dialog) => dialog.showModal());
   if (!focused.isConnected || focused.disabled) {
     const next = focused.dataset.next && document.querySelector(focused.dataset.next);
-    (next || document.querySelector("[data-home]:enabled"))?.focus();
+    (next || document.querySelector("[data-home]:enabled"))?.focus({ preventScroll: true });
   }
+  remember(action);
+  animate();
   if (answer.copy) navigator.clipboard?.writeText(answer.copy).catch(console.warn);
   clearTimeout(timer);
   const later = document.querySelector("[data-after]");
-  if (later) timer = setTimeout(() => waiting.length || send(later.dataset.do), Number(later.dataset.after));
+  if (later) timer = setTimeout(() => waiting.length || send(later.dataset.do), later.dataset.after * pace());
 }
 
 // Make an element like a fresh one, and touch only what differs.
@@ -69,7 +96,7 @@ function update(old, fresh) {
     if (!fresh.hasAttribute(name) && name !== "open") old.removeAttribute(name);
   }
   if (old.type === "range" && waiting.length < 2) old.value = fresh.getAttribute("value"); // not while it moves
-  if (old.type === "checkbox") old.checked = fresh.hasAttribute("checked");
+  if (old.type === "checkbox" && old.dataset.do) old.checked = fresh.hasAttribute("checked");
   updateChildren(old, fresh);
 }
 
@@ -99,20 +126,20 @@ function updateChildren(old, fresh) {
 
 addEventListener("click", ({ target }) => {
   const hit = target.closest("[data-do]");
-  if (hit && !hit.matches("form, input")) {
+  if (hit && !hit.matches("form, input, .demo .arrow")) {
     send(hit.dataset.do);
   } else if (target.matches("dialog")) target.close(); // a click beside it
 });
 addEventListener("input", ({ target }) => target.dataset.do && send(target.dataset.do, target.value));
 addEventListener("submit", (event) => {
   event.preventDefault();
-  send(event.target.dataset.do, event.target.elements[0].value);
+  send(event.target.dataset.do, [...new FormData(event.target).values()].join(" "));
 });
 addEventListener("close", ({ target }) => target.isConnected && send("close"), true);
 addEventListener("keydown", (event) => {
   const { key, target } = event;
   if (event.ctrlKey || event.altKey || event.metaKey || target.closest("dialog")) return;
-  if (target.matches("input") && !key.startsWith("Page")) return;
+  if (target.matches("input:not([type=checkbox])") && !key.startsWith("Page")) return;
   if (target.matches("[role=button]") && (key === "Enter" || key === " ")) send(target.dataset.do);
   const button = document.querySelector(`[data-keys~="${CSS.escape(key)}"]`);
   if (!button) return;
@@ -123,5 +150,10 @@ addEventListener("popstate", (event) => {
   if (event.state) state = event.state;
   send(event.state ? "look" : "link", event.state ? "" : location.hash);
 });
-addEventListener("resize", () => send("look"));
+let shownWidth = innerWidth / zoom();
+addEventListener("resize", () => {
+  if (shownWidth !== innerWidth / zoom() || zoom() > 1) send("look"); // phones resize whenever they scroll
+  shownWidth = innerWidth / zoom();
+});
 send("link", location.hash);
+if (saved.paper) send("terms");

@@ -21,9 +21,9 @@ worker.onmessage = ({ data: { number, answer, trouble } }) => {
 
 export async function ask(question) {
   const known = await first;
-  if (known && !question.value) {
+  if (known) {
     const width = question.width < known.narrow ? known.widths[0] : known.widths[1];
-    const page = known.answers[`${width} ${question.do} ${JSON.stringify(question.state)}`];
+    const page = known.answers[`${width} ${question.do}${question.value} ${JSON.stringify(question.state)}`];
     if (page !== undefined) return known.pages[page];
   }
   return new Promise((resolve, reject) => {

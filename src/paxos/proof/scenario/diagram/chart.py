@@ -81,6 +81,9 @@ class Arrow:
     again: bool = False
     """Whether another copy had arrived before."""
 
+    lost: int | None = None
+    """None unless the network dropped it."""
+
 
 @dataclass
 class Bar:
@@ -166,7 +169,7 @@ class Chart:
             case Arrived(envelope):
                 self._arrive(place, envelope)
             case Lost(envelope) if self._on_their_way[envelope]:
-                self._on_their_way[envelope].popleft()  # the same message may leave again
+                self._on_their_way[envelope].popleft().lost = place  # it may be sent again
             case SaveBegan(node_id, state):
                 bar = Bar(node_id, place, text_of_durable(state, self._disks.get(node_id)))
                 self.bars.append(bar)

@@ -11,7 +11,7 @@ from operator import itemgetter
 
 from paxos.proof.scenario.cluster import ClusterModel
 from paxos.proof.scenario.diagram.chart import DONE, Chart
-from paxos.proof.scenario.diagram.svg import shortened
+from paxos.proof.scenario.diagram.picture import shortened
 from paxos.proof.scenario.happenings import TimePassed, TraceEvent
 from paxos.proof.scenario.words import text_of_message
 

@@ -1,0 +1,387 @@
+"""Draws a space-time diagram as SVG, for the lab and for `paxos replay`.
+
+Each node is a horizontal line, and time runs to the right. The whole run always fits: steps move
+closer together, and a label that would overlap another one is shortened or left to its tooltip.
+"""
+
+from __future__ import annotations
+
+import math
+import textwrap
+import unicodedata
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from functools import cache
+from html import escape
+from importlib.resources import files
+from itertools import groupby
+from typing import Literal, NamedTuple, TypeAlias
+
+from paxos.messages import ProposalID
+from paxos.proof.scenario.diagram.chart import ballot_of
+
+COLORS = 6
+"""The number of ballot colors in `picture.css`."""
+
+HEAD, FOOT = 30, 30
+"""The space for phases above the nodes, and for milestones below them (pixels)."""
+
+PHASES = {"Prepare": 1, "Promise": 1, "Accept": 2, "Accepted": 2}
+FAULTS = ("crash", "restart", "trouble")
+GLYPHS = {"knows": "M-4 0l3 3 5-6", "crash": "M-3-3l6 6m0-6l-6 6", "restart": "M-4 2l4-5 4 5"}
+DISK = "M14-5a5 2.2 0 0 0 10 0a5 2.2 0 0 0-10 0v9a5 2.2 0 0 0 10 0v-9"
+LEGEND = (
+    "Thin arrow: phase 1. Thick arrow: phase 2. Dotted arrow: in flight, or lost if it ends in a"
+    " cross. Cylinder: disk write. Dotted line: the node is down."
+)
+
+
+Outage: TypeAlias = tuple[str, int, int | None]
+"""A node, the step of its crash, and the step of its restart."""
+
+
+class PictureArrow(NamedTuple):
+    """One trip of a message, from the step that sent it to the step of its fate."""
+
+    key: str
+    sender: str
+    recipient: str
+    sent: int
+    end: int
+    fate: Literal["arrived", "lost", "waiting"]
+    message: object
+    label: str
+    action: str = ""
+    """What a click on the arrow does in the lab."""
+
+    @property
+    def phase(self) -> int:
+        """1 or 2, also for the messages of a log; 0 for messages outside both phases."""
+        return PHASES.get(type(self.message).__name__.removesuffix("From").removesuffix("In"), 0)
+
+
+class PictureMark(NamedTuple):
+    """An event at one node. `kind` is a class of `picture.css`."""
+
+    node_id: str
+    step: int
+    label: str
+    kind: str = ""
+    ballot: ProposalID | None = None
+    saves: bool = False
+    tooltip: str = ""
+
+
+class Milestone(NamedTuple):
+    """A moment that concerns the whole cluster: a decision, or a violated invariant."""
+
+    step: int
+    label: str
+    short_label: str
+    is_bad: bool = False
+
+
+@dataclass
+class Picture:
+    """The contents and the size of a diagram. Steps count from 1."""
+
+    node_ids: Sequence[str]
+    ballots: dict[ProposalID, int]
+    """The position of each ballot, which selects its color."""
+
+    steps: int
+    width: int
+    row: int
+    font: int = 14
+    current: int = -1
+    """The step to highlight."""
+
+    first: int = 1
+    """Steps before this one are compressed at the left edge."""
+
+    parting: int | None = None
+    """The step at which another run diverges from this one."""
+
+    non_voters: Sequence[str] = ()
+    arrows: list[PictureArrow] = field(default_factory=list[PictureArrow])
+    marks: list[PictureMark] = field(default_factory=list[PictureMark])
+    milestones: list[Milestone] = field(default_factory=list[Milestone])
+    outages: list[Outage] = field(default_factory=list[Outage])
+
+    @property
+    def height(self) -> int:
+        """The height in pixels."""
+        return HEAD + len(self.node_ids) * self.row + FOOT
+
+    def inline(self) -> str:
+        """Return an `svg` element for a page that links to `picture.css`."""
+        name = 'role="group" aria-label="The messages of the run, from left to right"'
+        return f"<svg {self._frame(self.height)} {name}>{_Drawing(self).body()}</svg>"
+
+    def document(self, title: str, notes: Sequence[str] = (), description: str = "") -> str:
+        """Return a self-contained SVG file, with a title above the picture and notes below."""
+        heading = textwrap.wrap(title, (self.width - 24) // 13)
+        below = [line for note in (*notes, LEGEND) for line in textwrap.wrap(note, self.width // 8)]
+        top = 16 + 26 * len(heading)
+        bottom = top + self.height + 22
+        lines = [
+            (
+                f'<svg xmlns="http://www.w3.org/2000/svg" {self._frame(bottom + 18 * len(below))}'
+                f' role="img"><title>{_safe(title)}</title><desc>{_safe(description)}</desc>'
+            ),
+            f'<style>{stylesheet()}</style><rect class="ground" width="100%" height="100%"/>',
+            *(_text(line, 12, 30 + 26 * i, "heading") for i, line in enumerate(heading)),
+            f'<g transform="translate(0 {top})">{_Drawing(self).body()}</g>',
+            *(_text(line, 12, bottom + 18 * i, "footnote") for i, line in enumerate(below)),
+        ]
+        return "\n".join(lines).replace("</g><g", "</g>\n<g") + "\n</svg>\n"
+
+    def _frame(self, height: int) -> str:
+        size = f'width="{self.width}" height="{height}" viewBox="0 0 {self.width} {height}"'
+        return f'class="space-time" {size} font-size="{self.font}"'
+
+
+@cache
+def stylesheet() -> str:
+    """Return the text of `picture.css`."""
+    return (files("paxos.proof.scenario.diagram") / "picture.css").read_text(encoding="utf-8")
+
+
+class _Drawing:
+    """The geometry of one picture."""
+
+    def __init__(self, picture: Picture) -> None:
+        self.picture = picture
+        self.badge = min(picture.font + 3, picture.row // 2 - 2)
+        self.left = 2 * self.badge + 10
+        room = picture.width - self.left - 1.5 * picture.font
+        self.compressed = room / 5 if picture.first > 1 else 0
+        self.pitch = (room - self.compressed) / max(1, picture.steps - picture.first + 1)
+        self.is_dense = self.pitch < picture.font
+        self.radius = max(4, min(picture.font * 0.62, self.pitch * 0.45))
+        self.y = {name: HEAD + (i + 0.5) * picture.row for i, name in enumerate(picture.node_ids)}
+
+    def x(self, step: float) -> float:
+        edge = self.picture.first - 0.5
+        if step < edge:
+            return self.left + self.compressed * step / edge
+        return self.left + self.compressed + (step - edge) * self.pitch
+
+    def body(self) -> str:
+        picture = self.picture
+        parts = [*self._phases(), *self._lanes(), *self._milestones()]
+        if picture.parting is not None:
+            x = self.x(picture.parting - 0.5)
+            parts.append(f'<path class="parting" d="M{x:.0f} 0V{picture.height}"/>')
+        parts += [self._arrow(arrow) for arrow in picture.arrows if arrow.sender != arrow.recipient]
+        return "".join([*parts, *self._marks()])
+
+    def _group(self, key: str, css: str, step: int, inside: str, **attributes: str) -> str:
+        """Wrap one element. The lab's script finds it by its key, and animates it at its step."""
+        css += " new" * (step == self.picture.current)
+        more = "".join(f' {k.replace("_", "-")}="{_safe(v)}"' for k, v in attributes.items() if v)
+        return f'<g class="{css}" data-key="{_safe(key)}" data-step="{step}"{more}>{inside}</g>'
+
+    def _color(self, ballot: ProposalID | None) -> str:
+        place = None if ballot is None else self.picture.ballots.get(ballot)
+        return "" if place is None else f"b{place % COLORS}"
+
+    def _lanes(self) -> Iterator[str]:
+        picture = self.picture
+        for name, y in self.y.items():
+            x, label = self.badge + 2, shortened(name, 2 * self.badge, picture.font)
+            line = f'<path class="life" d="M{x} {y:g}H{picture.width}"/>'
+            badge = f'<circle cx="{x}" cy="{y:g}" r="{self.badge}"/>'
+            inside = _tooltip(name) + line + badge + _text(label, x, y + picture.font * 0.36)
+            css = "lane no-vote" if name in picture.non_voters else "lane"
+            yield self._group(f"lane-{name}", css, -2, inside)
+        for name, crash, restart in picture.outages:
+            start, end = self.x(crash), picture.width if restart is None else self.x(restart)
+            if end - start > 2:
+                d = f'd="M{start:.0f} {self.y[name]:g}H{end:.0f}"'
+                inside = f'<path class="gap" {d}/><path class="dots" {d}/>'
+                yield self._group(f"outage-{name}-{crash}", "outage", crash, inside)
+
+    def _phases(self) -> Iterator[str]:
+        """Shade consecutive steps that belong to the same phase of the same ballot."""
+        picture, size = self.picture, self.picture.font
+        arrows = [arrow for arrow in picture.arrows if arrow.phase]
+        proposed = {ballot_of(a.message): a.sent for a in reversed(arrows) if a.phase == 2}
+        ballots = {a.end: ballot_of(a.message) for a in arrows if a.fate == "arrived"}
+        ballots |= {arrow.sent: ballot_of(arrow.message) for arrow in arrows}
+        phases = {at: (b, 1 + (proposed.get(b, at + 1) <= at)) for at, b in ballots.items() if at}
+        for (ballot, phase), group in groupby(sorted(phases), phases.__getitem__):
+            steps = list(group)
+            left, right = self.x(steps[0] - 0.5) + 1, self.x(steps[-1] + 0.5) - 1
+            names = f"{ballot} \u00b7 phase {phase}", f"phase {phase}", f"P{phase}", f"{phase}"
+            label = next((name for name in names if width_of(name, size) <= right - left), "")
+            inside = (
+                f'{_tooltip(f"ballot {ballot}, phase {phase}")}<rect x="{left:.0f}" y="{HEAD - 5}"'
+                f' width="{max(0, right - left):.0f}" height="{picture.height - HEAD - FOOT + 5}"/>'
+                f'<path d="M{left:.0f} {HEAD - 5}H{right:.0f}"/>'
+            ) + _text(label, (left + right) / 2, HEAD - 12)
+            css = f"phase p{phase} {self._color(ballot)}"
+            yield self._group(f"phase-{steps[0]}", css, steps[0], inside)
+
+    def _milestones(self) -> Iterator[str]:
+        """Draw a vertical line for each, and place their labels from right to left."""
+        picture, size = self.picture, min(self.picture.font, 17)
+        limit, top = picture.width - 1.0, picture.height - FOOT + 4
+        needed = sum(width_of(milestone.label, size) + 20 for milestone in picture.milestones)
+        is_crowded = needed > picture.width or len(picture.milestones) > 3
+        labels = [(m, m.short_label if is_crowded else m.label) for m in sorted(picture.milestones)]
+        reserved = 0 if is_crowded else needed  # for the labels further left
+        for i, (milestone, label) in reversed(list(enumerate(labels))):
+            x, width = self.x(milestone.step), width_of(label, size) + 14
+            right = min(limit, max(x + width / 2, width, reserved - 6))
+            reserved -= width + 6
+            inside = f'{_tooltip(milestone.label)}<path d="M{x:.0f} {HEAD - 3}V{top - 5}'
+            if right >= width and (not is_crowded or right > x - width):
+                limit = right - width - 6
+                foot = max(right - width + 12, min(x, right - 12))
+                inside += (
+                    f'L{foot:.0f} {top + 2}"/><rect x="{right - width:.0f}" y="{top}"'
+                    f' width="{width:.0f}" height="25" rx="12"/>'
+                ) + _text(label, right - width / 2, top + 12.5 + size * 0.36, size=size)
+            else:
+                inside += '"/>'
+            css = "milestone bad" if milestone.is_bad else "milestone"
+            yield self._group(f"milestone-{i}", css, milestone.step, inside)
+
+    def _arrow(self, arrow: PictureArrow) -> str:
+        """Draw a whole arrow for a message that arrived, and a stub for any other."""
+        x1, y1 = self.x(arrow.sent), self.y[arrow.sender]
+        x2, y2 = self.x(arrow.end), self.y[arrow.recipient]
+        rows, gap = abs(y2 - y1) / self.picture.row, self.radius + 2
+        if arrow.fate != "arrived":
+            x2 = min(x1 + 6 + self.pitch * 0.22 + 11 * (rows - 1), self.picture.width - 6)
+            y2, gap = y1 + math.copysign(self.picture.row * 0.52, y2 - y1), 0
+        bend = min(self.pitch / 3, 26) * (rows > 1.5 and arrow.fate == "arrived")  # around dots
+        cx, cy = (x1 + x2) / 2 + bend, (y1 + y2) / 2
+        angle, size = math.atan2(y2 - cy, x2 - cx), max(6, self.radius * 1.35)
+        dx, dy = math.cos(angle), math.sin(angle)
+        x, y = x2 - gap * dx, y2 - gap * dy
+        bx, by, wx, wy = x - size * dx, y - size * dy, size * 0.42 * dy, size * 0.42 * dx
+        tip = f"M{x:.1f} {y:.1f}L{bx - wx:.1f} {by + wy:.1f}L{bx + wx:.1f} {by - wy:.1f}Z"
+        if arrow.fate == "lost":
+            tip = f"M{x - 4:.0f} {y - 6:.0f}l8 8m0-8l-8 8"
+        inside = (
+            _tooltip(f"{arrow.sender} \u2192 {arrow.recipient}: {arrow.label} ({arrow.fate})")
+            + f'<path class="shaft" d="M{x1:.1f} {y1:.1f}Q{cx:.1f} {cy:.1f} {bx:.1f} {by:.1f}"/>'
+            + f'<path class="tip" d="{tip}"/>'
+        )
+        color = self._color(ballot_of(arrow.message))
+        return self._group(
+            f"{arrow.fate}-{arrow.key}",
+            f"arrow {arrow.fate} p{arrow.phase}{' dense' * self.is_dense} {color}",
+            arrow.end,
+            inside,
+            data_label=shortened(arrow.label, 24, 1),
+            data_from=arrow.sender,
+            data_to=arrow.recipient,
+            data_do=arrow.action,
+        )
+
+    def _marks(self) -> Iterator[str]:
+        """Draw the dots. The current step and the important events get their labels first."""
+        picture = self.picture
+        pull: dict[tuple[str, int], float] = {}  # the side on which the arrows of a dot are
+        for arrow in picture.arrows:
+            down = self.y[arrow.recipient] - self.y[arrow.sender]
+            for end, side in (
+                ((arrow.sender, arrow.sent), down),
+                ((arrow.recipient, arrow.end), -down),
+            ):
+                pull[end] = pull.get(end, 0) + side
+        marks = [mark for mark in picture.marks if mark.step >= picture.first]
+        if picture.first > 1:  # one tick for each pixel that has an earlier event
+            earlier = (mark for mark in picture.marks if mark.step < picture.first)
+            ticks = {f"M{self.x(m.step):.0f} {self.y[m.node_id] - 5:g}v10": 0 for m in earlier}
+            label = shortened(f"steps 1-{picture.first - 1}", self.compressed, picture.font)
+            yield f'<path class="ticks" d="{"".join(ticks)}"/>'
+            yield _text(label, self.left + self.compressed / 2, HEAD - 12)
+        taken: list[tuple[float, float, float]] = []
+        labels = {
+            mark: self._label(mark, above=pull.get((mark.node_id, mark.step), 1) > 0, taken=taken)
+            for mark in sorted(
+                marks,
+                key=lambda m: (
+                    m.step != picture.current,
+                    m.kind not in (*FAULTS, "vote"),
+                ),
+            )
+        }
+        for mark in marks:
+            inside = f'{_tooltip(mark.tooltip or mark.label)}<circle r="{self.radius:.1f}"/>'
+            if mark.kind in GLYPHS and self.radius > 6:
+                inside += f'<path class="glyph" d="{GLYPHS[mark.kind]}"/>'
+            if mark.saves and (self.pitch > 34 or mark.step == picture.current):
+                inside += f'<path class="disk" d="{DISK}">{_tooltip("disk write")}</path>'
+            yield self._group(
+                f"mark-{mark.node_id}-{mark.step}",
+                f"mark {mark.kind} {self._color(mark.ballot)}",
+                mark.step,
+                inside + labels[mark],
+                transform=f"translate({self.x(mark.step):.1f} {self.y[mark.node_id]:g})",
+                data_node=mark.node_id,
+            )
+
+    def _label(
+        self, mark: PictureMark, *, above: bool, taken: list[tuple[float, float, float]]
+    ) -> str:
+        """Return the longest form of a label that fits above or below its dot, or nothing."""
+        size, x, y = self.picture.font, self.x(mark.step), self.y[mark.node_id]
+        if self.is_dense and mark.step != self.picture.current and mark.kind not in FAULTS:
+            return ""
+        offsets = [-self.radius - 0.45 * size, self.radius + 1.1 * size]
+        for label in shortened(mark.label, 13 * size, size), mark.label.partition(" ")[0][:12]:
+            half = width_of(label, size) / 2 + 3
+            center = max(self.left - 6 + half, min(x, self.picture.width - half))
+            for offset in offsets if above else offsets[::-1]:
+                if label and all(
+                    abs(center - cx) >= half + other or abs(y + offset - cy) >= 1.25 * size
+                    for cx, cy, other in taken
+                ):
+                    taken.append((center, y + offset, half))
+                    return _text(label, center - x, offset)
+        return ""
+
+
+def _text(text: str, x: float, y: float, css: str = "", size: int = 0) -> str:
+    more = f' class="{css}"' * bool(css) + f' font-size="{size}"' * bool(size)
+    return f'<text x="{x:.0f}" y="{y:.0f}"{more}>{_safe(text)}</text>' if text else ""
+
+
+def _tooltip(text: str) -> str:
+    return f"<title>{_safe(text)}</title>"
+
+
+def _safe(text: str) -> str:
+    """Escape markup, and the characters that XML cannot hold."""
+    if not text.isprintable():
+        text = "".join(c if c.isprintable() else f"\\x{ord(c):02x}" for c in text)
+    return escape(text)
+
+
+def width_of(text: str, size: float) -> float:
+    """Estimate the width of a text. It errs on the wide side: bold DejaVu Sans fits."""
+    return size * sum(map(_em, text))
+
+
+@cache
+def _em(character: str) -> float:
+    if character in "mwMW@%\u2026\u2192" or unicodedata.east_asian_width(character) in "WF":
+        return 1.1
+    if character in "fijlrtI.,:;'|!()[] -\u00b7":
+        return 0.42
+    return 0.82 if character.isupper() or character == "=" else 0.69
+
+
+def shortened(text: str, room: float, size: float) -> str:
+    """Cut the end off a text that is too wide."""
+    if width_of(text, size) <= room:
+        return text
+    text = text[: int(room / size / 0.42)]
+    while len(text) > 1 and width_of(f"{text}\u2026", size) > room:
+        text = text[:-1]
+    return f"{text}\u2026"
