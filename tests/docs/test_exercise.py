@@ -11,7 +11,7 @@ from docs.pages import ROOT
 from paxos.cli import main
 
 PAGE = (ROOT / "docs" / "paxos-in-ten-minutes.md").read_text()
-FORGETFUL, FAITHFUL = re.findall(r"```python\n(.*?)```", PAGE, flags=re.DOTALL)
+FORGETFUL, FAITHFUL, SECRETIVE = re.findall(r"```python\n(.*?)```", PAGE, flags=re.DOTALL)
 [COMMAND] = re.findall(r"bin/paxos (explore .*)", PAGE)
 [SAID] = re.findall(r"```text\n(.*\n)```", PAGE)
 
@@ -29,6 +29,15 @@ def test_an_acceptor_that_forgets_its_promise_lets_two_values_be_chosen(
     told = capsys.readouterr().out
     assert "BROKEN promise-kept: B promised 2.B, and afterwards votes for 1.A" in told
     assert told.endswith(SAID)
+
+
+@pytest.mark.long
+def test_an_acceptor_that_hides_its_vote_lets_two_values_be_chosen(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    assert explored(SECRETIVE, tmp_path) == 1
+    assert "breaks agreement" in capsys.readouterr().out
 
 
 @pytest.mark.long
