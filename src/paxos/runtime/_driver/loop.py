@@ -323,7 +323,8 @@ class AsyncioWorld(World[D], Generic[D, E]):
         """
         while True:
             try:
-                return self._kind.save(state)
+                self._kind.save(state)
+                return
             except NoHandleError as error:
                 if self.is_closed:
                     raise
