@@ -83,7 +83,7 @@ pytest: $(DEV) ## the tests alone
 	@$(PARALLEL) $(QUICK_TESTS)
 
 test-long: $(DEV) ## the slower checks and tests: pyright, coverage, larger explorations, more seeds, more processes
-	$(call WITH_TIME,$(MAKE) --no-print-directory --keep-going pyright coverage long)
+	$(call WITH_TIME,$(MAKE) --no-print-directory --keep-going pyright mypy-apps coverage long)
 
 long:
 	@$(BIN)/python -m pytest -q -n logical -m long
@@ -110,11 +110,15 @@ pyright:
 mypy:
 	@$(BIN)/mypy --no-error-summary
 
+.PHONY: mypy-apps
+mypy-apps: $(DEV)
+	@$(BIN)/mypy --no-error-summary apps/etcd/src
+
 style:
 	@$(BIN)/ruff check --quiet --output-format concise
 	@$(BIN)/ruff format --quiet --check || { echo "not in the standard form: run 'make format'"; exit 1; }
 	@floors=$$($(BIN)/lint-imports --no-logo) || { echo "$$floors"; exit 1; }
-	@$(BIN)/python tools/check_source.py src tests tools examples $(wildcard benchmarks)
+	@$(BIN)/python tools/check_source.py src tests tools examples apps $(wildcard benchmarks)
 
 .PHONY: format
 format: $(DEV) ## put the code into its standard form, and mend what can be mended
@@ -192,4 +196,5 @@ $(RUNTIME): requirements/runtime.txt pyproject.toml
 $(DEV): requirements/dev.txt $(RUNTIME)
 	@echo "adding the tools for development ..."
 	@$(PIP) install --no-deps --require-hashes --only-binary :all: -r requirements/dev.txt
+	@$(PIP) install --no-deps --no-build-isolation --editable apps/etcd
 	@touch $@

@@ -1,0 +1,7 @@
+"""`python -m paxos_etcd`."""
+
+import sys
+
+from paxos_etcd.cli import main
+
+sys.exit(main())

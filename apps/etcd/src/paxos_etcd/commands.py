@@ -1,0 +1,158 @@
+"""The commands in the log, and their results.
+
+They are msgpack, not protobuf: replicas compare digests of commands and results, and protobuf does
+not promise the same bytes in every release. Tags and field order are a stored format.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from enum import IntEnum
+from typing import Annotated, TypeAlias
+
+import msgspec
+from msgspec import Meta, Struct
+
+Int64: TypeAlias = Annotated[int, Meta(ge=-(1 << 63), le=(1 << 63) - 1)]
+
+
+class Message(Struct, array_like=True, frozen=True):
+    """The base of everything that enters the log."""
+
+
+class Target(IntEnum):
+    """The field that a comparison reads."""
+
+    VERSION, CREATE, MOD, VALUE, LEASE = range(5)
+
+
+class Operator(IntEnum):
+    """How a comparison compares."""
+
+    EQUAL, GREATER, LESS, NOT_EQUAL = range(4)
+
+
+class Compare(Message, frozen=True):
+    """A condition on every key in a range. `value` is for `Target.VALUE`, otherwise `number`."""
+
+    key: bytes
+    range_end: bytes
+    target: Target
+    operator: Operator
+    number: int = 0
+    value: bytes = b""
+
+
+class Get(Message, tag="get", frozen=True):
+    """A read in a transaction. Replicas only check its revision: the serving node does the read."""
+
+    revision: int = 0
+
+
+class Put(Message, tag="put", frozen=True):
+    """Set a key."""
+
+    key: bytes
+    value: bytes = b""
+    lease: Int64 = 0
+    ignore_value: bool = False
+    ignore_lease: bool = False
+
+
+class Delete(Message, tag="delete", frozen=True):
+    """Delete a key or a range."""
+
+    key: bytes
+    range_end: bytes = b""
+
+
+class Txn(Message, tag="txn", frozen=True):
+    """Run `success` if all comparisons hold, otherwise `failure`. Every write is one of these."""
+
+    compare: tuple[Compare, ...] = ()
+    success: tuple[Operation, ...] = ()
+    failure: tuple[Operation, ...] = ()
+
+
+class Grant(Message, tag="grant", frozen=True):
+    """Create a lease of `ttl` seconds."""
+
+    lease: Int64
+    ttl: Int64
+
+
+class Renew(Message, tag="renew", frozen=True):
+    """Give a lease a new serial number, which restarts its countdown on every node."""
+
+    lease: int
+
+
+class Revoke(Message, tag="revoke", frozen=True):
+    """End a lease, and delete its keys. With a `serial`, only if it has not been renewed since."""
+
+    lease: int
+    serial: int | None = None
+
+
+class Compact(Message, tag="compact", frozen=True):
+    """Refuse reads and new watches before this revision. `Sweep` frees the memory later."""
+
+    revision: int
+
+
+class Sweep(Message, tag="sweep", frozen=True):
+    """Free a bounded part of the compacted history before this revision."""
+
+    revision: int
+
+
+class Lead(Message, tag="lead", frozen=True):
+    """A leader announces its ballot. A new one increments the term, which clients expect."""
+
+    ballot: str
+
+
+class Advertise(Message, tag="advertise", frozen=True):
+    """A node publishes its client URL for the member list."""
+
+    node_id: str
+    url: str
+
+
+class Piece(Message, tag="piece", frozen=True):
+    """A part of a command that is too large for one entry. Each node sends one such at a time."""
+
+    node_id: str
+    upload: int
+    data: bytes
+    is_first: bool
+    is_last: bool
+
+
+class Step(Message, frozen=True):
+    """What one operation of a transaction did."""
+
+    revision: int
+    deleted: int = 0
+
+
+class Result(Message, frozen=True):
+    """The result of a command. It never holds keys or values, so it is always small."""
+
+    revision: int
+    changed: bool = False
+    """Whether a transaction created `revision`."""
+
+    branches: tuple[bool, ...] = ()
+    """Whether each transaction on the path succeeded, outermost first."""
+
+    steps: tuple[Step, ...] = ()
+    ttl: int = 0
+
+
+Operation: TypeAlias = Get | Put | Delete | Txn
+Command: TypeAlias = Txn | Grant | Renew | Revoke | Compact | Sweep | Lead | Advertise | Piece
+
+encode = msgspec.msgpack.Encoder().encode
+decode_command: Callable[[bytes], Command] = msgspec.msgpack.Decoder(Command).decode
+decode_result = msgspec.msgpack.Decoder(Result).decode

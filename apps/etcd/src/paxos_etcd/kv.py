@@ -1,0 +1,207 @@
+"""Key-value requests: validation, translation into commands, and building the responses.
+
+Replicas only apply the writes of a transaction. The node that serves the request then reads ranges
+and previous values from its own history, at the position of each operation. So the work of a large
+read is done on one node, in steps, and never passes through the log.
+"""
+
+import asyncio
+from collections.abc import Iterator
+from operator import attrgetter
+from typing import Any
+
+from paxos_etcd import errors
+from paxos_etcd.commands import (
+    Compare,
+    Delete,
+    Get,
+    Operation,
+    Operator,
+    Put,
+    Result,
+    Step,
+    Target,
+    Txn,
+)
+from paxos_etcd.errors import EtcdError
+from paxos_etcd.mvcc import KeyRange, KeySpace, Position, Record, after
+from paxos_etcd.schema import key_value, messages
+
+MAX_OPERATIONS = 128
+
+SCAN_STEP = 1000
+"""How many keys a read visits before it yields to the event loop."""
+
+SORT_FIELDS = ("key", "version", "create_revision", "mod_revision", "value")
+COMPARED_FIELDS = ("version", "create_revision", "mod_revision", "version", "lease")
+DESCEND = 2
+
+
+def to_command(request: Any, budget: int = MAX_OPERATIONS) -> Txn:
+    """Validate a `TxnRequest`, and return its command."""
+    budget -= max(len(request.compare), len(request.success), len(request.failure))
+    if budget < 0:
+        raise EtcdError(errors.TOO_MANY_OPS)
+    txn = Txn(
+        tuple(map(_to_compare, request.compare)),
+        tuple(_to_operation(_unwrap(op), budget) for op in request.success),
+        tuple(_to_operation(_unwrap(op), budget) for op in request.failure),
+    )
+    _check_duplicates(txn.success)
+    _check_duplicates(txn.failure)
+    return txn
+
+
+def writes(operation: Operation) -> Iterator[Put | Delete]:
+    """Yield the writes in all branches of an operation."""
+    if isinstance(operation, Txn):
+        for inner in operation.success + operation.failure:
+            yield from writes(inner)
+    elif not isinstance(operation, Get):
+        yield operation
+
+
+def reads(request: Any) -> list[Any]:
+    """Return the requests in all branches of a `TxnRequest` whose responses hold records."""
+    found: list[Any] = []
+    for inner in map(_unwrap, (*request.success, *request.failure)):
+        if isinstance(inner, messages.TxnRequest):
+            found += reads(inner)
+        elif isinstance(inner, messages.RangeRequest) or inner.prev_kv:
+            found.append(inner)
+    return found
+
+
+def _unwrap(op: Any) -> Any:
+    """Return the request inside a `RequestOp`."""
+    fields = op.ListFields()
+    if len(fields) != 1:
+        raise EtcdError(errors.KEY_NOT_FOUND)  # as etcd does
+    return fields[0][1]
+
+
+def _to_compare(compare: Any) -> Compare:
+    if not compare.key:
+        raise EtcdError(errors.EMPTY_KEY)
+    try:
+        target, operator = Target(compare.target), Operator(compare.result)
+    except ValueError as error:
+        raise EtcdError(f"invalid comparison: {error}") from error
+    number = getattr(compare, COMPARED_FIELDS[target])
+    return Compare(compare.key, compare.range_end, target, operator, number, compare.value)
+
+
+def _to_operation(request: Any, budget: int) -> Operation:
+    if isinstance(request, messages.TxnRequest):
+        return to_command(request, budget)
+    if not request.key:
+        raise EtcdError(errors.EMPTY_KEY)
+    if isinstance(request, messages.DeleteRangeRequest):
+        return Delete(request.key, request.range_end)
+    if isinstance(request, messages.RangeRequest):
+        if not (0 <= request.sort_order <= DESCEND and 0 <= request.sort_target < len(SORT_FIELDS)):
+            raise EtcdError(errors.INVALID_SORT)
+        return Get(request.revision)
+    if request.ignore_value and request.value:
+        raise EtcdError(errors.VALUE_PROVIDED)
+    if request.ignore_lease and request.lease:
+        raise EtcdError(errors.LEASE_PROVIDED)
+    return Put(
+        request.key, request.value, request.lease, request.ignore_value, request.ignore_lease
+    )
+
+
+def _check_duplicates(branch: tuple[Operation, ...]) -> None:
+    """Refuse a branch in which one operation may put a key that another puts or deletes."""
+    put_by: dict[bytes, int] = {}
+    deleted_by: list[tuple[KeyRange, int]] = []
+    for index, operation in enumerate(branch):
+        for write in writes(operation):
+            if isinstance(write, Delete):
+                deleted_by.append((KeyRange.of(write.key, write.range_end), index))
+            elif put_by.setdefault(write.key, index) != index:
+                raise EtcdError(errors.DUPLICATE_KEY)
+    for keys, deleter in deleted_by:
+        if any(keys.covers(key) and putter != deleter for key, putter in put_by.items()):
+            raise EtcdError(errors.DUPLICATE_KEY)
+
+
+class Responder:
+    """Builds the response to a transaction from its result and the local history."""
+
+    def __init__(self, keys: KeySpace, result: Result) -> None:
+        """`keys` must contain the result's revision if the transaction has any `reads`."""
+        self._keys = keys
+        self._result = result
+        self._branches = iter(result.branches)
+        self._steps = enumerate(result.steps)
+
+    async def fill(self, request: Any, response: Any) -> None:
+        """Fill in the `TxnResponse` for a `TxnRequest`."""
+        response.header.SetInParent()
+        response.succeeded = next(self._branches)
+        for inner in map(_unwrap, request.success if response.succeeded else request.failure):
+            op = response.responses.add()
+            if isinstance(inner, messages.TxnRequest):
+                await self.fill(inner, op.response_txn)
+            else:
+                await self._fill_operation(inner, op, *next(self._steps))
+
+    async def _fill_operation(self, request: Any, op: Any, index: int, step: Step) -> None:
+        revision = self._result.revision
+        at = (revision, index) if self._result.changed else after(revision)
+        if isinstance(request, messages.RangeRequest):
+            op.response_range.header.revision = step.revision
+            at = after(request.revision) if request.revision > 0 else at
+            await self._fill_range(request, op.response_range, at)
+        elif isinstance(request, messages.PutRequest):
+            op.response_put.header.revision = step.revision
+            if request.prev_kv:
+                for record in await self._scan(KeyRange.of(request.key, b""), at):
+                    op.response_put.prev_kv.CopyFrom(key_value(record))
+        else:
+            op.response_delete_range.header.revision = step.revision
+            op.response_delete_range.deleted = step.deleted
+            if request.prev_kv:
+                records = await self._scan(KeyRange.of(request.key, request.range_end), at)
+                await _extend(op.response_delete_range.prev_kvs, records, keys_only=False)
+
+    async def _fill_range(self, request: Any, response: Any, at: Position) -> None:
+        records = await self._scan(KeyRange.of(request.key, request.range_end), at)
+        response.count = len(records)
+        if request.count_only:
+            return
+        if request.min_mod_revision or request.max_mod_revision:
+            records = _between(records, "mod_revision", request)
+        if request.min_create_revision or request.max_create_revision:
+            records = _between(records, "create_revision", request)
+        if request.sort_target or request.sort_order == DESCEND:
+            order = attrgetter(SORT_FIELDS[request.sort_target])
+            records.sort(key=order, reverse=request.sort_order == DESCEND)
+        if 0 < request.limit < len(records):
+            response.more = True
+            del records[request.limit :]
+        await _extend(response.kvs, records, keys_only=request.keys_only)
+
+    async def _scan(self, keys: KeyRange, at: Position) -> list[Record]:
+        records: list[Record] = []
+        for number, page in enumerate(self._keys.scan(keys, at, SCAN_STEP)):
+            if at[0] <= self._keys.oldest:
+                # A write has taken effect by now, so it must not look like a refusal.
+                raise EtcdError(errors.TIMED_OUT if self._result.changed else errors.COMPACTED)
+            records += page
+            if number:
+                await asyncio.sleep(0)
+        return records
+
+
+def _between(records: list[Record], field: str, request: Any) -> list[Record]:
+    low, high = getattr(request, f"min_{field}"), getattr(request, f"max_{field}") or 1 << 63
+    return [record for record in records if low <= getattr(record, field) <= high]
+
+
+async def _extend(kvs: Any, records: list[Record], *, keys_only: bool) -> None:
+    for number, record in enumerate(records, 1):
+        kvs.append(key_value(record, keys_only=keys_only))
+        if number % SCAN_STEP == 0:
+            await asyncio.sleep(0)

@@ -1,0 +1,37 @@
+"""When leases expire. Every node runs this countdown, and the leader acts on it.
+
+A node starts a lease's countdown when it first sees the lease's current serial number. That is
+after the holder sent the renewal, so no lease expires early unless the node's clock runs fast.
+Followers count too, so a leader change does not restart the countdown. It pauses while there is no
+leader, because holders cannot renew then.
+"""
+
+from collections.abc import Mapping
+
+from paxos_etcd.commands import Revoke
+from paxos_etcd.machine import Lease
+
+
+class LeaseClock:
+    """One node's countdowns. Times are seconds on its monotonic clock."""
+
+    def __init__(self) -> None:
+        self._elapsed = 0.0
+        self._counted_until: float | None = None
+        self._deadlines: dict[int, float] = {}
+        """By serial number, in elapsed time."""
+
+    def tick(self, leases: Mapping[int, Lease], now: float, *, has_leader: bool) -> list[Revoke]:
+        """Advance the clock, and return the commands that end the expired leases."""
+        if has_leader and self._counted_until is not None:
+            self._elapsed += now - self._counted_until
+        self._counted_until = now if has_leader else None
+        self._deadlines = {lease.serial: self._deadline(lease) for lease in leases.values()}
+        return [Revoke(id, lease.serial) for id, lease in leases.items() if self.left(lease) <= 0]
+
+    def left(self, lease: Lease) -> float:
+        """Return the seconds that this lease had left at the last tick."""
+        return self._deadline(lease) - self._elapsed
+
+    def _deadline(self, lease: Lease) -> float:
+        return self._deadlines.get(lease.serial, self._elapsed + lease.ttl)

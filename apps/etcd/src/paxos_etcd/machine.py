@@ -1,0 +1,278 @@
+"""The replicated state machine: keys, revisions and leases, with etcd's semantics.
+
+`apply` is deterministic. It checks a whole command before it changes anything, so a failed command
+needs no undo.
+"""
+
+import operator
+from collections.abc import Iterable, Iterator
+from typing import assert_never
+
+import msgspec
+from msgspec import Struct
+
+from paxos.state_machine import CommandError, MalformedCommandError, StateMachine
+from paxos_etcd import errors
+from paxos_etcd.commands import (
+    Advertise,
+    Command,
+    Compact,
+    Compare,
+    Delete,
+    Get,
+    Grant,
+    Lead,
+    Piece,
+    Put,
+    Renew,
+    Result,
+    Revoke,
+    Step,
+    Sweep,
+    Target,
+    Txn,
+    decode_command,
+    encode,
+)
+from paxos_etcd.mvcc import KeyRange, KeySpace, Record
+
+SWEEP_LIMIT = 2000
+"""How many changes one `Sweep` frees. Replicas must agree on it, so it is part of the format."""
+
+CHUNK_BYTES = 256 << 10
+
+OPERATORS = (operator.eq, operator.gt, operator.lt, operator.ne)
+FIELDS = ("version", "create_revision", "mod_revision", "value", "lease")
+ABSENT = Record(0, 0, b"")
+
+
+class Lease(Struct, array_like=True, frozen=True):
+    """A lease. The log knows no clock: see `leases` for how it expires."""
+
+    ttl: int
+    serial: int
+
+
+class State(Struct):
+    """Everything but the keys."""
+
+    revision: int = 1
+    compacted: int = 0
+    term: int = 1
+    ballot: str = ""
+    last_serial: int = 0
+    leases: dict[int, Lease] = msgspec.field(default_factory=dict[int, Lease])
+    urls: dict[str, str] = msgspec.field(default_factory=dict[str, str])
+    uploads: dict[str, tuple[int, bytes]] = msgspec.field(
+        default_factory=dict[str, tuple[int, bytes]]
+    )
+
+
+class Store(StateMachine):
+    """One replica of the store."""
+
+    machine_name = "paxos-etcd"
+    undoes_failures = True
+    snapshot_stays = True
+
+    def __init__(self) -> None:
+        self.state = State()
+        self.keys = KeySpace()
+        self.attached: dict[int, set[bytes]] = {}
+        """The keys of each lease. Derived from `keys`, so it is not in snapshots."""
+
+    def apply(self, command: bytes) -> bytes:
+        """Apply an encoded `Command`, and return its encoded `Result`."""
+        return encode(self._run(_decoded(command)) or Result(self.state.revision))
+
+    def _run(self, command: Command) -> Result | None:
+        state = self.state
+        match command:
+            case Txn():
+                return self.transact(command)
+            case Grant() | Renew() | Revoke():
+                return self._run_lease(command)
+            case Compact(revision):
+                if revision <= state.compacted:
+                    raise CommandError(errors.COMPACTED)
+                self.check_revision(revision)
+                state.compacted = revision
+            case Sweep(revision):
+                self.keys.sweep(min(revision, state.compacted), SWEEP_LIMIT)
+            case Lead(ballot):
+                state.term += ballot != state.ballot
+                state.ballot = ballot
+            case Advertise(node_id, url):
+                state.urls[node_id] = url
+            case Piece():
+                return self._assemble(command)
+            case _:
+                assert_never(command)
+        return None
+
+    def check_revision(self, revision: int) -> None:
+        """Raise `CommandError` unless this revision can be read. 0 means the current one."""
+        if revision > self.state.revision:
+            raise CommandError(errors.FUTURE_REVISION)
+        if 0 < revision < self.state.compacted:
+            raise CommandError(errors.COMPACTED)
+
+    # Transactions.
+
+    def transact(self, txn: Txn) -> Result:
+        """Run a transaction. One without writes changes nothing, so a node may run it locally."""
+        branches: list[bool] = []
+        operations = list(self._path(txn, branches))
+        for operation in operations:
+            if isinstance(operation, Put):
+                self._check_put(operation)
+        for operation in operations:
+            if isinstance(operation, Get):
+                self.check_revision(operation.revision)
+
+        state, before, steps = self.state, self.state.revision, list[Step]()
+        for step, operation in enumerate(operations):
+            deleted: list[Record] = []
+            if isinstance(operation, Put):
+                self._put(operation, before + 1, step)
+            elif isinstance(operation, Delete):
+                deleted = self.keys.live(KeyRange.of(operation.key, operation.range_end))
+                for record in deleted:
+                    self._write(Record(before + 1, step, record.key), record)
+            steps.append(Step(state.revision, len(deleted)))
+        return Result(state.revision, state.revision > before, tuple(branches), tuple(steps))
+
+    def _path(self, txn: Txn, branches: list[bool]) -> Iterator[Get | Put | Delete]:
+        """Yield the operations to run. As in etcd, nested comparisons see the state before."""
+        branches.append(all(map(self._holds, txn.compare)))
+        for operation in txn.success if branches[-1] else txn.failure:
+            if isinstance(operation, Txn):
+                yield from self._path(operation, branches)
+            else:
+                yield operation
+
+    def _holds(self, compare: Compare) -> bool:
+        records = self.keys.live(KeyRange.of(compare.key, compare.range_end))
+        if compare.target is Target.VALUE and not records:
+            return False
+        expected = compare.value if compare.target is Target.VALUE else compare.number
+        holds, field = OPERATORS[compare.operator], FIELDS[compare.target]
+        return all(holds(getattr(record, field), expected) for record in records or [ABSENT])
+
+    def _check_put(self, put: Put) -> None:
+        if (put.ignore_value or put.ignore_lease) and self.keys.get(put.key) is None:
+            raise CommandError(errors.KEY_NOT_FOUND)
+        if put.lease and put.lease not in self.state.leases:
+            raise CommandError(errors.LEASE_NOT_FOUND)
+
+    def _put(self, put: Put, revision: int, step: int) -> None:
+        old = self.keys.get(put.key) or ABSENT
+        value = old.value if put.ignore_value else put.value
+        lease = old.lease if put.ignore_lease else put.lease
+        created = old.create_revision or revision
+        self._write(Record(revision, step, put.key, created, old.version + 1, value, lease), old)
+
+    def _write(self, new: Record, old: Record) -> None:
+        if old.lease:
+            self.attached[old.lease].remove(old.key)
+        if new.lease:
+            self.attached[new.lease].add(new.key)
+        self.keys.append(new)
+        self.state.revision = new.mod_revision
+
+    # Leases.
+
+    def _run_lease(self, command: Grant | Renew | Revoke) -> Result | None:
+        state = self.state
+        lease = state.leases.get(command.lease)
+        if isinstance(command, Grant):
+            if lease is not None:
+                raise CommandError(errors.LEASE_EXISTS)
+            self.attached[command.lease] = set()
+            return self._start_countdown(command.lease, command.ttl)
+        if isinstance(command, Renew):  # as in etcd, an unknown lease is a TTL of 0, not an error
+            return None if lease is None else self._start_countdown(command.lease, lease.ttl)
+        if lease is None:
+            raise CommandError(errors.LEASE_NOT_FOUND)
+        if command.serial in (None, lease.serial):
+            self._revoke(command.lease)
+        return None
+
+    def _start_countdown(self, lease: int, ttl: int) -> Result:
+        self.state.last_serial += 1
+        self.state.leases[lease] = Lease(ttl, self.state.last_serial)
+        return Result(self.state.revision, ttl=ttl)
+
+    def _revoke(self, lease: int) -> None:
+        self.transact(Txn(success=tuple(map(Delete, sorted(self.attached[lease])))))
+        del self.attached[lease], self.state.leases[lease]
+
+    # Large commands.
+
+    def _assemble(self, piece: Piece) -> Result | None:
+        """Stage a piece, and run the command when it is complete. A new upload replaces the old."""
+        uploads = self.state.uploads
+        upload, data = (
+            (piece.upload, b"") if piece.is_first else uploads.get(piece.node_id, (0, b""))
+        )
+        if upload != piece.upload:
+            raise CommandError(errors.TIMED_OUT)
+        if not piece.is_last:
+            uploads[piece.node_id] = upload, data + piece.data
+            return None
+        result = self._run(_decoded(data + piece.data))
+        uploads.pop(piece.node_id, None)
+        return result
+
+    # Snapshots.
+
+    def snapshot(self) -> Iterable[bytes]:
+        """Copy the state now, and encode the records only as the chunks are read."""
+        header = encode((self.state, self.keys.oldest))
+        return _chunks(header, self.keys.records())
+
+    def restore(self, chunks: Iterable[bytes]) -> None:
+        """Load the chunks of a snapshot."""
+        header, records = bytearray(), list[Record]()
+        for chunk in chunks:
+            if chunk.startswith(b"h"):
+                header += chunk[1:]
+            else:
+                records += msgspec.msgpack.decode(chunk[1:], type=list[Record])
+        self.state, oldest = msgspec.msgpack.decode(header, type=tuple[State, int])
+        self.keys = KeySpace(oldest, records)
+        self.attached = {lease: set() for lease in self.state.leases}
+        for record in self.keys.live(KeyRange(b"", None)):
+            if record.lease:
+                self.attached[record.lease].add(record.key)
+
+    def begin_anew(self, position: int) -> None:
+        """After a restore from a backup: end all leases, and invalidate every client's cache."""
+        state = self.state
+        if not state.ballot and state.revision == 1:  # a new cluster, not a restored one
+            return
+        for lease in list(state.leases):
+            self._revoke(lease)
+        state.revision = state.compacted = max(state.revision + 1, position)
+        state.term = max(state.term, position)
+        state.ballot, state.uploads = "", {}
+
+
+def _decoded(command: bytes) -> Command:
+    try:
+        return decode_command(command)
+    except msgspec.DecodeError as error:
+        raise MalformedCommandError(f"not a command of paxos-etcd: {error}") from error
+
+
+def _chunks(header: bytes, records: list[Record]) -> Iterator[bytes]:
+    starts = range(0, len(header), CHUNK_BYTES)
+    yield from (b"h" + header[start : start + CHUNK_BYTES] for start in starts)
+    batch, size = list[Record](), 0
+    for record in records:
+        batch.append(record)
+        size += record.size
+        if size >= CHUNK_BYTES:
+            yield b"r" + encode(batch)
+            batch, size = [], 0
+    yield b"r" + encode(batch)

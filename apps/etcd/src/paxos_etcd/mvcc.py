@@ -1,0 +1,167 @@
+"""Ordered keys with their history: multi-version concurrency control, without I/O.
+
+Records are immutable, so a reader can take its time, and a snapshot is two shallow copies.
+"""
+
+from bisect import bisect_left, insort
+from collections.abc import Iterable, Iterator
+from typing import NamedTuple, TypeAlias
+
+RECORD_OVERHEAD = 256
+"""The approximate memory of a record besides its key and value, in bytes."""
+
+Position: TypeAlias = tuple[int, int]
+"""The moment just before this revision and step."""
+
+
+class Record(NamedTuple):
+    """One change of a key. Records sort in the order of the changes."""
+
+    mod_revision: int
+    step: int
+    """Which operation of the transaction made the change."""
+
+    key: bytes
+    create_revision: int = 0
+    version: int = 0
+    """0 marks a deletion."""
+
+    value: bytes = b""
+    lease: int = 0
+
+    @property
+    def size(self) -> int:
+        """What the record counts toward the quota, in bytes."""
+        return len(self.key) + len(self.value) + RECORD_OVERHEAD
+
+
+class KeyRange(NamedTuple):
+    """The keys from `start` up to, but not including, `end`. None is no upper bound."""
+
+    start: bytes
+    end: bytes | None
+
+    @classmethod
+    def of(cls, key: bytes, range_end: bytes) -> "KeyRange":
+        """Interpret the `key` and `range_end` of a request."""
+        return cls(key, None if range_end == b"\0" else range_end or key + b"\0")
+
+    def covers(self, key: bytes) -> bool:
+        """Whether the key is in this range."""
+        return self.start <= key and (self.end is None or key < self.end)
+
+    @property
+    def is_single_key(self) -> bool:
+        """Whether no key but `start` fits into this range."""
+        return self.end == self.start + b"\0"
+
+
+def after(revision: int) -> Position:
+    """Return the position that sees all of this revision, and nothing later."""
+    return revision + 1, 0
+
+
+class KeySpace:
+    """All keys, and every change since revision `oldest`."""
+
+    def __init__(self, oldest: int = 1, records: Iterable[Record] = ()) -> None:
+        """Start empty, or from the `records` of another key space."""
+        self.oldest = oldest
+        self.size = 0
+        """The total size of all records, in bytes."""
+
+        self._history: list[Record] = []
+        self._base: dict[bytes, Record] = {}
+        """For each key that existed before `oldest`, its record at that time."""
+
+        self._versions: dict[bytes, list[Record]] = {}
+        for record in records:
+            if record.mod_revision < oldest:
+                self._base[record.key] = record
+            else:
+                self._history.append(record)
+            self._versions.setdefault(record.key, []).append(record)
+            self.size += record.size
+        self._keys = sorted(self._versions)
+
+    def records(self) -> list[Record]:
+        """Return everything, in the order that the constructor expects."""
+        return [*self._base.values(), *self._history]
+
+    def append(self, record: Record) -> None:
+        """Record a change that is later than all others."""
+        if record.key not in self._versions:
+            self._versions[record.key] = []
+            insort(self._keys, record.key)
+        self._versions[record.key].append(record)
+        self._history.append(record)
+        self.size += record.size
+
+    def get(self, key: bytes, at: Position | None = None) -> Record | None:
+        """Return the key's record at a position (by default, now), or None if it is absent."""
+        versions = self._versions.get(key)
+        if versions is None:
+            return None
+        index = len(versions) if at is None or versions[-1] < at else bisect_left(versions, at)
+        return versions[index - 1] if index and versions[index - 1].version else None
+
+    def keys(self, keys: KeyRange, limit: int | None = None) -> list[bytes]:
+        """Return the keys in a range that have any record, even a deletion."""
+        first = bisect_left(self._keys, keys.start)
+        last = len(self._keys) if keys.end is None else bisect_left(self._keys, keys.end, first)
+        return self._keys[first : last if limit is None else min(last, first + limit)]
+
+    def live(self, keys: KeyRange) -> list[Record]:
+        """Return the current records in a range, sorted by key."""
+        return [record for key in self.keys(keys) if (record := self.get(key))]
+
+    def scan(self, keys: KeyRange, at: Position, step: int) -> Iterator[list[Record]]:
+        """Yield the records in a range at a position, visiting `step` keys at a time.
+
+        The key space may change between two steps. The result is right while `at[0] > oldest`.
+        """
+        while True:
+            page = self.keys(keys, step)
+            yield [record for key in page if (record := self.get(key, at))]
+            if len(page) < step:
+                return
+            keys = keys._replace(start=page[-1] + b"\0")
+
+    def changes(self, revision: int, limit: int) -> list[Record]:
+        """Return about `limit` changes from this revision on. A revision is never split."""
+        first = bisect_left(self._history, (revision,))
+        last = first + limit
+        if last < len(self._history):
+            last = bisect_left(self._history, after(self._history[last - 1].mod_revision), last)
+        return self._history[first:last]
+
+    def sweep(self, revision: int, limit: int) -> None:
+        """Move `oldest` toward this revision, by about `limit` changes."""
+        swept = self.changes(0, limit)
+        del swept[bisect_left(swept, (revision,)) :]
+        del self._history[: len(swept)]
+        for record in swept:
+            self._forget_base(record.key)
+            if record.version:
+                self._base[record.key] = record
+            else:
+                self._forget(record)
+        if self._history and self._history[0].mod_revision < revision:
+            self.oldest = self._history[0].mod_revision
+        elif revision > self.oldest:
+            # As in etcd, the events of this revision stay, but the values that they replaced go.
+            self.oldest = revision
+            for record in self._history[: bisect_left(self._history, after(revision))]:
+                self._forget_base(record.key)
+
+    def _forget_base(self, key: bytes) -> None:
+        if replaced := self._base.pop(key, None):
+            self._forget(replaced)
+
+    def _forget(self, record: Record) -> None:
+        """Remove the oldest record of its key."""
+        self.size -= record.size
+        del self._versions[record.key][0]
+        if not self._versions[record.key]:
+            del self._versions[record.key]
+            del self._keys[bisect_left(self._keys, record.key)]

@@ -1,0 +1,215 @@
+"""Clusters of real processes on loopback, and a JSON client for them."""
+
+import base64
+import http.client
+import json
+import socket
+import ssl
+import subprocess
+import sys
+import threading
+import time
+from contextlib import ExitStack, closing, suppress
+
+import psutil
+
+from runtime.loopback import free_addresses
+
+BROKEN = OSError, http.client.HTTPException
+TLS = '[tls]\nauthority = "ca.pem"\ncertificate = "{node}.pem"\nkey = "{node}.key"\n'
+
+
+class RequestError(Exception):
+    def __init__(self, document):
+        super().__init__(document["message"])
+        self.code = document["code"]
+
+
+def b64(text):
+    return base64.b64encode(text.encode() if isinstance(text, str) else text).decode()
+
+
+def text(encoded):
+    return base64.b64decode(encoded).decode()
+
+
+def eventually(check, timeout=60):
+    """Poll another process until the check returns something true."""
+    deadline, error = time.monotonic() + timeout, None
+    while time.monotonic() < deadline:
+        try:
+            if result := check():
+                return result
+        except (*BROKEN, RequestError) as raised:
+            error = raised
+        time.sleep(0.05)
+    raise AssertionError(f"{check} did not hold within {timeout} s") from error
+
+
+class Endpoint:
+    """The JSON gateway of one node."""
+
+    def __init__(self, port, tls=None):
+        self.port, self.tls = port, tls
+        self.url = f"{'https' if tls else 'http'}://127.0.0.1:{port}"
+
+    def connect(self, timeout=60):
+        if self.tls:
+            return http.client.HTTPSConnection(
+                "127.0.0.1", self.port, timeout=timeout, context=self.tls
+            )
+        return http.client.HTTPConnection("127.0.0.1", self.port, timeout=timeout)
+
+    def __call__(self, path, timeout=60, **request):
+        with closing(self.connect(timeout)) as connection:
+            connection.request("POST", f"/v3/{path}", json.dumps(request))
+            document = json.load(connection.getresponse())
+        if "code" in document:
+            raise RequestError(document)
+        return document
+
+    def put(self, key, value, **options):
+        return int(self("kv/put", key=b64(key), value=b64(value), **options)["header"]["revision"])
+
+    def get(self, key, **options):
+        found = self("kv/range", key=b64(key), **options).get("kvs")
+        return text(found[0].get("value", "")) if found else None
+
+    def watch(self, timeout=60, headers=(), **request):
+        """Yield the documents of a watch."""
+        with closing(self.connect(timeout)) as connection:
+            body = json.dumps({"create_request": request})
+            connection.request("POST", "/v3/watch", body, dict(headers))
+            with connection.getresponse() as response:
+                yield from map(json.loads, response)
+
+
+class RealCluster:
+    """With `proxied`, all peer traffic passes through proxies that can isolate a node."""
+
+    def __init__(self, root, names="ABC", *, options=(), tls=False, proxied=False, window=1.0):
+        self.root, self.options, self.has_tls, self.window = root, options, tls, window
+        self.name, self.members, self.joining = "etcd", list(names), []
+        self.processes, self.isolated = {}, None
+        self._reserved = ExitStack()
+        ports = (address.port for address in self._reserved.enter_context(free_addresses(12)))
+        self.ports = {name: (next(ports), next(ports), next(ports)) for name in "ABCD"}
+        self._listeners = [self._proxy(name) for name in self.ports] if proxied else []
+        self.write_file()
+
+    def write_file(self):
+        lines = [f'cluster = "{self.name}"\nmode = "log"\n[timing]\nwindow = {self.window}\n']
+        for name in self.members + self.joining:
+            _, public, private = self.ports[name]
+            lines.append(f'[nodes.{name}]\naddress = "127.0.0.1:{public}"\n')
+            lines.append(f'bind = "127.0.0.1:{private}"\n' * bool(self._listeners))
+            lines.append("joins = true\n" * (name in self.joining))
+        (self.root / "cluster.toml").write_text("".join(lines) + TLS * self.has_tls)
+        if self.has_tls:
+            self.paxos("certs")
+
+    def paxos(self, *arguments):
+        command = [sys.executable, "-m", "paxos", *arguments]
+        done = subprocess.run(command, cwd=self.root, capture_output=True, text=True, check=False)
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout
+
+    def __getitem__(self, name):
+        context = None
+        if self.has_tls:
+            context = ssl.create_default_context(cafile=self.root / "ca.pem")
+            context.load_cert_chain(self.root / "client.pem", self.root / "client.key")
+        return Endpoint(self.ports[name][0], context)
+
+    def start(self, name):
+        command = [sys.executable, "-m", "paxos_etcd", "--cluster=cluster.toml", f"--node={name}"]
+        command += [f"--listen=127.0.0.1:{self.ports[name][0]}", *self.options]
+        if self.has_tls:
+            command += [
+                f"--cert-file={name}.pem",
+                f"--key-file={name}.key",
+                "--trusted-ca-file=ca.pem",
+            ]
+        with (self.root / f"{name}.log").open("ab") as log:
+            self.processes[name] = subprocess.Popen(command, cwd=self.root, stderr=log)
+
+    def start_all(self):
+        for name in self.members:
+            self.start(name)
+        for name in self.members:
+            eventually(lambda name=name: self._knows_all_urls(name))
+        return self
+
+    def _knows_all_urls(self, name):
+        members = self[name]("cluster/member/list", linearizable=True)["members"]
+        return all("clientURLs" in member for member in members)
+
+    def kill(self, name):
+        process = self.processes.pop(name)
+        process.kill()
+        process.wait()
+
+    def leader(self):
+        def find():
+            for name in self.processes.keys() - {self.isolated}:
+                status = self[name]("maintenance/status")
+                if status.get("leader") == status["header"]["member_id"]:
+                    return name
+            return None
+
+        return eventually(find)
+
+    def close(self):
+        for name in list(self.processes):
+            self.kill(name)
+        for listener in self._listeners:
+            listener.shutdown(socket.SHUT_RDWR)
+            listener.close()
+        self._reserved.close()
+        logs = "".join(path.read_text() for path in self.root.glob("?.log"))
+        print(logs[-5000:])  # noqa: T201 - pytest shows it after a failure
+        assert "Traceback" not in logs
+
+    def _proxy(self, name):
+        listener = socket.create_server(("127.0.0.1", self.ports[name][1]))
+
+        def accept():
+            with suppress(OSError):
+                while True:
+                    near, (_, port) = listener.accept()
+                    threading.Thread(
+                        target=self._relay, args=(name, near, port), daemon=True
+                    ).start()
+
+        threading.Thread(target=accept, daemon=True).start()
+        return listener
+
+    def _relay(self, name, near, port):
+        def copy(source, target):
+            with suppress(OSError):
+                while data := source.recv(1 << 16):
+                    if self.isolated in ends:
+                        break
+                    target.sendall(data)
+            with suppress(OSError):
+                target.shutdown(socket.SHUT_RDWR)
+
+        ends = {name, self._owner_of(port)}
+        with (
+            near,
+            suppress(OSError),
+            socket.create_connection(("127.0.0.1", self.ports[name][2])) as far,
+        ):
+            for end in near, far:
+                end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            back = threading.Thread(target=copy, args=(far, near), daemon=True)
+            back.start()
+            copy(near, far)
+            back.join()
+
+    def _owner_of(self, port):
+        for name, process in list(self.processes.items()):
+            with suppress(psutil.Error):
+                if any(c.laddr.port == port for c in psutil.Process(process.pid).net_connections()):
+                    return name
+        return "another process"

@@ -1,0 +1,215 @@
+"""The state machine, the watches and the lease clock, without I/O."""
+
+import ast
+import random
+from importlib import import_module
+from pathlib import Path
+
+import pytest
+
+import paxos_etcd
+from paxos.state_machine import CommandError, MalformedCommandError
+from paxos_etcd import machine, watches
+from paxos_etcd.commands import (
+    Compact,
+    Delete,
+    Grant,
+    Lead,
+    Piece,
+    Put,
+    Renew,
+    Revoke,
+    Sweep,
+    Txn,
+    decode_result,
+    encode,
+)
+from paxos_etcd.leases import LeaseClock
+from paxos_etcd.machine import Lease, Store
+from paxos_etcd.mvcc import KeyRange, after
+from paxos_etcd.schema import messages
+from paxos_etcd.watches import WatchHub, WatchStream
+
+KEYS = [bytes([letter]) for letter in b"abcdef"]
+EVERYTHING = KeyRange(b"", None)
+SEEDS = pytest.mark.parametrize("seed", range(30))
+
+
+def run(store, command):
+    return decode_result(store.apply(encode(command)))
+
+
+def put(key, value=b"", **options):
+    return Txn(success=(Put(key, value, **options),))
+
+
+def restored(store):
+    copy = Store()
+    copy.restore(store.snapshot())
+    return copy
+
+
+def contents(store, revision):
+    pages = store.keys.scan(EVERYTHING, after(revision), 2)
+    return {record.key: record.value for page in pages for record in page}
+
+
+def random_history(seed, store, steps=300):
+    """Apply random commands, and yield the expected contents of every revision after each."""
+    rng, revisions, leases = random.Random(seed), {1: {}}, {}
+    for step in range(steps):
+        revision, lease, keys = max(revisions), rng.randint(1, 2), rng.sample(KEYS, 2)
+        value, now = b"%d" % step, dict(revisions[revision])
+        command = rng.choice(
+            [
+                Txn(success=tuple(Put(key, value) for key in keys)),
+                put(keys[0], value),
+                put(keys[0], value, lease=lease),
+                Txn(success=(Delete(*keys),)),
+                Grant(lease, 5),
+                rng.choice(
+                    [Revoke(lease), Compact(revision - rng.randint(-1, 9)), Sweep(revision)]
+                ),
+            ]
+        )
+        before = list(store.snapshot())
+        try:
+            run(store, command)
+        except CommandError:
+            assert list(store.snapshot()) == before, "a failed command changed the state"
+            continue
+        for operation in getattr(command, "success", ()):
+            if isinstance(operation, Put):
+                now[operation.key], leases[operation.key] = value, operation.lease
+            else:
+                now = {k: v for k, v in now.items() if not keys[0] <= k < keys[1]}
+        if isinstance(command, Revoke):
+            now = {k: v for k, v in now.items() if leases[k] != lease}
+        if now != revisions[revision]:
+            revisions[revision + 1] = now
+        yield revisions
+
+
+@pytest.fixture(autouse=True)
+def small_steps(monkeypatch):
+    monkeypatch.setattr(machine, "SWEEP_LIMIT", 3)
+    monkeypatch.setattr(watches, "STEP", 3)
+
+
+@SEEDS
+def test_every_uncompacted_revision_reads_as_it_was_written(seed):
+    store = Store()
+    for revisions in random_history(seed, store):
+        assert store.state.revision == max(revisions)
+        for revision in range(max(1, store.state.compacted), max(revisions) + 1):
+            assert contents(store, revision) == revisions[revision]
+
+
+@SEEDS
+def test_a_restored_snapshot_equals_the_original(seed):
+    store = Store()
+    for _ in random_history(seed, store):
+        copy = restored(store)
+        assert (vars(copy.keys), copy.attached, copy.state) == (
+            vars(store.keys),
+            store.attached,
+            store.state,
+        )
+
+
+def test_a_snapshot_ignores_later_commands():
+    store = Store()
+    run(store, put(b"a", b"1"))
+    expected, chunks = list(store.snapshot()), store.snapshot()
+    run(store, put(b"a", b"2"))
+    assert list(chunks) == expected
+
+
+@SEEDS
+def test_a_slow_watcher_gets_each_event_once_in_order_or_is_told_of_the_compaction(seed):
+    rng, store, seen = random.Random(seed), Store(), []
+    hub = WatchHub(lambda: store, 10)
+    stream = WatchStream(hub, lambda: None)
+    keys = rng.choice([{"key": b"b"}, {"key": b"b", "range_end": b"e"}])
+    stream.handle(messages.WatchRequest(create_request=keys))
+    for revisions in random_history(seed, store):  # noqa: B007 - the last one counts
+        if rng.random() < 0.5:
+            hub.notify()
+        while stream.has_work and rng.random() < 0.8:
+            seen += stream.pull()
+    hub.notify()
+    while stream.has_work:
+        seen += stream.pull()
+    covered = KeyRange.of(keys["key"], keys.get("range_end", b""))
+    expected = [
+        (revision, key, now.get(key, b""))
+        for revision, now in list(revisions.items())[1:]
+        for key in KEYS
+        if covered.covers(key) and now.get(key) != revisions[revision - 1].get(key)
+    ]
+    events = [(e.kv.mod_revision, e.kv.key, e.kv.value) for one in seen for e in one.events]
+    assert [event[0] for event in events] == sorted(event[0] for event in events)
+    assert sorted(events) == (expected[: len(events)] if seen[-1].compact_revision else expected)
+
+
+def test_progress_is_reported_only_after_all_earlier_events():
+    store = Store()
+    stream = WatchStream(WatchHub(lambda: store, 10), lambda: None)
+    stream.handle(messages.WatchRequest(create_request={"key": b"a"}))
+    for _ in range(10):
+        run(store, put(b"a"))
+    stream.handle(messages.WatchRequest(progress_request={}))
+    *events, progress = (response for _ in range(9) for response in stream.pull())
+    assert sum(len(response.events) for response in events) == 10
+    assert (progress.watch_id, progress.header.revision) == (-1, 11)
+
+
+def test_a_renewal_wins_against_a_late_expiry():
+    store, clock = Store(), LeaseClock()
+    run(store, Grant(7, 2))
+    clock.tick(store.state.leases, 0.0, has_leader=True)
+    (expiry,) = clock.tick(store.state.leases, 2.0, has_leader=True)
+    run(store, Renew(7))
+    run(store, expiry)
+    assert 7 in store.state.leases
+
+
+def test_time_without_a_leader_does_not_count_against_a_lease():
+    clock, leases = LeaseClock(), {7: Lease(2, 1)}
+    ticks = [(0, True), (1, True), (2, False), (50, True), (50.9, True), (51, True)]
+    expired = [bool(clock.tick(leases, now, has_leader=leader)) for now, leader in ticks]
+    assert expired == [False] * 5 + [True]
+
+
+def test_a_new_upload_invalidates_the_rest_of_the_old_one():
+    store, command = Store(), encode(put(b"a", b"1"))
+    run(store, Piece("A", 1, command[:3], True, False))
+    run(store, Piece("A", 2, command[:5], True, False))
+    with pytest.raises(CommandError):
+        run(store, Piece("A", 1, command[3:], False, True))
+    assert run(store, Piece("A", 2, command[5:], False, True)).revision == 2
+    assert store.state.uploads == {}
+
+
+def test_the_term_grows_once_for_each_leader():
+    store = Store()
+    for ballot in "1A", "1A", "2B":
+        run(store, Lead(ballot))
+    assert store.state.term == 3
+
+
+@pytest.mark.parametrize("command", [b"", b"\xc1", encode(["put"]), encode(["grant", 1 << 63, 5])])
+def test_a_malformed_command_is_refused(command):
+    with pytest.raises(MalformedCommandError):
+        Store().apply(command)
+
+
+def test_only_the_public_api_of_the_library_is_imported():
+    public = "paxos", "paxos.runtime", "paxos.state_machine"
+    for file in Path(paxos_etcd.__file__).parent.glob("*.py"):
+        for node in ast.walk(ast.parse(file.read_text())):
+            if isinstance(node, ast.Import):
+                assert all(alias.name.partition(".")[0] != "paxos" for alias in node.names)
+            elif isinstance(node, ast.ImportFrom) and node.module.partition(".")[0] == "paxos":
+                assert node.module in public
+                assert {alias.name for alias in node.names} <= {*import_module(node.module).__all__}
