@@ -122,15 +122,14 @@ def _split(shape: CollectionShape, keys: list[Any], values: list[Any], view: Vie
             yield shape.build(keys[place : place + 1], [value], view)
 
 
-def join_parts(whole: Any, part: Any) -> None:
+def join_parts(whole: dict[Any, Any] | list[Any] | Struct | None, part: Any) -> None:
     """Add the next part to a value. Raises `TypeError` if the value cannot have parts."""
     if isinstance(whole, list):
-        list[Any].extend(whole, part)
+        whole.extend(part)
     elif isinstance(whole, dict):
-        items: dict[Any, Any] = whole
-        for key in items.keys() & part.keys():
-            join_parts(items[key], part.pop(key))
-        items.update(part)
+        for key in whole.keys() & part.keys():
+            join_parts(whole[key], part.pop(key))
+        whole.update(part)
     elif isinstance(whole, Struct):
         for name in _collections_of(type(whole)):
             join_parts(getattr(whole, name), getattr(part, name))

@@ -7,6 +7,7 @@ change is logged before it is made, so that a `RecursionError` cannot leave one 
 from __future__ import annotations
 
 from collections.abc import Callable, ItemsView, Iterable, Iterator, ValuesView
+from functools import partial
 from itertools import count
 from typing import TYPE_CHECKING, Any, Final, SupportsIndex, TypeAlias, TypeVar
 
@@ -112,7 +113,7 @@ class StateDict(_Logged, dict[K, V]):
         if journal.is_open and id(self) not in journal.reduced:
             if keys is None or len(keys) > 2 * len(self) + 99:
                 keys = self._keys = list(self)
-            self._note(StateDict._rewind_keys, keys, len(keys))
+            self._note(type(self)._rewind_keys, keys, len(keys))
             journal.reduced.add(id(self))
 
     def _rewind_keys(self, keys: list[K], length: int) -> None:
@@ -127,7 +128,7 @@ class StateDict(_Logged, dict[K, V]):
             self._store(own, self._shape.inside.hold(copy, self._journal))
 
     def _swap(self, place: K, copy: V) -> None:
-        self._add(lambda *step: StateDict._settle(*step, is_new_key=False), place, copy)
+        self._add(partial(type(self)._settle, is_new_key=False), place, copy)
         self._store(place, copy)
 
     def _store(self, key: K, value: V) -> None:
@@ -143,7 +144,7 @@ class StateDict(_Logged, dict[K, V]):
         if self._shape.inside is None:
             key, value = self._shape.check({key: value}, self._journal).popitem()
         elif _DICT.get(self, key, MISSING) is not value:  # `+=` puts a long list back
-            self._add(StateDict._settle, key, value)
+            self._add(type(self)._settle, key, value)
         self._store(key, value)
 
     def __delitem__(self, key: K) -> None:
@@ -157,7 +158,7 @@ class StateDict(_Logged, dict[K, V]):
         return self
 
     def update(self, *others: Any, **named: Any) -> None:
-        new = _DICT(*others, **named)
+        new: Any = dict(*others, **named)
         is_flat = self._shape.inside is None
         for key, value in (self._shape.check(new, self._journal) if is_flat else new).items():
             (self._store if is_flat else self.__setitem__)(key, value)
@@ -253,7 +254,7 @@ class StateList(_Logged, list[V]):
             len(self)
         )
         for index, value in zip(count(start, step), new, strict=False):
-            self._add(StateList._settle, index, value)
+            self._add(type(self)._settle, index, value)
         return new
 
     def _splice(self, place: slice[Any, Any, Any], new: list[V]) -> None:

@@ -15,7 +15,7 @@ from math import isnan
 from typing import Any, ClassVar, Final, TypeAlias, Union, get_args, get_type_hints
 
 import msgspec
-from msgspec import NODEFAULT, Struct, inspect
+from msgspec import Struct, inspect
 from msgspec.structs import fields as fields_of
 from msgspec.structs import force_setattr
 
@@ -298,7 +298,7 @@ def _is_open(found: Found) -> bool:
 
 def _first_of(field: inspect.Field) -> Annotation:
     """Return the default of a field. Only one with `Since` must have one."""
-    return field.default if field.default_factory is NODEFAULT else field.default_factory()
+    return field.default if field.default_factory is msgspec.NODEFAULT else field.default_factory()
 
 
 def _class_of(annotation: Annotation) -> Annotation:

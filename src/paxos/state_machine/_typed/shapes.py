@@ -197,14 +197,15 @@ class CollectionShape(Shape):
     def contents(self, value: Any, view: View) -> tuple[list[Any], list[Any]]:
         """Return the keys, if any, and the values at the start of a snapshot: a shallow copy."""
         if id(value) not in view:
+            keys: list[Any] = []
             if self.is_dict:
-                now = [*dict[Any, Any].keys(value)], [*dict[Any, Any].values(value)]
+                keys, values = [*dict[Any, Any].keys(value)], [*dict[Any, Any].values(value)]
             else:
-                now = [], list[Any].copy(value) if isinstance(value, list) else [*value]
+                values = list[Any].copy(value) if issubclass(value.__class__, list) else [*value]
             if self.may_be_heap and self.inside:
-                now = [], [self.inside.copy(item, view) for item in now[1]]
+                values = [self.inside.copy(item, view) for item in values]
             if id(value) not in view:  # unless a command on another thread has reached it since
-                return now
+                return keys, values
         saved: tuple[list[Any], list[Any]] = view[id(value)][1]
         return saved
 
@@ -243,7 +244,7 @@ class RecordShape(Shape):
         return value
 
     def visit(self, value: Any, journal: Journal, parent: object, place: object) -> None:
-        before, attributes = self._values(value), vars(value).copy() if self.has_dict else None
+        before, attributes = self._values(value), value.__dict__.copy() if self.has_dict else None
         for view in journal.views:
             view.setdefault(id(value), (value, before))
         if journal.is_open:
@@ -266,8 +267,8 @@ class RecordShape(Shape):
     def restore(self, value: Any, before: Sequence[Any], attributes: State | None) -> None:
         """Undo all changes of a record's attributes."""
         if attributes is not None:
-            vars(value).clear()
-            vars(value).update(attributes)
+            value.__dict__.clear()
+            value.__dict__.update(attributes)
         any(map(self.set, repeat(value), self.fields, before))
 
     def contents(self, value: Any, view: View) -> dict[str, Any]:

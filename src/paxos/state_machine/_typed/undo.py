@@ -9,7 +9,7 @@ that no snapshot can hold fails one command instead of the next snapshot on ever
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from itertools import repeat
+from itertools import chain, repeat
 from operator import is_
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
@@ -93,16 +93,14 @@ class Journal:
         _, parent, place = self.seen.get(id(value), (None, None, None))
         if parent is None:
             return False
-        if isinstance(parent, dict):
+        kind = parent.__class__
+        if issubclass(kind, dict):
             is_there = dict[Any, Any].get(parent, place) is value
-        elif isinstance(parent, list):
-            items = (
-                list[Any].__getitem__(parent, slice(place, place + 1)),
-                list[Any].__iter__(parent),
-            )
-            is_there = any(any(map(is_, some, repeat(value))) for some in items)
+        elif issubclass(kind, list):
+            old_place = list[Any].__getitem__(parent, slice(place, place + 1))
+            is_there = any(map(is_, chain(old_place, list[Any].__iter__(parent)), repeat(value)))
         else:
-            is_there = isinstance(parent, tuple) or getattr(parent, place, None) is value
+            is_there = issubclass(kind, tuple) or getattr(parent, place, None) is value
         return not is_there or self.was_removed(parent)
 
     def close(self) -> None:
