@@ -316,7 +316,7 @@ class AsyncioWorld(World[D], Generic[D, E]):
     def _begin_save(self, save: Save[D]) -> None:
         self._disk.perform(partial(self._write, save.state), partial(self._saved, save))
 
-    def _write(self, state: D) -> object:
+    def _write(self, state: D) -> None:
         """Save a state on the disk's thread, and wait out a shortage of file descriptors.
 
         Nothing is lost then, and to the node it looks like a slow disk.
