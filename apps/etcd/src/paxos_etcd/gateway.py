@@ -5,7 +5,7 @@ import json
 import re
 from collections.abc import AsyncIterator
 from http import HTTPStatus
-from typing import Any
+from typing import Any, cast
 
 import h11
 import msgspec
@@ -106,7 +106,11 @@ class GatewayConnection:
                 document, end = json.JSONDecoder().raw_decode(text, start)
                 if not isinstance(document, dict):
                     raise EtcdError("malformed request: expected a JSON object")
-                requests.append(json_format.ParseDict(document, method.request(), True))
+                fields = cast("dict[str, Any]", document)
+                request = json_format.ParseDict(
+                    fields, method.request(), ignore_unknown_fields=True
+                )
+                requests.append(request)
         except (ValueError, TypeError, RecursionError, json_format.Error) as error:
             raise EtcdError(f"malformed request: {error!s:.200}") from error
         limit = self._service.node.limits.max_request_bytes

@@ -176,7 +176,7 @@ class Responder:
         if request.min_create_revision or request.max_create_revision:
             records = _between(records, "create_revision", request)
         if request.sort_target or request.sort_order == DESCEND:
-            order = attrgetter(SORT_FIELDS[request.sort_target])
+            order = attrgetter(SORT_FIELDS[int(request.sort_target)])
             records.sort(key=order, reverse=request.sort_order == DESCEND)
         if 0 < request.limit < len(records):
             response.more = True
