@@ -14,7 +14,7 @@ from paxos.runtime import LogClient, LogServer, cluster_file
 from paxos.runtime._net.log_protocol import LogStatus
 
 SECTIONS = {
-    "At the top": cluster_file._File,
+    "Top-level options": cluster_file._File,
     "`[nodes.NAME]`": cluster_file._Node,
     "`[quorums]`": cluster_file._Quorums,
     "`[timing]`": cluster_file._Timing,
