@@ -1,6 +1,7 @@
-"""The parts that simulator and explorer share: clusters, invariants, scenario files.
+"""Code shared by the simulator and the explorer: clusters, invariants and scenario files.
 
-`sim` and `verify` drive the same real classes in two ways. With these parts, one can play what the
-other finds: the nodes (`cluster`), the properties that must always hold (`invariants`, and
-`witness` in a log), and the text form of a run (`commands`, `transcript`, `words`).
+`sim` and `verify` drive the same production classes in different ways. Each can replay a run that
+the other found, because both use the same nodes (`cluster`), the same safety properties
+(`invariants`, plus `witness` for a log) and the same text format (`commands`, `transcript`,
+`words`).
 """

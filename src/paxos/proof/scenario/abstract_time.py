@@ -1,11 +1,11 @@
-"""Heartbeats without instants: any armed timer may fire next.
+"""Abstract time for heartbeats: any armed timer may fire next.
 
-An explorer that kept instants would try only one speed of the clocks, and would never end. So it
-keeps only whether an instant is to come, has passed, or is not set, and lets any coming timer fire
-next. The clock stands at 0 throughout, so that heartbeats contain nothing that grows.
+An explorer that tracked real timestamps would try only one clock speed, and would never terminate.
+Instead, each deadline is reduced to one of three values: pending, expired or unset. The clock
+always reads 0, so heartbeats contain nothing that grows.
 
-This allows more than real clocks do, on purpose: what holds here holds for all clocks. Above all, a
-late or repeated round counts as a new one.
+This deliberately allows more behaviors than real clocks do, so a property that holds here holds for
+all clocks. In particular, a late or duplicated heartbeat round counts as a new one.
 """
 
 from __future__ import annotations
@@ -28,11 +28,11 @@ PASSED = -NEVER
 
 CHALLENGE, ROUND, LEADER, PERSIST, SETTLE = "challenge", "round", "leader", "persist", "settle"
 ANSWER = "answer-of-"
-"""Followed by a member's ID: the time for which its answer counts is over."""
+"""Prefix of a timer name, followed by a member's ID. That member's heartbeat reply expires."""
 
 
 def normalised(node: HeartbeatNode[str]) -> HeartbeatNode[str]:
-    """Return the same node, with only the class of each instant."""
+    """Return the node with each deadline reduced to pending, expired or unset."""
     beats = node.heartbeats
     ballot, since, until = beats.followed
     if PASSED < since < NEVER:
@@ -47,7 +47,7 @@ def normalised(node: HeartbeatNode[str]) -> HeartbeatNode[str]:
             persist_due=_class_of(beats.persist_due),
             answers=tuple((member, _class_of(until)) for member, until in beats.answers),
             heard=Heartbeat(beats.heard.leading, PASSED),
-            attempt=0,  # it only makes back-offs longer
+            attempt=0,  # it only makes backoffs longer
         ),
     )
 
@@ -76,12 +76,12 @@ def timers(node: HeartbeatNode[str]) -> tuple[str, ...]:
 
 
 def fired(node: HeartbeatNode[str], name: str) -> HeartbeatNode[str]:
-    """Return the node at the instant at which only this timer is due."""
+    """Return the node with this timer, and no other, due now."""
     return replace(node, heartbeats=_due(node.heartbeats, name))
 
 
 def fire(machine: M, command: Timer) -> M:
-    """Return a machine at that instant. Raises `MisuseError` if it has no such timer."""
+    """Return the machine with the timer due. Raises `MisuseError` if it has no such timer."""
     node: AnyNode = _real(machine).node
     armed = timers(node) if isinstance(node, HeartbeatNode) else ()
     if not isinstance(node, HeartbeatNode) or command.name not in (*armed, SETTLE):
@@ -90,7 +90,7 @@ def fire(machine: M, command: Timer) -> M:
 
 
 def at_rest(machine: M) -> M:
-    """Return the same machine, with only the class of each instant."""
+    """Return the machine with each deadline reduced to pending, expired or unset."""
     node: AnyNode = _real(machine).node
     return _with_node(machine, normalised(node)) if isinstance(node, HeartbeatNode) else machine
 
@@ -101,7 +101,7 @@ def _with_node(machine: M, node: HeartbeatNode[str]) -> M:
 
 
 def _real(machine: object) -> AnyMachine:
-    return cast("AnyMachine", machine)  # time is abstract only for one decision
+    return cast("AnyMachine", machine)  # only single-decree clusters use abstract time
 
 
 def _due(beats: Heartbeats, name: str) -> Heartbeats:
@@ -110,7 +110,7 @@ def _due(beats: Heartbeats, name: str) -> Heartbeats:
         return replace(beats, **{instants[name]: NOW})
     if name == LEADER:
         return replace(beats, followed=beats.followed._replace(until=NOW))
-    if name == SETTLE:  # scenarios may have it after the leader is gone
+    if name == SETTLE:  # a scenario may fire it after the leader is gone
         settled = beats.followed._replace(since=PASSED)
         return beats if beats.followed == NOBODY else replace(beats, followed=settled)
     member = name.removeprefix(ANSWER)

@@ -1,4 +1,4 @@
-"""The nodes of a run, and the classes that they are made of."""
+"""The description of a single-decree cluster: its nodes, quorums and implementation classes."""
 
 from __future__ import annotations
 
@@ -26,14 +26,14 @@ CLUSTER_NAME = "scenario"
 FIRST_INCARNATION = "1"
 
 QUORUMS_MEET = "quorums-meet"
-"""The rule to drop if `phase1` and `phase2` are too small to intersect."""
+"""The rule that must be broken to allow `phase1` and `phase2` sizes that do not intersect."""
 
 MAX_CHECKED = 16
-"""The most nodes whose quorums are compared pair by pair."""
+"""The largest cluster whose quorums are compared pair by pair."""
 
 
 class Kind(enum.StrEnum):
-    """The class of the nodes."""
+    """The kind of node: plain Paxos, or Paxos with heartbeats and leader election."""
 
     NODE = "node"
     HEARTBEAT = "heartbeat"
@@ -41,35 +41,38 @@ class Kind(enum.StrEnum):
 
 @dataclass(frozen=True)
 class ClusterModel:
-    """The nodes of one run. Values are strings, so that a scenario file can hold them.
+    """A single-decree cluster to simulate or explore.
 
-    Raises `MisuseError` for members that make no quorums, and for an unknown rule.
+    Proposed values are strings, so that a scenario file can hold them.
+
+    Raises:
+        MisuseError: A node is listed twice, the quorum sizes are invalid, or `breaks` names an
+            unknown rule.
     """
 
     members: tuple[str, ...]
     kind: Kind = Kind.NODE
 
     proposers: tuple[str, ...] = ()
-    """Nodes that are not members: they propose and learn, but have no vote."""
+    """Nonmember nodes, which propose and learn but do not vote."""
 
     phase1: int | None = None
     phase2: int | None = None
-    """How many members make a quorum; by default, more than half."""
+    """The quorum size of each phase. The default is a majority."""
 
     breaks: str | None = None
-    """The ID of the rule that all nodes drop."""
+    """The ID of a rule that all nodes deliberately break."""
 
     timing: Timing = field(default_factory=Timing)
     abstract_time: bool = False
-    """Whether timers fire in any order, without instants: see `paxos.proof.scenario.abstract_time`.
-    """
+    """Whether any armed timer may fire next, regardless of its deadline."""
 
     def __post_init__(self) -> None:
         if self.breaks is not None and self.breaks not in MUTANTS:
             raise MisuseError(f"there is no rule {self.breaks!r}: `paxos rules` lists them")
         if len(set(self.node_ids)) != len(self.node_ids):
             raise MisuseError(f"a node is listed twice in {self.node_ids}")
-        _ = self.quorums  # raises if there are none
+        _ = self.quorums  # validates the quorums
 
     def __str__(self) -> str:
         time = ["time=abstract"] if self.abstract_time else []
@@ -79,7 +82,7 @@ class ClusterModel:
 
     @property
     def cluster(self) -> ClusterModel:
-        """The cluster itself: programs read `counterexample.opening.cluster`."""
+        """This cluster, for code that reads `counterexample.opening.cluster`."""
         return self
 
     @property
@@ -89,27 +92,27 @@ class ClusterModel:
 
     @cached_property
     def breakage(self) -> Breakage:
-        """The mutants that replace real parts."""
+        """The mutant classes that replace the real ones."""
         return UNBROKEN if self.breaks is None else MUTANTS[self.breaks]
 
     @cached_property
     def quorums(self) -> Quorums:
-        """The quorums as the nodes see them: a mutant's may miss each other."""
+        """The quorums that the nodes use. A mutant's quorums may not intersect."""
         return self.own_quorums or self.breakage.made_part(Quorums, self.real_quorums)
 
     @cached_property
     def real_quorums(self) -> Quorums:
-        """The quorums that define what is chosen. A mutant's do not count, but the user's do."""
+        """The quorums that define what is chosen: the user's if given, but never a mutant's."""
         return self.own_quorums or self._sized(self.phase1, self.phase2)
 
     @cached_property
     def own_quorums(self) -> Quorums | None:
-        """The user's subclass of `Quorums`, or sizes that need not intersect; None for neither."""
+        """The user's `Quorums` subclass, or quorums too small to intersect; otherwise None."""
         total = len(self.members)
         phase1, phase2 = (size or total // 2 + 1 for size in (self.phase1, self.phase2))
         if self.breaks == QUORUMS_MEET and phase1 + phase2 <= total:
             quorums = self._sized(total, phase2)
-            object.__setattr__(quorums, "phase1", phase1)  # its constructor would refuse this
+            object.__setattr__(quorums, "phase1", phase1)  # the constructor would reject this
             return quorums
         if not self.breakage.has_own(Quorums):
             return None
@@ -122,7 +125,9 @@ class ClusterModel:
     def disjoint_quorums(self) -> tuple[tuple[str, ...], tuple[str, ...]] | None:
         """A phase-1 and a phase-2 quorum without a common node, or None if all pairs intersect.
 
-        Raises `MisuseError` if the user's quorums do not fit these nodes.
+        Raises:
+            MisuseError: The user's `Quorums` class fails or has no quorum among these nodes, or
+                there are too many nodes to check.
         """
         quorums = self.own_quorums
         if quorums is None:
@@ -151,7 +156,7 @@ class ClusterModel:
     def start(
         self, identity: Identity, state: DurableState[str] | None = None, now: float = 0.0
     ) -> AnyMachine:
-        """Start a node's machine at `now`, from the state on its disk."""
+        """Start a node's machine at time `now`, from the durable `state` if there is one."""
         broken, quorums = self.breakage, self.quorums
         node = broken.with_roles(broken.part(Node[str]).recover(identity, quorums, state))
         started: AnyNode = node
@@ -166,7 +171,7 @@ class ClusterModel:
 
 
 def has_quorums(quorums: Quorums, nodes: Collection[str]) -> bool:
-    """Whether these nodes contain quorums of both phases."""
+    """Whether these nodes contain a quorum for each phase."""
     return quorums.has_phase1(nodes) and quorums.has_phase2(nodes)
 
 
@@ -175,12 +180,12 @@ def _subsets(nodes: Collection[str]) -> Iterator[tuple[str, ...]]:
 
 
 def folder_of(node_id: str) -> Path:
-    """Return the folder of a node on its simulated disk."""
+    """Return a node's data directory on its simulated disk."""
     return Path("/", node_id)
 
 
 def options_of(cluster: Any, *others: str) -> Iterator[str]:
-    """Yield "name=value" for each field that differs from its default, except these others."""
+    """Yield "name=value" for each field that differs from its default, skipping `others`."""
     for each in fields(cluster):
         value = getattr(cluster, each.name)
         if each.name not in others and value != each.default:
@@ -189,4 +194,4 @@ def options_of(cluster: Any, *others: str) -> Iterator[str]:
 
 
 Cluster = ClusterModel
-"""The former name."""
+"""The former name of `ClusterModel`."""

@@ -1,12 +1,12 @@
-# ruff: noqa: D102 - `Instruction` says what its methods return
-"""The commands of a scenario, one line of text each: `parse` returns the command of a line.
+# ruff: noqa: D102 - `Instruction` documents the methods
+"""The commands of a scenario. Each is one line of text: `parse` reads it, and `str` writes it.
 
-The primitive commands are everything that can happen to a cluster. Simulator and explorer use only
-these, so each of their runs is a scenario file. `str(command)` is its line, and
-`paxos.proof.sim.stage` defines which one is possible when.
+The primitive commands cover everything that can happen to a cluster. The simulator and the explorer
+use only primitives, so each of their runs can be saved as a scenario file. `paxos.proof.sim.stage`
+defines when each command is allowed.
 
-Macros are for people: each stands for several primitive commands, in a fixed order. A transcript
-shows these steps.
+Macros are for handwritten scenarios. A macro expands to several primitive commands in a fixed
+order, and the transcript shows each of them.
 """
 
 from __future__ import annotations
@@ -33,13 +33,13 @@ Link: TypeAlias = tuple[str, str]
 
 
 class Instruction(Immutable):
-    """A command or macro. Its line has the form of its class, unless the class says otherwise."""
+    """A command or macro. `form` defines its syntax, unless a subclass overrides `parse`."""
 
     form: ClassVar[str]
 
     @property
     def about(self) -> tuple[str, ...]:
-        """The nodes that it names. The last one does something."""
+        """The nodes that the command names. The last one is the node that acts."""
         return ()
 
     def __str__(self) -> str:
@@ -47,13 +47,13 @@ class Instruction(Immutable):
 
     @classmethod
     def parse(cls, words: Sequence[str]) -> Any:
-        """Parse a line that begins with the right word. None if the others do not fit."""
+        """Parse a line that starts with this command's keyword. Return None on a mismatch."""
         fields = parse_in_form(cls.form, words)
         return None if fields is None else cls(*fields)
 
 
 class OfNode(Instruction):
-    """A command to one node."""
+    """A command addressed to one node."""
 
     node_id: str
 
@@ -63,7 +63,7 @@ class OfNode(Instruction):
 
 
 class OfLink(Instruction):
-    """A command about the connection from one node to another."""
+    """A command about the link from one node to another."""
 
     link: Link
 
@@ -84,7 +84,7 @@ class ProposeValue(OfNode):
 
 
 class Deliver(Instruction):
-    """A message that was sent earlier arrives. It may arrive any number of times, or never."""
+    """Deliver a message that was sent earlier. It may arrive any number of times, or never."""
 
     form = "deliver SENDER>RECIPIENT MESSAGE"
     envelope: Envelope[Message[str]]
@@ -102,71 +102,72 @@ class Deliver(Instruction):
 
 
 class TickNode(OfNode):
-    """The world calls this node although no message has arrived for it."""
+    """Tick the node, so that it handles any expired timers."""
 
     form = "tick NODE"
 
 
 class Timeout(OfNode):
-    """This node's clock jumps to its deadline; then comes a tick."""
+    """Advance the node's clock to its next deadline, then tick it."""
 
     form = "timeout NODE"
 
 
 class Timer(OfNode):
-    """This timer of the node fires. Only for abstract time, which has no instants."""
+    """Fire one of the node's timers. Allowed only with abstract time."""
 
     form = "timer NODE NAME"
     name: str
 
 
 class At(Instruction):
-    """The world's time moves on to this instant (seconds), and nothing else happens."""
+    """Advance simulated time to this many seconds, without ticking any node."""
 
     form = "at SECONDS"
     seconds: float
 
 
 class SetClock(OfNode):
-    """From now on, this node's clock runs at another speed, or shows another time."""
+    """Change the rate or the offset of the node's clock."""
 
     form = "clock NODE RATE [AHEAD]"
     rate: float
-    """Seconds of this clock in one second of the world."""
+    """Seconds on this clock per second of simulated time."""
 
     ahead: float | None = None
-    """How far it is ahead of the world's time now (seconds); None leaves it unchanged."""
+    """The offset from simulated time, in seconds. None leaves it unchanged."""
 
 
 class Persist(OfNode):
-    """The persist under way ends, and the messages that waited for it leave."""
+    """Complete the in-flight persist, and send the messages that waited for it."""
 
     form = "persist NODE"
 
 
 class Finish(OfNode):
-    """The disk finishes its work. The node learns of it at the next `persist`."""
+    """Complete the disk's current operation. The node is notified at the next `persist`."""
 
     form = "finish NODE"
 
 
 class Hang(OfNode):
-    """From now on, persists of this node end only by `persist`."""
+    """Hang the node's disk: from now on, only a `persist` command completes a persist."""
 
     form = "hang NODE"
 
 
 class Free(OfNode):
-    """From now on, persists of this node end at once, including the one under way."""
+    """Undo `hang`: persists complete immediately, including the one in flight."""
 
     form = "free NODE"
 
 
 class Fail(OfNode):
-    """The persist under way fails, or the next use of this node's disk. The node stops.
+    """Fail the in-flight persist, or the next use of the node's disk. The node stops.
 
-    io: the sync reports EIO, and nobody knows what has reached the disk. full: the write reports
-    ENOSPC. short: the write stores only some of its bytes.
+    - io: the sync reports EIO, and it is unknown what reached the disk.
+    - full: the write reports ENOSPC.
+    - short: the write stores only some of its bytes.
     """
 
     form = "fail NODE io|full|short"
@@ -174,22 +175,22 @@ class Fail(OfNode):
 
 
 class Ending(enum.Enum):
-    """The parts of a persist under way that a crash leaves."""
+    """How a crash affects the persist in flight."""
 
     KILL_WRITTEN = "kill"
-    """The process ends after the write and before the sync: the next one reads the written data."""
+    """The process dies between the write and the sync. The next process reads the written data."""
 
     KILL_UNWRITTEN = "kill unwritten"
-    """The process ends before the write."""
+    """The process dies before the write."""
 
     POWER_OLD = "power"
-    """The power fails, and nothing unsynced is left."""
+    """The power fails, and no unsynced data survives."""
 
     POWER_NEW = "power new"
-    """The power fails, and everything that was written is left."""
+    """The power fails, and all written data survives."""
 
     POWER_TORN = "power torn"
-    """The power fails, and some sectors of the write are left."""
+    """The power fails, and only some sectors of the write survive."""
 
     @property
     def is_power_cut(self) -> bool:
@@ -198,18 +199,20 @@ class Ending(enum.Enum):
 
 
 class Crash(OfNode):
-    """The node's process ends: between two effects, while a persist is under way, or in a start."""
+    """Crash the node: between two effects, during a persist, or while it opens its store."""
 
     form = "crash NODE [opening WRITE | step N] [kill [unwritten] | power [new|torn]]"
     ending: Ending = Ending.KILL_WRITTEN
 
     opening: int | None = None
-    """For a crash while a store is opened: during which of its writes, from 1. There is one write,
-    or more if something must be repaired: two after a torn write. A higher number means a crash at
-    the end of opening, before anything is sent."""
+    """For a crash while the store is being opened: the write to interrupt, counted from 1.
+
+    Opening takes one write, or more if it repairs something (two after a torn write). A higher
+    number means a crash at the end of opening, before any message is sent.
+    """
 
     step: int | None = None
-    """For a crash during work: after which step of the disk, modulo all its steps."""
+    """For a crash during disk work: the last completed step, modulo the number of steps."""
 
     def __post_init__(self) -> None:
         if self.opening == 0:
@@ -217,7 +220,7 @@ class Crash(OfNode):
 
     @property
     def how(self) -> str:
-        """The words after the node's ID."""
+        """The command's arguments after the node ID."""
         opening = "" if self.opening is None else f"opening {self.opening} "
         step = "" if self.step is None else f"step {self.step} "
         return f"{opening}{step}{self.ending.value}"
@@ -250,7 +253,7 @@ def _parse_ending(words: Sequence[str]) -> Ending:
 
 
 class Tear(OfNode):
-    """Another way to write `crash NODE power torn`."""
+    """Shorthand for `crash NODE power torn`."""
 
     form = "tear NODE"
 
@@ -260,29 +263,29 @@ class Tear(OfNode):
 
 
 class Rot(OfNode):
-    """Bytes of the newest acknowledged state on the disk are damaged."""
+    """Corrupt the latest acknowledged state on the node's disk (bit rot)."""
 
     form = "rot NODE [PLACE]"
     place: int = 0
-    """In which of the sectors that were synced last, modulo all of them."""
+    """The index of the sector to corrupt among those synced last, modulo their number."""
 
 
 class Wipe(OfNode):
-    """The disk is lost, and `init` creates a new one for the same ID, with a new incarnation."""
+    """Replace the node's disk with a new one: same node ID, new incarnation."""
 
     form = "wipe NODE"
 
 
 class Restart(OfNode):
-    """The node opens its store and starts, if the store is sound."""
+    """Open the node's store and start the node, unless the store is damaged."""
 
     form = "restart NODE"
 
 
 class Amid(Instruction):
-    """So many effects later, a command is performed in the middle of what a node does then.
+    """Schedule a command to interrupt a node after the given number of further effects.
 
-    An effect is an input of a node, or anything that its world does for it.
+    An effect is an input to a node, or an action that the simulator performs for it.
     """
 
     form = "amid EFFECTS COMMAND"
@@ -322,10 +325,10 @@ Command: TypeAlias = (
 
 
 class RunUntilQuiet(Instruction):
-    """Deliver all messages in the order of sending, until nothing is left to deliver.
+    """Deliver messages in the order they were sent, until none is left.
 
-    Messages that cannot arrive, because a link is cut or the recipient is down, are lost. With
-    `seconds`, this time passes, and nodes whose timers expire meanwhile get ticks.
+    A message is lost if its link is cut or its recipient is down. With `seconds`, time advances by
+    that much, and nodes are ticked as their timers expire.
     """
 
     form = "run [SECONDS]"
@@ -339,13 +342,13 @@ class RunUntilQuiet(Instruction):
 
 
 class DeliverAll(OfNode):
-    """Deliver all undelivered messages to this node, the oldest first."""
+    """Deliver all pending messages to this node, oldest first."""
 
     form = "deliver all to NODE"
 
 
 class _OfLinks(Instruction):
-    """A macro that names links."""
+    """A macro whose arguments are links."""
 
     links: tuple[Link, ...]
 
@@ -355,7 +358,7 @@ class _OfLinks(Instruction):
 
 
 class Cut(_OfLinks):
-    """From now on, `run` loses messages on these links."""
+    """Cut these links: from now on, `run` drops their messages."""
 
     form = "cut A>B|A-B ..."
 
@@ -388,7 +391,7 @@ class Heal(_OfLinks):
 
 
 class Lose(Instruction):
-    """A message is lost: `run` does not deliver it."""
+    """Drop a message, so that `run` does not deliver it."""
 
     form = "lose SENDER>RECIPIENT MESSAGE, or lose all [from NODE] [to NODE]"
     envelope: Envelope[Message[str]]
@@ -405,14 +408,14 @@ class Lose(Instruction):
 
 
 class LoseAll(Immutable):
-    """Lose all undelivered messages; or only those from one node, to one node, or both."""
+    """Drop all pending messages, optionally only those with a given sender or recipient."""
 
     sender: str | None = None
     recipient: str | None = None
 
 
 class Show(Instruction):
-    """Show the state of this node, or of all nodes, and of their disks."""
+    """Show the in-memory and on-disk state of one node, or of all nodes."""
 
     form = "show [NODE]"
     node_id: str | None = None
@@ -437,13 +440,13 @@ def _parse_links(word: str) -> tuple[Link, ...]:
 FORMS: dict[str, type[Instruction]] = {
     kind.form.split()[0]: kind
     for kind in (*get_args(Command), Tear, *get_args(Macro))
-    if kind not in (DeliverAll, LoseAll)  # which share their first words with others
+    if kind not in (DeliverAll, LoseAll)  # these share their keywords with other commands
 }
-"""The commands and macros, by their first word."""
+"""The commands and macros, by keyword."""
 
 
 def parse(line: str, forms: Mapping[str, type[Instruction]] = FORMS) -> Any:
-    """Parse a command or macro. Raises `MisuseError`, which names the possible ones."""
+    """Parse a command or macro. Raises `MisuseError`, which lists the valid forms."""
     words = split_words(line) or [""]
     if words[0] not in forms:
         raise MisuseError(f"{words[0]!r} is not a command: it is one of {', '.join(forms)}")

@@ -1,7 +1,7 @@
-"""The events of a run, in order, as a stage reports them to its watchers, and lines about them.
+"""The trace events of a run, and the narrator that describes them in transcripts.
 
-The printer of transcripts, the judge of the invariants and the diagrams all use these and nothing
-else. So every run can be printed, judged and drawn, whether a simulator or an explorer found it.
+Transcripts, invariant checkers and diagrams depend only on these events. So any run can be printed,
+checked and drawn, whether the simulator or the explorer found it.
 """
 
 from __future__ import annotations
@@ -26,14 +26,14 @@ R = TypeVar("R")
 
 
 class Values(dict[K, V]):
-    """A dict of immutable values. A deep copy of it holds the same ones."""
+    """A dict of immutable values, which a deep copy shares instead of copying."""
 
     def __deepcopy__(self, _: object) -> Values[K, V]:
         return Values(self)
 
 
 class TraceEvent(Immutable):
-    """An event of a run."""
+    """An event in the trace of a run."""
 
 
 class AtNode(TraceEvent):
@@ -43,14 +43,14 @@ class AtNode(TraceEvent):
 
 
 class Commanded(TraceEvent):
-    """A command begins. The happenings up to the next one are its consequences."""
+    """A command starts. It causes all events up to the next `Commanded`."""
 
     command: object
     """A primitive command of `paxos.proof.scenario.commands`; `str` returns its line."""
 
 
 class TimePassed(TraceEvent):
-    """Virtual time has reached this instant."""
+    """Simulated time has advanced to `now`."""
 
     now: float
 
@@ -62,41 +62,41 @@ class Asked(AtNode):
 
 
 class Ticked(AtNode):
-    """A node gets a tick."""
+    """A node is ticked."""
 
     now: float
     """The time on the node's own clock (seconds)."""
 
 
 class Left(TraceEvent):
-    """A message leaves its sender. From now on, it can arrive any number of times, or never."""
+    """A message is sent. From now on, it can arrive any number of times, or never."""
 
     envelope: Envelope[Message[str]]
 
     disk: AnyState | None = None
-    """The contents of its sender's stable storage at that instant. None if they were not read."""
+    """The sender's durable state at that moment, or None if it was not read."""
 
 
 class Arrived(TraceEvent):
-    """A message is handled by its recipient."""
+    """A message is delivered to its recipient."""
 
     envelope: Envelope[Message[str]]
 
 
 class Lost(TraceEvent):
-    """The network drops a message that has left."""
+    """The network drops a message."""
 
     envelope: Envelope[Message[str]]
 
 
 class SaveBegan(AtNode):
-    """A node's state is on its way to the disk."""
+    """A node starts to persist its state."""
 
     state: AnyState
 
 
 class SaveEnded(AtNode):
-    """The state is on stable storage, and the messages that waited for it leave."""
+    """The state is durable, and the messages that waited for it are sent."""
 
     state: AnyState
 
@@ -108,19 +108,19 @@ class SaveFailed(AtNode):
 
 
 class JobBegan(AtNode, gc=True):
-    """A node's disk begins a job, or a thread beside it."""
+    """A background job starts, on a node's disk or on a worker thread."""
 
     job: AnyJob
 
 
 class JobEnded(AtNode, gc=True):
-    """A node learns the result of a job."""
+    """A node receives the result of a job."""
 
     done: JobDone
 
 
 class Question(Immutable, Generic[C], eq=False):
-    """A call that a node has received. It equals no other one."""
+    """A client call that a node has received. Instances compare by identity."""
 
     node_id: str
     call: C
@@ -146,60 +146,61 @@ class Told(AtNode):
 
 
 class Crashed(AtNode):
-    """A node is down. Messages that had not left, and state that was not on its disk, are lost."""
+    """A node crashes, losing its unsent messages and any state that was not on disk."""
 
     how: str
-    """As in the command: "kill", "kill unwritten", "power", "power new", "power torn"; with
-    "opening" and a number before it, if the store was being opened."""
+    """The kind of crash, as in the command: "kill", "kill unwritten", "power", "power new" or
+    "power torn". It is preceded by "opening" and a number if the store was being opened.
+    """
 
 
 class Ended(AtNode, gc=True):
-    """A process has ended by itself: with an error, or because it was told to stop."""
+    """A process exits on its own, either with an error or after a request to stop."""
 
     error: FaultError | None
 
 
 class Damaged(AtNode):
-    """A node's disk was damaged in a way that no crash explains."""
+    """A node's disk is damaged by something other than a crash."""
 
     how: str
     """As in the command: "rot" or "wipe"."""
 
 
 class Restarted(AtNode):
-    """A node is up again, with the state on its disk."""
+    """A node has restarted from the state on its disk."""
 
     state: AnyState
 
 
 class StayedDown(AtNode):
-    """A node's store is not sound, so it does not start."""
+    """A node fails to start because its store cannot be opened."""
 
     error: FaultError
 
 
 class Broke(TraceEvent):
-    """An invariant no longer holds. The judge reports this after its cause."""
+    """An invariant is violated. This event follows the one that caused the violation."""
 
     invariant: str
     sentence: str
 
 
 class Narrator:
-    """Describes the events of a cluster in short lines: the output in transcripts."""
+    """Turns the events of a single-decree cluster into transcript lines."""
 
     def __init__(self) -> None:
         self._lines: list[str] = []
         self._on_disk: dict[str, DurableState[str]] = {}
         self._begun: dict[str, str] = {}
-        """The state on its way to each node's disk, in words."""
+        """A description of each node's in-flight persist."""
 
         self._noted: list[TraceEvent] = []
         self._latest: list[TraceEvent] = []
         self._old_news: set[tuple[type, object]] = set()
 
     def __call__(self, happening: TraceEvent) -> None:
-        """Note an event."""
+        """Record an event."""
         self._noted.append(happening)
         if isinstance(happening, SaveBegan | SaveEnded | SaveFailed):
             line: str | None = self._line_of_persist(happening)
@@ -215,9 +216,9 @@ class Narrator:
         return lines
 
     def has_news(self) -> bool:
-        """Whether the latest events were more than heartbeats and repeated messages.
+        """Whether the latest events include more than heartbeats and duplicate messages.
 
-        Only events about which this was asked are old news later.
+        An event counts as a duplicate only if an earlier call of this method saw it.
         """
         news = [each for happening in self._latest if (each := _news(happening))]
         is_new = not self._old_news.issuperset(news)
@@ -225,7 +226,7 @@ class Narrator:
         return is_new
 
     def _line_of_persist(self, happening: SaveBegan | SaveEnded | SaveFailed) -> str:
-        """Describe a persist: in one line if it ends at once, otherwise in two."""
+        """Describe a persist: in one line if it completes immediately, otherwise in two."""
         node_id = happening.node_id
         if isinstance(happening, SaveBegan):
             what = text_of_durable(happening.state, self._on_disk.get(node_id))
@@ -273,7 +274,7 @@ class Narrator:
 
 
 def _news(happening: TraceEvent) -> tuple[type, object] | None:
-    """Return the part of an event that is new the first time. None if it is never news."""
+    """Return the key by which duplicates of an event are recognized, or None for routine events."""
     match happening:
         case Left(envelope) | Arrived(envelope) | Lost(envelope):
             is_heartbeat = isinstance(envelope.message, Heartbeat | HeartbeatAnswer)

@@ -1,10 +1,11 @@
-"""The invariants: properties that hold whatever the network, the disks and the clocks do.
+"""The safety invariants, which hold regardless of what the network, disks and clocks do.
 
-A run is a growing set of *facts*: proposed values, messages that left a node, and values that a
-node has learned. An invariant looks at one new fact and all earlier ones, and returns a sentence
-that describes the violation, or None. So a simulator can ask after every effect, and an explorer
-can remember the answer. Each "always" has a "sometimes": a run in which that never happens has not
-tested the invariant.
+A run is a growing set of *facts*: proposed values, sent messages and learned values. An invariant
+examines one new fact together with all earlier ones, and returns a description of the violation, or
+None. So the simulator can check it after every effect, and the explorer can cache the result.
+
+Each invariant ("always") has a coverage condition ("sometimes"). A run that never meets the
+condition has not exercised the invariant.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ from paxos.quorum import Quorums
 
 
 class Proposed(Immutable):
-    """An application asked a node for this value."""
+    """An application asked a node to propose this value."""
 
     node_id: str
     value: str
@@ -42,16 +43,16 @@ class Proposed(Immutable):
 
 @dataclass(frozen=True)
 class Sent:
-    """A message left a node."""
+    """A node sent a message."""
 
     sender: str
     message: Message[str]
     disk: DurableState[str] | None = field(default=None, compare=False)
-    """The contents of the sender's stable storage at that instant. None if they were not read."""
+    """The sender's durable state at that moment, or None if it was not read."""
 
 
 class Learned(Immutable):
-    """A node reported to its application that this is chosen."""
+    """A node reported to its application that this proposal is chosen."""
 
     node_id: str
     proposal: Proposal[str]
@@ -62,7 +63,7 @@ Facts: TypeAlias = Collection[Fact]
 
 
 class Moment(Immutable):
-    """A new fact, and the earlier ones."""
+    """A new fact, together with all earlier ones."""
 
     quorums: Quorums
     before: Facts
@@ -75,9 +76,9 @@ class Moment(Immutable):
 
 
 class Invariant(Immutable):
-    """A property that always holds, and a situation that puts it to the test.
+    """A property that must always hold, and a situation that exercises it.
 
-    Invariants about time, disks or clients have no functions: a simulator judges them.
+    Invariants about time, disks or clients define no functions: the simulator checks them.
     """
 
     id: str
@@ -85,17 +86,18 @@ class Invariant(Immutable):
     source: str
     sometimes: str
     kinds: tuple[type[Any], ...] = ()
-    """The kinds of new facts to which it applies: messages, or other facts."""
+    """The types of messages or other facts to which the invariant applies."""
 
     by: Callable[[Fact, Fact], bool] = lambda new, old: False
-    """Whether its verdict on a new fact depends on this earlier one. Only a search that remembers
-    verdicts needs to know."""
+    """Whether the result for a new fact depends on a given earlier fact. Only a search that caches
+    results uses this.
+    """
 
     broken_by: Callable[[Moment], str | None] = lambda moment: None
-    """Returns the violation that the new fact causes, in a sentence; or None."""
+    """Describes the violation that the new fact causes, or returns None."""
 
     reached_by: Callable[[Moment], bool] = lambda moment: False
-    """Whether the new fact makes the "sometimes" true."""
+    """Whether the new fact meets the "sometimes" condition."""
 
     def judges(self, new: Fact) -> bool:
         """Whether the invariant applies to a new fact."""
@@ -103,7 +105,7 @@ class Invariant(Immutable):
 
 
 def about(fact: Fact) -> Any:
-    """Return the message that was sent, or the fact itself if it is of another kind."""
+    """Return the message of a `Sent` fact, or any other fact unchanged."""
     return getattr(fact, "message", fact)
 
 
@@ -126,7 +128,7 @@ def _votes(facts: Facts) -> Iterator[tuple[str, Proposal[str]]]:
 
 
 def chosen_proposals(quorums: Quorums, facts: Facts) -> list[Proposal[str]]:
-    """Return the proposals with the votes of a phase-2 quorum, whether or not a node knows it."""
+    """Return the proposals accepted by a phase-2 quorum, whether or not any node knows it."""
     voters: dict[Proposal[str], set[str]] = {}
     for voter, proposal in _votes(facts):
         voters.setdefault(proposal, set()).add(voter)
@@ -162,7 +164,7 @@ def _validity(moment: Moment) -> str | None:
 
 
 def _choice_of_two(moment: Moment) -> bool:
-    """Whether this is a vote for a value, after another value was sent as a proposal."""
+    """Whether the new fact is a vote for one value after a different value was proposed."""
     values = {proposal.value for proposal in _proposals(moment.before)}
     return any(values - {proposal.value} for _, proposal in _votes([moment.new]))
 
@@ -220,7 +222,7 @@ def _durable_first(moment: Moment) -> str | None:
         return None
     sender, disk = moment.new.sender, moment.new.disk
     accepted = _id_of(disk.accepted)
-    promised = max(disk.promised, accepted)  # accepting also promises
+    promised = max(disk.promised, accepted)  # accepting implies promising
     match moment.new.message:
         case Prepare(id) if disk.ballot < id.number:
             return f"{sender} prepares {id} before its disk knows of it"
@@ -242,7 +244,9 @@ DURABLE_FIRST = Invariant(
     broken_by=_durable_first,
     reached_by=lambda moment: isinstance(about(moment.new), Accepted),
 )
-"""The only invariant about disks, which are not part of a fact: a repeated message may break it."""
+"""The only invariant that depends on the disk. Facts compare equal regardless of the disk, so even
+a duplicate message can violate it.
+"""
 
 INVARIANTS: tuple[Invariant, ...] = (
     Invariant(
@@ -307,10 +311,9 @@ INVARIANTS: tuple[Invariant, ...] = (
     ),
     DURABLE_FIRST,
 )
-"""The invariants that simulator and explorer check. `sim` adds those about time, such as progress.
-"""
+"""The invariants of the simulator and the explorer. `sim` adds timed ones, such as progress."""
 
-# Simulator and explorer check these, each in its own way.
+# The simulator and the explorer each check the following in their own way.
 
 NO_CONFLICT = Invariant(
     "no-conflict",

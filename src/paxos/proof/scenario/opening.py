@@ -1,4 +1,4 @@
-"""The first line of a scenario: its cluster."""
+"""The parser for the first line of a scenario, which declares the cluster."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ Parsers: TypeAlias = Mapping[str, Callable[[str], Any]]
 
 
 def parse_opening(line: str) -> ClusterModel | LogCluster:
-    """Return the cluster with this `str`. Raises `MisuseError`, which names the possible ones."""
+    """Parse a cluster declaration. Raises `MisuseError`, which lists the valid options."""
     verb, *words = split_words(line) or [""]
     kind, *members = [word for word in words if "=" not in word] or [""]
     if verb != "cluster" or not members:
@@ -63,7 +63,7 @@ def _parse_nodes(word: str) -> tuple[str, ...]:
 
 
 def _numbers_of(options: type[Any]) -> Parsers:
-    """Return the parsers of all fields that are numbers."""
+    """Return a parser for each numeric field of a dataclass."""
     parsers: dict[Any, Callable[[str], Any]] = {int: parse_count, float: parse_seconds}
     numbers = [each for each in fields(options) if type(each.default) in parsers]
     return {each.name: parsers[type(each.default)] for each in numbers}

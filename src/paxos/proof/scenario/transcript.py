@@ -10,9 +10,9 @@
     A>B prepare 1.A
     A>C prepare 1.A
 
-A blank line ends a block. Playing the commands must give exactly the output in the file. After an
-intended change, rewrite the output and read the difference. (The model is the `testdata` of etcd's
-raft.)
+A blank line ends a block. Playing the commands must produce exactly the output in the file. After
+an intended change, regenerate the output and review the diff. (The format is modeled on the
+`testdata` of etcd's raft.)
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from paxos.errors import MisuseError
 from paxos.immutable import Immutable
 
 RULE = "----"
-"""Between commands and output."""
+"""The separator between commands and their output."""
 
 NO_EFFECT = "no effect:"
 """Starts the output of a command that changed nothing."""
@@ -40,14 +40,14 @@ T = TypeVar("T")
 
 
 class Line(Immutable):
-    """One line of a file, and its number, from 1."""
+    """One line of a file, with its 1-based line number."""
 
     number: int
     text: str
 
 
 class Block(Immutable):
-    """Lines up to the next blank one: comments and commands, then a rule and their output."""
+    """A paragraph of a scenario: comments and commands, then a separator and the output."""
 
     lines: tuple[Line, ...]
     output: tuple[str, ...] = ()
@@ -83,9 +83,10 @@ def render(blocks: Iterable[Block]) -> str:
 
 
 def rewrite(blocks: Iterable[Block], play: Callable[[Line], Iterable[str]]) -> list[Block]:
-    """Return the same blocks, with the present output of their commands.
+    """Return the blocks with their output regenerated.
 
-    `play` returns the output of one command. A `MisuseError` from it gets the number of the line.
+    `play` returns the output of one command. If it raises `MisuseError`, the line number is added
+    to the message.
     """
     return [
         replace(
@@ -96,7 +97,7 @@ def rewrite(blocks: Iterable[Block], play: Callable[[Line], Iterable[str]]) -> l
 
 
 def numbered(line: Line, action: Callable[[Line], T]) -> T:
-    """Apply a function to a line. A `MisuseError` from it gets the number of the line."""
+    """Apply a function to a line, adding the line number to any `MisuseError`."""
     try:
         return action(line)
     except MisuseError as error:
@@ -104,8 +105,8 @@ def numbered(line: Line, action: Callable[[Line], T]) -> T:
 
 
 def difference(expected: str, found: str) -> str:
-    """Return the differences between a file and its present output as a unified diff, or ""."""
-    wanted, played = (  # files of earlier releases do not mention commands without an effect
+    """Return a unified diff of the recorded and the actual transcript; empty if they match."""
+    wanted, played = (  # files from earlier releases have no "no effect" lines
         [line for line in text.splitlines() if not line.startswith(NO_EFFECT)]
         for text in (render(parse(expected)), found)
     )
@@ -114,20 +115,20 @@ def difference(expected: str, found: str) -> str:
 
 
 def lab_command(scenario: object, own_code: str | None = None, command: str = "lab") -> str:
-    """Return the command that opens a scenario in the lab: a file, or the name of a shipped one."""
+    """Return the shell command that opens a scenario, given by path or name, in the lab."""
     own = [] if own_code is None else ["--with", own_code]
     return shlex.join(["paxos", command, *own, str(scenario)])
 
 
 def write(opening: object, commands: Iterable[object], comment: str = "") -> str:
-    """Return the text of a scenario file without outputs: a block for each command."""
+    """Return the text of a scenario file with one block per command, and no output."""
     story = [f"# {line}".rstrip() for line in comment.splitlines()]
     texts = ["\n".join(story)] if story else []
     return "\n\n".join([*texts, str(opening), *map(str, commands)]) + "\n"
 
 
 def shipped() -> dict[str, str]:
-    """Return the texts of the scenarios that come with the library, by name, in reading order."""
+    """Return the text of each built-in scenario, by name, in reading order."""
     folder = resources.files("paxos.proof.scenario") / "files"
     found = {
         entry.name.removesuffix(SUFFIX): entry.read_text(encoding="utf-8")

@@ -1,10 +1,10 @@
-"""The witness of a log: hears every message that leaves, and checks it by the rules of the paper.
+"""The witness: an observer that checks every message of a log against the rules of the paper.
 
-It treats a message about many slots as one message about each of them. It does not look into nodes:
-it finds the members and the chosen entry of each slot from the votes that have left. A node with
-another disk than the one it joined with counts as another node.
+A message about many slots is treated as one message per slot. The witness never inspects nodes: it
+derives each slot's members and chosen entry from the votes that were sent. A node whose disk was
+replaced after it joined counts as a different node.
 
-The simulator shows it a whole run. The explorer shows it the facts on which a verdict depends.
+The simulator feeds it a whole run. The explorer feeds it only the facts that a verdict depends on.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ Voter: TypeAlias = tuple[str, str]
 
 
 def too_early(sender: str, message: Any, disk: LogState[Any]) -> str | None:
-    """Return what a message tells that its sender's disk does not hold, in a sentence; or None."""
+    """Describe the violation if a message asserts state that is not on its sender's disk."""
     match message:
         case PrepareFrom(id) if disk.ballot < id.number:
             return f"{sender} prepares {id} before its disk knows of it"
@@ -59,12 +59,12 @@ def too_early(sender: str, message: Any, disk: LogState[Any]) -> str | None:
 
 @dataclass(slots=True)
 class _Slot:
-    """The messages about one slot."""
+    """The proposals and votes seen for one slot."""
 
     proposed: dict[ProposalID, AnyProposal] = field(default_factory=dict[ProposalID, AnyProposal])
     votes: defaultdict[ProposalID, set[Voter]] = field(default_factory=lambda: defaultdict(set))
     chosen: AnyProposal | None = None
-    """The proposal with the lowest ID under which it was chosen."""
+    """The chosen proposal with the lowest ID."""
 
     def __deepcopy__(self, _: object) -> _Slot:
         votes = {id: set(voters) for id, voters in self.votes.items()}
@@ -77,27 +77,27 @@ class _Voter:
 
     promised: ProposalID = NO_PROPOSAL
     voted: dict[int, ProposalID] = field(default_factory=dict[int, ProposalID])
-    """The highest ID, by slot."""
+    """The highest ID that the node voted for in each slot."""
 
 
 class Witness:
-    """Checks the messages of nodes, and their beliefs about chosen entries."""
+    """Checks the messages that nodes send, and the entries that they report as chosen."""
 
     def __init__(
         self, configurations: Configurations, window: int, tell: Callable[[str, str], object]
     ) -> None:
-        """Begin with the members of slot 0. `tell` gets each broken rule's ID, and a sentence."""
+        """Start with the members of slot 0. `tell` receives each violation's rule ID and text."""
         self.configurations = configurations
-        """The configurations of all slots, as far as they can be known."""
+        """The configuration of each slot, as far as it is determined."""
 
         self.chosen_below = 0
-        """All slots below are chosen, whether or not a node knows it."""
+        """All slots below this one are chosen, whether or not any node knows it."""
 
         self.proposed_changes: dict[int, list[Configuration]] = {}
-        """By slot."""
+        """The proposed membership changes, by slot."""
 
         self.reached: set[str] = set()
-        """The situations that put the rules to the test."""
+        """The coverage conditions that the run has met."""
 
         self._window = window
         self._tell = tell
@@ -105,10 +105,11 @@ class Witness:
         self._promises = defaultdict[ProposalID, list[tuple[Voter, PromiseFrom[Any]]]](list)
         self._voters = defaultdict[Voter, _Voter](_Voter)
         self._compared = defaultdict[ProposalID, int](int)
-        """The slot below which the proposals of a ballot are known to be what is chosen."""
+        """For each ballot, the slot below which its proposals are known to match the chosen ones.
+        """
 
     def hears(self, sender: Identity, message: Any) -> None:
-        """Check a message that leaves its sender."""
+        """Check a message as it is sent."""
         node_id, page = sender.node_id, message
         match message:
             case PrepareFrom(id) if id.node_id != node_id:
@@ -131,9 +132,9 @@ class Witness:
                 pass
 
     def believes(self, node_id: str, slot: int, proposal: AnyProposal) -> None:
-        """Check a proposal that a node, or its disk, calls chosen.
+        """Check a proposal that a node, or its store, reports as chosen.
 
-        Its ID may be above the chosen one: by P2b the value is the same.
+        Its ID may be higher than the chosen one: by P2b, the value is the same.
         """
         chosen = self._slots[slot].chosen
         self.reached.add("learns-what-is-chosen")
@@ -156,7 +157,7 @@ class Witness:
             )
 
     def _promise(self, voter: Voter, page: PromiseFrom[Any]) -> None:
-        """Check that a promise hides no vote, and reports only real proposals."""
+        """Check that a promise omits no vote, and reports only proposals that were made."""
         said, who = self._voters[voter], voter[0]
         if page.id < said.promised:
             self._tell("promise-kept", f"{who} promised {said.promised}, and promises {page.id}")
@@ -209,7 +210,7 @@ class Witness:
         self._judge_proposal(sender, slot, proposal)
 
     def _judge_proposal(self, sender: str, slot: int, proposal: AnyProposal) -> None:
-        """Check P2c: a phase-1 quorum reported no vote, or this value under the highest ID."""
+        """Check P2c: a phase-1 quorum reported no vote, or its highest vote has this value."""
         quorums, proposed = self.configurations.at(slot).quorums, self._slots[slot].proposed
         reports: dict[str, ProposalID] = {}
         for voter, page in self._promises[proposal.id]:
@@ -247,7 +248,7 @@ class Witness:
             self._tell("one-value-an-id", f"{voter[0]} votes for {id}, that nobody proposed")
 
     def _count(self, slot: int, id: ProposalID) -> None:
-        """Check whether an entry is chosen now. If so, later members may become known."""
+        """Check whether an entry is now chosen, which may determine the members of later slots."""
         found = self._slots[slot]
         names = [voter[0] for voter in found.votes[id] if self._is_member(slot, voter)]
         if not self.configurations.at(slot).quorums.has_phase2(names):
@@ -271,7 +272,10 @@ class Witness:
                 self.reached.add("changed")
 
     def _below(self, sender: str, below: int, ballot: ProposalID) -> None:
-        """Check "all below this slot is chosen", which also holds for proposals of its ballot."""
+        """Check a claim that all slots below `below` are chosen.
+
+        The claim also implies that the proposals of `ballot` in those slots have the chosen values.
+        """
         if below > 0:
             self.reached.add("chosen-below-is-chosen")
         if below > self.chosen_below:

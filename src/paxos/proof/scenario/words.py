@@ -1,8 +1,7 @@
-"""The text form of messages, IDs, values and states, and its parser.
+"""Formatting and parsing of the messages, IDs, values and states in scenarios.
 
-Scenario files and counterexamples use these words: `1.A` is a proposal ID, `1.A=x` a proposal, `A>B
-promise 2.B 1.A=x` a message on its way. Parsing returns an equal object; fractions are written by
-`repr`, which loses nothing.
+`1.A` is a proposal ID, `1.A=x` is a proposal, and `A>B promise 2.B 1.A=x` is a message from A to B.
+Parsing formatted text returns an equal object. Floats are formatted with `repr`, which is lossless.
 """
 
 from __future__ import annotations
@@ -41,8 +40,7 @@ from paxos.proof.rules.breakage import AnyNode
 from paxos.proof.scenario.cluster import CLUSTER_NAME, FIRST_INCARNATION
 
 MAX_VALUE_BYTES = 1024
-"""The longest value in a scenario, in bytes of UTF-8. One slot of a simulated disk has ample room
-for it."""
+"""The maximum size of a value in a scenario, in UTF-8 bytes. It easily fits one slot of a store."""
 
 _NODE = re.compile(r"[A-Za-z0-9_]{1,64}")
 _ID = re.compile(r"([1-9][0-9]{0,17})\.([A-Za-z0-9_]{1,64})")
@@ -54,7 +52,7 @@ _WORD = re.compile(r'(?:"(?:[^"\\]|\\.)*"|[^\s"])+')
 def split_words(line: str) -> list[str]:
     """Split a line into words. Text in double quotes stays together.
 
-    Raises `MisuseError` for a quotation mark that is never closed.
+    Raises `MisuseError` for an unterminated quote.
     """
     if _WORD.sub("", line).strip():
         raise MisuseError(f"a quotation mark is never closed in: {line}")
@@ -65,19 +63,19 @@ def split_words(line: str) -> list[str]:
 
 
 def parse_node_id(word: str) -> str:
-    """Parse the ID of a node: letters, digits and underscores."""
+    """Parse a node ID: letters, digits and underscores."""
     if not _NODE.fullmatch(word):
         raise MisuseError(f"{word!r} names no node: use 1 to 64 letters, digits and _")
     return word
 
 
 def text_of_seconds(seconds: float) -> str:
-    """Write an instant or a span of time, without loss."""
+    """Format a time or a duration without loss of precision."""
     return repr(float(seconds))
 
 
 def parse_seconds(word: str) -> float:
-    """Parse an instant or a span of time: a finite number of seconds."""
+    """Parse a time or a duration: a finite number of seconds."""
     try:
         seconds = float(word)
     except ValueError:
@@ -88,12 +86,12 @@ def parse_seconds(word: str) -> float:
 
 
 def text_of_value(value: str) -> str:
-    """Write a value: unchanged if it is one plain word, otherwise in double quotes, as in JSON."""
+    """Format a value: unchanged if it is one plain word, otherwise as a JSON string."""
     return value if _PLAIN_VALUE.fullmatch(value) else json.dumps(value)
 
 
 def parse_value(word: str) -> str:
-    """Parse a value."""
+    """Parse a value: a plain word or a JSON string."""
     is_quoted = word.startswith('"')
     if not is_quoted and not _PLAIN_VALUE.fullmatch(word):
         raise MisuseError(f"{word!r} is not a plain word: put it in double quotes")
@@ -113,7 +111,7 @@ def parse_value(word: str) -> str:
 
 
 def parse_id(word: str) -> ProposalID:
-    """Parse a real proposal ID."""
+    """Parse a proposal ID such as `1.A`."""
     found = _ID.fullmatch(word)
     if found is None:
         raise MisuseError(f"{word!r} is not a proposal ID: write number and node, like 1.A")
@@ -121,12 +119,12 @@ def parse_id(word: str) -> ProposalID:
 
 
 def text_of_proposal(proposal: Proposal[str]) -> str:
-    """Write a proposal, as `1.A=x`."""
+    """Format a proposal, as in `1.A=x`."""
     return f"{proposal.id}={text_of_value(proposal.value)}"
 
 
 def parse_proposal(word: str) -> Proposal[str]:
-    """Parse a proposal."""
+    """Parse a proposal such as `1.A=x`."""
     proposal_id, equals, value = word.partition("=")
     if not equals:
         raise MisuseError(f"{word!r} is not a proposal: write ID and value, like 1.A=x")
@@ -134,15 +132,15 @@ def parse_proposal(word: str) -> Proposal[str]:
 
 
 def text_of_accepted(accepted: Proposal[str] | NothingAccepted) -> str:
-    """Write the proposal that an acceptor has accepted, or `nothing`."""
+    """Format the proposal that an acceptor has accepted, or `nothing`."""
     return "nothing" if accepted is NOTHING_ACCEPTED else text_of_proposal(accepted)
 
 
-# Forms: what a line looks like, with a word in capitals for each field, or a choice of words.
+# Forms. A form is the syntax of a line: keywords, FIELDS in capitals, and choices such as a|b.
 
 
 def parse_count(word: str) -> int:
-    """Parse a whole number of at most 19 digits."""
+    """Parse a nonnegative integer of at most 19 digits."""
     if not (word.isascii() and word.isdigit() and len(word) < 20):
         raise MisuseError(f"{word!r} is not a whole number")
     return int(word)
@@ -179,11 +177,11 @@ _FIELDS: dict[str, tuple[Callable[[Any], str], Callable[[str], Any]]] = {
     "AHEAD": (text_of_seconds, parse_seconds),
     "RATE": (text_of_seconds, _parse_rate),
 }
-"""How to write and parse each field. One in square brackets may be left out."""
+"""The formatter and parser of each field. In a form, square brackets mark an optional field."""
 
 
 def text_in_form(form: str, value: Any) -> str:
-    """Write an object: its fields, in their order, take the places of the fields in the form."""
+    """Format an object by substituting its fields, in order, for the fields of the form."""
     kind = cast("Any", type(value))
     values = [getattr(value, name) for name in kind.__match_args__]
     if form.endswith("]") and values[-1] == kind.__struct_defaults__[-1]:
@@ -200,7 +198,7 @@ def text_in_form(form: str, value: Any) -> str:
 
 
 def parse_in_form(form: str, words: Sequence[str]) -> list[Any] | None:
-    """Parse the fields of a line. None if it does not have this form."""
+    """Parse the fields of a line. Return None if the line does not match the form."""
     fields = form.split()
     if not len(fields) - form.count("[") <= len(words) <= len(fields):
         return None
@@ -233,7 +231,7 @@ _MESSAGES: dict[type[Message[str]], str] = {
 
 
 def text_of_message(message: Message[str]) -> str:
-    """Write a message, as `promise 2.B 1.A=x`."""
+    """Format a message, as in `promise 2.B 1.A=x`."""
     return text_in_form(_MESSAGES[type(message)], message)
 
 
@@ -251,7 +249,7 @@ def parse_message(words: Sequence[str]) -> Message[str]:
 
 
 def says(message: Message[str]) -> str:  # noqa: C901 - one line for each message
-    """Return what a person would say instead of this message."""
+    """Paraphrase a message in everyday English."""
     match message:
         case Prepare(id):
             return f"May I begin ballot {id}?"
@@ -276,7 +274,7 @@ def says(message: Message[str]) -> str:  # noqa: C901 - one line for each messag
 
 
 def text_of_envelope(envelope: Envelope[Message[str]]) -> str:
-    """Write a message on its way, as `A>B prepare 1.A`; `A:2>B` if A is on its second disk."""
+    """Format an envelope, as in `A>B prepare 1.A`. `A:2` is A's second incarnation."""
     sender = envelope.sender.node_id
     if envelope.sender.incarnation != FIRST_INCARNATION:
         sender += f":{envelope.sender.incarnation}"
@@ -284,7 +282,7 @@ def text_of_envelope(envelope: Envelope[Message[str]]) -> str:
 
 
 def parse_envelope(words: Sequence[str]) -> Envelope[Message[str]]:
-    """Parse a message on its way."""
+    """Parse an envelope such as `A>B prepare 1.A`."""
     sender, arrow, recipient = words[0].partition(">") if words else ("", "", "")
     if not arrow:
         raise MisuseError(f"{' '.join(words)!r} names no sender and recipient: begin with A>B")
@@ -299,7 +297,7 @@ def parse_envelope(words: Sequence[str]) -> Envelope[Message[str]]:
 
 
 def text_of_durable(state: DurableState[str], before: DurableState[str] | None = None) -> str:
-    """Describe the state on a disk; with the state before, only the changes."""
+    """Describe a durable state, or only its changes since `before`."""
     before = DurableState() if before is None else before
     parts: list[str] = []
     if state.ballot != before.ballot:

@@ -1,6 +1,6 @@
-"""The simulator: virtual time, a network that only the caller moves, disks in memory.
+"""The deterministic simulator, with virtual time, a scripted network and in-memory disks.
 
-`stage` performs commands on the nodes that users run, `player` plays a scenario file on it, and
-`judge` checks it. `swarm` draws faults from a seed, `run` performs them, and `campaign` runs
-thousands of seeds; `finding` shortens a failing run.
+`stage` executes commands on the production node classes, `player` plays a scenario file on a stage,
+and `judge` checks the invariants. `swarm` generates faults from a seed, `run` injects them,
+`campaign` runs thousands of seeds, and `finding` shrinks a failing run.
 """

@@ -1,7 +1,7 @@
-"""Runs thousands of seeds on any `concurrent.futures.Executor`, and sums up the results.
+"""Runs thousands of seeds on any `concurrent.futures.Executor`, and aggregates the results.
 
-Workers get a JSON string and return one, so only the name of a function is pickled. The same seeds
-give the same summary, whichever worker ran them.
+Workers receive and return JSON strings, so only a function name is pickled. The same seeds give the
+same summary, regardless of which worker ran them.
 """
 
 from __future__ import annotations
@@ -38,29 +38,30 @@ from paxos.proof.sim.outcome import RunOutcome, simulate
 from paxos.proof.sim.swarm import SimOptions
 
 VERSION = 3
-"""The version of the questions and answers below."""
+"""The version of the worker request and reply formats below."""
 
 CHUNK = 25
-"""How many seeds a worker gets at once: half a second of work, so that progress shows."""
+"""The number of seeds per worker request: about half a second of work, so that progress is smooth.
+"""
 
 MAX_FAILURES = 1000
-"""How many failures are kept. With more, nobody would read on."""
+"""The maximum number of failures that a summary keeps."""
 
 DASK_TIMEOUT = 10.0
 """How many seconds to wait for a Dask scheduler, and then for its first worker."""
 
 LONGEST_SENTENCE = 500
-"""The longest sentence in characters."""
+"""The maximum length of a failure's description, in characters."""
 
 
 def sometimes_of(wish: SimOptions) -> tuple[tuple[str, str], ...]:
-    """Return the "sometimes" of each invariant, with its ID."""
+    """Return the ID and the coverage condition ("sometimes") of each invariant."""
     claims = OF_A_LOG if isinstance(wish, LogWish) else (*INVARIANTS, *OF_ONE_DECISION)
     return tuple((claim.id, claim.sometimes) for claim in claims)
 
 
 def known_faults(kind: str | None) -> tuple[Fault, ...]:
-    """Return the faults that nodes of this kind may have."""
+    """Return the faults that can be injected into this kind of cluster."""
     return LOG_FAULTS if kind == "log" else ALL_FAULTS
 
 
@@ -72,9 +73,9 @@ def wish_for(
     breaks: str | None,
     own: str | None = None,
 ) -> SimOptions:
-    """Make a wish of these options. Raises `MisuseError` for an unknown one.
+    """Build simulation options from command-line values. Raises `MisuseError` for invalid ones.
 
-    `own` names classes to run in place of ours, as `my.py:MyAcceptor`.
+    `own` names user classes that replace the library's, such as `my.py:MyAcceptor`.
     """
     wanted = parse_faults(faults, known_faults(kind))
     if own is not None:
@@ -85,7 +86,7 @@ def wish_for(
 
 
 class WorkerQuestion(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """The task of a worker: the arguments of `wish_for`, and which seeds to run."""
+    """A worker's task: the arguments of `wish_for`, and the seeds to run."""
 
     version: int
     first: int
@@ -99,7 +100,7 @@ class WorkerQuestion(msgspec.Struct, frozen=True, forbid_unknown_fields=True, om
 
 
 class Failure(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A seed whose run broke an invariant."""
+    """A seed whose run violated an invariant."""
 
     seed: int
     invariant: str
@@ -108,22 +109,22 @@ class Failure(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Tally(msgspec.Struct, forbid_unknown_fields=True):
-    """The counts of some runs. Workers send them as JSON."""
+    """Aggregate counts over a set of runs. Workers return them as JSON."""
 
     version: int = VERSION
     runs: int = 0
     effects: int = 0
     busiest: int = 0
-    """The effects of the longest run."""
+    """The number of effects in the longest run."""
 
     slowest: dict[str, float] = msgspec.field(default_factory=dict[str, float])
-    """The most liveness windows that it took to meet each demand after the last fault."""
+    """For each liveness goal, the longest time to reach it after healing, in election timeouts."""
 
     failures: list[Failure] = msgspec.field(default_factory=list[Failure])
     """Sorted by seed."""
 
     reached: dict[str, int] = msgspec.field(default_factory=Counter[str])
-    """How many runs have tested each invariant."""
+    """How many runs exercised each invariant."""
 
     happened: dict[str, int] = msgspec.field(default_factory=Counter[str])
     """How many runs had each kind of fault."""
@@ -147,16 +148,16 @@ class Summary(Tally, kw_only=True):
     wish: SimOptions
     interrupted: bool = False
     lost: str | None = None
-    """Why the workers were lost before the end."""
+    """The reason, if the workers were lost before the campaign finished."""
 
     @property
     def never_reached(self) -> list[str]:
-        """The invariants that no run has tested."""
+        """The invariants that no run has exercised."""
         return [each for each, _ in sometimes_of(self.wish) if not self.reached[each]]
 
     @property
     def never_happened(self) -> list[str]:
-        """The requested kinds of faults that no run had."""
+        """The requested kinds of faults that occurred in no run."""
         return [fault.label for fault in self.wish.faults if not self.happened[fault.label]]
 
 
@@ -169,11 +170,20 @@ def run_campaign(
     until_failure: bool = False,
     progress: Callable[[Summary], None] = lambda _: None,
 ) -> Summary:
-    """Run these seeds, or those up to the first failure; return a summary.
+    """Run the seeds, and return a summary.
 
-    `parallel` is the executor's number of workers; `progress` is called with the results so far. An
-    interruption (KeyboardInterrupt) ends the campaign early, and the results so far are returned.
-    So they are if a worker dies. Raises `FaultError` if there are none.
+    After a `KeyboardInterrupt` or the death of a worker, the summary covers the runs so far.
+
+    Args:
+        wish: The options that all runs share.
+        seeds: The seeds to run.
+        executor: Runs chunks of seeds.
+        parallel: The executor's number of workers.
+        until_failure: Stop at the first failing seed.
+        progress: Called with the summary so far after each chunk.
+
+    Raises:
+        FaultError: The workers were lost before any run finished.
     """
     summary = Summary(wish=wish)
     questions = _questions(wish, seeds)
@@ -182,7 +192,7 @@ def run_campaign(
             summary.add(tally)
             progress(summary)
             if until_failure and summary.failures:
-                # Seeds under way were requested earlier, so they may be lower.
+                # Let the chunks in flight finish: they may contain a lower failing seed.
                 questions.close()
     except KeyboardInterrupt:
         summary.interrupted = True
@@ -196,7 +206,7 @@ def run_campaign(
 
 
 def _answers(questions: Iterator[str], executor: Executor, most: int) -> Generator[Tally]:
-    """Ask all questions, at most so many at once; yield each answer when it comes."""
+    """Submit all requests with limited concurrency, and yield each result as it arrives."""
     pending: set[Future[str]] = set()
     try:
         while True:
@@ -213,9 +223,9 @@ def _answers(questions: Iterator[str], executor: Executor, most: int) -> Generat
 
 @contextmanager
 def local_workers(count: int | None = None) -> Generator[tuple[Executor, int]]:
-    """Start processes, by default one for each core; yield an executor and their number."""
+    """Start worker processes, by default one per core. Yield an executor and the worker count."""
     workers = count or os.cpu_count() or 1
-    # A fresh interpreter for each, because forking a process with threads is dangerous.
+    # Spawn fresh interpreters, because forking a multithreaded process is unsafe.
     context = multiprocessing.get_context("spawn")
     executor = ProcessPoolExecutor(workers, context, initializer=_start_worker)
     try:
@@ -226,12 +236,13 @@ def local_workers(count: int | None = None) -> Generator[tuple[Executor, int]]:
 
 @contextmanager
 def dask_workers(address: str) -> Generator[tuple[Executor, int]]:
-    """Connect to the Dask scheduler at this address; yield an executor and its number of threads.
+    """Connect to a Dask scheduler. Yield an executor and its number of threads.
 
-    Raises `MisuseError` if Dask is not installed, `FaultError` if no scheduler or worker answers.
+    Raises `MisuseError` if Dask is not installed, and `FaultError` if the scheduler is unreachable
+    or has no workers.
     """
     try:
-        distributed = importlib.import_module("distributed")  # an extra, and slow to import
+        distributed = importlib.import_module("distributed")  # optional, and slow to import
     except ImportError as error:
         raise MisuseError(
             "Dask is not installed: pip install 'plain-paxos[dask]', on the workers too"
@@ -256,8 +267,8 @@ def dask_workers(address: str) -> Generator[tuple[Executor, int]]:
 
 
 def _close_without_workers(client: Any, ended: Event) -> None:
-    """Close a Dask client when no worker is left, because Dask would wait for new ones for ever."""
-    with suppress(OSError, RuntimeError):  # the scheduler has gone, too
+    """Close a Dask client once no worker is left. Dask would wait forever for new ones."""
+    with suppress(OSError, RuntimeError):  # the scheduler is gone, too
         while not ended.wait(DASK_TIMEOUT):
             if not client.nthreads():
                 client.close()
@@ -265,13 +276,13 @@ def _close_without_workers(client: Any, ended: Event) -> None:
 
 
 def _start_worker() -> None:
-    """Ignore Ctrl-C, which reaches all processes of a terminal: the first one ends the campaign."""
+    """Ignore Ctrl-C, which the terminal sends to all processes. The parent handles it."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
-    gc.set_threshold(100_000)  # a run has little cyclic garbage until it ends
+    gc.set_threshold(100_000)  # a run creates little cyclic garbage until it ends
 
 
 def answer(question: str) -> str:
-    """Run the seeds of one question. Workers call this."""
+    """Run the seeds of one request, and return their tally. This is the workers' entry point."""
     asked = msgspec.json.decode(question, type=WorkerQuestion)
     if asked.version != VERSION:
         raise MisuseError(
@@ -320,7 +331,7 @@ def _questions(wish: SimOptions, seeds: range) -> Generator[str]:
 
 
 def _result(future: Future[str]) -> Tally:
-    """Return the answer of a worker. Raises `FaultError` if there is none."""
+    """Return a worker's tally. Raises `FaultError` if the worker was lost."""
     try:
         return _read(future.result())
     except PaxosError:

@@ -1,4 +1,4 @@
-"""The claims that hold in every simulated run, besides `paxos.proof.scenario.invariants`.
+"""The invariants that the simulator checks in addition to `paxos.proof.scenario.invariants`.
 
 PMS is Leslie Lamport, *Paxos Made Simple* (2001).
 """
@@ -19,29 +19,29 @@ from paxos.proof.scenario.invariants import (
 
 
 class Verdicts:
-    """The judges of one run report here which claims they tested, and which are broken."""
+    """Collects the invariants that one run has exercised, and those that it has violated."""
 
     def __init__(self, tell: Callable[[Broke], object] = lambda broke: None) -> None:
-        """`tell` gets each broken claim at once."""
+        """`tell` is called with each violation as soon as it is reported."""
         self.broken: list[Broke] = []
-        """The broken claims, in order."""
+        """The violations, in order."""
 
         self.reached: set[str] = set()
-        """The IDs of the claims that were tested: their "sometimes" came true."""
+        """The IDs of the invariants whose coverage condition ("sometimes") was met."""
 
         self._tell = tell
 
     def reach(self, claim: Invariant) -> None:
-        """Note that a claim was tested."""
+        """Record that an invariant was exercised."""
         self.reached.add(claim.id)
 
     def find(self, claim: Invariant, sentence: str) -> None:
-        """Report a broken claim."""
+        """Report a violation."""
         self.broken.append(Broke(claim.id, sentence))
         self._tell(self.broken[-1])
 
 
-# With one decision, and in a log.
+# For both single-decree clusters and logs.
 
 LEADER_CAN_COMMIT = Invariant(
     "leader-can-commit",
@@ -84,13 +84,13 @@ NO_SURPRISE = Invariant(
 
 
 def surprise(error: Exception) -> Broke:
-    """Describe an unexpected exception as a broken claim."""
+    """Describe an unexpected exception as a violation."""
     return Broke(NO_SURPRISE.id, text_of_error(error))
 
 
 OF_BOTH = (LEADER_CAN_COMMIT, NOTHING_LOST, DECAY_IS_FOUND, PROGRESS, TALK_ENDS, NO_SURPRISE)
 
-# With one decision only.
+# For single-decree clusters only.
 
 TICK_MOVES_ON = Invariant(
     "tick-moves-on",
@@ -114,7 +114,7 @@ SILENCE = Invariant(
 
 OF_ONE_DECISION = (*OF_BOTH, TICK_MOVES_ON, NO_CONFLICT, LEADER_EXISTS, SILENCE)
 
-# In a log only.
+# For logs only.
 
 OF_A_LOG = [*OF_BOTH, DURABLE_FIRST, WITHIN_THE_WINDOW, IN_ORDER]
 
@@ -290,7 +290,7 @@ WITNESSED = {
     "learns-what-is-chosen": CHOSEN_IS_CHOSEN,
     "chosen-below-is-chosen": CHOSEN_IS_CHOSEN,
 }
-"""The claim that breaks with each rule of `paxos.proof.scenario.witness`."""
+"""The invariant that corresponds to each rule of `paxos.proof.scenario.witness`."""
 
 TESTED_BY = {
     "agreement": ONE_VALUE_A_SLOT,
@@ -301,4 +301,4 @@ TESTED_BY = {
     "taught": CHOSEN_IS_CHOSEN,
     "validity": IN_ORDER,
 }
-"""The claims that the witness's situations put to the test."""
+"""The invariant that each of the witness's coverage conditions exercises."""

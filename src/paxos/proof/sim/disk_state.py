@@ -1,16 +1,16 @@
-"""The contents of a disk as a value, and every state in which a crash can leave it.
+"""The contents of a disk as an immutable value, and every state that a crash can leave behind.
 
-Faults of a disk:
+The fault model:
 
-- A *kill* may come between any two calls, and between any two sectors of a write. The next process
-  reads everything that was written, synced or not. Its writes and syncs continue from there, so a
-  kill may be followed by a power cut.
-- A *power cut* leaves of each unsynced sector, each unsynced name in a folder, and the size of each
-  unsynced file any of the contents since the last sync, independently of all others.
-- A *failed sync* leaves the unsynced contents readable, and the system forgets to write them: no
-  later sync brings them to the disk, but they may be there. (Linux does so: Rebello and others,
+- A *kill* can occur between any two calls, and between any two sectors of a write. The next process
+  reads everything that was written, synced or not. Unsynced data stays unsynced, so a later power
+  cut can still lose it.
+- After a *power cut*, each unsynced sector, directory entry and file size independently holds any
+  of the values it has had since its last sync.
+- After a *failed sync*, the unsynced data stays readable but is no longer marked dirty. No later
+  sync writes it, although it may already be on the disk. (Linux behaves this way: Rebello et al.,
   *Can Applications Recover from fsync Failures?*, USENIX ATC 2020.)
-- *Rot* gives a sector contents that it never had.
+- *Rot* changes a sector to contents that it never had.
 
 Nothing here is random, unless a `random.Random` is passed in.
 """
@@ -33,17 +33,17 @@ _ZEROS = bytes(SECTOR_BYTES)
 T = TypeVar("T")
 
 _make: Callable[..., Cell[Any]] = vars(tuple)["__new__"]
-"""Creates a cell faster than its constructor does. A run creates very many."""
+"""Creates a cell faster than its constructor does. This is a hot path."""
 
 
 class Cell(NamedTuple, Generic[T]):
-    """A unit that changes completely or not at all: a sector, a file's size, a name's target."""
+    """A unit of storage that changes atomically: a sector, a file size or a directory entry."""
 
     cached: T
-    """The visible contents."""
+    """The contents that a read returns."""
 
     on_disk: tuple[T, ...]
-    """The possible contents after a power cut, the oldest first."""
+    """The possible contents after a power cut, oldest first."""
 
     dirty: bool = False
     """Whether the next sync writes it to the disk."""
@@ -54,32 +54,32 @@ class Cell(NamedTuple, Generic[T]):
         return _make(Cell, (content, on_disk, True))
 
     def sync(self, *, fails: bool = False) -> Cell[T]:
-        """Return the synced cell; or, if the sync fails, one that the system forgets to write."""
+        """Return the cell after a sync. A failed sync only clears the dirty flag."""
         if not self.dirty:
             return self
         return self._replace(dirty=False) if fails else settled(self.cached)
 
     @property
     def is_settled(self) -> bool:
-        """Whether a power cut changes nothing."""
+        """Whether a power cut would leave the cell unchanged."""
         return not self.dirty and len(self.on_disk) == 1 and self.on_disk[0] == self.cached
 
     def after(self, survivor: Survivor) -> Cell[T]:
-        """Return what this power cut leaves."""
+        """Return the cell after a power cut in which `survivor` picks the contents."""
         return self if self.is_settled else settled(survivor(self))
 
     def afters(self) -> tuple[Cell[T], ...]:
-        """Return everything that a power cut can leave."""
+        """Return every state that the cell can have after a power cut."""
         return (self,) if self.is_settled else tuple(map(settled, self.on_disk))
 
 
 def settled(content: T) -> Cell[T]:
-    """Return a cell whose content is on the disk."""
+    """Return a cell whose content is durable."""
     return _make(Cell, (content, (content,), False))
 
 
 Survivor: TypeAlias = Callable[[Cell[Any]], Any]
-"""Decides what one power cut leaves of a cell that is not settled: one of `cell.on_disk`."""
+"""Picks the contents of an unsettled cell that survive a power cut, from `cell.on_disk`."""
 
 
 def old(cell: Cell[T], /) -> T:
@@ -93,32 +93,30 @@ def new(cell: Cell[T], /) -> T:
 
 
 class Mixture:
-    """Keep the new contents where this pattern is True, and the old ones elsewhere.
+    """Keep the new contents where the pattern is True, and the old contents elsewhere.
 
-    The cells come in a fixed order: first names, then for each file its size and its sectors. At
-    its end, the pattern begins again.
+    Cells are visited in a fixed order: directory entries first, then each file's size and sectors.
+    The pattern repeats as needed.
     """
 
     def __init__(self, pattern: Sequence[bool]) -> None:
         self._pattern = cycle(pattern)
 
     def __call__(self, cell: Cell[T], /) -> T:
-        """See `Survivor`."""
         return new(cell) if next(self._pattern) else old(cell)
 
 
 TORN = (True, False)
-"""The pattern of a torn write: new contents in the first, third, fifth ... cell."""
+"""The pattern of a torn write: every other cell gets the new contents, starting with the first."""
 
 
 class Drawn:
-    """Keep random contents of each cell."""
+    """Pick the surviving contents of each cell at random."""
 
     def __init__(self, random: Random) -> None:
         self._random = random
 
     def __call__(self, cell: Cell[T], /) -> T:
-        """See `Survivor`."""
         return self._random.choice(cell.on_disk)
 
 
@@ -130,11 +128,11 @@ class SimulatedFile(NamedTuple):
 
     @property
     def content(self) -> bytes:
-        """The visible contents."""
+        """The contents that a read returns."""
         return b"".join([sector.cached for sector in self.sectors])[: self.size.cached]
 
     def write(self, offset: int, data: bytes) -> SimulatedFile:
-        """Write at this offset in bytes, unsynced. The file may grow."""
+        """Write at a byte offset without syncing. The file may grow."""
         if not data:
             return self
         sectors, end = list(self.sectors), offset + len(data)
@@ -153,21 +151,21 @@ class SimulatedFile(NamedTuple):
         return SimulatedFile(tuple(sectors), size)
 
     def truncate(self) -> SimulatedFile:
-        """Empty the file, unsynced: old contents may survive, and reappear when it grows again."""
+        """Empty the file without syncing. Old contents may survive, and reappear if it regrows."""
         return SimulatedFile(tuple(cell.write(_ZEROS) for cell in self.sectors), self.size.write(0))
 
     def sync(self, *, fails: bool = False) -> SimulatedFile:
-        """Sync the file; or, if the sync fails, make the system forget to write it."""
+        """Return the file after a sync. A failed sync only clears the dirty flags."""
         sectors = [cell.sync(fails=fails) if cell.dirty else cell for cell in self.sectors]
         return SimulatedFile(tuple(sectors), self.size.sync(fails=fails))
 
     def power_cut(self, survivor: Survivor) -> SimulatedFile:
-        """Return what this power cut leaves."""
+        """Return the file after a power cut in which `survivor` picks the contents."""
         size = self.size.after(survivor)
         return _with_size([cell.after(survivor) for cell in self.sectors], size)
 
     def power_cuts(self) -> Iterator[SimulatedFile]:
-        """Yield all that a power cut can leave."""
+        """Yield every state that the file can have after a power cut."""
         for size in self.size.afters():
             kept = self.sectors[: -(-size.cached // SECTOR_BYTES)]
             for sectors in product(*(cell.afters() for cell in kept)):
@@ -175,7 +173,7 @@ class SimulatedFile(NamedTuple):
 
 
 def _with_size(sectors: Sequence[Cell[bytes]], size: Cell[int]) -> SimulatedFile:
-    """Return a file of this size. If it grows again, zeros follow."""
+    """Return a file cut to this size. If it grows again, the new bytes are zeros."""
     whole, within = divmod(size.cached, SECTOR_BYTES)
     kept = tuple(sectors[:whole])
     if within:
@@ -185,20 +183,20 @@ def _with_size(sectors: Sequence[Cell[bytes]], size: Cell[int]) -> SimulatedFile
 
 
 def file_of(content: bytes) -> SimulatedFile:
-    """Return a file with this content, all of it on the disk."""
+    """Return a fully synced file with this content."""
     sectors = (content[at : at + SECTOR_BYTES] for at in range(0, len(content), SECTOR_BYTES))
     padded = (sector.ljust(SECTOR_BYTES, b"\0") for sector in sectors)
     return SimulatedFile(tuple(map(settled, padded)), settled(len(content)))
 
 
 FOLDER = -1
-"""The target of a folder's name. The target of a file's name is the file's number."""
+"""The target of an entry that names a directory. A file's entry holds the file number instead."""
 
 Names: TypeAlias = tuple[tuple[Path, Cell[int | None]], ...]
 
 
 def _reachable(names: Iterable[tuple[Path, Cell[int | None]]]) -> Names:
-    """Drop the names without a target, and all names in missing folders."""
+    """Drop the entries that have no target, or whose parent directory is missing."""
     named = [(path, cell) for path, cell in names if cell.cached is not None]
     there = {path for path, _ in named}
     return tuple((path, cell) for path, cell in named if there.issuperset(_parents(path)))
@@ -210,33 +208,33 @@ def _parents(path: Path) -> tuple[Path, ...]:
 
 
 class DiskState(NamedTuple):
-    """The contents of a disk and of the system's cache. An immutable value."""
+    """The contents of a disk and of the operating system's page cache, as an immutable value."""
 
     files: tuple[SimulatedFile, ...] = ()
-    """The files by number. A file that has lost its name is still there."""
+    """The files by number, including unlinked ones."""
 
     names: Names = ((Path("/"), settled(FOLDER)),)
-    """The target of each name, or None."""
+    """The directory entries. Each target is a file number, `FOLDER` or None."""
 
     def __deepcopy__(self, _: object) -> DiskState:
         return self
 
     def lookup(self, path: Path) -> int | None:
-        """Return the target of a name."""
-        text = str(path)  # paths remember their text, which is faster to compare
+        """Return the target of a directory entry, or None if there is none."""
+        text = str(path)  # paths cache their string form, which is faster to compare
         for name, cell in self.names:
             if str(name) == text:
                 return cell.cached
         return None
 
     def point(self, path: Path, target: int | None) -> DiskState:
-        """Give a name another target, unsynced."""
+        """Change the target of a directory entry without syncing."""
         names = dict(self.names)
         names[path] = names.get(path, settled(None)).write(target)
         return self._replace(names=tuple(names.items()))
 
     def sync_names(self, folder: Path, *, fails: bool = False) -> DiskState:
-        """Sync the names in one folder."""
+        """Sync the entries of one directory."""
         names = tuple(
             (path, cell.sync(fails=fails) if cell.dirty and path.parent == folder else cell)
             for path, cell in self.names
@@ -245,17 +243,17 @@ class DiskState(NamedTuple):
 
     @property
     def is_settled(self) -> bool:
-        """Whether a power cut changes nothing."""
+        """Whether a power cut would leave the disk unchanged."""
         return all(cell.is_settled for cell in self._cells())
 
     @property
     def paths(self) -> tuple[Path, ...]:
-        """The names of all files that a process can find, sorted."""
+        """The paths of all visible files, sorted."""
         there = (path for path, cell in self.names if cell.cached not in {None, FOLDER})
         return tuple(sorted(there))
 
     def names_in(self, folder: Path) -> tuple[str, ...]:
-        """Return the names that a process can find in a folder, sorted."""
+        """Return the visible names in a directory, sorted."""
         there = (path for path, cell in self.names if cell.cached is not None)
         return tuple(sorted(path.name for path in there if path.parent == folder != path))
 
@@ -264,31 +262,31 @@ class DiskState(NamedTuple):
         return self.files[self._number(path)].content
 
     def with_file(self, number: int, file: SimulatedFile) -> DiskState:
-        """Change one file, or add the next one."""
+        """Replace the file with this number, or append a new file."""
         return DiskState((*self.files[:number], file, *self.files[number + 1 :]), self.names)
 
     def with_content(self, path: Path, content: bytes) -> DiskState:
-        """Give an existing file exactly these contents, synced."""
+        """Replace the contents of an existing file, and sync it."""
         return self.with_file(self._number(path), file_of(content))
 
     def without(self, path: Path) -> DiskState:
-        """Remove a name, and everything in it if it is a folder's."""
+        """Remove a file, or a directory with all its contents."""
         nothing: Cell[int | None] = settled(None)
         names = ((name, nothing if name == path else cell) for name, cell in self.names)
         return self._replace(names=_reachable(names))
 
     def power_cut(self, survivor: Survivor) -> DiskState:
-        """Return what this power cut leaves."""
+        """Return the disk after a power cut in which `survivor` picks the contents."""
         names = self.names
         if not all(cell.is_settled for _, cell in names):
             names = _reachable([(path, cell.after(survivor)) for path, cell in names])
         return DiskState(tuple([file.power_cut(survivor) for file in self.files]), names)
 
     def power_cuts(self, unread: Collection[str] = ()) -> Iterator[DiskState]:
-        """Yield everything that a power cut can leave.
+        """Yield every state that the disk can have after a power cut.
 
-        The sectors of a file that nobody reads do not matter: if its only name is in `unread`, it
-        keeps all of them.
+        `unread` lists the names of files that are never read. To reduce the number of states, such
+        files keep all their sectors.
         """
         for cells in product(*(cell.afters() for _, cell in self.names)):
             names = _reachable(zip((path for path, _ in self.names), cells, strict=True))
@@ -301,11 +299,11 @@ class DiskState(NamedTuple):
                 yield DiskState(files, names)
 
     def some_power_cuts(self, at_most: int, random: Random) -> Iterator[DiskState]:
-        """Yield everything that a power cut can leave, or `at_most` cases of it.
+        """Yield the possible states after a power cut, or a sample if there are over `at_most`.
 
-        These are the likeliest to matter, by the order of the unsynced cells on the disk: none,
-        all, all but one, only one, those up to one, those from one on. The rest is random, and may
-        repeat.
+        The sample starts with the cases most likely to matter. Of the unsynced cells, in disk
+        order, these survive: none, all, all but one, only one, a prefix, a suffix. The remaining
+        cases are random, and may repeat.
         """
         open_cells = [cell for cell in self._cells() if not cell.is_settled]
         if prod(len(cell.on_disk) for cell in open_cells) <= at_most:
@@ -322,12 +320,12 @@ class DiskState(NamedTuple):
             yield self.power_cut(Drawn(random))
 
     def flush(self) -> DiskState:
-        """Return the state after some quiet seconds, when everything readable is on disk."""
+        """Return the state after background writeback, when all readable data is on disk."""
         files = tuple(file_of(file.content) for file in self.files)
         return DiskState(files, tuple((path, settled(cell.cached)) for path, cell in self.names))
 
     def damage(self, path: Path, offset: int, data: bytes) -> DiskState:
-        """Damage a file: put these bytes at this offset, on the disk and for readers."""
+        """Corrupt a file by overwriting bytes at an offset, both on disk and in the cache."""
         number = self._number(path)
         file = self.files[number]
         end = offset + len(data)
@@ -340,8 +338,8 @@ class DiskState(NamedTuple):
         return self.with_file(number, SimulatedFile(tuple(sectors), file.size))
 
     def flip(self, path: Path, offset: int, bits: int = 0xFF) -> DiskState:
-        """Damage a file: flip these bits of one byte."""
-        byte = self.content(path)[offset : offset + 1] or b"\0"  # behind the end: refused below
+        """Corrupt a file by flipping bits of one byte."""
+        byte = self.content(path)[offset : offset + 1] or b"\0"  # `damage` checks the bounds
         return self.damage(path, offset, bytes([byte[0] ^ bits]))
 
     def _cells(self) -> Iterator[Cell[int | None] | Cell[int] | Cell[bytes]]:
@@ -359,7 +357,7 @@ class DiskState(NamedTuple):
 
 
 def crash_states(moments: Iterable[DiskState], unread: Collection[str] = ()) -> Iterator[DiskState]:
-    """Yield each state that the next process can find after a crash at these moments, once."""
+    """Yield each distinct state that can follow a kill or power cut at any of these moments."""
     seen: set[DiskState] = set()
     for moment in moments:
         for state in (moment, *moment.power_cuts(unread)):

@@ -1,4 +1,4 @@
-"""The kinds of faults in simulated runs, each with its name and a sentence."""
+"""The kinds of faults that the simulator injects."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from paxos.errors import MisuseError
 
 
 class Fault(enum.Enum):
-    """One kind of fault. Its value has its name on the command line, and a description."""
+    """One kind of fault. The value holds its command-line name and its description."""
 
     LATE = "late", "A message is held up for whole liveness windows, while life goes on."
     REORDER = "reorder", "Messages on one link overtake each other."
@@ -48,25 +48,25 @@ class Fault(enum.Enum):
 
 
 LOG_FAULTS = tuple(Fault)
-"""The faults that a log survives, if its members may change."""
+"""The faults that a log tolerates, given that its membership can change."""
 
 OF_A_LOG = (Fault.WIPE, Fault.STOP, Fault.NO_HANDLES, Fault.BAD_COMMAND, Fault.OLDER_FOLDER)
-"""The faults that only a log can have, or survive: one decision has fixed members."""
+"""The faults that apply only to a log. A single-decree cluster has fixed members."""
 
 ALL_FAULTS = tuple(fault for fault in Fault if fault not in OF_A_LOG)
-"""The faults that one decision survives, too."""
+"""The faults that a single-decree cluster also tolerates."""
 
 WEATHER = (Fault.LATE, Fault.REORDER, Fault.LOSS, Fault.REPEAT, Fault.SLOW)
-"""Faults that come and go for the whole cluster at once."""
+"""Intermittent faults that affect the whole cluster at the same time."""
 
 STORM = (Fault.LATE, Fault.REPEAT, Fault.KILL, Fault.POWER)
-"""Faults for runs with a very bad network."""
+"""Optional faults in a storm, which is a run with a very unreliable network."""
 
 CUTS = (Fault.ONE_WAY, Fault.LINK, Fault.PARTITION, Fault.PARTIAL, Fault.BRIDGE)
 """Faults that cut links."""
 
 CRASHES = (Fault.KILL, Fault.POWER, Fault.TEAR)
-"""Faults that end a process, which then restarts."""
+"""Faults that crash a process, which then restarts."""
 
 FAILURES = (Fault.IO, Fault.FULL, Fault.SHORT)
 """Faults that make a persist fail."""
@@ -90,7 +90,7 @@ def parse_faults(text: str, known: tuple[Fault, ...] = ALL_FAULTS) -> tuple[Faul
 
 
 def format_faults(faults: Iterable[Fault], known: tuple[Fault, ...] = ALL_FAULTS) -> str:
-    """Write the list for `parse_faults`."""
+    """Format a list of faults as `parse_faults` expects it."""
     chosen = tuple(faults)
     if not chosen:
         return "none"

@@ -1,9 +1,9 @@
-"""The report of a failing seed: a command that repeats it, and a short scenario.
+"""The report for a failing seed: a command that reproduces it, and a minimized scenario.
 
-To shorten a run, commands are left out, and the rest is played: whole chunks first, then single
-commands (Zeller, Hildebrandt, *Simplifying and Isolating Failure-Inducing Input*, 2002); then whole
-nodes, and milder crashes. Commands that become impossible are left out, too. Nothing is random: the
-same run always gives the same short one.
+A run is shrunk by removing commands and replaying the rest: large chunks first, then single
+commands (Zeller and Hildebrandt, *Simplifying and Isolating Failure-Inducing Input*, 2002). Then
+whole nodes are removed, and crashes are simplified. Commands that become impossible are dropped
+too. Shrinking is deterministic: the same run always gives the same result.
 """
 
 from __future__ import annotations
@@ -31,17 +31,17 @@ from paxos.proof.sim.subject import subject_of
 from paxos.proof.sim.swarm import SimOptions
 
 MAX_REPLAYS = 6000
-"""The most replays for one failure: some ten seconds. The result is the shortest run by then."""
+"""The replay budget for shrinking one failure, about ten seconds. The best case so far is kept."""
 
 MAX_RUNS = 60
-"""The most runs to shorten a failure that depends on timing."""
+"""The budget of full runs for shrinking a failure that depends on timing."""
 
 WIDTH = 98
-"""The width of a scenario's comments in columns, without the mark."""
+"""The width of a scenario's comments in columns, excluding the leading "# "."""
 
 
 def replay_line(seed: int, wish: SimOptions) -> str:
-    """Return the command that repeats this seed exactly."""
+    """Return the shell command that reproduces this seed's run exactly."""
     words = ["paxos", "sim", "--seed", str(seed), "--nodes", f"{wish.fewest}..{wish.most}"]
     words += ["--faults", format_faults(wish.faults, known_faults(wish.kind))]
     if wish.kind is not None:
@@ -57,7 +57,7 @@ def replay_line(seed: int, wish: SimOptions) -> str:
 
 @dataclass(frozen=True)
 class Finding:
-    """A failure, and a scenario that shows it."""
+    """A failure, and a scenario that reproduces it."""
 
     failure: Failure
     replay: str
@@ -65,14 +65,14 @@ class Finding:
     """The number of commands in the scenario."""
 
     was: int
-    """The number of commands in the run."""
+    """The number of commands in the original run."""
 
     text: str
     """The scenario file, with the output of its commands."""
 
 
 def find(seed: int, wish: SimOptions, replays: int = MAX_REPLAYS) -> Finding:
-    """Repeat a failing seed, and shorten its run. Raises `MisuseError` if it does not fail."""
+    """Rerun a failing seed, and shrink its run. Raises `MisuseError` if it does not fail."""
     outcome = simulate(seed, wish)
     broken, cluster, commands = outcome.broken, outcome.plan.cluster, outcome.commands
     if broken is None:
@@ -97,7 +97,7 @@ def find(seed: int, wish: SimOptions, replays: int = MAX_REPLAYS) -> Finding:
 
 
 def _find_parts(wish: LogWish, failure: Failure, plan: LogPlan) -> Finding:
-    """Leave out faults that a log's failure does not need, if it depends on timing."""
+    """Shrink a timing-dependent failure of a log by removing faults from its plan."""
     kept = tuple(range(1, len(plan.parts) + 1)) if wish.parts is None else wish.parts
     was, size, runs = len(kept), len(kept), MAX_RUNS
     while size:
@@ -122,12 +122,12 @@ def _wrapped(*paragraphs: str) -> str:
     return "\n".join(row for rows in wrapped for row in rows)
 
 
-# Shorter runs.
+# Shrinking.
 
 
 @dataclass(frozen=True)
 class Case:
-    """A cluster, its commands, and the invariant that the last one breaks."""
+    """A cluster, a list of commands, and the violation that the last command causes."""
 
     cluster: ClusterModel | LogCluster
     commands: tuple[Instruction, ...]
@@ -137,9 +137,9 @@ class Case:
 def replay(
     cluster: ClusterModel | LogCluster, commands: Sequence[Instruction], invariant: str
 ) -> Case | None:
-    """Play the possible ones of these commands until that invariant is broken.
+    """Play the commands, skipping impossible ones, until the given invariant is violated.
 
-    Returns a case with only these commands, or None if the invariant holds.
+    Return a case with only the commands that were played, or None if the invariant holds.
     """
     verdicts = Verdicts()
     stage = JudgedStage(subject_of(cluster), verdicts)
@@ -147,9 +147,9 @@ def replay(
     for command in commands:
         try:
             stage.perform(command)
-        except MisuseError:  # it is impossible now, and has done nothing
+        except MisuseError:  # the command is impossible now, and had no effect
             continue
-        except Exception as error:  # noqa: BLE001 - that nothing else is raised is an invariant
+        except Exception as error:  # noqa: BLE001 - any other exception is a violation
             verdicts.broken.append(surprise(error))
         played.append(command)
         for broken in verdicts.broken:
@@ -159,12 +159,12 @@ def replay(
 
 
 def shrink(case: Case, replays: int = MAX_REPLAYS) -> Case:
-    """Return the shortest case found that breaks the same invariant, within `replays`."""
+    """Return the shortest case found within `replays` that violates the same invariant."""
     return _Shrinker(case, replays).shrink()
 
 
 class _Shrinker:
-    """The best case so far, and the number of replays left."""
+    """Tracks the best case so far, and the remaining replay budget."""
 
     def __init__(self, case: Case, replays: int) -> None:
         self._best = case
@@ -181,7 +181,7 @@ class _Shrinker:
         return self._best
 
     def _drop_commands(self) -> None:
-        """Leave out chunks: first half of the commands, then smaller ones, from the end."""
+        """Remove chunks of commands, working backward and halving the chunk size each pass."""
         size = len(self._best.commands) // 2
         while size:
             end = len(self._best.commands)
@@ -207,7 +207,7 @@ class _Shrinker:
                 self._try(self._best.cluster, softer)
 
     def _try(self, cluster: ClusterModel | LogCluster, commands: Sequence[Instruction]) -> bool:
-        """Try a case. If it breaks the invariant, too, it is the best so far."""
+        """Replay a candidate, and keep it as the best case if it still violates the invariant."""
         if self._replays <= 0:
             return False
         self._replays -= 1
@@ -221,7 +221,7 @@ class _Shrinker:
 def _without(
     cluster: ClusterModel | LogCluster, node_id: str
 ) -> Iterator[ClusterModel | LogCluster]:
-    """Yield the cluster without a node: with majorities, and with quorums of the same size."""
+    """Yield the cluster without a node: with majority quorums, then with the original sizes."""
     left: dict[str, Any] = {}
     for each in fields(cluster):
         if each.name in ("members", "proposers", "spares"):
@@ -231,5 +231,5 @@ def _without(
     for changes in (left | majorities, left):
         try:
             yield replace(cluster, **changes)
-        except MisuseError:  # nobody is left, or these quorums need more members
+        except MisuseError:  # no member is left, or the quorum sizes need more members
             continue

@@ -1,7 +1,7 @@
-"""A stage with judges: they check each event at once, and each node after a command.
+"""A stage that checks invariants on each event, and on each node after a command.
 
-They use only the events of a stage, not the simulator's plan. So their verdict is the same if a run
-is played again with fewer commands.
+The checkers use only the stage's events, not the simulator's plan. So they still work when a run is
+replayed with fewer commands.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from paxos.proof.sim.watchers import Disks, Handlers, Leaders
 
 
 class JudgedStage(Stage):
-    """A stage with the judges for its kind of cluster."""
+    """A stage with the invariant checkers for its kind of cluster."""
 
     def __init__(
         self,
@@ -27,7 +27,7 @@ class JudgedStage(Stage):
         *others: Handlers,
         listen: Callable[[TraceEvent], object] | None = None,
     ) -> None:
-        """`listen` gets all events, before everybody else."""
+        """`listen` receives each event before the checkers and the other handlers do."""
         self._verdicts = verdicts
         self.leaders = Leaders(self, subject.nodes.cluster.timing.window, verdicts)
         self.judge = subject.judge(self, self.leaders, verdicts)
@@ -47,13 +47,13 @@ class JudgedStage(Stage):
 
     @property
     def reached(self) -> frozenset[str]:
-        """The IDs of the invariants that were tested."""
+        """The IDs of the invariants that were exercised."""
         return frozenset(self._verdicts.reached | self.judge.reached)
 
     def perform(self, command: Instruction) -> None:
-        """See `Stage`."""
+        """Perform a command, and then check the node that acted."""
         super().perform(command)
         if command.about and not self.cluster.abstract_time:
             node_id = command.about[-1]
-            if not self.servers[node_id].is_performing:  # else its events are still to come
+            if not self.servers[node_id].is_performing:  # otherwise, more events will follow
                 self.judge.check(node_id)

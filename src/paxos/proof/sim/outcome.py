@@ -1,4 +1,4 @@
-"""One seed from beginning to end, and its outcome."""
+"""Runs one seed from start to finish, and reports the outcome."""
 
 from __future__ import annotations
 
@@ -28,29 +28,31 @@ class RunOutcome:
     """A `Plan`, or a `LogPlan` for a log."""
 
     commands: tuple[Instruction, ...]
-    """All commands, in order. Played again, they give the same run."""
+    """All commands, in order. Replaying them reproduces the run."""
 
     effects: int
     broken: Broke | None
-    """The first broken invariant, with a sentence."""
+    """The first violation, if any."""
 
     reached: frozenset[str]
-    """The IDs of the invariants that were tested."""
+    """The IDs of the invariants that were exercised."""
 
     happened: Counter[Fault]
-    """How many faults of each kind there were."""
+    """How many faults of each kind occurred."""
 
     took: dict[str, float]
-    """How many liveness windows it took after healing: "leader", "decision" or "answer"; for a log,
-    "write" and "apply"."""
+    """The time to reach each liveness goal after healing, in election timeouts.
 
-    # Of a log.
+    The goals are "leader", "decision" or "answer"; for a log, they include "write" and "apply".
+    """
+
+    # For logs only.
 
     events: tuple[Event, ...] = ()
-    """The clients' history of keys and values."""
+    """The clients' history of key-value operations."""
 
     histories: Mapping[str, tuple[Event, ...]] = field(default_factory=dict[str, tuple[Event, ...]])
-    """All histories of clients, by the models that check them. `events` is that of `kv`."""
+    """All client histories, by the name of the model that checks them. `events` is the `kv` one."""
 
     slots: int | None = None
     """The number of chosen slots."""
@@ -62,9 +64,9 @@ def simulate(
     listen: Callable[[TraceEvent], object] | None = None,
     mutants: Breakage = UNBROKEN,
 ) -> RunOutcome:
-    """Run one seed: the same outcome each time.
+    """Run one seed. The same seed and options always give the same outcome.
 
-    `listen` gets all events. All nodes of a log use the `mutants`.
+    `listen` receives every event. In a log, all nodes use the `mutants`.
     """
     life: Application | LogWorkload
     if isinstance(wish, LogWish):
@@ -81,7 +83,7 @@ def simulate(
         run.time.go_on(run.plan.lasts)
         if not broken:
             life.check_progress()
-    except Exception as error:  # noqa: BLE001 - the test is that nothing else is raised
+    except Exception as error:  # noqa: BLE001 - any exception is a violation
         broken.append(surprise(error))
     if run.stage.effects > 1000:
         run.verdicts.reach(TALK_ENDS)

@@ -1,12 +1,13 @@
-"""Plays a scenario file: its commands on a stage, its output in words.
+"""Plays a scenario file on a simulated cluster, and produces its transcript.
 
     played = play(text)
-    played.text    # the file, with the present output of its commands
-    played.broken  # the broken invariants, each with a sentence and the step
+    played.text    # the scenario, with the actual output of its commands
+    played.broken  # the violated invariants, each with a description and a step number
 
-A judge watches, so the output shows where an invariant breaks.
+Invariants are checked along the way, so the transcript shows where one is violated.
 
-`copy.deepcopy(player)` keeps a moment in milliseconds: the copy goes on from there by itself.
+`copy.deepcopy(player)` takes a few milliseconds, and gives an independent player that continues
+from the same state.
 """
 
 from __future__ import annotations
@@ -42,30 +43,41 @@ from paxos.proof.sim.subject import subject_of
 from paxos.quorum import Quorums
 
 MAX_STEPS = 10_000
-"""The most steps of one `run`. A cluster that is still busy then never stops."""
+"""The maximum number of steps in one `run`, which guards against clusters that never go quiet."""
 
 MAX_LISTED = 12
-"""How many messages an error lists."""
+"""The maximum number of pending messages that an error lists."""
 
 
 class PlayedStep(NamedTuple):
-    """One command, and what came of it. A lost message is a step, too."""
+    """One command, and the events that it caused. Dropping a message also counts as a step."""
 
     line: str
     happenings: list[TraceEvent]
 
 
 class Broken(Broke):
-    """A broken invariant, and the step that broke it."""
+    """A violated invariant, and the step that violated it."""
 
     step: int
     """The index of the command in `Player.commands`."""
 
 
 def play(text: str) -> Player:
-    """Play a scenario file. Raises `MisuseError`, with the line, for an impossible command.
+    """Play a scenario.
 
-    It ends with a command in which a node raises anything else, as a class of one's own may.
+    If a node raises an unexpected exception, as a user-supplied class might, playing stops at that
+    command and the exception is recorded in `Player.broken`.
+
+    Args:
+        text: The contents of a scenario file.
+
+    Returns:
+        The player after the last command. Its `text` is the transcript.
+
+    Raises:
+        MisuseError: A command is invalid, or impossible at that point. The message gives the line
+            number.
     """
     blocks = parse(text)
     first = next((line for block in blocks for line in block.commands), None)
@@ -88,33 +100,37 @@ def play(text: str) -> Player:
 
 
 class Player:
-    """A stage with judges, and a narrator that writes the output."""
+    """Runs scenario commands on a simulated cluster, checking the invariants at each step.
+
+    Args:
+        cluster: The cluster to simulate. All its nodes start immediately.
+        listen: Called with each step as soon as it completes.
+    """
 
     def __init__(
         self,
         cluster: ClusterModel | LogCluster,
         listen: Callable[[PlayedStep], object] | None = None,
     ) -> None:
-        """Start all nodes of the cluster. `listen` gets each later step, as soon as it is done."""
         self.cluster: Any = cluster
 
         self.text = ""
-        """The file, with the present output of its commands, once it is played to the end."""
+        """The scenario with the actual output of its commands. `play` sets it when it finishes."""
 
         self.commands: list[Instruction] = []
-        """The primitive commands so far."""
+        """The primitive commands performed so far."""
 
         self.happenings: list[TraceEvent] = []
         self.broken: list[Broken] = []
         self.has_failed = False
-        """Whether a node has raised an error that is not the library's own."""
+        """Whether a node has raised an unexpected exception."""
 
         self.listen = listen
-        """Gets each step. You may set another one."""
+        """The callback for each step. You may replace it."""
 
         self._undelivered: deque[AnyEnvelope] = deque()
         self._outputs = 0
-        """How many messages have left nodes, and how many calls have reached them."""
+        """The number of messages that nodes have sent, plus the calls that they have received."""
 
         self._cut: set[Link] = set()
         self._subject = subject_of(cluster)
@@ -134,7 +150,7 @@ class Player:
         }
 
     def __deepcopy__(self, memo: dict[int, Any]) -> Player:
-        """Return a player that goes on from here by itself, without a listener."""
+        """Return an independent copy of the player, without a listener."""
         copied = memo[id(self)] = object.__new__(Player)
         memo.update({id(past): past.copy() for past in (self.commands, self.happenings)})
         copied.__dict__.update(deepcopy({**self.__dict__, "listen": None}, memo))
@@ -142,55 +158,61 @@ class Player:
 
     @property
     def opening(self) -> ClusterModel | LogCluster:
-        """The cluster, under its first name."""
+        """The former name of `cluster`."""
         cluster: ClusterModel | LogCluster = self.cluster
         return cluster
 
     @property
     def reached(self) -> frozenset[str]:
-        """The IDs of the invariants that were tested."""
+        """The IDs of the invariants that were exercised."""
         return self._stage.reached
 
     @property
     def now(self) -> float:
-        """The world's time (seconds)."""
+        """The simulated time, in seconds."""
         return self._stage.now
 
     @property
     def servers(self) -> Mapping[str, Server]:
-        """The nodes, each with its process and its disk."""
+        """The simulated servers by node ID, each with its process and its disk."""
         return self._stage.servers
 
     @property
     def cut(self) -> frozenset[Link]:
-        """The links on which `run` loses messages."""
+        """The links on which `run` drops messages."""
         return frozenset(self._cut)
 
     @property
     def undelivered(self) -> tuple[AnyEnvelope, ...]:
-        """The messages that have neither arrived nor been lost, the oldest first."""
+        """The messages that were neither delivered nor dropped, oldest first."""
         return tuple(self._undelivered)
 
     def delivery_of(self, envelope: AnyEnvelope) -> commands.Instruction | None:
-        """Return the command that delivers a message. None if it is too old for a log."""
+        """Return the command that delivers a message, or None if it is no longer retained."""
         return self._stage.nodes.delivery_of(envelope)
 
     def perform(self, line: str) -> list[str]:
-        """Perform one line, a command or a macro; return its output.
+        """Perform one command or macro, and return its lines of output.
 
-        Raises `MisuseError` if it is impossible now.
+        Raises:
+            MisuseError: The line is invalid, or the command is impossible in the current state.
         """
         command = commands.parse(line, self._subject.forms)
         return self._macros.get(command.__class__, self._step)(command)
 
     def perform_or_fail(self, line: str) -> list[str]:
-        """Perform a line. If a node raises an unexpected error, return the steps until then."""
+        """Like `perform`, but record an unexpected exception in a node as a violation.
+
+        Returns:
+            The output up to the exception, if there is one. A command that changes nothing gives a
+                "no effect" line.
+        """
         first, before = len(self.commands), self._state()
         try:
             output = self.perform(line)
         except MisuseError:
             raise
-        except Exception as error:  # noqa: BLE001 - the reader sees it where it happened
+        except Exception as error:  # noqa: BLE001 - the transcript shows it in context
             self.has_failed = True
             self._break(surprise(error))
             steps = list(map(str, self.commands[first:]))
@@ -198,7 +220,7 @@ class Player:
         return output or ([f"{NO_EFFECT} {line}"] if self._state() == before else [])
 
     def _state(self) -> list[object]:
-        """Return everything that a command can change without any output."""
+        """Return all state that a command can change without producing output."""
         state: list[object] = [self.now, self.cut, self._stage.around.alarm, self._outputs]
         for server in self._stage.servers.values():
             disk, process = server.disk, server.process
@@ -222,7 +244,7 @@ class Player:
         try:
             self._stage.perform(command)
         except MisuseError:
-            self.commands.pop()  # nothing has happened
+            self.commands.pop()  # the command had no effect
             raise
         if self.listen is not None:
             self.listen(PlayedStep(str(command), self.happenings[first:]))
@@ -238,7 +260,7 @@ class Player:
             raise MisuseError(f"{error}. Not delivered yet: {listed}") from error
 
     def _name(self, envelope: AnyEnvelope) -> str:
-        """Name a message as in commands: `A>B prepare 1.A`, or `A>B AcceptIn` in a log."""
+        """Name a message as commands do: `A>B prepare 1.A`, or `A>B AcceptIn` in a log."""
         return str(self.delivery_of(envelope)).partition(" ")[2]
 
     def _watch(self, happening: TraceEvent) -> None:
@@ -257,7 +279,7 @@ class Player:
         self._watch(broke)
         self.broken.append(Broken(broke.invariant, broke.sentence, len(self.commands) - 1))
 
-    # Macros that take steps.
+    # Macros that expand to primitive commands.
 
     def _run(self, run: commands.RunUntilQuiet) -> list[str]:
         journal = _Journal()
@@ -282,7 +304,7 @@ class Player:
         deadline = None if server.machine is None else server.machine.deadline
         if deadline is None or deadline == math.inf:
             return math.inf
-        # A timer may be a little late, and whole milliseconds are easier to read.
+        # Round up to whole milliseconds, which are easier to read. A timer may fire late.
         milliseconds = math.ceil(server.clock.instant_of(deadline, self._stage.now) * 1000)
         while server.clock.reading(milliseconds / 1000) < deadline:
             milliseconds += 1
@@ -300,7 +322,7 @@ class Player:
         return journal.lines
 
     def _deliver_all(self, journal: _Journal, wanted: Callable[[AnyEnvelope], bool]) -> None:
-        """Deliver or lose all wanted messages, including new ones, the oldest first."""
+        """Deliver or drop all matching messages, including newly sent ones, oldest first."""
         while (envelope := next(filter(wanted, self._undelivered), None)) is not None:
             link = (envelope.sender.node_id, envelope.recipient)
             if link not in self._cut and self._stage.servers[envelope.recipient].is_up:
@@ -337,7 +359,7 @@ class Player:
                 self._drop(envelope)
         return self._narrator.take()
 
-    # Macros about links.
+    # Macros that cut and restore links.
 
     def _cut_links(self, cut: commands.Cut) -> list[str]:
         self._cut |= self._known_links(cut.links)
@@ -366,7 +388,7 @@ class Player:
             raise MisuseError(f"{'>'.join(min(unknown))} is not a link between two of {names}")
         return set(links)
 
-    # Macros that change nothing.
+    # Read-only macros.
 
     def _show(self, show: commands.Show) -> list[str]:
         if show.node_id is None:
@@ -375,18 +397,18 @@ class Player:
 
 
 class _Journal:
-    """The output of a macro, step by step. Steps without news are only counted."""
+    """Collects the output of a macro. Routine steps, such as heartbeats, are only counted."""
 
     def __init__(self) -> None:
         self.time: str | None = None
-        """The line of the current instant, until something is written below it."""
+        """The pending `at` line, which is written just before the next visible step."""
 
         self._lines: list[str] = []
         self._steps = 0
         self._old = 0
 
     def add(self, lines: list[str], *, is_new: bool) -> None:
-        """Add a step."""
+        """Add the output of a step, or only count the step if it shows nothing new."""
         self._steps += 1
         if self._steps > MAX_STEPS:
             raise MisuseError(f"it is not quiet after {MAX_STEPS} steps: run for a shorter time")

@@ -1,4 +1,4 @@
-"""One run of a node: what it is made of, and the work of its disk."""
+"""The process of a simulated node: its service, its store and its pending disk work."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ Work: TypeAlias = Save[State] | AnyJob
 
 
 class Serving(ClientService[Any, Any], Protocol):
-    """A service, as a simulated world sees it."""
+    """The interface through which the simulator drives a service."""
 
     @property
     def node(self) -> Any:
@@ -35,16 +35,16 @@ class Memory(Protocol):
         ...
 
     def perform(self, work: Any, /) -> Any:
-        """Save a state, or do a job. Raises `FaultError` if the disk fails."""
+        """Save a state or run a job. Raises `FaultError` if the disk fails."""
         ...
 
     def start(self, now: float, tell: Callable[[TraceEvent], object], /) -> Serving:
-        """Start the node, at this instant on its own clock. `tell` gets what it does inside."""
+        """Start the node at time `now` on its own clock. `tell` receives its internal events."""
         ...
 
 
 class Finished(NamedTuple):
-    """A piece of work that has ended, with a result or an error."""
+    """Completed disk work, with its result or error."""
 
     work: Work
     result: Any = None
@@ -53,28 +53,29 @@ class Finished(NamedTuple):
 
 @dataclass(slots=True, eq=False)
 class Process:
-    """One run of a node, from a start to the next crash."""
+    """One lifetime of a node's process, from a start to the next crash."""
 
     machine: Serving
     works: deque[Work] = field(default_factory=deque[Work])
-    """The work of its disk, in order. The first piece is under way."""
+    """The queued disk work. The first item is in progress."""
 
     unheard: deque[Finished] = field(default_factory=deque[Finished])
-    """Finished work of its disk that the node does not know of yet."""
+    """Completed disk work that has not been reported to the node yet."""
 
     asked_to_save_at: float | None = None
-    """When its node asked for the save that it waits for, on its own clock. The disk may have begun
-    later, after other jobs."""
+    """When the node requested its pending save, on its own clock. The disk may have started it
+    later, after other jobs.
+    """
 
     connected: set[str] = field(default_factory=set[str])
-    """The nodes that are connected to it."""
+    """The peers that are connected to this process."""
 
     has_begun: bool = False
-    """Whether watchers know of the work under way."""
+    """Whether the start event for the current disk work was emitted."""
 
     is_refused: bool = False
-    """Whether another node has told it that its folder is an older copy."""
+    """Whether a peer has rejected this process for having a stale data directory."""
 
     is_stopping: bool = False
     is_closed: bool = False
-    """Whether it accepts no more inputs, and only its disk still works."""
+    """Whether the process accepts no more input, and is only finishing its disk work."""

@@ -1,11 +1,11 @@
-"""One run: virtual time passes, and the plan of a seed is performed on a cluster.
+"""One simulated run: executes a seed's plan on a cluster as virtual time advances.
 
-A run changes its stage only by the primitive commands of scenarios, and records each of them. So a
-run *is* a scenario: playing `Run.commands` on another stage gives the same events. All instants are
-multiples of a microsecond, so that their text is short and exact.
+A run changes its stage only through primitive scenario commands, and records each of them. So a run
+*is* a scenario: playing `Run.commands` on a new stage produces the same events. All times are whole
+microseconds, so that they print briefly and exactly.
 
-Clusters for one decision and for a log share this loop. `Application` and `LogWorkload` add what
-only one of them has.
+Single-decree clusters and logs share this loop. `Application` and `LogWorkload` add the parts that
+differ.
 """
 
 from __future__ import annotations
@@ -35,35 +35,35 @@ from paxos.store.jobs import FinishSnapshot, InstallFetched
 
 
 class Life(Protocol):
-    """Everything around the nodes of a run: their clients, and an administrator."""
+    """The actors that drive the nodes of a run: clients and, for a log, an administrator."""
 
     handlers: Handlers
 
     def begin(self) -> tuple[What, ...]:
-        """Put the first plans on the agenda. Return the kinds that end with the faults."""
+        """Schedule the first actions. Return the actions to cancel when the faults end."""
         ...
 
     def arrival(self, envelope: AnyEnvelope) -> Instruction | None:
-        """Return what happens when a message arrives at a running node."""
+        """Return the command to perform when a message arrives at a running node."""
         ...
 
     def may_lose(self, node_id: str) -> bool:
-        """Whether enough nodes would be left without this disk."""
+        """Whether quorums would remain if this node lost its disk."""
         ...
 
 
 MAX_EFFECTS = 200_000
-"""The most events of one run. Of four thousand seeds of one decision, the busiest run had 8,588."""
+"""The maximum number of effects in a run. The busiest of 4,000 single-decree seeds had 8,588."""
 
 LATE = (0.0, 0.0, 0.0002, 0.002)
-"""After how many seconds a node learns that its disk has finished."""
+"""The possible delays, in seconds, until a node is notified that its disk work is complete."""
 
 BETWEEN_INTERRUPTS = (math.inf, math.inf, 500, 50)
-"""After how many effects, on average, a node gets an input in the middle of an effect."""
+"""The possible mean numbers of effects between inputs that interrupt a node's effects."""
 
 
 class Run:
-    """The run of one seed. It ends as soon as an invariant is broken."""
+    """The run of one seed. It stops at the first violation."""
 
     stage: JudgedStage
 
@@ -73,19 +73,19 @@ class Run:
         self.time = Timeline(draw, self._is_over, self.deliver, self.tick, self.end_work)
         self.verdicts = Verdicts()
         self.took: dict[str, float] = {}
-        """How many liveness windows it took to meet each demand after the last fault."""
+        """The time to reach each liveness goal after healing, in election timeouts."""
 
         self.commands: list[Instruction] = []
         """All commands, in order."""
 
         self.messages = 0
-        """A counter that grows when a message leaves."""
+        """The number of messages sent so far."""
 
         self.rotten: set[str] = set()
-        """Nodes whose disk is damaged, perhaps in an important place."""
+        """Nodes whose disk has bit rot, which may or may not affect live data."""
 
         self.lost: set[str] = set()
-        """Nodes that never return."""
+        """Nodes that are permanently down."""
 
         self._stopping: set[str] = set()
         self._hostile: tuple[What, ...] = ()
@@ -94,14 +94,14 @@ class Run:
         self._rarely = self._dice.choice(BETWEEN_INTERRUPTS)
         self._next_interrupt = 0.0
         self._began = 0, 0
-        """The place of the command under way, and the number of effects before it."""
+        """The index of the current command, and the effect count when it started."""
 
         self._life: Life
 
     def begin(self, life: Life, listen: Callable[[TraceEvent], object] | None = None) -> None:
-        """Start all nodes, and put the plan of the first phase on the agenda.
+        """Start all nodes, and schedule the faults and the workload.
 
-        `listen` gets all events.
+        `listen` receives every event.
         """
         self._life, cluster = life, self.plan.cluster
         own: Handlers = {
@@ -120,7 +120,7 @@ class Run:
             self._strike, self.restart, self.time.free, self._regain_handles, *life.begin()
         )  # fmt: skip
         for node_id in cluster.node_ids:
-            self.do(node_id, commands.Hang(node_id))  # each persist ends at a random time
+            self.do(node_id, commands.Hang(node_id))  # persists then take a random time
         for strike in self.plan.strikes:
             if strike.at is not None:
                 self.time.put(strike.at, self._strike, strike)
@@ -137,7 +137,7 @@ class Run:
         return bool(self.verdicts.broken)
 
     def heal(self, down: Sequence[str] = ()) -> None:
-        """End all faults, and start all nodes except these."""
+        """End all faults, and restart all nodes except those in `down`."""
         self._at_effects.clear()
         self.time.calm(self._hostile)
         for node_id, server in self.stage.servers.items():
@@ -156,9 +156,9 @@ class Run:
                 self.restart(node_id)
 
     def within(self, what: str, windows: float, done: Callable[[], bool]) -> bool:
-        """Let time pass until `done`, at most so many liveness windows; return whether it is.
+        """Run until `done()` or for `windows` election timeouts, and return whether it is done.
 
-        `what` names the demand in `took`.
+        The elapsed time is recorded in `took[what]`.
         """
         began, window = self.time.now, self.plan.cluster.timing.window
         is_done = self.time.go_on(began + windows * window, done)
@@ -179,7 +179,7 @@ class Run:
             self.time.weather.cut(cut, None)
 
     def process(self, node_id: str) -> Process | None:
-        """Return the process of this node, unless it is down or only its disk still works."""
+        """Return the node's process, or None if it is down or only finishing its disk work."""
         process = self.stage.servers[node_id].process
         return None if process is None or process.is_closed else process
 
@@ -189,7 +189,7 @@ class Run:
         return None if process is None else process.machine.node
 
     def put_for(self, node_id: str, seconds: float, what: What, *about: Any) -> None:
-        """Plan this in so many seconds, if the node's process runs until then."""
+        """Schedule an action after a delay. It is canceled if the node's process exits first."""
         starts = self.time.schedules[node_id].starts
         self.time.put_in(seconds, self._happen, node_id, starts, what, *about)
 
@@ -206,7 +206,7 @@ class Run:
         self.messages += 1
         if envelope.sender.node_id != envelope.recipient:
             self.time.leave(envelope)
-        elif self.stage.nodes.carries_own:  # it is lost only with its process
+        elif self.stage.nodes.carries_own:  # lost only if the process crashes
             self.put_for(envelope.recipient, 0.0, self.deliver, envelope)
 
     def _job_began(self, began: happenings.JobBegan) -> None:
@@ -225,22 +225,22 @@ class Run:
             if isinstance(stayed.error, CorruptError):
                 self.lost.add(stayed.node_id)
 
-    # The agenda.
+    # Scheduled actions.
 
     def deliver(self, envelope: AnyEnvelope) -> None:
-        """Let a message arrive, if its recipient is up."""
+        """Deliver a message, if its recipient is up."""
         if self.process(envelope.recipient) is not None:
             command = self._life.arrival(envelope)
             if command is not None:
                 self.do(envelope.recipient, command)
 
     def tick(self, node_id: str) -> None:
-        """Tick a node although no message has arrived for it."""
+        """Tick a node, if it is up."""
         if self.process(node_id) is not None:
             self.do(node_id, commands.TickNode(node_id))
 
     def end_work(self, node_id: str) -> None:
-        """End the work of a node's disk. The node may learn of it later."""
+        """Complete a node's current disk work. The node may be notified after a delay."""
         process = self.stage.servers[node_id].process
         if process is None or not process.works:
             return
@@ -259,7 +259,10 @@ class Run:
     # Faults.
 
     def _due_strike(self, node_id: str, *faults: Fault) -> Strike | None:
-        """Take the next due fault at an event that can strike this node, of these kinds or any."""
+        """Pop the next effect-triggered fault that is due and applies to this node.
+
+        If `faults` is not empty, only those kinds are considered.
+        """
         effects, waiting = self.stage.effects, self._at_effects
         for place in range(len(waiting) - 1, -1, -1):
             strike = waiting[place]
@@ -271,7 +274,7 @@ class Run:
                 return waiting.pop(place)
         return None
 
-    # In the middle of an effect.
+    # Interrupts between effects.
 
     def _set_alarm(self) -> None:
         effects = self.stage.effects
@@ -281,7 +284,7 @@ class Run:
         self.stage.around.alarm = min([self._next_interrupt, *strikes[-1:]])
 
     def _interrupt(self, node_id: str) -> None:
-        """Crash a node in the middle of its effects, tick it, or let a message arrive."""
+        """Interrupt a node between two effects with a crash, a tick or an incoming message."""
         around = self.stage.around
         around.alarm = math.inf
         strike = self._due_strike(node_id, *CRASHES)
@@ -296,14 +299,14 @@ class Run:
         self._set_alarm()
 
     def _do_amid(self, command: Instruction) -> None:
-        """Perform a command in the middle of another one, before which it is recorded."""
+        """Perform a command during the current one, and record it as a preceding `amid`."""
         place, effects = self._began
         self.commands.insert(place, commands.Amid(self.stage.effects - effects, command))
         self._began = place + 1, effects
         self.stage.perform(command)
 
     def _can_strike(self, strike: Strike, server: Server) -> bool:
-        """Whether a fault can strike now: a write must be under way to fail, unsynced to tear."""
+        """Whether a fault applies now. Only in-flight writes can fail, and unsynced ones tear."""
         if strike.amid_a_job:
             works = [] if server.process is None else list(server.process.works)[:1]
             return any(isinstance(work, FinishSnapshot | InstallFetched) for work in works)
@@ -314,7 +317,7 @@ class Run:
         return server.is_up
 
     def _strike(self, strike: Strike, at_node: str | None = None) -> None:
-        """Begin a fault at the node of its plan, or at that of an event."""
+        """Inject a fault at its planned node, or at `at_node` if an effect triggered it."""
         node_id = strike.node if at_node is None else at_node
         if strike.at_leader:
             node_id = self.stage.leaders.newest or node_id
@@ -345,14 +348,14 @@ class Run:
             self.time.put(over_at, self.restart, node_id)
 
     def _end(self, node_id: str, strike: Strike) -> None:
-        """Begin a fault after which the process must restart."""
+        """Inject a fault after which the process must restart."""
         fault, server = strike.fault, self.stage.servers[node_id]
         if fault in FAILURES:
             self.time.happened[fault] += server.is_saving
             self.do(node_id, commands.Fail(node_id, fault.label))
-        elif fault is Fault.OPENING:  # end it, and then its next process during the start
+        elif fault is Fault.OPENING:  # crash the node, then crash it again during startup
             self.crash(node_id)
-            if node_id not in self.rotten:  # otherwise opening finds the damage, and writes nothing
+            if node_id not in self.rotten:  # otherwise, opening fails before any write
                 self.do(node_id, commands.Crash(node_id, strike.ending, strike.write))
                 self.time.happened[fault] += 1
         elif fault is Fault.STOP:
@@ -364,10 +367,10 @@ class Run:
             self.crash(node_id, fault, strike.ending, strike.step)
 
     def _spoil_disk(self, node_id: str, strike: Strike) -> None:
-        """Damage the disk of a node that is down: a running process could overwrite the damage."""
+        """Crash a node, then damage its disk. A running process could overwrite the damage."""
         disk = self.stage.servers[node_id].disk
         if disk.newest is None or node_id in self.lost or not self._life.may_lose(node_id):
-            return  # a mutant has never synced anything that could be damaged
+            return  # `newest` is None if a mutant has never synced anything
         self.crash(node_id, ending=commands.Ending.KILL_UNWRITTEN)
         if strike.fault is Fault.WIPE:
             self.do(node_id, commands.Wipe(node_id))
@@ -376,14 +379,14 @@ class Run:
             return
         try:
             self.do(node_id, commands.Rot(node_id, strike.step or 0))
-        except MisuseError:  # a crash has removed the data that was synced last
+        except MisuseError:  # a crash discarded the data that was synced last
             self.commands.pop()
         else:
             self.rotten.add(node_id)
         self.time.put(self.time.now, self.restart, node_id)
 
     def _regain_handles(self, node_id: str) -> None:
-        """Let a node open files again, and restart it if it has stopped for lack of them."""
+        """Let a node open files again, and restart it if the lack of file handles stopped it."""
         self.time.happened[Fault.NO_HANDLES] += bool(self.stage.servers[node_id].disk.refused)
         self.do(node_id, SetHandles(node_id, "enough"))
         self.restart(node_id)
@@ -399,7 +402,7 @@ class Run:
         ending: commands.Ending = commands.Ending.KILL_WRITTEN,
         step: int | None = None,
     ) -> None:
-        """End a node's process, if it has one, and perhaps cut the power."""
+        """Kill a node's process if it has one, and cut the power if `ending` says so."""
         server = self.stage.servers[node_id]
         if ending is commands.Ending.POWER_TORN and not server.can_be_torn:
             fault, ending = Fault.POWER, commands.Ending.POWER_OLD
@@ -409,7 +412,7 @@ class Run:
                 self.time.happened[fault] += 1
 
     def restart(self, node_id: str) -> None:
-        """Start a node that is down, unless it is lost. A stopping process must end first."""
+        """Start a node that is down, unless it is lost. Wait for a stopping process to exit."""
         server = self.stage.servers[node_id]
         if node_id in self.lost or self.time.waits(node_id, self.restart, node_id):
             return
@@ -418,12 +421,12 @@ class Run:
         elif not server.is_up:
             self.do(node_id, commands.Restart(node_id))
             if server.process is None and node_id not in self.rotten:
-                self.do(node_id, commands.Restart(node_id))  # the disk failed once
+                self.do(node_id, commands.Restart(node_id))  # retry after a one-time disk error
 
     # Commands on the stage.
 
     def do(self, node_id: str, command: Instruction) -> None:
-        """Perform a command for this node, now."""
+        """Perform and record a command for this node, at the current time."""
         stage = self.stage
         if self.time.now > stage.now:
             at = commands.At(self.time.now)

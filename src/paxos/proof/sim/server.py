@@ -1,7 +1,7 @@
-"""One node of a simulated cluster: its process, and the world around it.
+"""One server of a simulated cluster: a node's process, clock and disk.
 
-`perform`, the services and the stores are those that users run, so a crash leaves what it would
-leave in reality.
+It runs the production `perform`, services and stores, so a simulated crash leaves the same state
+behind as a real one.
 """
 
 from __future__ import annotations
@@ -43,9 +43,9 @@ from paxos.store.jobs import CloseStore
 
 
 class Nodes(Protocol):
-    """The classes and disks of a stage's nodes, and all messages that ever left.
+    """The node factory and the network for one kind of cluster.
 
-    Each message may arrive any number of times, or never.
+    The network retains sent messages, so each can be delivered any number of times, or never.
     """
 
     cluster: ClusterModel | LogCluster
@@ -53,7 +53,7 @@ class Nodes(Protocol):
     """The state of a new node."""
 
     carries_own: bool = False
-    """Whether a node's messages to itself travel like all others. If not, it hears them at once."""
+    """Whether a node's messages to itself use the network. If not, they arrive immediately."""
 
     def fresh_disk(self, identity: Identity) -> DiskState:
         """Return the disk of a new node."""
@@ -64,11 +64,11 @@ class Nodes(Protocol):
         ...
 
     def at_rest(self, machine: Serving) -> Serving:
-        """Return a machine that has nothing left to do, or one that equals it."""
+        """Normalize an idle machine. Only abstract time needs this."""
         return machine
 
     def leave(self, server: Server, envelope: AnyEnvelope) -> None:
-        """Take a message that leaves."""
+        """Retain a sent message for later delivery."""
         ...
 
     def find(self, delivery: Any) -> AnyEnvelope:
@@ -76,40 +76,40 @@ class Nodes(Protocol):
         ...
 
     def delivery_of(self, envelope: AnyEnvelope) -> Instruction | None:
-        """Return the command that delivers a message. None if it is too old."""
+        """Return the command that delivers a message, or None if it is no longer retained."""
         ...
 
     def inputs(self, server: Server, process: Process, envelope: AnyEnvelope) -> Iterable[object]:
-        """Let a message arrive. Return what its node gets to hear."""
+        """Record the arrival of a message, and return the resulting inputs for the node."""
         server.watch(happenings.Arrived(envelope))
         return (envelope,)
 
     def reports(self, server: Server) -> Iterable[AnyEnvelope]:
-        """Return what a node tells others about its disk after a save."""
+        """Return the messages in which a node reports its disk position after a save."""
         return ()
 
 
 @dataclass(eq=False)
 class Surroundings:
-    """The parts that all nodes of a stage share."""
+    """The state that all servers of a stage share."""
 
     nodes: Nodes
     perform: Perform
     watch: Callable[[TraceEvent], object]
     now: float = 0.0
-    """The world's time (seconds)."""
+    """The simulated time, in seconds."""
 
     effects: int = 0
-    """The number of inputs, calls of worlds, ended works of disks, crashes and restarts."""
+    """The number of effects: inputs, `World` calls, disk completions, crashes and restarts."""
 
     alarm: float = math.inf
-    """At this number of effects, `ring` is called with the node whose effect it is."""
+    """When `effects` reaches this number, `ring` is called with the ID of the acting node."""
 
     ring: Callable[[str], object] = lambda node_id: None
 
 
 class Backup(NamedTuple):
-    """A copy of a node's folder, taken when the node started from it."""
+    """A copy of a node's data directory, taken when the node started."""
 
     identity: Identity
     disk: DiskState
@@ -121,50 +121,50 @@ class Backup(NamedTuple):
 
 
 class _EndedError(Exception):
-    """The process has ended in the middle of its effects."""
+    """Unwinds the stack when a process crashes between two effects."""
 
 
 class Server(World[State]):
-    """One node: the parts that survive its process, the process while it is up, and its world."""
+    """A simulated server. It owns a clock and a disk, and is the `World` of its node's process."""
 
     def __init__(self, identity: Identity, around: Surroundings) -> None:
-        """Create a node that has never run. It is down."""
+        """Create a server whose node has never run."""
         self.identity = identity
         self.clock = Clock()
         self.disk = SimulatedDisk(around.nodes.fresh_disk(identity))
         self.memory: Memory
-        """Its store, once it has been opened."""
+        """The node's store, once it has been opened."""
 
         self.process: Process | None = None
-        """None while it is down."""
+        """None while the node is down."""
 
         self.acknowledged: AnyState = around.nodes.nothing
-        """The acknowledged state on its stable storage."""
+        """The latest state that the store has acknowledged as durable."""
 
         self.cut_off: tuple[Work, ...] = ()
-        """Failed or interrupted work of the disk, which may be there in part."""
+        """Failed or interrupted disk work, which may have been partly written."""
 
         self.before_start: tuple[State, tuple[Work, ...]] = self.acknowledged, ()
-        """`acknowledged` and `cut_off` before the last start: what it had to find."""
+        """`acknowledged` and `cut_off` before the last start, for checking the recovered state."""
 
         self.backups: list[Backup] = []
-        """Its disk as it was at each of its starts."""
+        """A copy of the data directory from each start."""
 
         self.copy = 0
-        """The number of the copy of its folder from which it runs, or 0 for its own folder."""
+        """The number of the stale copy that the node runs from, or 0 for its own data directory."""
 
         self._copies = 0
         self._own_folder: tuple[Identity, DiskState, AnyState, tuple[Work, ...]]
-        """Its own folder, while it runs from a copy."""
+        """The node's own data directory, while it runs from a copy."""
 
         self.hangs = False
-        """Whether its disk finishes work only on command."""
+        """Whether the disk completes work only on command."""
 
         self.why_down = "it was never started"
         self.watch = around.watch
         self._around = around
         self._settled: tuple[DiskState | None, bool] = None, True
-        """A state of its disk, and whether a power cut would change nothing in it."""
+        """The last disk state examined, and its cached `is_settled`."""
 
         self._performing: Process | None = None
         """The process whose effects are being performed."""
@@ -176,48 +176,48 @@ class Server(World[State]):
 
     @property
     def is_up(self) -> bool:
-        """Whether it has a process."""
+        """Whether the node has a process."""
         return self.process is not None
 
     @property
     def is_saving(self) -> bool:
-        """Whether its disk has work."""
+        """Whether the disk has pending work."""
         return self.process is not None and bool(self.process.works)
 
     @property
     def is_performing(self) -> bool:
-        """Whether it is in the middle of its effects."""
+        """Whether the node's effects are being performed right now."""
         return self._performing is not None
 
     @property
     def has_failed(self) -> bool:
-        """Whether its disk has failed, and its process does not know it yet."""
+        """Whether the disk has failed, and the process has not been notified yet."""
         unheard = () if self.process is None else self.process.unheard
         return any(done.error is not None for done in unheard)
 
     @property
     def can_be_torn(self) -> bool:
-        """Whether some data is unsynced: a persist under way, or the rest of an earlier one."""
+        """Whether there is unsynced data, from the persist in flight or from an earlier one."""
         state, (known, is_settled) = self.disk.state, self._settled
-        if state is not known and not self.is_saving:  # to look at every sector takes long
+        if state is not known and not self.is_saving:  # scanning every sector is slow
             is_settled = state.is_settled
             self._settled = state, is_settled
         return self.is_saving or not is_settled
 
     @property
     def machine(self) -> Serving | None:
-        """The machine or service in its process; None while it is down."""
+        """The machine or service of the process, or None while the node is down."""
         return None if self.process is None else self.process.machine
 
     # Inputs.
 
     def start(self) -> None:
-        """Start a process from its open store."""
+        """Start a process from the open store."""
         self.process = Process(self.memory.start(self.now(), self.watch))
         self.feed()
 
     def hear(self, envelope: AnyEnvelope) -> None:
-        """Let a message arrive."""
+        """Deliver a message to the node, if it is up."""
         if self.process is not None:
             self.feed(self._around.nodes.inputs(self, self.process, envelope))
 
@@ -229,9 +229,10 @@ class Server(World[State]):
     def feed(
         self, inputs: Iterable[object] = (), *, from_disk: bool = False, at_once: bool = True
     ) -> None:
-        """Pass inputs to the node, and perform their effects unless it gathers more inputs.
+        """Pass inputs to the node, and perform their effects unless `at_once` is false.
 
-        `from_disk`: it also hears of the oldest work of its disk, which ends unless it has ended.
+        With `from_disk`, also report the oldest disk work to the node, completing it first if
+        necessary.
         """
         process = self.process
         if process is None:
@@ -241,7 +242,7 @@ class Server(World[State]):
                 if process.machine.stopped is None:
                     self._around.effects += 1
                     process.machine.receive(each, self.now())
-            if at_once and process is not self._performing:  # else the call under way goes on
+            if at_once and process is not self._performing:  # else the outer call continues
                 self._perform(process, from_disk=from_disk)
         except StorageError as error:
             self._end(error)
@@ -249,7 +250,7 @@ class Server(World[State]):
             pass
 
     def end_what_hung(self) -> None:
-        """Let the disk end its work, if it has any."""
+        """Complete any disk work that was held up by a hang."""
         if self.process is not None and (self.process.works or self.process.unheard):
             self.feed(from_disk=True)
 
@@ -270,7 +271,7 @@ class Server(World[State]):
             self._performing = before
 
     def finish_work(self) -> None:
-        """Let the disk end the work under way. The node does not hear of it yet."""
+        """Complete the current disk work without notifying the node."""
         process = self.process
         if process is None:
             return
@@ -286,14 +287,14 @@ class Server(World[State]):
         if process.is_closed and not process.works:
             self._end(None)
 
-    # The world of its node.
+    # The `World` interface.
 
     def now(self) -> float:
-        """Return the time on its own clock."""
+        """Return the time on the node's own clock."""
         return self.clock.reading(self._around.now)
 
     def route(self, envelopes: Sequence[AnyEnvelope]) -> Sequence[AnyEnvelope]:
-        """Send all envelopes. Return those that the node hears at once."""
+        """Send the envelopes. Return those that the node delivers to itself immediately."""
         nodes, own = self._around.nodes, list[AnyEnvelope]()
         for envelope in envelopes:
             self._count()
@@ -306,43 +307,38 @@ class Server(World[State]):
         return own
 
     def send(self, envelopes: Sequence[AnyEnvelope]) -> None:
-        """See `World.send`."""
         self.route(envelopes)
 
     def save(self, save: Save[State]) -> bool:
-        """See `World.save`. The disk begins when the node has nothing else to do."""
+        """Queue a save. The disk starts it once the node has no other effects to perform."""
         self.work(save)
         if self.process is not None:
             self.process.asked_to_save_at = self.now()
         return False
 
     def work(self, job: Work) -> None:
-        """See `World.work`."""
         self._count()
         if self.process is None:
             return
-        if isinstance(job, Restore):  # it needs no disk
+        if isinstance(job, Restore):  # this job needs no disk
             self.process.unheard.append(_restored(job))
             self.watch(happenings.JobBegan(self.node_id, job))
         else:
             self.process.works.append(job)
 
     def answer(self, client: Any, reply: Any) -> None:
-        """See `World.answer`."""
         self._count()
         self.watch(happenings.Replied(client, reply))
 
     def tell(self, event: Any) -> None:
-        """See `World.tell`."""
         self._count()
         self.watch(happenings.Told(self.node_id, event))
 
     def catch_up(self, recipient: str, part: Any) -> None:
-        """See `World.catch_up`."""
         self.route([Envelope(self.identity, recipient, part)])
 
     def _count(self) -> None:
-        """Count an effect. Anything else may happen before it."""
+        """Count an effect. A crash or another input may be injected just before it."""
         around, process = self._around, self.process
         around.effects += 1
         if around.effects >= around.alarm:
@@ -350,7 +346,7 @@ class Server(World[State]):
             if self.process is not process:
                 raise _EndedError
 
-    # Its disk.
+    # Disk work.
 
     def _begin_work(self, process: Process) -> None:
         if process.works and not process.has_begun:
@@ -363,7 +359,7 @@ class Server(World[State]):
             )
 
     def _hear_disk(self, process: Process) -> Save[State] | None:
-        """Report the oldest finished work to the node. Return it if it is a save."""
+        """Report the oldest completed disk work to the node. Return it if it is a save."""
         if not process.unheard:
             self.finish_work()
         if process.is_closed:
@@ -388,7 +384,7 @@ class Server(World[State]):
         return None
 
     def _do(self, work: Work) -> Any:
-        """Do a piece of work on the disk. Raises `FaultError` if that fails."""
+        """Perform one save or job on the disk. Raises `FaultError` if it fails."""
         try:
             result = self.memory.perform(work.state if isinstance(work, Save) else work)
         except FaultError:
@@ -397,16 +393,16 @@ class Server(World[State]):
         finally:
             self.acknowledged = self.memory.state
             self.mend()
-        if isinstance(work, Save):  # it contains everything that an earlier job was to save
+        if isinstance(work, Save):  # a save supersedes all interrupted earlier work
             self.cut_off = ()
-        elif isinstance(work, CloseStore):  # it does not say how much it has saved
+        elif isinstance(work, CloseStore):  # it does not report how much it saved
             self.cut_off += (work,)
         return result
 
-    # The end of its process.
+    # Process exit.
 
     def _see_to_its_end(self, process: Process) -> None:
-        """End a process that has stopped. Close its store first if it was told to stop."""
+        """Exit the process if its node has stopped. On a graceful stop, close the store first."""
         machine = process.machine = self._around.nodes.at_rest(process.machine)
         if machine.stopped is not None:
             self._end(machine.stopped)
@@ -418,14 +414,14 @@ class Server(World[State]):
             self._perform(process, from_disk=False)
 
     def _end(self, error: FaultError | None) -> None:
-        """End the process, which has stopped by itself."""
+        """Record that the process has exited on its own."""
         self.end(Ending.KILL_WRITTEN, "it has stopped" + (f": {error}" if error else ""))
         self.watch(happenings.Ended(self.node_id, error))
 
-    # Its store.
+    # The store.
 
     def open(self) -> None:
-        """Open its store, which ends with a write and a sync. The result is acknowledged.
+        """Open the store. Opening ends with a write and a sync, so its state is acknowledged.
 
         Raises `FaultError` if the store is damaged, or if the disk fails.
         """
@@ -438,9 +434,9 @@ class Server(World[State]):
         self.backups.append(Backup(self.identity, self.disk.state, self.memory, self.acknowledged))
 
     def crash_while_opening(self, ending: Ending, write: int, why: str) -> None:
-        """Begin to open its store, and crash during this write (from 1), or at the end.
+        """Start to open the store, and crash during the given write (from 1) or at the end.
 
-        Raises `FaultError` if the store is damaged; then nothing is written.
+        Raises `FaultError`, without writing anything, if the store is damaged.
         """
         with self._mended(), self.disk.recorded() as record:
             self._open()
@@ -452,14 +448,14 @@ class Server(World[State]):
             self.disk.state = [moment for moment, after in moments if after <= calls][-1]
         if ending.is_power_cut:
             self.disk.power_cut(_survivor(ending))
-        self.cut_off += (Save(self.acknowledged, ()),)  # opening writes the state that it has read
+        self.cut_off += (Save(self.acknowledged, ()),)  # opening rewrites the state that it read
         self._lose_process(why)
 
     def end(self, ending: Ending, why: str, step: int | None = None) -> None:
-        """End the process, and perhaps cut the power, with the effects on the disk.
+        """Kill the process or cut the power, and update the disk accordingly.
 
-        `step` tells how far the disk has come with its work, modulo all its steps. By default,
-        everything is written and nothing is synced.
+        `step` is the last completed step of the current disk work, modulo the number of steps. By
+        default, everything is written and nothing is synced.
         """
         if self.process is not None and self.process.works:
             work = self.process.works[0]
@@ -471,7 +467,7 @@ class Server(World[State]):
         self._lose_process(why)
 
     def break_disk(self, failure: str) -> None:
-        """Let the next call of the disk fail, in a way that `Fail` describes."""
+        """Make the next disk call fail. `Fail` describes the kinds of failure."""
         match failure:
             case "io":
                 self.disk.fault = nth_call_fails(0, errno.EIO, ["sync"])
@@ -481,18 +477,18 @@ class Server(World[State]):
                 self.disk.taken_by_a_write = SECTOR_BYTES
 
     def mend(self) -> None:
-        """Repair the disk."""
+        """Clear any injected disk failure."""
         self.disk.fault = None
         self.disk.taken_by_a_write = None
 
     def replace_disk(self, identity: Identity) -> None:
-        """Replace the disk by a new one, with another incarnation of the same node."""
+        """Replace the disk with a new one, for a new incarnation of the same node."""
         self.identity = identity
         self.disk = SimulatedDisk(self._around.nodes.fresh_disk(identity))
         self.acknowledged, self.cut_off = self._around.nodes.nothing, ()
 
     def put_back(self, start: int) -> None:
-        """Take a copy of the folder, as it was at this start (from 1); with 0, its own folder."""
+        """Restore the data directory as it was at the given start (from 1). 0 undoes this."""
         if not self.copy:
             self._own_folder = self.identity, self.disk.state, self.acknowledged, self.cut_off
         if start:
@@ -512,7 +508,7 @@ class Server(World[State]):
             raise
 
     def _work_in_part(self, work: Work, step: int | None) -> None:
-        # A job may fail for lack of handles. Only mutants go on with a failed store, or never sync.
+        # A job may run out of file handles. Only mutants keep using a failed store, or never sync.
         with self._mended(), self.disk.recorded() as record, suppress(FaultError):
             self.memory.perform(work.state if isinstance(work, Save) else work)
         if step is None:  # written, but not synced yet
@@ -521,7 +517,7 @@ class Server(World[State]):
 
     @contextmanager
     def _mended(self) -> Generator[None]:
-        """Let the disk work inside the block, whose calls are undone later."""
+        """Suspend injected failures during a block whose disk calls will be rolled back."""
         disk = self.disk
         newest, fault, taken = disk.newest, disk.fault, disk.taken_by_a_write
         self.mend()
@@ -538,11 +534,11 @@ class Server(World[State]):
 
 def _survivor(ending: Ending, step: int | None = None) -> Survivor:
     whole: Survivor | None = {Ending.POWER_OLD: old, Ending.POWER_NEW: new}.get(ending)
-    return whole or (Mixture(TORN) if step is None else Drawn(Random(step)))  # noqa: S311 - it must be repeatable
+    return whole or (Mixture(TORN) if step is None else Drawn(Random(step)))  # noqa: S311 - it must be reproducible
 
 
 def _restored(job: Restore[Any]) -> Finished:
-    """Do a job that needs no disk."""
+    """Run a job that needs no disk."""
     try:
         return Finished(job, job.perform())
     except Exception as error:  # noqa: BLE001 - the service handles it

@@ -1,4 +1,4 @@
-"""A disk in memory with all the faults of a real one.
+"""An in-memory disk with fault injection.
 
     disk = SimulatedDisk()
     with disk.recorded() as record:
@@ -6,8 +6,8 @@
     for state in crash_states(record.moments):
         ...  # SimulatedDisk(state) is the disk that the next process finds
 
-Its answers are those of a real disk, and `paxos.proof.sim.disk_state` defines the effects of a
-crash.
+It returns the same results and errors as a real disk. `paxos.proof.sim.disk_state` defines the
+effects of a crash.
 """
 
 from __future__ import annotations
@@ -31,15 +31,17 @@ from paxos.proof.sim.disk_state import (
 )
 
 CallFault: TypeAlias = Callable[[str], int | None]
-"""Called before each call of a disk, with the method's name. Returns an errno, or None."""
+"""A hook called with the method name before each disk call. It returns an errno to fail the call,
+or None.
+"""
 
 OPENING = ("open_folder", "create_file", "open_file", "names")
-"""The methods that need a new handle."""
+"""The methods that need a new file handle."""
 
 
 @dataclass
 class FailingCall:
-    """A fault for one call only, of these methods or of any. Calls are counted from 0."""
+    """Fails the `nth` call (from 0) of the given methods, or of any method if none is given."""
 
     nth: int
     error: int
@@ -57,7 +59,7 @@ nth_call_fails = FailingCall
 
 
 class DiskCall(NamedTuple):
-    """One call of a disk."""
+    """One recorded call of a disk method."""
 
     method: str
     path: Path
@@ -68,16 +70,16 @@ class DiskCall(NamedTuple):
 
 @dataclass
 class Record:
-    """The calls of a disk, and its states."""
+    """A recording of a disk's calls and states."""
 
     moments: list[DiskState]
-    """Each state from before the first call to after the last one, also during a write."""
+    """Every state from before the first call to after the last one, including partial writes."""
 
     calls: list[DiskCall] = field(default_factory=list[DiskCall])
     """The calls in order, including failed ones."""
 
     after: list[int] = field(default_factory=lambda: [0])
-    """For each moment, how many calls had begun, including a write under way."""
+    """For each moment, the number of calls started so far, including a write in progress."""
 
     @property
     def methods(self) -> list[str]:
@@ -91,37 +93,40 @@ class _Handle(NamedTuple):
     writable: bool
 
     def is_of_the_same(self, other: _Handle) -> bool:
-        """Whether both are open for the same file or folder."""
+        """Whether both handles refer to the same file or directory."""
         return self.target == other.target and (self.target != FOLDER or self.path == other.path)
 
 
 class SimulatedDisk:
-    """A disk in memory for `paxos.durable.store`. It outlives the process that uses it.
+    """An in-memory `paxos.durable.disk.Disk` for crash tests. It outlives the process using it.
 
-    Faults are set from outside: `fault`, `taken_by_a_write`, `kill`, `power_cut`, `rot`; `state`
-    may be read and replaced at any time.
+    Inject faults by setting `fault` or `taken_by_a_write`, or by calling `kill`, `power_cut` or
+    `rot`. You can read or replace `state` at any time.
+
+    Args:
+        state: The initial contents. By default, the disk is empty.
     """
 
     def __init__(self, state: DiskState | None = None) -> None:
         self.state = DiskState() if state is None else state
 
         self.fault: CallFault | None = None
-        """None if the disk works."""
+        """A hook that takes a method name and returns an errno to fail that call, or None."""
 
         self.taken_by_a_write: int | None = None
-        """How many bytes a write stores at most; None for all."""
+        """The maximum number of bytes that one write stores, or None for no limit."""
 
         self.taken_by_a_failing_write = 0
         """How many bytes a write stores before it fails with the errno of `fault`."""
 
         self.given_by_a_read: int | None = None
-        """How many bytes a read returns at most; None for all."""
+        """The maximum number of bytes that one read returns, or None for no limit."""
 
         self.refused: int | None = None
-        """How many files could not be opened since the process has too many; None if it has not."""
+        """Set to 0 to make every open fail with EMFILE. It then counts the failures."""
 
         self.newest: tuple[int, tuple[int, ...]] | None = None
-        """The data of the last sync of a file: the file's number, and its sectors."""
+        """The file number and the sectors of the most recent file sync."""
 
         self._record: Record | None = None
         self._handles: dict[int, _Handle] = {}
@@ -130,7 +135,11 @@ class SimulatedDisk:
 
     @contextmanager
     def recorded(self) -> Generator[Record, None, None]:
-        """Record the calls of the disk during the block, and its states."""
+        """Record the disk's calls and states for the duration of a `with` block.
+
+        Raises:
+            MisuseError: The disk is already being recorded.
+        """
         if self._record is not None:
             raise MisuseError("this disk is being recorded: end that record first")
         self._record = record = Record([self.state])
@@ -140,28 +149,40 @@ class SimulatedDisk:
             self._record = None
 
     def moments_of(self, action: Callable[[], object]) -> list[DiskState]:
-        """Return each state from before the action to after it."""
+        """Call `action`, and return every state of the disk from before the call to after it."""
         with self.recorded() as record:
             action()
         return record.moments
 
     @property
     def open_handles(self) -> int:
-        """How many files and folders are open."""
+        """The number of open files and directories."""
         return len(self._handles)
 
     def kill(self) -> None:
-        """End the process: its handles and locks are gone, but the next one reads the cache."""
+        """Simulate a process kill: release all handles and locks, but keep unsynced data."""
         self._handles.clear()
         self._locks.clear()
 
     def power_cut(self, survivor: Survivor) -> None:
-        """End the process and drop the cache; `survivor` decides which unsynced data is left."""
+        """Simulate a power cut: kill the process, and drop the page cache.
+
+        Args:
+            survivor: Picks the surviving contents of each unsynced sector, file size and directory
+                entry.
+        """
         self.kill()
         self.state = self.state.power_cut(survivor)
 
     def rot(self, nth: int = 0) -> None:
-        """Damage a sector that the last sync wrote: the nth of them, modulo."""
+        """Corrupt a sector that the most recent sync wrote.
+
+        Args:
+            nth: The index among those sectors, modulo their number.
+
+        Raises:
+            MisuseError: Nothing was ever synced, or a crash has discarded those sectors.
+        """
         if self.newest is None:
             raise MisuseError("nothing was ever synced on this disk: save something first")
         number, brought = self.newest
@@ -176,7 +197,7 @@ class SimulatedDisk:
         self._become(self.state.with_file(number, SimulatedFile(sectors_after, file.size)))
 
     def make_folder(self, path: Path) -> None:
-        """See `paxos.durable.disk.Disk`."""
+        """Create a directory, unless it exists."""
         self._call("make_folder", path)
         self._require_folder(path.parent)
         target = self.state.lookup(path)
@@ -186,16 +207,16 @@ class SimulatedDisk:
             raise _os_error(errno.EEXIST)
 
     def open_folder(self, path: Path) -> int:
-        """See `paxos.durable.disk.Disk`."""
+        """Open a directory, and return its handle."""
         self._call("open_folder", path)
         self._require_folder(path)
         return self._hold(_Handle(path, FOLDER, writable=False))
 
     def lock(self, folder: int, *, shared: bool) -> bool:
-        """See `paxos.durable.disk.Disk`."""
+        """Try to lock an open directory without blocking, and return whether it succeeded."""
         handle = self._held(folder)
         self._call("lock", handle.path)
-        self._locks.pop(folder, None)  # flock(2) gives up the old lock to try for another
+        self._locks.pop(folder, None)  # like flock(2), release the old lock first
         for holder, is_shared in self._locks.items():
             if self._held(holder).is_of_the_same(handle) and not (shared and is_shared):
                 return False
@@ -203,11 +224,11 @@ class SimulatedDisk:
         return True
 
     def sync_folder(self, folder: int) -> None:
-        """See `paxos.durable.disk.Disk`."""
+        """Make the entries of an open directory durable."""
         self._sync("sync_folder", self._held(folder))
 
     def create_file(self, path: Path) -> int:
-        """See `paxos.durable.disk.Disk`."""
+        """Create or truncate a file, and return a writable handle."""
         self._call("create_file", path)
         self._require_folder(path.parent)
         target = self.state.lookup(path)
@@ -221,7 +242,7 @@ class SimulatedDisk:
         return self._hold(_Handle(path, target, writable=True))
 
     def open_file(self, path: Path, *, writable: bool) -> int:
-        """See `paxos.durable.disk.Disk`."""
+        """Open an existing file, and return its handle."""
         self._call("open_file", path)
         self._require_folder(path.parent)
         target = self._require(path)
@@ -230,19 +251,19 @@ class SimulatedDisk:
         return self._hold(_Handle(path, target, writable))
 
     def size(self, file: int) -> int:
-        """See `paxos.durable.disk.Disk`."""
+        """Return the size of an open file, in bytes."""
         handle = self._held(file)
         self._call("size", handle.path)
         return self._file(handle).size.cached
 
     def read_at(self, file: int, offset: int, length: int) -> bytes:
-        """See `paxos.durable.disk.Disk`."""
+        """Read up to `length` bytes at an offset."""
         handle = self._held(file)
         self._call("read_at", handle.path)
         return self._file(handle).content[offset : offset + length][: self.given_by_a_read]
 
     def write_at(self, file: int, offset: int, data: bytes) -> int:
-        """See `paxos.durable.disk.Disk`."""
+        """Write at an offset, and return the number of bytes written."""
         handle = self._held(file)
         try:
             self._call("write_at", handle.path)
@@ -256,11 +277,11 @@ class SimulatedDisk:
         return len(data)
 
     def sync(self, file: int) -> None:
-        """See `paxos.durable.disk.Disk`."""
+        """Make the contents of an open file durable."""
         self._sync("sync", self._held(file))
 
     def rename(self, old: Path, new: Path) -> None:
-        """See `paxos.durable.disk.Disk`."""
+        """Rename a file within its directory, replacing any file with the new name."""
         self._call("rename", old)
         target = self._require(old)
         if target == FOLDER or old.parent != new.parent:
@@ -271,20 +292,20 @@ class SimulatedDisk:
             self._become(self.state.point(new, target).point(old, None))
 
     def remove_file(self, path: Path) -> None:
-        """See `paxos.durable.disk.Disk`."""
+        """Delete a file."""
         self._call("remove_file", path)
         if self._require(path) == FOLDER:
             raise _os_error(errno.EISDIR)
         self._become(self.state.point(path, None))
 
     def names(self, path: Path) -> tuple[str, ...]:
-        """See `paxos.durable.disk.Disk`."""
+        """Return the names in a directory, sorted."""
         self._call("names", path)
         self._require_folder(path)
         return self.state.names_in(path)
 
     def close(self, handle: int) -> None:
-        """See `paxos.durable.disk.Disk`."""
+        """Close a handle, and release its lock."""
         path = self._held(handle).path
         del self._handles[handle]
         self._locks.pop(handle, None)
@@ -310,7 +331,7 @@ class SimulatedDisk:
     def _write(self, handle: _Handle, offset: int, data: bytes) -> None:
         before = self.state.files[handle.target]
         ends = [len(data)]
-        if self._record is not None:  # a kill may come between any two sectors
+        if self._record is not None:  # a kill can occur between any two sectors
             ends[:0] = range(SECTOR_BYTES - offset % SECTOR_BYTES, len(data), SECTOR_BYTES)
         for end in ends:
             written = before.write(offset, data[:end])

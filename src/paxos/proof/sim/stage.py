@@ -1,9 +1,8 @@
-"""The stage: a whole cluster in memory, on which nothing happens without a command.
+"""The stage: an in-memory cluster in which nothing happens without a command.
 
-Machines, services and stores are those that users run, and so is `perform`, which knows the order
-of their effects (see `server`). Each message that ever left may be delivered any number of times,
-or never. Time stands still until a command moves it. The commands may come from a scenario file or
-a simulator. Watchers get all events.
+It runs the production machines, services, stores and `perform` (see `server`). Any message that was
+sent can be delivered any number of times, or never. Time advances only on command. Commands come
+from a scenario file or from the simulator, and every event is reported to a callback.
 """
 
 from __future__ import annotations
@@ -27,19 +26,19 @@ KINDS: tuple[type[Instruction], ...] = (*get_args(commands.Command), *get_args(o
 
 
 class Stage:
-    """A cluster whose nodes have all just started, at the instant 0."""
+    """An in-memory cluster that executes scenario commands. All nodes start at time 0."""
 
     def __init__(self, nodes: Nodes, watch: Callable[[TraceEvent], object]) -> None:
-        """Start every node. `watch` gets all events from then on.
+        """Start every node. `watch` receives all events from then on.
 
-        If the cluster's time is abstract, it never passes, and timers fire by `commands.Timer`.
+        With abstract time, the clock never advances, and timers fire only by `commands.Timer`.
         """
         self.nodes = nodes
         self.cluster = nodes.cluster
         self.around = Surroundings(nodes, self.cluster.breakage.perform, watch)
         self._watch = watch
         self._due: list[tuple[int, Instruction]] = []
-        """The commands that wait for an effect, and the number of that effect."""
+        """The pending `amid` commands, each with the effect count at which it is due."""
 
         self._handlers: dict[type, Callable[[Any], None]] = {
             kind: getattr(self, f"_{kind.form.split()[0].replace('-', '_')}") for kind in KINDS
@@ -54,28 +53,28 @@ class Stage:
 
     @property
     def now(self) -> float:
-        """The world's time (seconds)."""
+        """The simulated time, in seconds."""
         return self.around.now
 
     @property
     def effects(self) -> int:
-        """The number of effects so far: the measure of a simulator's speed."""
+        """The number of effects so far. The simulator's speed is measured in effects."""
         return self.around.effects
 
     def known(self, node_id: str) -> Server:
-        """Return a node. Raises `MisuseError` if there is none of this ID."""
+        """Return the server with this node ID. Raises `MisuseError` if there is none."""
         if node_id not in self.servers:
             raise MisuseError(f"there is no node {node_id}: there are {', '.join(self.servers)}")
         return self.servers[node_id]
 
     def perform(self, command: Instruction) -> None:
-        """Perform a command. Raises `MisuseError`, and does nothing, if it is impossible now."""
+        """Perform a command. Raises `MisuseError`, with no effect, if it is impossible now."""
         self._handlers[type(command)](command)
 
-    # Each command has the method of its name.
+    # Each command is handled by the method named after its keyword.
 
     def _begin(self, command: OfNode) -> Server:
-        """Begin a command that is always possible."""
+        """Emit the `Commanded` event, and return the server that the command addresses."""
         server = self.known(command.node_id)
         self._watch(happenings.Commanded(command))
         return server
@@ -92,13 +91,13 @@ class Stage:
         self.around.alarm, self.around.ring = self._due[0][0], self._interrupt
 
     def _interrupt(self, _: str) -> None:
-        """Perform the commands that are due, in the middle of another one."""
+        """Perform the `amid` commands that are due, interrupting the current command."""
         while self._due and self._due[0][0] <= self.effects:
-            with suppress(MisuseError):  # it has become impossible meanwhile
+            with suppress(MisuseError):  # the command is no longer possible
                 self.perform(self._due.pop(0)[1])
         self.around.alarm = self._due[0][0] if self._due else math.inf
 
-    # Inputs of a node.
+    # Inputs to a node.
 
     def _propose(self, command: commands.ProposeValue) -> None:
         self._up(command.node_id)
@@ -138,10 +137,7 @@ class Stage:
         server.tick()
 
     def _ask(self, command: of_a_log.CallNode) -> None:
-        """Pass on a call.
-
-        Calls are collected until the node's next turn, unless its disk is free.
-        """
+        """Pass a client call to a node. While its disk hangs, calls are batched until a tick."""
         server, process = self._up(command.node_id)
         self._begin(command)
         if process.machine.outputs >= service.ENOUGH_OUTPUTS:

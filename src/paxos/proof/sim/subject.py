@@ -1,6 +1,6 @@
-"""The differences between a cluster that decides once and a log.
+"""The parts of the simulator that differ between a single-decree cluster and a log.
 
-Stages, judges, runs and the player ask a `Subject`. None of them asks which of the two it is.
+Stages, checkers, runs and the player use a `Subject` instead of testing the kind of cluster.
 """
 
 from __future__ import annotations
@@ -27,12 +27,12 @@ from paxos.proof.sim.watchers import Checker, Leaders
 
 @dataclass(frozen=True)
 class Subject:
-    """The parts of one kind of cluster."""
+    """The simulator components for one kind of cluster."""
 
     nodes: Nodes
     judge: Callable[[Stage, Leaders, Verdicts], Checker]
     forms: Mapping[str, type[commands.Instruction]]
-    """The commands and macros, by their first word."""
+    """The commands and macros, by keyword."""
 
     narrator: Callable[[], Narrator]
     describe: Callable[[Server], str]
@@ -40,7 +40,7 @@ class Subject:
 
 
 def subject_of(cluster: ClusterModel | LogCluster) -> Subject:
-    """Return the parts of this cluster. Only here is it asked whether it is a log."""
+    """Return the simulator components for this cluster."""
     if isinstance(cluster, LogCluster):
         return Subject(
             LogNodes(cluster),

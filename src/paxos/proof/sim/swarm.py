@@ -1,15 +1,17 @@
-"""The plan of a run, drawn from a seed: the nodes, their world, and the faults.
+"""Generates the plan of a run from a seed: the nodes, the network conditions and the faults.
 
-Each run has its own habits: the kinds of its faults, their number, and their severity. Runs that
-each leave some faults out find more than runs that all have a little of everything (Groce, Zhang,
-Eide, Chen, Regehr, *Swarm Testing*, ISSTA 2012).
+Each run gets its own mix of fault kinds, frequencies and severities. Runs that each omit some
+faults find more bugs than runs that all have a little of everything (Groce, Zhang, Eide, Chen and
+Regehr, *Swarm Testing*, ISSTA 2012).
 
-All faults are among those that the algorithm claims to survive. It claims safety whatever happens,
-unless disks silently lose acknowledged data. It claims progress once quorums of both phases work.
-So only so many disks are damaged that quorums are left, and the `Plan` names the nodes that are
-healed in the end. A damaged disk is found, and its node stays down. No disk is wiped, because only
-nodes that knew the first disk of a node refuse its second one. So safety is not claimed if a member
-loses its disk, nor if a proposer does, which may then use a ballot again.
+A plan contains only faults that the algorithm claims to tolerate. Safety is guaranteed unless a
+disk silently loses acknowledged data, and progress is guaranteed once a quorum for each phase is
+healthy. A node with a corrupt disk detects it and stays down, so a plan corrupts few enough disks
+to leave quorums, and names the nodes to heal at the end.
+
+No disk is wiped, because only nodes that knew a node's first disk reject its second. So safety is
+not guaranteed if a member loses its disk, nor if a proposer does, since it could then reuse a
+ballot.
 """
 
 from __future__ import annotations
@@ -30,48 +32,50 @@ from paxos.proof.scenario.commands import Ending, Link
 from paxos.proof.sim.faults import ALL_FAULTS, CRASHES, CUTS, FAILURES, STORM, WEATHER, Fault
 
 WINDOW = Timing().window
-"""The liveness window of all simulated clusters."""
+"""The election timeout of all simulated clusters, in seconds."""
 
 MAX_NODES = 15
-"""The most nodes. Larger clusters show nothing new, and take long."""
+"""The maximum cluster size. Larger clusters are slow to simulate, and reveal nothing new."""
 
 OF_THEIR_OWN = (Fault.OPENING,)
-"""Kinds of faults with their own source of randomness, so that they change nothing else in a plan.
-"""
+"""Faults with a separate random generator, so that they do not affect the rest of a plan."""
 
 MAX_WRITES = 3
-"""The highest write of an opening at which a crash may come. Most openings have one write, and two
-or three if something must be repaired. A higher number means a crash at the end of opening."""
+"""The last write that a crash can interrupt while a store is being opened.
+
+Opening usually takes one write, and two or three if it repairs something. A crash at a write that
+never happens occurs at the end of opening.
+"""
 
 VALUES = ("tea", "coffee", "milk", "water")
 
 STRIKING = (*CRASHES, *FAILURES, Fault.PAUSE, Fault.HANG, Fault.JUMP, Fault.STOP)
-"""Faults that come and go, at any time."""
+"""Transient faults that can start at any time."""
 
 Span: TypeAlias = tuple[float, float]
 """A range of seconds."""
 
 Shares: TypeAlias = Mapping[type, float]
-"""A share of the messages of each kind."""
+"""A probability for each message type."""
 
 
 @dataclass(frozen=True)
 class SimOptions:
-    """The options of a simulation. Within them, each seed draws its plan."""
+    """The options of a simulation. Each seed generates its plan within these limits."""
 
     fewest: int = 3
     most: int = 5
-    """The number of members."""
+    """The range of the number of members."""
 
     faults: tuple[Fault, ...] = ALL_FAULTS
     kind: str | None = None
-    """The kind of the nodes, such as "node"; by default, the seed chooses."""
+    """The kind of node, such as "node". By default, the seed chooses."""
 
     breaks: str | None = None
-    """The rule that all nodes drop."""
+    """The rule that all nodes deliberately break."""
 
     own: str | None = None
-    """The file of the classes that all nodes run in place of ours. `breaks` has their names."""
+    """The file with user classes that replace the library's. `breaks` holds their names."""
 
     def __post_init__(self) -> None:
         if not 1 <= self.fewest <= self.most <= MAX_NODES:
@@ -79,13 +83,13 @@ class SimOptions:
 
     @property
     def rule(self) -> str | None:
-        """The rule without which some run must fail. None if no run may."""
+        """The broken rule, which must make some run fail. None if all runs must pass."""
         return self.breaks if self.own is None else None
 
 
 @dataclass(frozen=True, slots=True)
 class Conditions:
-    """The usual conditions of network and disks."""
+    """The behavior of the network and the disks during a period."""
 
     latency: Span = (0.001, 0.02)
     sync: Span = (0.001, 0.01)
@@ -93,76 +97,75 @@ class Conditions:
     """Whether messages on one link stay in order."""
 
     repeats: float = 0.0
-    """The share of messages that arrive twice."""
+    """The probability that a message is duplicated."""
 
     loss: Shares = field(default_factory=dict[type, float])
-    """The share of each kind of messages that is lost."""
+    """The probability of loss, by message type."""
 
     bad_links: Mapping[Link, float] = field(default_factory=dict[Link, float])
-    """The share of messages that is lost on some links, in addition."""
+    """An additional probability of loss on some links."""
 
     late: Shares = field(default_factory=dict[type, float])
-    """The share of each kind of messages that is delayed."""
+    """The probability of a long delay, by message type."""
 
     held_up: Span = (0.0, 0.0)
 
 
 CALM = Conditions()
-"""The conditions after healing: a message and a persist together take at most a tenth of a liveness
-window."""
+"""The conditions after healing. A message plus a persist take at most 0.1 election timeouts."""
 
 
 @dataclass(frozen=True, slots=True)
 class Spell:
-    """New conditions from this instant on."""
+    """A period with fixed conditions, which starts at time `at`."""
 
     at: float
     conditions: Conditions
     cut: Fault | None
     links: tuple[Link, ...]
-    """The cut links, and the kind of that fault."""
+    """The links that are cut during the period. `cut` is the kind of that fault."""
 
 
 @dataclass(frozen=True, slots=True)
 class Strike:
-    """One fault that begins at some time or some event, and has an end."""
+    """A fault at one node, triggered by the time or by the effect count."""
 
     fault: Fault
     node: str
-    """The node that it strikes. A fault at an event strikes the node of that event."""
+    """The affected node. An effect-triggered fault affects the acting node instead."""
 
     at: float | None
-    """When it begins (seconds), or None if it begins at an event."""
+    """The start time in seconds, or None if `effect` triggers the fault."""
 
     effect: int
-    """The number of that event."""
+    """The effect count that triggers the fault."""
 
     lasts: float
-    """How many seconds it lasts. After a crash or a failure, until the node restarts."""
+    """The duration in seconds. For a crash or disk failure, the time until the restart."""
 
     ending: Ending = Ending.KILL_WRITTEN
-    """The part of a persist or of an opening's writes that a crash leaves."""
+    """For a crash: how it affects the write in flight."""
 
     write: int = 1
-    """For a crash in an opening: during which of its writes."""
+    """For a crash while the store is being opened: the write to interrupt."""
 
     step: int | None = None
-    """For a crash: after which step of the disk. For damage: in which sector."""
+    """For a crash: the last completed disk step. For bit rot: the sector."""
 
     at_leader: bool = False
-    """Whether it strikes the leader instead, if there is one."""
+    """Whether the fault affects the current leader instead, if there is one."""
 
     amid_a_job: bool = False
-    """Whether it waits until the disk installs a snapshot."""
+    """Whether the fault waits until the disk is installing a snapshot."""
 
     rate: float = 1.0
     ahead: float = 0.0
-    """The speed and the lead of a clock."""
+    """For a clock fault: the new rate, or the size of the jump in seconds."""
 
 
 @dataclass(frozen=True, slots=True)
 class Demand:
-    """An application asks a node to propose a value."""
+    """A scheduled request that a node propose a value."""
 
     at: float
     node: str
@@ -170,7 +173,7 @@ class Demand:
 
 
 class Unwell(enum.Enum):
-    """A permanent fault of a node that the others do not need."""
+    """A permanent fault at a node that the quorums do not need."""
 
     DOWN = "it is down"
     HUNG = "its disk hangs"
@@ -181,48 +184,49 @@ class Unwell(enum.Enum):
 
 @dataclass(frozen=True, kw_only=True)
 class AnyPlan:
-    """The plan of a run. Only the fate of each message and persist is still open."""
+    """The plan of a run. Only the outcome and timing of each message and persist are left open."""
 
     seed: int
     faults: tuple[Fault, ...]
     """The kinds of faults in this run."""
 
     spells: tuple[Spell, ...]
-    """The first one begins at 0."""
+    """The periods in order. The first starts at time 0."""
 
     strikes: tuple[Strike, ...]
     lasts: float
-    """After how many seconds the faults end."""
+    """The duration of the fault phase, in seconds."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Plan(AnyPlan):
-    """The plan of a run that decides once."""
+    """The plan of a single-decree run."""
 
     cluster: ClusterModel
     demands: tuple[Demand, ...]
     patience: float
-    """After how many seconds an application tells a node without timers to repeat its message."""
+    """The interval in seconds at which the application makes a node without timers retransmit."""
 
     retry: float
-    """The longest time until it proposes again after a lost ballot, in seconds; 0 for never."""
+    """The maximum delay in seconds before proposing again after a lost ballot; 0 for never."""
 
     impatient: bool
-    """Whether an application restarts a node without timers before it asks again, which ends the
-    ballot under way."""
+    """Whether the application abandons the current ballot, by restarting a node without timers,
+    before it proposes again.
+    """
 
     healed: tuple[str, ...]
-    """The nodes that work after the last fault: quorums of both phases."""
+    """The nodes that are healthy after the last fault. They include a quorum for each phase."""
 
     unwell: tuple[tuple[str, Unwell], ...]
     """The other nodes, each with a permanent fault."""
 
     afterwards: tuple[str, ...]
-    """The healed nodes that are asked for a value at once."""
+    """The healed nodes that are asked to propose immediately after healing."""
 
 
 def draw_plan(seed: int, wish: SimOptions) -> Plan:
-    """Draw the plan of this seed: always the same for the same wish."""
+    """Generate the plan for a seed. The same seed and options always give the same plan."""
     cluster = _draw_cluster(dice(seed, "cluster"), seed, wish)
     rng = dice(seed, "faults")
     is_storm = cluster.kind is Kind.NODE and rng.random() < 0.5
@@ -261,11 +265,12 @@ def draw_plan(seed: int, wish: SimOptions) -> Plan:
 
 
 def dice(seed: int, purpose: str) -> random.Random:
-    """Return a source of randomness for one purpose, so that purposes do not affect each other.
+    """Return a separate random generator for each purpose, so that their draws are independent.
 
-    Its seed is a text, which does not depend on Python's hashes.
+    The generator is seeded with a string, which does not depend on hash randomization. Changing
+    `purpose` changes the run of every seed.
     """
-    return random.Random(f"{seed}/{purpose}")  # noqa: S311 - it must be repeatable
+    return random.Random(f"{seed}/{purpose}")  # noqa: S311 - it must be reproducible
 
 
 def _draw_cluster(rng: random.Random, seed: int, wish: SimOptions) -> ClusterModel:
@@ -290,10 +295,10 @@ def _draw_cluster(rng: random.Random, seed: int, wish: SimOptions) -> ClusterMod
 def _draw_kinds(
     rng: random.Random, faults: Sequence[Fault], *, is_storm: bool
 ) -> tuple[Fault, ...]:
-    """Draw which kinds of faults a run has, each independently except those in `OF_THEIR_OWN`.
+    """Choose each kind of fault independently, except those in `OF_THEIR_OWN`.
 
-    In a storm, all computers work, except for a few kills, and the network is at its worst. The
-    deepest bugs need many ballots at once, for which nodes must be up.
+    In a storm, the network is at its worst, but the hosts work apart from a few crashes. The
+    deepest bugs need many concurrent ballots, and those need running nodes.
     """
     if is_storm:
         share = {Fault.LOSS: 1.0, Fault.REORDER: 1.0, **dict.fromkeys(STORM, 0.25)}
@@ -304,7 +309,7 @@ def _draw_kinds(
 
 
 def _draw_storm(rng: random.Random, faults: Sequence[Fault]) -> tuple[Spell, ...]:
-    """Draw conditions in which few members accept, and even fewer learn the decision."""
+    """Generate conditions in which few members accept, and even fewer learn the decision."""
     words: Sequence[type] = MESSAGES
     some: dict[type, float] = {Accept: rng.choice((0.4, 0.7)), Chosen: 0.9}
     loss: Shares = rng.choice((some, dict.fromkeys(words, rng.choice((0.3, 0.5)))))
@@ -326,7 +331,7 @@ def draw_spells(
     lasts: float,
     words: Sequence[type] = MESSAGES,
 ) -> tuple[Spell, ...]:
-    """Draw spells of bad conditions, with good ones between them, so that something gets done."""
+    """Generate periods of bad conditions, mixed with good ones that allow some progress."""
     spells: list[Spell] = []
     cuts = [fault for fault in faults if fault in CUTS]
     badness, span = rng.choice((0.4, 0.7, 1.0)), rng.choice((0.5, 1.0, 2.0))
@@ -363,7 +368,7 @@ def _draw_conditions(
 
 
 def _draw_shares(rng: random.Random, words: Sequence[type]) -> dict[type, float]:
-    """Draw a share of all messages, or a large share of some kinds only."""
+    """Choose one probability for all message types, or a high one for a few types."""
     if rng.random() < 0.4:
         return dict.fromkeys(words, rng.choice((0.05, 0.3, 0.5)))
     return dict.fromkeys(rng.sample(words, rng.randint(1, 5)), rng.choice((0.5, 0.8, 0.95)))
@@ -377,7 +382,7 @@ def _draw_bad_links(rng: random.Random, nodes: Sequence[str]) -> dict[Link, floa
 
 
 def draw_drifts(rng: random.Random, nodes: Sequence[str], faults: Sequence[Fault]) -> list[Strike]:
-    """Draw a speed for each clock."""
+    """Choose a rate for each node's clock."""
     if Fault.DRIFT not in faults:
         return []
     rates = [round(2.0 ** rng.uniform(-1.0, 1.0), 2) for _ in nodes]
@@ -392,9 +397,9 @@ def draw_blows(
     lasts: float,
     effects: Span = (0.5, 2.7),
 ) -> list[Strike]:
-    """Draw faults that come and go.
+    """Generate transient faults.
 
-    `effects`: the powers of ten between which events are struck.
+    `effects` is the range of effect counts that trigger them, as powers of ten.
     """
     striking = [fault for fault in faults if fault in STRIKING]
     if not striking:
@@ -422,7 +427,7 @@ def _draw_blow(
 def draw_crashes_in_openings(
     rng: random.Random, nodes: Sequence[str], lasts: float
 ) -> tuple[Strike, ...]:
-    """Draw a few crashes in openings, in some runs."""
+    """In some runs, generate a few crashes that occur while a store is being opened."""
     total = rng.randint(1, 6) if rng.random() < 0.3 else 0
     return tuple(
         replace(
@@ -437,7 +442,7 @@ def draw_crashes_in_openings(
 def draw_strike(
     rng: random.Random, fault: Fault, nodes: Sequence[str], lasts: float, windows: tuple[float, ...]
 ) -> Strike:
-    """Draw where and when a fault strikes, and for how many liveness windows."""
+    """Choose a fault's node, start time and duration. `windows` lists the possible durations."""
     node, at = rng.choice(nodes), instant(rng.uniform(0.0, lasts))
     return Strike(fault, node, at, 0, instant(WINDOW * rng.choice(windows)))
 
@@ -455,18 +460,18 @@ def _draw_ending(rng: random.Random, fault: Fault) -> Ending:
 def _draw_rot(
     rng: random.Random, cluster: ClusterModel, faults: Sequence[Fault], lasts: float
 ) -> list[Strike]:
-    """Draw damaged disks, but leave quorums of both phases."""
+    """Choose disks to corrupt, leaving a quorum for each phase."""
     if Fault.ROT not in faults:
         return []
     spare = len(cluster.members) - _needed(cluster)
     victims = rng.sample(cluster.members, rng.randint(0, spare))
     if not has_quorums(cluster.real_quorums, {*cluster.members} - {*victims}):
-        return []  # the user's quorums may depend on more than their size
+        return []  # user-defined quorums may depend on more than their size
     return [Strike(Fault.ROT, v, instant(rng.uniform(0.0, lasts)), 0, 0.0) for v in victims]
 
 
 def _needed(cluster: ClusterModel) -> int:
-    """Return how many members make quorums of both phases."""
+    """Return the number of members needed for a quorum in both phases."""
     return max(cluster.real_quorums.phase1, cluster.real_quorums.phase2)
 
 
@@ -498,7 +503,7 @@ def between(some: Sequence[str], others: Sequence[str]) -> tuple[Link, ...]:
 def _draw_healed(
     rng: random.Random, cluster: ClusterModel, faults: Sequence[Fault], rotten: Sequence[str]
 ) -> tuple[str, ...]:
-    """Draw the nodes to heal: all without damage, or fewer, but at least quorums."""
+    """Choose the nodes to heal: all undamaged nodes, or a subset that contains quorums."""
     sound = [node for node in cluster.members if node not in rotten]
     if faults and rng.random() < 0.4:
         fewer = sorted(rng.sample(sound, rng.randint(_needed(cluster), len(sound))))
@@ -518,7 +523,7 @@ def _draw_unwell(
 def _draw_demands(
     rng: random.Random, cluster: ClusterModel, lasts: float, *, is_storm: bool
 ) -> tuple[Demand, ...]:
-    """Draw the requests for values. Without heartbeats, they must be repeated often."""
+    """Generate the proposal requests. Without heartbeats, they must be repeated often."""
     nodes, until = cluster.node_ids, lasts
     if not is_storm:
         nodes = tuple(rng.sample(nodes, rng.randint(1, len(nodes))))
@@ -537,5 +542,5 @@ def _draw_demands(
 
 
 def instant(seconds: float) -> float:
-    """Round an instant to microseconds, so that its text is short and exact."""
+    """Round a time to whole microseconds, so that it prints briefly and exactly."""
     return round(seconds, 6)

@@ -1,6 +1,6 @@
-"""Time and network in a simulated run: when each message arrives, each disk ends, each node ticks.
+"""The event queue of a run, which schedules message arrivals, disk completions and ticks.
 
-All instants are multiples of a microsecond, so that their text is short and exact.
+All times are whole microseconds, so that they print briefly and exactly.
 """
 
 from __future__ import annotations
@@ -21,18 +21,18 @@ from paxos.proof.sim.swarm import CALM, Conditions, Spell
 
 What: TypeAlias = Callable[..., None]
 Entry: TypeAlias = tuple[float, int, What, tuple[Any, ...]]
-"""An entry of the agenda: time, order among equal times, action, and its arguments."""
+"""An entry of the event queue: time, tiebreaker, action and arguments."""
 
 
 @dataclass(slots=True)
 class Schedule:
-    """The plans for one node's process, and its condition."""
+    """The scheduling state of one node's process."""
 
     starts: int = 0
-    """The number of starts. Plans for an earlier process are void."""
+    """A generation counter. Actions scheduled for an earlier process are ignored."""
 
     tick: int = 0
-    """The number of the newest planned tick, which alone counts."""
+    """The number of the most recently scheduled tick. Earlier ticks are ignored."""
 
     tick_for: float | None = None
     """The deadline of that tick, on the node's own clock."""
@@ -40,16 +40,16 @@ class Schedule:
     paused_until: float = 0.0
     hangs: bool = False
     is_held: bool = False
-    """Whether its disk has finished, but hangs."""
+    """Whether a disk completion is being held back by a hang."""
 
     def begin_anew(self) -> None:
-        """Drop the plans, because another process begins or this one ends."""
+        """Invalidate the scheduled actions, because a process has started or exited."""
         self.starts += 1
         self.is_held = False
 
 
 class Timeline:
-    """The agenda of one run. The run ends as soon as an invariant is broken."""
+    """The virtual clock and the event queue of one run."""
 
     def __init__(
         self,
@@ -59,16 +59,17 @@ class Timeline:
         tick: Callable[[str], None],
         end_work: Callable[[str], None],
     ) -> None:
-        """Begin at 0, with a calm network. `rng` draws all durations.
+        """Start at time 0 with a healthy network. `rng` generates all durations.
 
-        The functions let a message arrive, tick a node, and end the work of its disk.
+        The run stops once `is_over()` is true. The other callbacks deliver a message, tick a node,
+        and complete a node's disk work.
         """
         self.now = 0.0
         self.happened: Counter[Fault] = Counter()
-        """How many faults of each kind there were."""
+        """How many faults of each kind occurred."""
 
         self.news = 0
-        """A counter that grows with each event for which `go_on` may wait."""
+        """Increment this after a change that could make the `done` predicate of `go_on` true."""
 
         self.rng = rng
         self.weather = Weather(CALM, rng, self.happened)
@@ -82,9 +83,9 @@ class Timeline:
         self._is_calm = False
 
     def go_on(self, until: float, done: Callable[[], bool] = lambda: False) -> bool:
-        """Let time pass up to this instant, or until `done` is true; return whether it is.
+        """Run until time `until` or until `done()` is true, and return whether it is done.
 
-        `done` is called after each event.
+        `done` is evaluated at the start, and then whenever `news` has changed.
         """
         agenda, news = self._agenda, -1
         while not self._is_over():
@@ -100,18 +101,18 @@ class Timeline:
         return False
 
     def put(self, at: float, what: What, *about: Any, first: bool = False) -> None:
-        """Plan an action at that instant, after all others planned for it, or `first`."""
+        """Schedule an action at time `at`: after others at that time, or before them if `first`."""
         self._serial += 1
         heapq.heappush(self._agenda, (at, -self._serial if first else self._serial, what, about))
 
     def put_in(self, seconds: float, what: What, *about: Any) -> None:
-        """Plan an action in so many seconds."""
+        """Schedule an action after a delay."""
         self.put(round(self.now + seconds, 6), what, *about)
 
     def calm(self, hostile: Sequence[What]) -> None:
-        """End all temporary faults, and drop the `hostile` plans.
+        """End all transient faults, and cancel the `hostile` actions.
 
-        Messages on their way arrive now or never.
+        Each message in flight either arrives promptly or is lost.
         """
         self._is_calm = True
         self.weather.turn(CALM)
@@ -131,12 +132,12 @@ class Timeline:
     # The network.
 
     def begin_spell(self, spell: Spell) -> None:
-        """Change the conditions from now on."""
+        """Switch to the conditions of a new period."""
         self.weather.turn(spell.conditions)
         self.weather.cut(spell.links, spell.cut)
 
     def leave(self, envelope: AnyEnvelope) -> None:
-        """Plan the arrival of a message that leaves for another node."""
+        """Schedule the arrival of a message that is sent to another node."""
         for at in self.weather.arrivals(envelope, self.now):
             self.put(at, self.arrive, envelope)
 
@@ -149,7 +150,7 @@ class Timeline:
             self._deliver(envelope)
 
     def take_arrival(self, recipient: str) -> AnyEnvelope | None:
-        """Take the next message on its way to this node, if there is one that gets through."""
+        """Remove the next message in flight to this node. Return it unless its link is cut."""
         coming = [each for each in self._agenda if each[2] == self.arrive]
         coming = [each for each in coming if each[3][0].recipient == recipient]
         if not coming:
@@ -164,7 +165,7 @@ class Timeline:
     # Processes.
 
     def waits(self, node_id: str, what: What, *about: Any) -> bool:
-        """Whether this node is paused. Then the action is repeated later."""
+        """If the node is paused, postpone the action until it resumes and return True."""
         paused_until = self.schedules[node_id].paused_until
         if self.now >= paused_until:
             return False
@@ -173,7 +174,7 @@ class Timeline:
         return True
 
     def wake(self, node_id: str, clock: Clock, deadline: float | None) -> None:
-        """Plan the next tick of this node."""
+        """Schedule the node's next tick."""
         schedule = self.schedules[node_id]
         if deadline == schedule.tick_for:
             return
@@ -194,14 +195,14 @@ class Timeline:
     # Disks.
 
     def draw_sync(self) -> float:
-        """Draw how long a piece of work takes on a disk, in seconds."""
+        """Return a random duration for one save or job, in seconds."""
         low, high = self.weather.conditions.sync
         if low > CALM.sync[1]:
             self.happened[Fault.SLOW] += 1
         return self.rng.uniform(low, high)
 
     def begin_work(self, node_id: str) -> None:
-        """Plan the end of a disk's work."""
+        """Schedule the completion of a node's current disk work."""
         self.put_in(self.draw_sync(), self._end_work, node_id, self.schedules[node_id].starts)
 
     def _end_work(self, node_id: str, starts: int) -> None:
@@ -215,7 +216,7 @@ class Timeline:
             self._end_work_of(node_id)
 
     def free(self, node_id: str) -> None:
-        """End the hang of a node's disk."""
+        """Let a node's hung disk resume."""
         schedule = self.schedules[node_id]
         schedule.hangs = False
         if schedule.is_held:
@@ -224,23 +225,23 @@ class Timeline:
 
 
 class Weather:
-    """Draws when a message arrives. It is lost if its link is cut at that time."""
+    """Decides when each message arrives. A message is lost if its link is cut at that time."""
 
     def __init__(
         self, conditions: Conditions, rng: random.Random, happened: Counter[Fault]
     ) -> None:
-        """Take the conditions, the source of randomness, and the counter of faults."""
+        """Each injected fault is counted in `happened`."""
         self.conditions = conditions
         self._rng = rng
         self._happened = happened
         self.apart: set[Link] = set()
-        """The links that are cut until somebody restores them."""
+        """Links that stay cut across periods, until they are removed from this set."""
 
         self._cuts: dict[Link, list[Fault | None]] = {}
         self._latest: dict[Link, float] = {}
 
     def arrivals(self, envelope: AnyEnvelope, now: float) -> list[float]:
-        """Return the instants (seconds) at which a message arrives; none if it is lost."""
+        """Return a message's arrival times: none if it is lost, and two if it is duplicated."""
         conditions, rng = self.conditions, self._rng
         word = type(cast("object", envelope.message))
         link = (envelope.sender.node_id, envelope.recipient)
@@ -271,7 +272,7 @@ class Weather:
             self._happened[Fault.REORDER] += 1
         self._latest[link] = max(at, latest)
         if late and rng.random() < late:
-            # A delayed message does not delay the ones after it, as if it took another route.
+            # A delayed message does not hold up later ones, as if it took another route.
             at += rng.uniform(*conditions.held_up)
             self._happened[Fault.LATE] += 1
         return round(at, 6)
@@ -292,10 +293,10 @@ class Weather:
         self._cuts.clear()
 
     def cut(self, links: Iterable[Link], fault: Fault | None) -> None:
-        """Cut these links, for this reason. A link may be cut for several reasons at once."""
+        """Cut these links because of `fault`. Several faults may cut the same link."""
         for link in links:
             self._cuts.setdefault(link, []).append(fault)
 
     def forget_order(self) -> None:
-        """Let new messages overtake the ones on their way."""
+        """Allow new messages to overtake those in flight."""
         self._latest.clear()

@@ -1,4 +1,4 @@
-"""The watchers that judge every cluster: one its leaders, and one its disks."""
+"""The checkers for leaders and for disks, which apply to every kind of cluster."""
 
 from __future__ import annotations
 
@@ -24,37 +24,38 @@ from paxos.proof.sim.stage import Stage
 from paxos.quorum import Quorums
 
 Handlers: TypeAlias = Mapping[type[Any], Callable[[Any], object]]
-"""Watches some kinds of events."""
+"""Event handlers, by event type."""
 
 
 @dataclass(slots=True)
 class _Leading:
-    """One node while it leads. Instants are on its own clock."""
+    """The leadership state of one node. Times are on the node's own clock."""
 
     ballot: ProposalID = NO_PROPOSAL
     since: float = 0.0
     quorums: Quorums | None = None
-    """The quorums of its current slot, and since when they decide."""
+    """The quorums of the node's current slot. A change of quorums resets `since`."""
 
     answered: dict[str, float] = field(default_factory=dict[str, float])
     disk_lag: float = 0.0
-    """How much longer than a window its saves may take by now, because they were slow."""
+    """The time that a save may take beyond one election timeout, because earlier saves were slow.
+    """
 
 
 class Checker(Protocol):
     """Checks the invariants of one kind of cluster."""
 
     needs_every_byte: bool
-    """Whether a node must find any damage to its newest state."""
+    """Whether a node must detect any corruption of its latest state."""
 
     @property
     def handlers(self) -> Handlers:
-        """The events that it watches."""
+        """The checker's event handlers."""
         ...
 
     @property
     def reached(self) -> set[str]:
-        """The IDs of tested invariants, besides those of its verdicts."""
+        """The IDs of exercised invariants, in addition to those recorded in `Verdicts`."""
         ...
 
     def check(self, node_id: str) -> None:
@@ -62,15 +63,15 @@ class Checker(Protocol):
         ...
 
     def lost(self, found: Any, acknowledged: Any, cut_off: Sequence[Work]) -> Iterator[str]:
-        """Yield what a disk has acknowledged and lost, from its states and interrupted work."""
+        """Describe each piece of acknowledged state that is missing from the recovered state."""
         ...
 
 
 class Leaders:
-    """Watches the leaders of one stage."""
+    """Checks that a node remains the leader only while it could get a value chosen."""
 
     def __init__(self, stage: Stage, window: float, verdicts: claims.Verdicts) -> None:
-        """`window` is the liveness window."""
+        """`window` is the election timeout, in seconds."""
         self._stage = stage
         self._window = window
         self._verdicts = verdicts
@@ -109,11 +110,11 @@ class Leaders:
         elif isinstance(event, LeadershipLost):
             leading.ballot = NO_PROPOSAL
             self._verdicts.reach(claims.LEADER_CAN_COMMIT)
-        elif isinstance(event, ValueChosen):  # leadership ends silently with the decision
+        elif isinstance(event, ValueChosen):  # the decision ends leadership without an event
             leading.ballot = NO_PROPOSAL
 
     def _persist_began(self, node_id: str) -> float | None:
-        """Return since when a node has waited for its persist, also behind earlier jobs."""
+        """Return when the node requested its pending persist, which may be queued behind jobs."""
         process = self._stage.servers[node_id].process
         return None if process is None else process.asked_to_save_at
 
@@ -122,14 +123,14 @@ class Leaders:
 
     @property
     def newest(self) -> str | None:
-        """The node that leads under the highest ballot, if there is one."""
+        """The leader with the highest ballot, if there is one."""
         leading = [
             (each.ballot, n) for n, each in self._nodes.items() if each.ballot != NO_PROPOSAL
         ]
         return max(leading)[1] if leading else None
 
     def below(self, id: ProposalID) -> list[str]:
-        """Return the nodes that still lead under a lower ballot, as far as they know."""
+        """Return the nodes that still believe they lead with a ballot lower than `id`."""
         return [n for n, each in self._nodes.items() if NO_PROPOSAL != each.ballot < id]
 
     def judge(self, node_id: str, quorums: Quorums, deadline: float | None) -> None:
@@ -138,9 +139,9 @@ class Leaders:
         if leading.ballot == NO_PROPOSAL:
             return
         if leading.quorums is not quorums and leading.quorums != quorums:
-            leading.quorums, leading.since = quorums, reading  # new members must answer from now on
+            leading.quorums, leading.since = quorums, reading  # new members get a full timeout
         if deadline is not None and deadline <= reading:
-            return  # it will stop at its next tick
+            return  # it will step down at its next tick
         began = self._persist_began(node_id)
         if began is not None and began + self._window + leading.disk_lag <= reading:
             self._verdicts.find(
@@ -161,14 +162,14 @@ class Leaders:
 
 
 class Disks:
-    """Watches the disks of one stage."""
+    """Checks that stores recover all acknowledged state, and report only real corruption."""
 
     def __init__(self, stage: Stage, judge: Checker, verdicts: claims.Verdicts) -> None:
         self._stage = stage
         self._judge = judge
         self._verdicts = verdicts
         self._rotten: dict[str, bool] = {}
-        """The nodes whose disk was damaged. False if a newer state may have replaced that one."""
+        """The nodes with a corrupted disk. False if a newer state may have replaced the damage."""
 
         self.handlers: Handlers = {
             happenings.SaveBegan: self._work_began,
@@ -195,7 +196,7 @@ class Disks:
             self._rotten.pop(damaged.node_id, None)
 
     def _restarted(self, restarted: happenings.Restarted) -> None:
-        """Check that the acknowledged state is there, and at most a part of the state under way."""
+        """Check that the node recovered its acknowledged state, plus at most in-flight writes."""
         node_id, found = restarted.node_id, restarted.state
         acknowledged, cut_off = self._stage.servers[node_id].before_start
         if cut_off:

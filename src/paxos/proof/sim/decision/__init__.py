@@ -1,1 +1,1 @@
-"""The simulator of one decision: its nodes, the applications that ask them, and its judge."""
+"""The simulator for single-decree Paxos: its nodes, its workload and its invariant checker."""

@@ -1,9 +1,9 @@
-"""The applications of a cluster for one decision, which ask its nodes for values.
+"""The workload of a single-decree run: applications that ask the nodes to propose values.
 
-Without heartbeats, the application repeats its requests. At the end of a run, a part of the cluster
-is healed, and must make progress. Each demand has a limit in liveness windows, for clocks that run
-up to a tenth too fast or too slow, and for messages and persists that take a tenth of a window
-together (`swarm.CALM`).
+Without heartbeats, the application retries its requests. At the end of a run, part of the cluster
+is healed and must make progress. Each liveness goal has a limit, measured in election timeouts
+("windows"). The limits assume that clocks are at most 10% fast or slow, and that a message plus a
+persist take at most 0.1 election timeouts (`swarm.CALM`).
 """
 
 from __future__ import annotations
@@ -35,36 +35,35 @@ from paxos.proof.sim.timeline import What
 from paxos.proof.sim.watchers import Handlers
 
 WINDOWS_ONCE_ASKED = 20.0
-"""With heartbeats: from the request for a value to the decision.
+"""With heartbeats: the limit from a proposal request to the decision.
 
-The asked node begins at once, unless its challenge is under way, which lasts at most
-`MAX_CHALLENGE_WINDOWS` windows (7), and longer after slow saves. Of a thousand seeds, all but one
-took less than 8.
+The node starts a ballot immediately, unless it is already challenging for leadership. A challenge
+lasts at most `MAX_CHALLENGE_WINDOWS` (7) election timeouts, or longer after slow saves. Of 1,000
+seeds, all but one took less than 8.
 """
 
 WINDOWS_TO_SETTLE = 60.0
-"""With heartbeats and without a request: until there is a leader, or all nodes know a decision.
+"""With heartbeats and no request: the limit until there is a leader, or all nodes know a decision.
 
-The longest back-off is 4.8 s, 16 windows, or 18 on a slow clock; a duel or two may be lost after
-it. Of four thousand seeds, the slowest took 2.1, because so many ballots rarely fail.
+The longest backoff is 4.8 s, which is 16 election timeouts, or 18 on a slow clock. A node may then
+still lose a duel or two. So many failed ballots are rare: the slowest of 4,000 seeds took 2.1.
 """
 
 WINDOWS_FOR_ONE = 6.0
-"""Without heartbeats: for each proposer in turn, until it learns a decision.
+"""Without heartbeats: the limit for each proposer in turn to learn the decision.
 
-A ballot gets one window. The first ballot may meet old messages, and a restarted proposer begins
-below the others' promises.
+Each ballot gets one election timeout. Several may be needed, because old messages can disrupt the
+first, and a restarted proposer starts below the other nodes' promises.
 """
 
 WINDOWS_OF_ECHO = 1.0
-"""How long old messages may still arrive and be answered after the last node learned the decision.
-"""
+"""How long old messages may still arrive and get replies after all nodes learn the decision."""
 
 WINDOWS_OF_SILENCE = 10.0
 
 
 class Application:
-    """Asks the nodes of a run for values. A `Run` calls it."""
+    """The `Life` of a single-decree run, which asks nodes to propose values."""
 
     def __init__(self, run: Run, plan: Plan) -> None:
         self.plan = plan
@@ -72,7 +71,7 @@ class Application:
         self._window = plan.cluster.timing.window
         self._healed = plan.healed
         self._resending: set[str] = set()
-        """Nodes whose application repeats its request."""
+        """The nodes whose application is retransmitting."""
 
         self.handlers: Handlers = {
             Told: self._told,
@@ -85,29 +84,28 @@ class Application:
         return node is not None and node.chosen is not NOTHING_CHOSEN
 
     def propose(self, node_id: str, value: str) -> None:
-        """Ask a node for a value."""
+        """Ask a node to propose a value, if it is up."""
         if self._run.node(node_id) is not None:
             self._run.do(node_id, ProposeValue(node_id, value))
 
     def start_anew(self, node_id: str, fault: Fault | None = None) -> None:
-        """Restart a node's process, which ends its ballot."""
+        """Restart a node's process, which abandons its ballot."""
         self._run.crash(node_id, fault)
         self._run.restart(node_id)
 
-    # Methods that a run calls.
+    # The `Life` interface.
 
     def begin(self) -> tuple[What, ...]:
-        """Put the requests on the agenda. Return the kinds that end with the faults."""
+        """Schedule the proposal requests. Return the actions to cancel when the faults end."""
         for demand in self.plan.demands:
             self._run.time.put(demand.at, self._demand, demand)
         return self._demand, self._resend
 
     def arrival(self, envelope: Envelope[Message[str]]) -> Deliver:
-        """Return the command for a message that arrives at a running node."""
         return Deliver(envelope)
 
     def may_lose(self, node_id: str) -> bool:
-        """Whether enough nodes would be left without this disk. The plan has made sure of it."""
+        """Return True: the plan never damages more disks than the quorums can spare."""
         return True
 
     def _told(self, told: Told) -> None:
@@ -117,7 +115,7 @@ class Application:
         if isinstance(event, BallotLost):
             self._lost_ballot(told.node_id)
 
-    # Actions on the agenda.
+    # Scheduled actions.
 
     def _demand(self, demand: Demand) -> None:
         run, node_id = self._run, demand.node
@@ -132,7 +130,7 @@ class Application:
             run.time.put_in(self.plan.patience, self._resend, node_id)
 
     def _lost_ballot(self, node_id: str) -> None:
-        """Propose again after a lost ballot. Without heartbeats, this leads to duels."""
+        """Propose again after a lost ballot. Without heartbeats, this causes dueling proposers."""
         retry, time = self.plan.retry, self._run.time
         if retry and self.plan.cluster.kind is Kind.NODE and time.now < self.plan.lasts:
             demand = Demand(round(time.now + time.rng.uniform(0.0, retry), 6), node_id, "again")
@@ -147,10 +145,10 @@ class Application:
             run.tick(node_id)
             run.time.put_in(self.plan.patience, self._resend, node_id)
 
-    # The end of a run.
+    # Liveness checks at the end of a run.
 
     def check_progress(self) -> None:
-        """Heal a part of the cluster, and let time pass until all demands are met."""
+        """Heal part of the cluster, and run until all liveness goals are met."""
         run, plan = self._run, self.plan
         run.heal([node_id for node_id, what in plan.unwell if what is Unwell.DOWN])
         for node_id, what in plan.unwell:
@@ -183,10 +181,10 @@ class Application:
             run.verdicts.find(PROGRESS, sentence)
 
     def _check_by_asking(self) -> None:
-        """Let one proposer after the other begin a ballot, so that there is no duel.
+        """Let the proposers start ballots one at a time, so that they do not duel.
 
-        The one with the highest promise comes first, because its next ballot exceeds all promises.
-        A restart forgets the ballots that refusals named.
+        The node with the highest promise goes first, because its next ballot exceeds all promises.
+        The others cannot rely on nacks for that: a restart forgets the ballots that nacks reported.
         """
         run = self._run
         for node_id in sorted(self._healed, key=self._promised, reverse=True):
@@ -202,9 +200,10 @@ class Application:
             run.took["answer"] = max(took, run.took.get("answer", 0.0))
 
     def _ask(self, node_id: str) -> None:
-        """Let a node run one ballot, for a window at most; then only a restart ends it.
+        """Let a node run one ballot for at most one election timeout.
 
-        If some members refuse a ballot, and others are down, it is neither won nor lost.
+        If some members reject a ballot and others are down, it is neither won nor lost, and only a
+        restart ends it.
         """
         run = self._run
 
@@ -230,7 +229,7 @@ class Application:
         run.verdicts.reach(SILENCE)
 
     def _is_quiet(self) -> bool:
-        """Whether no node waits for anything."""
+        """Whether no node has a timer set."""
         machines = [server.machine for server in self._run.stage.servers.values()]
         return all(machine is None or machine.deadline is None for machine in machines)
 
@@ -244,8 +243,8 @@ class Application:
     def _is_settled(self) -> bool:
         """Whether all nodes know a decision, or a leader can get its proposals chosen.
 
-        Not every node must follow it: a node that has promised more, to a leader that is gone,
-        refuses its proposals and keeps asking. That does no harm.
+        Not every node has to follow the leader. A node that promised a higher ballot to a failed
+        leader rejects the proposals and keeps asking to lead, which is harmless.
         """
         if self._all_know():
             return True

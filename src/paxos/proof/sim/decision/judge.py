@@ -1,4 +1,4 @@
-"""The judge of a cluster that decides once: the invariants, and ticks."""
+"""The checker for a single-decree cluster: the safety invariants, and the handling of ticks."""
 
 from __future__ import annotations
 
@@ -37,18 +37,18 @@ from paxos.quorum import Quorums
 from paxos.service import Save
 
 _DECIDE_NOTHING = (Heartbeat, HeartbeatAnswer, Request)
-"""Messages about progress. No invariant is about them, and there are very many."""
+"""Messages that only affect liveness. They are numerous, and no safety invariant uses them."""
 
 
 class DecisionJudge:
-    """The judge of a cluster for one decision."""
+    """The `Checker` for a single-decree cluster."""
 
     needs_every_byte = True
 
     def __init__(
         self, quorums: Quorums, stage: Stage, leaders: Leaders, verdicts: claims.Verdicts
     ) -> None:
-        """`quorums` are the real ones."""
+        """`quorums` must be the real quorums, not a mutant's."""
         self.reached = set[str]()
         self._stage = stage
         self._leaders = leaders
@@ -56,7 +56,7 @@ class DecisionJudge:
         self._verdicts = verdicts
         self._judge_fact = FactJudge(quorums, verdicts)
         self._ticked: float | None = None
-        """The reading of a node's clock at a tick, until the node is checked."""
+        """The node's clock reading at the current tick. `check` clears it."""
 
         self._votes: dict[str, Proposal[str]] = {}
         """The first vote that each node has received."""
@@ -70,12 +70,11 @@ class DecisionJudge:
         }
 
     def check(self, node_id: str) -> None:
-        """Check a node after a command."""
         ticked, self._ticked = self._ticked, None
         machine = self._stage.servers[node_id].machine
         if machine is None:
             return
-        # A leader whose tick is due will stop leading at the tick.
+        # A leader whose tick is due will step down at that tick.
         due = machine.deadline if ticked is None else None
         self._leaders.judge(node_id, self._quorums, due)
         if ticked is not None and machine.deadline is not None and machine.deadline <= ticked:
@@ -88,7 +87,6 @@ class DecisionJudge:
         acknowledged: DurableState[str],
         cut_off: Sequence[Work],
     ) -> Iterator[str]:
-        """See `Checker`."""
         if found not in (acknowledged, *(work.state for work in cut_off if isinstance(work, Save))):
             yield (
                 f"{text_of_durable(acknowledged)}, and its disk gives back {text_of_durable(found)}"
@@ -118,18 +116,18 @@ class DecisionJudge:
 class FactJudge:
     """Collects the facts of one run, and applies the invariants to each new one.
 
-    A fact counts once: a repeated message or decision breaks nothing new. But its sender's disk may
-    have lost the state behind it meanwhile, so that is checked each time.
+    Each fact is checked once, since a duplicate message or decision cannot cause a new violation.
+    The exception is `DURABLE_FIRST`: the sender's disk may have lost the state in the meantime.
     """
 
     def __init__(self, quorums: Quorums, verdicts: claims.Verdicts) -> None:
-        """`quorums` are the real ones."""
+        """`quorums` must be the real quorums, not a mutant's."""
         self._quorums = quorums
         self._verdicts = verdicts
         self._facts = happenings.Values[Fact, None]()
 
     def __call__(self, happening: happenings.TraceEvent) -> None:
-        """Note an event."""
+        """Check the fact that an event establishes, if any."""
         fact = _fact_in(happening)
         if fact is None:
             return
@@ -160,9 +158,9 @@ def _fact_in(happening: happenings.TraceEvent) -> Fact | None:
 
 
 def _member(sender: Identity) -> str:
-    """Return the member that sent this. A node with a replaced disk is not a member.
+    """Return the sender's name as a voter. A node with a replaced disk gets a nonmember's name.
 
-    It may have broken promises. If its votes are counted nevertheless, the judge disagrees.
+    Such a node may have broken its promises, so counting its votes is a violation.
     """
     if sender.incarnation == FIRST_INCARNATION:
         return sender.node_id

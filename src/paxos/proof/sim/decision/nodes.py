@@ -1,4 +1,4 @@
-"""The nodes of a cluster that decides once: their stores, their machines and their network."""
+"""The stores, machines and network of a simulated single-decree cluster."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from paxos.service import Save
 
 
 class DecisionNodes(Nodes):
-    """Nodes that decide once. Commands also deliver their messages to themselves."""
+    """Single-decree nodes. Even a node's messages to itself are delivered only on command."""
 
     carries_own = True
 
@@ -37,11 +37,9 @@ class DecisionNodes(Nodes):
         self.sent = Values[AnyEnvelope, None]()
 
     def fresh_disk(self, identity: Identity) -> DiskState:
-        """See `Nodes`. It is a value, so it is created only once."""
         return _fresh_disk(identity)
 
     def open(self, identity: Identity, disk: SimulatedDisk) -> StateFile:
-        """See `Nodes`."""
         store = durable.open(
             folder_of(identity.node_id),
             cluster=identity.cluster,
@@ -52,27 +50,23 @@ class DecisionNodes(Nodes):
         return StateFile(self._own, identity, store, state)
 
     def at_rest(self, machine: Serving) -> Serving:
-        """See `Nodes`."""
         return at_rest(machine) if self._own.abstract_time else machine
 
     def leave(self, server: Server, envelope: AnyEnvelope) -> None:
-        """See `Nodes`."""
         self.sent[envelope] = None
 
     def find(self, delivery: Deliver | Lose) -> AnyEnvelope:
-        """See `Nodes`."""
         if delivery.envelope not in self.sent:
             raise MisuseError(f"{text_of_envelope(delivery.envelope)!r} was never sent")
         return delivery.envelope
 
     def delivery_of(self, envelope: AnyEnvelope) -> Deliver:
-        """See `Nodes`."""
         return Deliver(envelope)
 
 
 @dataclass(slots=True)
 class StateFile:
-    """The state of a node, in the format of `paxos.codec.decision`."""
+    """A node's store, which holds its state in the format of `paxos.codec.decision`."""
 
     cluster: ClusterModel
     identity: Identity
@@ -85,7 +79,7 @@ class StateFile:
         self.state = state
 
     def start(self, now: float, _: Callable[[TraceEvent], object]) -> Serving:
-        """Start a machine. It reports everything as events."""
+        """Start a machine. It needs no callback, because it reports everything as events."""
         return cast("Serving", self.cluster.start(self.identity, self.state, now))
 
 
@@ -99,7 +93,7 @@ def _fresh_disk(identity: Identity) -> DiskState:
 
 
 def _with_value(state: DurableState[Any], changed: Callable[[Any], Any]) -> DurableState[Any]:
-    """Encode or decode the value. Scenarios have text, and the format has bytes."""
+    """Convert the accepted value. Scenarios use strings, but the on-disk format uses bytes."""
     accepted = state.accepted
     if accepted is NOTHING_ACCEPTED:
         return state

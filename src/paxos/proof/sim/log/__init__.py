@@ -1,6 +1,6 @@
-"""The simulator of a log: servers, clients, an administrator, and faults.
+"""The simulator for a replicated log: servers, clients, an administrator and faults.
 
-A server runs the same code as a user's: the machine of a log, its store on a simulated disk, and a
-replicated store of keys and values. `plan` draws a run from a seed, `life` keeps its nodes busy and
-demands progress after the last fault, and `judge` checks each effect.
+Each server runs production code: the log's machine, its store on a simulated disk, and a replicated
+key-value store. `plan` generates a run from a seed, `life` runs the workload and checks progress
+after the last fault, and `judge` checks each effect.
 """

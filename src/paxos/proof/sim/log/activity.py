@@ -1,6 +1,7 @@
-"""The base class of a workload that programs run on shared objects, with its checker.
+"""The base class for a workload on shared objects, together with its checker.
 
-To add one, derive from `Activity`, and list the class in `sharing.ACTIVITIES`.
+To add one, subclass `Activity` and list the class in `sharing.ACTIVITIES`. The class name seeds its
+random generator, so renaming it changes existing runs.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ if TYPE_CHECKING:
 
 
 class AppliedCall(NamedTuple):
-    """A command of the objects that the log has applied. Repetitions are left out."""
+    """A command on shared objects that the log has applied. Retried duplicates are excluded."""
 
     name: str
     arguments: list[Any]
@@ -27,24 +28,24 @@ class AppliedCall(NamedTuple):
 
 
 class Activity:
-    """A workload and its checker. Half of the runs with objects have it."""
+    """A workload and its checker. Each activity is enabled in half of the runs with objects."""
 
     claim: ClassVar[Invariant]
-    """The invariant that is broken if `unmet` never returns None."""
+    """The invariant that is violated if `unmet` never returns None."""
 
     def __init__(self, time: Timeline, verdicts: Verdicts, rng: Random) -> None:
         self.time, self.verdicts, self.rng = time, verdicts, rng
 
     def act(self, program: Program) -> None:
-        """Take a turn in a program that is not paused, about ten times a second."""
+        """Act for a client process. Called about ten times a second, unless it is paused."""
 
     def applied(self, calls: list[AppliedCall], objects: Objects) -> None:
-        """Check the next slot, and the objects after it. Each slot comes once, in order."""
+        """Check the next slot, and the objects after it. Called once per slot, in order."""
 
     def unmet(self, program: Program, objects: Objects) -> str | None:
-        """After the last fault, return what is still wrong. `program` can reach the cluster."""
+        """After healing, describe any unmet liveness goal. `program` can reach the cluster."""
 
 
 def entries_of(objects: Objects, name: str) -> dict[bytes, bytes]:
-    """Return a copy of the entries of an object, which need not exist."""
+    """Return a copy of an object's entries, which is empty if the object does not exist."""
     return dict(objects.objects[name].entries) if name in objects.objects else {}

@@ -1,4 +1,4 @@
-"""The calls of clients to the nodes of a run, and the way of each reply back."""
+"""Delivers client calls to the nodes of a run, and routes each reply back to its caller."""
 
 from __future__ import annotations
 
@@ -14,33 +14,33 @@ from paxos.proof.sim.watchers import Handlers
 
 
 def ignore(_: LogReply) -> None:
-    """Take an answer that only the judge needs."""
+    """Discard a reply that only the checker needs."""
 
 
 class Calls:
-    """The calls of one run."""
+    """The client calls of one run."""
 
     def __init__(self, run: Run, turn: float) -> None:
-        """A node collects calls for `turn` seconds."""
+        """A node batches the calls that arrive within `turn` seconds."""
         self.time = run.time
         self._run = run
         self._turn = turn
         self._tells: dict[Question[LogCall], Callable[[LogReply], None]] = {}
-        """The receiver of each reply."""
+        """The reply callback of each pending call."""
 
         self._asking: Callable[[LogReply], None] = ignore
         self._gathering: set[str] = set()
-        """Nodes that collect calls until their next turn."""
+        """The nodes that are currently batching calls."""
 
         self.handlers: Handlers = {Heard: self._heard, Replied: self._replied}
 
     def run_of(self, node_id: str) -> int | None:
-        """Return the number of this node's process, or None if it is down."""
+        """Return the generation number of the node's process, or None if it is down."""
         is_up = self._run.stage.servers[node_id].process is not None
         return self.time.schedules[node_id].starts if is_up else None
 
     def ask(self, node_id: str, call: LogCall, tell: Callable[[LogReply], None] = ignore) -> None:
-        """Send a node a call. `tell` gets the reply, if there is one."""
+        """Send a call to a node. `tell` receives the reply, if there is one."""
         if self._run.process(node_id) is None or self.time.waits(
             node_id, self.ask, node_id, call, tell
         ):
@@ -53,7 +53,7 @@ class Calls:
         self._run.do(node_id, CallNode(node_id, replace(call, number=0)))
 
     def node_ended(self, node_id: str) -> None:
-        """Forget the turn of a node whose process has ended."""
+        """Discard the batching state of a node whose process has exited."""
         self._gathering.discard(node_id)
 
     def _end_turn(self, node_id: str) -> None:
@@ -65,7 +65,7 @@ class Calls:
 
     def _replied(self, replied: Replied[LogCall, LogReply]) -> None:
         reply = replied.reply
-        if isinstance(reply, NotLeader):  # here, a node's name is its address
+        if isinstance(reply, NotLeader):  # in the simulator, a node's ID is its address
             reply = replace(reply, address=reply.node_id)
         elif isinstance(reply, LogStatus):
             members = tuple((each, disk, each) for each, disk, _ in reply.members)

@@ -1,7 +1,7 @@
 """Simulated clients, which use the same `Caller` as real ones.
 
-A client has several operations under way, and limited patience. Its requests and answers are
-recorded as histories.
+A client keeps several operations in flight, and abandons each after a timeout. Its requests and
+replies are recorded in histories for the linearizability check.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from paxos.proof.sim.log.workloads import Task, Workload
 
 
 class SimulatedClient:
-    """One client, over its whole life."""
+    """One client, for the duration of a run."""
 
     def __init__(
         self,
@@ -30,9 +30,9 @@ class SimulatedClient:
         workload: Workload,
         histories: Histories,
     ) -> None:
-        """Know the first members, and add to the history of each model."""
+        """Create a client that knows the initial members, and records into `histories`."""
         self.is_stopped = False
-        """Whether it begins no new operations."""
+        """Whether the client has stopped issuing new operations."""
 
         self.answers = 0
         self._habits = plan.habits
@@ -42,13 +42,13 @@ class SimulatedClient:
         self._histories = histories
         self.line = ClientLine(plan, rng, calls, self._ended)
         self._under_way: dict[PendingOperation, tuple[str, Task]] = {}
-        """The open operations, with the names of their processes in the history."""
+        """The operations in flight, each with its process name in the history."""
 
         self._lanes = [f"{name}.{lane}.0" for lane in range(plan.habits.pipeline)]
-        """The names of processes in the history without an open operation."""
+        """The history's process names that have no operation in flight."""
 
     def act(self) -> None:
-        """Begin an operation, if there is room, and plan the next one."""
+        """Start an operation if the pipeline has room, and schedule the next attempt."""
         if self.is_stopped:
             return
         self._time.put_in(self._rng.uniform(0.2, 1.8) * self._habits.pace, self.act)
@@ -70,7 +70,7 @@ class SimulatedClient:
             self._ended(operation)
 
     def _ended(self, operation: PendingOperation) -> None:
-        """Record the outcome, unless the client has given up before."""
+        """Record an operation's outcome, unless it has already timed out."""
         if operation not in self._under_way:
             return
         process, task = self._under_way.pop(operation)
@@ -83,7 +83,7 @@ class SimulatedClient:
         else:
             event = Event(process, "info" if operation.problem is Problem.UNKNOWN else "fail")
         self._histories.events[task.model].append(event)
-        if event.type == "info":  # it may still happen, so this process is not reused
+        if event.type == "info":  # it may still take effect, so retire this process name
             lane, _, generation = process.rpartition(".")
             process = f"{lane}.{int(generation) + 1}"
         self._lanes.append(process)

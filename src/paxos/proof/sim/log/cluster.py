@@ -1,4 +1,4 @@
-"""The nodes of a simulated log, their limits, and the classes that they are made of."""
+"""The description of a simulated log: its nodes, limits and implementation classes."""
 
 from __future__ import annotations
 
@@ -22,24 +22,24 @@ INCARNATION = "1"
 
 @dataclass(frozen=True)
 class LogCluster:
-    """The nodes of one log. It creates their parts, too."""
+    """A simulated log. The fields are the options of `cluster log` in a scenario."""
 
     members: tuple[str, ...]
     spares: tuple[str, ...] = ()
-    """The nodes that are not members at first."""
+    """The nodes that are not members initially."""
 
     breaks: str | None = None
-    """The rule that all nodes drop."""
+    """The rule that all nodes deliberately break."""
 
     seed: int = 0
-    """The seed of back-offs, and of the numbers of reads."""
+    """The seed for backoffs and for read IDs."""
 
     phase1: int = 0
     phase2: int = 0
-    """The first sizes of quorums; 0 stands for a majority."""
+    """The initial quorum sizes; 0 means a majority."""
 
     disks: int = 0
-    """Whether the first members know each other's disks, 0 or 1. In a real cluster, they do not."""
+    """1 if the initial members know each other's incarnations. In a real cluster, they do not."""
 
     window: int = 8
     batch: int = 4
@@ -47,7 +47,7 @@ class LogCluster:
     page: int = 8
     page_weight: int = 1 << 16
     lease: float = 0.0
-    """The length of leases in seconds; 0 for none, as in most clusters."""
+    """The duration of leader leases in seconds. 0, the usual setting, disables them."""
 
     drift: float = 0.1
     sessions: int = 100
@@ -55,26 +55,28 @@ class LogCluster:
     """How many slots are applied between two snapshots."""
 
     keep: int = 0
-    """How many slots below a snapshot stay in the log."""
+    """How many slots below a snapshot the log retains."""
 
     piece: int = 4096
     """How many bytes of a snapshot one message holds."""
 
     waiting: int = 8192
-    """How many commands and queries may wait at a node at once."""
+    """The maximum number of commands and queries waiting at a node."""
 
     typed: int = 0
-    """The state machine: one of bytes (0), one with types (1), or with types and objects (2)."""
+    """The state machine: 0 for bytes, 1 for typed, 2 for typed with shared objects."""
 
     changes: int = 0
-    """How many changes the objects keep for watchers, with tiny pages; 0 for the real limits."""
+    """How many changes objects retain for watchers. It also shrinks pages. 0 uses the real limits.
+    """
 
     notes: float = 0.0
-    """After how many seconds nodes save the positions of other disks; 0 if they do not compare
-    them."""
+    """The interval in seconds at which nodes save their peers' disk positions. 0 disables rollback
+    detection.
+    """
 
     mutants: Breakage = field(default=UNBROKEN, repr=False)
-    """Mutants that replace real parts, besides those of `breaks`."""
+    """Mutant classes that replace the real ones, unless `breaks` is set."""
 
     kind: ClassVar[str] = "log"
     abstract_time: ClassVar[bool] = False
@@ -82,7 +84,7 @@ class LogCluster:
     def __post_init__(self) -> None:
         if len(set(self.node_ids)) != len(self.node_ids) or not self.members:
             raise MisuseError("a log has one member or more, and names each node once")
-        _ = self.initial, self.breakage  # these raise errors for quorums and rules
+        _ = self.initial, self.breakage  # validates the quorums and the rule
 
     def __str__(self) -> str:
         return " ".join(("cluster log", *self.members, *options_of(self, "members", "mutants")))
@@ -94,29 +96,29 @@ class LogCluster:
 
     @property
     def timing(self) -> Timing:
-        """The usual timing, with back-offs from the seed."""
+        """The default timing, with seeded backoffs."""
         return Timing(seed=self.seed)
 
     @property
     def terms(self) -> Lease | None:
-        """The leases of this cluster, if it has any."""
+        """The lease settings, or None if leases are disabled."""
         return Lease(self.lease, self.drift) if self.lease else None
 
     @cached_property
     def breakage(self) -> Breakage:
-        """The mutants that replace real parts."""
+        """The mutant classes that replace the real ones."""
         return self.mutants if self.breaks is None else mutants_of_a_log(self.breaks)
 
     @cached_property
     def initial(self) -> Configurations:
-        """The members at first."""
+        """The initial membership."""
         known = INCARNATION if self.disks else ""
         members = tuple(Member(each, known) for each in self.members)
         return Configurations.fixed(Configuration(members, self.phase1, self.phase2))
 
     @property
     def real_quorums(self) -> Quorums:
-        """The quorums at first."""
+        """The initial quorums."""
         return self.initial.at(0).quorums
 
     def identity(self, node_id: str, incarnation: str = INCARNATION) -> Identity:
@@ -125,7 +127,7 @@ class LogCluster:
 
 
 def mutants_of_a_log(rule: str) -> Breakage:
-    """Return the mutants that drop this rule. Raises `MisuseError` if a log has no such rule."""
+    """Return the mutants that break a rule. Raises `MisuseError` if a log has no such rule."""
     if rule not in LOG_MUTANTS:
         raise MisuseError(f"a log has no rule {rule!r}: it has {', '.join(sorted(LOG_MUTANTS))}")
     return LOG_MUTANTS[rule]

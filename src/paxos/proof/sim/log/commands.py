@@ -1,7 +1,8 @@
-"""The commands that only a log has: a line of text for each.
+"""The scenario commands and trace events that are specific to a log.
 
-The messages of a log are many and long, so a scenario does not contain them. `arrive A>B AcceptIn`
-delivers the newest message of that kind from A to B; `arrive A>B AcceptIn 1` the one before it.
+A log's messages are long and numerous, so scenarios refer to them by type instead of spelling them
+out. `arrive A>B AcceptIn` delivers the newest message of that type from A to B, and `arrive A>B
+AcceptIn 1` delivers the one before it.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from paxos.state_machine import sessions
 
 
 class Arrive(OfLink):
-    """A message of this kind arrives: the newest one, or an earlier one."""
+    """Deliver a message of this type. `place` counts back from the newest, which is 0."""
 
     form = "arrive SENDER>RECIPIENT KIND [PLACE]"
     kind: str
@@ -33,18 +34,18 @@ class Arrive(OfLink):
 
 
 class LoseNewest(Arrive):
-    """A message of a log is lost: the newest one of this kind, or an earlier one."""
+    """Drop a message of this type. `place` counts back from the newest, which is 0."""
 
     form = "lose SENDER>RECIPIENT KIND [PLACE]"
 
     @classmethod
     def parse(cls, words: Sequence[str]) -> Any:
-        """Parse this, or `lose all`."""
+        """Parse this form, or `lose all`."""
         return commands.Lose.parse(words) if words[1:2] == ["all"] else super().parse(words)
 
 
 class CallNode(OfNode):
-    """A client sends a node a call. The call has the number 0."""
+    """Send a client call to a node. The call's number is always 0."""
 
     form = (
         "ask NODE get|put|append|delete|cas|fail|look|object|members|transfer|activate|status"
@@ -57,7 +58,6 @@ class CallNode(OfNode):
 
     @classmethod
     def parse(cls, words: Sequence[str]) -> CallNode | None:
-        """Parse the node and the call."""
         try:
             return cls(parse_node_id(words[1]), _parse_call(words[2:]))
         except (IndexError, TypeError, ValueError):
@@ -65,28 +65,28 @@ class CallNode(OfNode):
 
 
 class HangUp(OfLink):
-    """The connection breaks."""
+    """Break the connection from one node to another."""
 
     form = "hang-up SENDER>RECIPIENT"
 
 
 class StopNode(OfNode):
-    """A node is asked to stop: it hands over its leadership, saves its state, and ends."""
+    """Stop a node gracefully: it transfers leadership, saves its state and exits."""
 
     form = "stop NODE"
 
 
 class SetHandles(OfNode):
-    """From now on, a node can open no more files, or it can again."""
+    """Exhaust a node's file handles, or make them available again."""
 
     form = "handles NODE none|enough"
     left: str
 
 
 class PutBack(OfNode):
-    """A node gets a copy of its folder, as it was at one of its starts (from 1).
+    """Replace a node's data directory with a stale copy from one of its starts (counted from 1).
 
-    With 0, it gets its own folder again.
+    A `start` of 0 restores the node's own data directory.
     """
 
     form = "put-back NODE [START]"
@@ -100,10 +100,10 @@ FORMS = {
     for verb, kind in commands.FORMS.items()
     if verb not in ("propose", "deliver", "timer")
 } | {kind.form.split()[0]: kind for kind in (*get_args(OfALog), LoseNewest)}
-"""The commands and macros for a log, by their first word."""
+"""The commands and macros for a log, by keyword."""
 
 
-# Events for watchers, besides `paxos.proof.scenario.happenings`.
+# Trace events, in addition to those in `paxos.proof.scenario.happenings`.
 
 
 class Applied(AtNode):
@@ -111,7 +111,7 @@ class Applied(AtNode):
 
     slot: int
     expected: int
-    """The next slot to apply."""
+    """The slot that the replica should have applied next."""
 
     entry: Entry[bytes]
     outcomes: list[sessions.Outcome]
@@ -119,14 +119,14 @@ class Applied(AtNode):
 
 
 class TookOn(AtNode):
-    """A node loads the state of a snapshot."""
+    """A node restores its state from a snapshot."""
 
     applied_below: int
     digest: bytes
 
 
 class CopyRefused(AtNode):
-    """A node refuses another one, whose folder is an older copy."""
+    """A node rejects a peer that has a stale data directory."""
 
     other: str
 
@@ -138,7 +138,7 @@ NONE = "()"
 
 
 def words_of_call(call: LogCall) -> list[str]:
-    """Write a call, as in `ask` after the node."""
+    """Format a call as the words that follow `ask NODE`."""
     match call:
         case calls.Ask(_, query, stale):
             return [*_words_of_payload(query, "look"), *(["stale"] if stale else [])]
@@ -161,7 +161,7 @@ def _name(member: tuple[str, str, str]) -> str:
 
 
 def _words_of_payload(payload: bytes, of_objects: str) -> list[str]:
-    """Write a command or query. A call of objects has its name for people, and then its bytes."""
+    """Format a command or query. An object call appears as its method name, then its hex bytes."""
     if payload.startswith(WATCHED):
         return ["look", "when-changed", payload.hex()]
     if payload[:1] != MARK:
@@ -177,7 +177,7 @@ def _words_of_ask(ask: KeyValueAsk) -> list[str]:
 
 
 def words_of_request(data: bytes) -> list[str]:
-    """Write a command of the log in the same way."""
+    """Format an encoded request from the log, in the same syntax as a call."""
     match sessions.decode_request(data):
         case sessions.ClientRequest(session, sequence, below, command):
             of = NONE if session is None else f"{session.slot}.{session.place}"

@@ -1,4 +1,4 @@
-"""Programs keep ephemeral keys and overwrite each other's. A model follows who owns each key."""
+"""Client processes set and overwrite ephemeral keys, while a model tracks each key's owner."""
 
 from __future__ import annotations
 
@@ -16,26 +16,26 @@ from paxos.proof.sim.log.workloads import DICT, operation_of
 from paxos.proof.sim.timeline import Timeline
 
 KEYS = [msgpack.encode(f"member {number}") for number in range(4)]
-"""The key of each program."""
+"""The key of each client process."""
 
 
 class EphemeralKeys(Activity):
-    """A key exists as long as the lease of its last writer, and a living program sets it again."""
+    """Checks that a key lives as long as its last writer's lease, and that live owners reset it."""
 
     claim = EPHEMERAL_KEYS
 
     def __init__(self, time: Timeline, verdicts: Verdicts, rng: Random) -> None:
         super().__init__(time, verdicts, rng)
         self._values: dict[Holder, bytes] = {}
-        """The value that each process keeps, or kept until it died."""
+        """The value that each process maintains, or maintained until it died."""
 
         self._written: dict[bytes, tuple[bytes, int | None]] = {}
-        """The last value of each key, and its lease; None if it is permanent."""
+        """The last value of each key, and its lease; None for a permanent key."""
 
         self._programs: dict[int, Program] = {}
 
     def act(self, program: Program) -> None:
-        """Keep the program's key, or overwrite that of the next program."""
+        """Register the process's ephemeral key, or overwrite another process's key."""
         self._programs[program.number] = program
         luck, key = self.rng.random(), KEYS[program.number]
         if luck < 0.2 and program.holder not in self._values:
@@ -67,7 +67,7 @@ class EphemeralKeys(Activity):
             self.verdicts.reach(self.claim)
 
     def unmet(self, program: Program, objects: Objects) -> str | None:
-        """Require that the keys of dead processes are gone, and that this program's is back."""
+        """Check that the keys of dead processes are gone, and that this process's key is back."""
         entries = entries_of(objects, DICT[0])
         living = {each.holder for each in self._programs.values()}
         for holder, value in self._values.items():

@@ -1,9 +1,9 @@
-"""Records what clients see, and checks it against the order of the log.
+"""Records the clients' operations, and checks linearizability against the order of the log.
 
-`paxos check` must search for an order of the operations, which can take exponential time. The
-simulator knows the order: a command takes effect in its slot, and a query before the first slot
-that its node has not applied. If this order respects real time and the sequential model, the
-history is linearizable. So the check takes one pass, and always reaches a verdict.
+`paxos check` must search for a valid order of the operations, which can take exponential time. The
+simulator already knows the order: a command takes effect in its slot, and a query just before the
+first slot that its node has not applied. If this order respects real time and the sequential model,
+the history is linearizable. So the check takes one pass, and always reaches a verdict.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ class Histories:
         """The request behind each invocation, by its line in the history."""
 
     def invoke(self, model: str, event: Event, request: PendingOperation) -> None:
-        """Record the start of an operation. Append its end to `events`."""
+        """Record the invocation of an operation. The caller appends its completion to `events`."""
         self.events[model].append(event)
         self._requests[model][len(self.events[model])] = request
 
@@ -77,7 +77,7 @@ def flaw_in_order(
         after = model.step(before, operation)
         if after is not Hint.IMPOSSIBLE:
             states[partition] = after
-        elif operation.known:  # else it had no effect, as a refused cas whose reply was lost
+        elif operation.known:  # an unknown outcome may be a no-op, such as a failed cas
             return f"{_describe(operation)} is impossible in slot {slot}: the state is {before!r}"
     return None
 

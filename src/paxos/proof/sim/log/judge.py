@@ -1,7 +1,7 @@
-"""The judge of a log: watches all events of a stage, and checks the claims.
+"""The checker for a log, which checks the invariants against every event of a stage.
 
-The witness checks Paxos, the ledger the clients' calls, and `Leaders` who could commit. The rest is
-here: disks, reads, and requests to take over.
+`Witness` checks the Paxos rules, `Ledger` checks client calls, and `Leaders` checks that leaders
+could commit. This module adds disks, reads and leadership transfers.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from paxos.store.jobs import CloseStore, FinishSnapshot, InstallFetched, Job
 
 
 class LogJudge:
-    """Checks one run of a log, and gets all its events."""
+    """The `Checker` for one run of a log."""
 
     needs_every_byte = False
 
@@ -47,26 +47,26 @@ class LogJudge:
         self._stage = stage
         self._leaders = leaders
         self.waiting: dict[happenings.Question[calls.LogCall], tuple[float, int, int]] = {}
-        """The unanswered calls: when each one came; the slot below which some node had applied
-        everything then; and how many rounds of reads its node had begun, because a lease needs no
-        new one."""
+        """The calls awaiting a reply. Each has its arrival time, `Ledger.applied_below` at that
+        time, and the node's count of read rounds, which a read under a lease does not increase.
+        """
 
         self._has_leases = cluster.terms is not None
         self._verdicts = verdicts
         self.heeded: set[str] = set()
-        """Nodes with an older copy of their folder to which another node has listened."""
+        """The nodes with a stale data directory whose messages a member has accepted."""
 
         self._older: set[Identity] = set()
-        """The nodes that came back with an older copy of their folder."""
+        """The nodes that restarted from a stale data directory."""
 
         self._unheard: dict[int, AnyEnvelope] = {}
-        """The messages of these nodes, by their `id`."""
+        """The undelivered messages of those nodes, by `id()`."""
 
         self._saved_below = defaultdict[str, int](int)
-        """Below which slot the disk of each node has ever known all to be chosen."""
+        """The highest `chosen_below` that each node has ever had on disk."""
 
         self._handed_to: set[str] = set()
-        """The nodes that were asked to take over."""
+        """The nodes that were asked to take over leadership."""
 
         self.handlers: Handlers = {
             happenings.Left: self._left_its_sender,
@@ -92,12 +92,10 @@ class LogJudge:
 
     @property
     def reached(self) -> set[str]:
-        """See `Checker`."""
         known = claims.TESTED_BY
         return {known[each].id for each in self.witness.reached if each in known}
 
     def check(self, node_id: str) -> None:
-        """Check a node after a command."""
         process = self._stage.servers[node_id].process
         if process is not None and not process.is_closed:
             node = process.machine.node
@@ -107,7 +105,6 @@ class LogJudge:
     def lost(
         self, found: LogState[bytes], acknowledged: LogState[bytes], cut_off: Sequence[Work]
     ) -> Iterator[str]:
-        """See `Checker`."""
         saved = [
             each.state for each in cut_off if isinstance(each, Save | FinishSnapshot | CloseStore)
         ]
@@ -122,7 +119,7 @@ class LogJudge:
     # Messages and events.
 
     def _left_its_sender(self, left: happenings.Left) -> None:
-        """Check a message. Those of an older copy of a folder count only if a member hears them."""
+        """Check a sent message. One from a stale node counts only once a member accepts it."""
         envelope, sender = left.envelope, left.envelope.sender
         disk, node_id = cast("LogState[bytes]", left.disk), sender.node_id
         self._saved_below[node_id] = max(disk.chosen_below, self._saved_below[node_id])
@@ -165,7 +162,7 @@ class LogJudge:
                 pass
 
     def _removed(self, node_id: str) -> None:
-        """Check that some members that decide without this node no longer need it."""
+        """Check that a configuration without this node exists, and no longer needs the node."""
         self._verdicts.reach(claims.REMOVED_IS_FREE)
         for start, configuration in self.witness.configurations.steps:
             quorums = configuration.quorums
@@ -199,7 +196,7 @@ class LogJudge:
             self._older.discard(identity)
 
     def _restarted(self, restarted: happenings.Restarted) -> None:
-        """Check that what the disk calls chosen is chosen."""
+        """Check that every entry the store reports as chosen really is chosen."""
         store = store_of(self._stage.servers[restarted.node_id]).archive.store
         if store.first_kept > 0:
             self._verdicts.reach(claims.ACKNOWLEDGED_STAYS)
@@ -218,7 +215,7 @@ class LogJudge:
         self.waiting[question] = self._stage.now, self.ledger.applied_below, rounds
 
     def _replied(self, replied: happenings.Replied[calls.LogCall, calls.LogReply]) -> None:
-        """Check that a node may reply so."""
+        """Check a node's reply to a client call."""
         question, reply = replied.question, replied.reply
         node_id = question.node_id
         if question not in self.waiting:
@@ -232,7 +229,7 @@ class LogJudge:
             ):
                 self.ledger.refused(request)
             case calls.Ask(_, query, False), calls.Answered() if query.startswith(WATCHED):
-                pass  # its answer does not tell which slots it reflects
+                pass  # a long poll's reply does not say which slots it reflects
             case calls.Ask(_, _, False), calls.Answered(_, outcome):
                 self.ledger.read(node_id, outcome.sequence, needed)
                 service = service_of(self._stage.servers[node_id])
@@ -247,7 +244,7 @@ class LogJudge:
 
 
 class Ledger:
-    """All commands that were asked for, chosen, applied, answered and read."""
+    """Tracks the commands that were submitted, chosen and applied, and checks reads."""
 
     def __init__(self, verdicts: claims.Verdicts) -> None:
         self.applied_below = 0
@@ -258,18 +255,18 @@ class Ledger:
         self._refused: Counter[bytes] = Counter()
         self._chosen: Counter[bytes] = Counter()
         self._digests = happenings.Values[int, bytes]()
-        """The digests of the log, by the number of applied slots."""
+        """The digests of the log, by number of applied slots."""
 
         self._state_digests = happenings.Values[int, bytes]()
         self.positions = happenings.Values[tuple[SessionID, int], tuple[int, int]]()
-        """Where each command of a session was applied: the slot, and its index there."""
+        """The slot and index at which each command of each session was applied."""
 
     def asked(self, data: bytes) -> None:
-        """Note that a node is asked to put this into the log."""
+        """Record that a command was submitted to a node."""
         self._asked[data] += 1
 
     def refused(self, data: bytes) -> None:
-        """Note that a node has refused this for good."""
+        """Record that a node has definitely rejected a command."""
         self._refused[data] += 1
         self._verdicts.reach(claims.REFUSED_IS_REFUSED)
         self._judge_count(data)
@@ -292,7 +289,7 @@ class Ledger:
             )
 
     def restored(self, on: commands.TookOn) -> None:
-        """Check the state that a node has loaded at this slot."""
+        """Check the state that a node has restored from a snapshot."""
         if self._digests.get(on.applied_below, on.digest) != on.digest:
             sentence = f"{on.node_id} takes on another state at slot {on.applied_below}"
             self._verdicts.find(claims.SAME_STATE, sentence)
@@ -309,9 +306,9 @@ class Ledger:
             )
 
     def read(self, node_id: str, slot: int, needed: int) -> None:
-        """Check a read that is answered after all slots below `slot`.
+        """Check that a read which reflects all slots below `slot` is not stale.
 
-        `needed` was `applied_below` when the read was asked for.
+        `needed` is the value that `applied_below` had when the read was requested.
         """
         if slot < needed:
             self._verdicts.find(
@@ -340,7 +337,7 @@ class Ledger:
                     )
 
     def _judge_count(self, data: bytes) -> None:
-        """Check that a command is in at most as many slots as it was asked for and not refused."""
+        """Check that a command is chosen no more often than it was submitted and not rejected."""
         if self._chosen[data] <= self._asked[data] - self._refused[data]:
             return
         count = f"{data!r} was asked for {self._asked[data]} times, and is chosen"

@@ -1,4 +1,4 @@
-"""The state machines of simulated servers: keys and values, like the model `KeyValue`."""
+"""The key-value state machines of simulated servers, which match the `KeyValue` model."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from paxos.state_machine.application import (
 
 
 class KeyValueAsk(NamedTuple):
-    """A client's request. `expected` is only for cas."""
+    """A client's request. Only cas (compare-and-swap) uses `expected`."""
 
     f: str
     key: str
@@ -47,12 +47,12 @@ def decode_ask(data: bytes) -> KeyValueAsk:
 
 
 def decode_answer(answer: bytes) -> str | bool | None:
-    """Decode the machine's answer: the value of a get, whether a cas succeeded, or None."""
+    """Decode a result: the value of a get, whether a cas succeeded, or None."""
     return msgspec.json.decode(answer, type=str | bool | None)
 
 
 def carry_out(values: dict[str, str], ask: KeyValueAsk) -> str | bool | None:
-    """Carry out a request on these keys and values, and return its answer."""
+    """Apply a request to a dict, and return the result."""
     f, key, value, expected = ask
     before = values.get(key)
     match f:
@@ -77,16 +77,16 @@ def carry_out(values: dict[str, str], ask: KeyValueAsk) -> str | bool | None:
 
 
 class KeyValueMachine(StateMachine):
-    """get, put, delete, append and cas; fail is a put with a mistake, and leaves half a change.
+    """A key-value store with get, put, delete, append and cas. A missing key reads as None.
 
-    A missing key has the value None.
+    The `fail` command is a buggy put that raises after changing the state.
     """
 
     def __init__(self) -> None:
         self.values: dict[str, str] = {}
 
     def apply(self, command: bytes) -> bytes:
-        """Carry out a request; a get is answered at its place in the log."""
+        """Apply a request. A get returns the value at its position in the log."""
         return _encode(carry_out(self.values, decode_ask(command)))
 
     def query(self, query: bytes) -> bytes:
@@ -99,18 +99,17 @@ class KeyValueMachine(StateMachine):
             yield _encode(item)
 
     def restore(self, chunks: Iterable[bytes]) -> None:
-        """See `StateMachine`."""
         self.values.update(map(_items.decode, chunks))
 
 
 class Held(msgspec.Struct):
-    """A value that commands change in place."""
+    """A record that commands mutate in place."""
 
     text: str = ""
 
 
 class RecordMachine(TypedStateMachine):
-    """The same with records. The one that was put last stands in two places."""
+    """A typed `KeyValueMachine`. `newest` aliases the record that was put last."""
 
     records: dict[str, Held]
     newest: Held = Held()
@@ -124,7 +123,6 @@ class RecordMachine(TypedStateMachine):
     def carry_out(
         self, f: str, key: str, value: str | None, expected: str | None
     ) -> str | bool | None:
-        """See `KeyValueMachine`."""
         values = self.values
         try:
             return carry_out(values, KeyValueAsk(f, key, value, expected))
@@ -137,20 +135,18 @@ class RecordMachine(TypedStateMachine):
                 self.records.pop(key, None)
 
     def apply(self, command: bytes) -> bytes:
-        """See `KeyValueMachine`."""
         return _encode(self.carry_out(*decode_ask(command)))
 
     def query(self, query: bytes) -> bytes:
-        """See `KeyValueMachine`."""
         return _encode(self.values.get(decode_ask(query).key))
 
 
 WITH_OBJECTS = 2
-"""The kind of machine that has types and objects. 0 has bytes, and 1 has types."""
+"""The `LogCluster.typed` value for a typed state machine with shared objects."""
 
 
 def machine_of(kind: int, broken: Breakage, changes: int = 0) -> type[Any]:
-    """Return the class of a cluster's state machines, made of the mutant's parts."""
+    """Return a cluster's state machine class, with any mutants substituted."""
     if kind < WITH_OBJECTS:
         return broken.part((KeyValueMachine, RecordMachine)[kind])
     return _with_objects(broken.part(RecordMachine), broken.part(Objects), changes)
@@ -158,7 +154,7 @@ def machine_of(kind: int, broken: Breakage, changes: int = 0) -> type[Any]:
 
 @lru_cache
 def _with_objects(own: type[RecordMachine], objects: type[Objects], changes: int) -> type[Any]:
-    """Return a machine with objects from the first slot on, as a log of this release has."""
+    """Return a state machine with objects enabled from slot 0, as in a newly created log."""
     combined: Any = with_objects(own)
     if changes:
         limits = {"max_changes": changes, "page_items": 2, "page_bytes": 200}

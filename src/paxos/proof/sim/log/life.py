@@ -1,4 +1,7 @@
-"""Everything around a log's nodes: clients, an administrator, and judges."""
+"""The workload of a log's run (clients and an administrator), and its final liveness checks.
+
+The limits below are measured in election timeouts ("windows").
+"""
 
 from __future__ import annotations
 
@@ -33,25 +36,24 @@ from paxos.proof.sim.watchers import Handlers
 from paxos.state_machine.sessions import ClientRequest, encode_request
 
 WINDOWS_TO_WRITE = 40.0
-"""For a write after the last fault, in liveness windows. It must suffice whatever happened before.
+"""The limit for a write after the last fault. It must suffice regardless of earlier faults.
 
-Back-offs have doubled up to six times (`Timing.delay`: at most 5 s, or 16 windows), a leader must
-be found, and a new member must learn.
+Backoffs may have doubled six times (`Timing.delay`: at most 5 s, or 16 election timeouts). Then a
+leader must be elected, and a new member may have to catch up.
 """
 
 WINDOWS_TO_GO_ON = 80.0
-"""For an answer to each client, which may first ask nodes that are gone or hang."""
+"""The limit for each client to get a reply. It may first try nodes that are down or hung."""
 
 WINDOWS_TO_APPLY = 20.0
-"""Until all working nodes have learned from one leader: for a snapshot in small chunks, and the
-entries after it."""
+"""The limit for all healthy nodes to catch up, including a snapshot sent in small chunks."""
 
 WINDOWS_OF_ECHO = WINDOWS_TO_READ + 1.0
-"""Within this time, nodes answer all earlier calls."""
+"""The limit for nodes to reply to all earlier calls."""
 
 
 class LogWorkload:
-    """Keeps the nodes of a run busy. A `Run` calls it."""
+    """The `Life` of a log's run, which keeps the nodes busy."""
 
     def __init__(self, run: Run, plan: LogPlan) -> None:
         self.plan = plan
@@ -84,12 +86,12 @@ class LogWorkload:
             **({} if self.sharing is None else self.sharing.handlers),
         }
 
-    # Methods that a run calls.
+    # The `Life` interface.
 
     def begin(self) -> tuple[What, ...]:
-        """Let the clients begin, and plan the changes of members.
+        """Start the clients, and schedule the membership changes.
 
-        Return the kinds of plans that end with the faults.
+        Return the actions to cancel when the faults end.
         """
         for turn in self.plan.turns:
             self.time.put(turn.at, self.members.act, turn.what)
@@ -100,7 +102,7 @@ class LogWorkload:
         return (self.members.act,)
 
     def arrival(self, envelope: AnyEnvelope) -> Instruction | None:
-        """Let a message arrive, or break the connection with it."""
+        """Return the command that delivers a message, or occasionally breaks its connection."""
         sender, recipient = envelope.sender.node_id, envelope.recipient
         if not self.hang_ups or self.time.rng.random() >= self.hang_ups:
             return self.run.stage.nodes.delivery_of(envelope)
@@ -109,7 +111,7 @@ class LogWorkload:
         return commands.HangUp((sender, recipient)) if is_connected else None
 
     def check_progress(self) -> None:
-        """End all faults, and let time pass until the log has made progress."""
+        """End all faults, check that the log makes progress, and check the histories."""
         LogHealing(self).demand()
         self.histories.check(self.members.judge.ledger.positions, self.run.verdicts)
 
@@ -132,7 +134,7 @@ class LogWorkload:
                 pass
 
     def _retire(self, node_id: str) -> None:
-        """Switch off a node that reports that it is free, unless it is wanted again."""
+        """Shut down a removed node for good, unless a pending change adds it again."""
         deciding = self.members.deciding_from(self.members.judge.witness.chosen_below)
         if self.plan.retires and not any(
             each.incarnation_of(node_id) is not None for each in deciding
@@ -142,7 +144,7 @@ class LogWorkload:
             self.time.news += 1
 
     def _crashed(self, crashed: Crashed | Ended) -> None:
-        """Break its connections: clients and other nodes notice."""
+        """Break the node's connections to its clients and peers."""
         node_id, run = crashed.node_id, self.run
         run.time.schedules[node_id].begin_anew()
         self.calls.node_ended(node_id)
@@ -166,7 +168,7 @@ class LogWorkload:
     def _probe(self, node_id: str) -> None:
         """Query a leader that is new, or does not know yet that it is deposed.
 
-        If it is paused, this is the first thing that it handles afterwards.
+        If the leader is paused, the query is the first input that it handles on resuming.
         """
         at = max(self.time.now, self.time.schedules[node_id].paused_until)
         probes: list[LogCall] = [calls.Ask(0, encode_ask(KeyValueAsk("get", "k0")), False)]
@@ -177,7 +179,7 @@ class LogWorkload:
 
 
 class LogHealing:
-    """The end of a run: all faults end, quorums work, and the log must make progress soon."""
+    """The last phase of a run: the faults end, quorums are healthy, and the log must recover."""
 
     def __init__(self, life: LogWorkload) -> None:
         self.well: list[str] = []
@@ -190,7 +192,7 @@ class LogHealing:
         self._written: int | None = None
 
     def demand(self) -> None:
-        """Let time pass until all demands are met. If one exceeds its limit, the run has failed."""
+        """Run until all liveness goals are met. Exceeding a limit is a violation."""
         self._life.hang_ups = 0.0
         self._run.heal()
         self._draw_unwell()
@@ -219,7 +221,7 @@ class LogHealing:
             self._run.verdicts.find(OLDER_IS_REFUSED, sentence)
 
     def _draw_unwell(self) -> None:
-        """Draw permanent faults that leave working quorums."""
+        """Inject permanent faults that leave healthy quorums."""
         run, rng = self._run, self._run.time.rng
         up = [n for n in self._life.plan.node_ids if run.process(n) is not None]
         self.well = sound = [n for n in up if n not in run.rotten]
@@ -233,17 +235,17 @@ class LogHealing:
                 run.leave_unwell(node_id, self.unwell[node_id])
 
     def _are_quorums(self, nodes: list[str]) -> bool:
-        """Whether these nodes have quorums of all current and future members that they know."""
+        """Whether these nodes contain quorums of all current and future configurations."""
         logs = [node.log for n in nodes if (node := self._run.node(n)) is not None]
         if not logs:
             return False
         deciding = self._life.members.deciding_from(max(log.chosen_below for log in logs))
         return all(has_quorums(each.quorums, nodes) for each in deciding)
 
-    # The demands.
+    # Liveness goals.
 
     def _write(self) -> None:
-        """Ask the leader, if it works, again and again until there is an answer."""
+        """Submit a write to each healthy leader, and retry until one is acknowledged."""
         run = self._run
         if self._written is not None:
             return
@@ -263,10 +265,10 @@ class LogHealing:
             self._run.time.news += 1
 
     def _clients_that_go_on(self) -> Callable[[], bool]:
-        """Return whether each client was answered that knows a working member.
+        """Return a predicate for whether every client that knows a healthy member got a reply.
 
-        A change of members may still be under way. A client cannot go on if all nodes of which it
-        was told are switched off before it hears of others.
+        A membership change may still be in progress. A client cannot continue if all the nodes that
+        it knows are shut down before it learns of others.
         """
         members = {*self._members_well()}
         clients = [(each, each.answers) for each in self._life.clients if each.line.known & members]
@@ -278,7 +280,7 @@ class LogHealing:
         )
 
     def _members_well(self) -> list[str]:
-        """Return the working members that decide in the slot after the write."""
+        """Return the healthy members of the configuration for the first unchosen slot."""
         witness = self._judge.witness
         configuration = witness.configurations.at(witness.chosen_below)
         return [m.node_id for m in configuration.members if m.node_id in self.well]
@@ -300,12 +302,12 @@ class LogHealing:
                 run.verdicts.find(CALLS_ARE_ANSWERED, sentence)
 
     def _compare(self) -> None:
-        """Compare the whole states of all working nodes that have applied the same slots."""
+        """Compare the full states of all healthy nodes that have applied the same slots."""
         for node_id in self.well:
             service = service_of(self._run.stage.servers[node_id])
             if service is None:
                 continue
-            with suppress(MisuseError):  # it is taking a snapshot, which is compared, too
+            with suppress(MisuseError):  # a snapshot is in progress, and is compared when done
                 digest = service.replica.state_digest()
                 self._judge.ledger.whole_state(node_id, service.replica.applied_below, digest)
 

@@ -1,6 +1,6 @@
-"""The way between a simulated client and the nodes: a real `Caller`, and connections that break.
+"""The transport of a simulated client: a real `Caller` on top of unreliable connections.
 
-Every connection breaks now and then, and loses everything on its way. Some answers are lost, too.
+Connections break at random, losing all messages in flight. Some replies are also lost.
 """
 
 from __future__ import annotations
@@ -19,21 +19,21 @@ from paxos.proof.sim.log.plan import LogPlan
 from paxos.proof.sim.timeline import What
 
 LATENCY = 0.002
-"""The longest time from a client to a node, and back, in seconds."""
+"""The maximum one-way latency between a client and a node, in seconds."""
 
 
 @dataclass(slots=True, eq=False)
 class ClientConnection:
-    """A connection to one run of a node's process. Messages on it stay in order."""
+    """An ordered connection to one process of a node."""
 
     node_id: str
     process: int | None
     latest: list[float] = field(default_factory=lambda: [0.0, 0.0])
-    """When the newest call arrives, and the newest reply."""
+    """The arrival times of the latest call and of the latest reply."""
 
 
 class ClientLine:
-    """Sends the operations of one client, and reports how each one ended."""
+    """Sends the operations of one client, and reports their completion."""
 
     def __init__(
         self,
@@ -42,9 +42,9 @@ class ClientLine:
         calls: Calls,
         ended: Callable[[PendingOperation], None],
     ) -> None:
-        """Know the first members. `ended` gets each operation that ends by itself."""
+        """Start with the initial members. `ended` receives each operation that completes."""
         self.known = {*plan.cluster.members}
-        """The members of which it was told."""
+        """The members that this client has learned about."""
 
         self._habits = plan.habits
         self._rng = rng
@@ -62,26 +62,26 @@ class ClientLine:
         self._is_closed = False
 
     def begin(self, operation: PendingOperation) -> None:
-        """Begin an operation."""
+        """Start an operation."""
         self._caller.begin(operation)
         self._perform()
 
     def give_up(self, operation: PendingOperation) -> None:
-        """Stop asking. The operation then knows what may have happened."""
+        """Abandon an operation. Its `problem` then says whether it may have taken effect."""
         self._caller.give_up(operation)
         self._perform()
 
     def close(self) -> None:
-        """End it without a word, as when its program dies."""
+        """Close the connection without notice, as when the client process dies."""
         self._is_closed, self._connection = True, None
 
     def node_ended(self, node_id: str) -> None:
-        """A node's process has ended. The client notices, unless the computer has lost power."""
+        """Handle a node's exit. Sometimes the client does not notice, as after a power cut."""
         connection = self._connection
         if connection is not None and connection.node_id == node_id and self._rng.random() < 0.8:
             self._put_soon(self._lost, connection)
 
-    # Effects that the caller asks for.
+    # Effects that the `Caller` requests.
 
     def _perform(self) -> None:
         if self._is_closed:
@@ -154,7 +154,7 @@ class ClientLine:
     def _travel(
         self, connection: ClientConnection, way: Literal[0, 1], what: What, *about: Any
     ) -> None:
-        """Plan an arrival on a connection, where nothing overtakes anything."""
+        """Schedule an arrival on a connection, preserving the order of its messages."""
         at = max(connection.latest[way], round(self._calls.time.now + self._latency(), 6))
         connection.latest[way] = at
         self._calls.time.put(at, what, *about)

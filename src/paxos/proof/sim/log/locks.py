@@ -1,7 +1,7 @@
-"""The judge of locks: who believes that it has one, and which writes of old holders succeed.
+"""The checker for locks: mutual exclusion, and the fencing of writes from former holders.
 
-A program's clock tells it when its lock is lost. So two programs can believe in one lock only if a
-node's clock is faster than that of the first one.
+A holder uses its own clock to decide when its lock has expired. So two processes may believe that
+they hold the same lock only if some node's clock is faster than the first holder's.
 """
 
 from __future__ import annotations
@@ -21,15 +21,15 @@ from paxos.state_machine.sessions import Verdict
 
 
 class Holding(Protocol):
-    """The code of a program that has a lock, or had one."""
+    """A critical section in a client process that holds a lock, or used to."""
 
     lock: str
     token: int
     rate: float
-    """The speed of its program's clock."""
+    """The rate of the process's clock."""
 
     def goes_on(self) -> bool:
-        """Whether the program still believes that it has the lock."""
+        """Whether the process still believes that it holds the lock."""
         ...
 
 
@@ -40,17 +40,17 @@ class LockJudge:
         self._time = time
         self._verdicts = verdicts
         self._fastest = 1.0
-        """The speed of the fastest clock that a node ever had. A jump is faster than any."""
+        """The highest rate that any node's clock has had. A jump counts as infinite."""
 
         self._inside = defaultdict[str, list[Holding]](list)
-        """The programs that have entered each lock, and may still believe in it."""
+        """The processes that acquired each lock, and may still believe that they hold it."""
 
         self._tokens: dict[int, Holding] = {}
         self._accepted = defaultdict[str, int](int)
-        """The highest token that the outside resource of each lock has seen."""
+        """The highest fencing token that each lock's external resource has seen."""
 
         self._chosen = defaultdict[str, int](int)
-        """The highest token with which the log has accepted a write, for each lock."""
+        """For each lock, the highest fencing token with which the log has accepted a write."""
 
         self.handlers: Handlers = {Commanded: self._commanded}
 
@@ -61,7 +61,7 @@ class LockJudge:
             self._fastest = max(self._fastest, speed)
 
     def enters(self, holding: Holding) -> None:
-        """Check a program that believes from now on that it has a lock."""
+        """Check a process that has just acquired a lock."""
         self._time.news += 1
         lock, token = holding.lock, holding.token
         first = self._tokens.setdefault(token, holding)
@@ -78,7 +78,7 @@ class LockJudge:
         self._inside[lock] = [*others, holding]
 
     def writes(self, holding: Holding) -> None:
-        """Let a write arrive at a resource that refuses tokens lower than it has seen."""
+        """Deliver a write to an external resource that rejects stale fencing tokens."""
         lock, token = holding.lock, holding.token
         if token >= self._accepted[lock]:
             self._accepted[lock] = token
@@ -92,7 +92,7 @@ class LockJudge:
         return holding.rate >= self._fastest
 
     def applied(self, calls: list[AppliedCall]) -> None:
-        """Check the writes of a slot that depend on a lock."""
+        """Check the writes in a slot that are guarded by a lock."""
         for name, arguments, outcome in calls:
             if name != Objects.guarded.name:
                 continue

@@ -1,12 +1,13 @@
-"""The administrator: changes the members and the leader, as the seed demands.
+"""The simulated administrator, which changes the membership and transfers leadership.
 
-It usually asks the leader, and now and then another node. It removes nodes that are up or down, and
-adds any node that is not lost.
+It usually sends its requests to the leader, and occasionally to another node. It may remove any
+node, up or down, and add any node that is not lost.
 
-Sometimes it restores an older copy of a node's folder, and the node has forgotten what it said.
-Other nodes can refuse such a node only if they know how far its disk had come. So a copy is put
-back only once each other member has saved that. Until the node is switched off, the members stay as
-they are, because a new one would know nothing. Then the node may go on from its own folder.
+Sometimes it restores a stale copy of a node's data directory, so that the node forgets its promises
+and votes. Peers can reject such a node only if they know its previous disk position. So a copy is
+restored only after every other member has saved that position. The membership stays fixed until the
+node is shut down, because a new member would not know the position. Afterward, the node may resume
+from its own data directory.
 """
 
 from __future__ import annotations
@@ -41,30 +42,30 @@ MAX_MEMBERS = 5
 
 
 class Administrator:
-    """Changes the members of one run's log."""
+    """Performs the administrative operations of one run."""
 
     def __init__(self, run: Run, plan: LogPlan, calls: Calls) -> None:
         self.asked: list[Configuration] = []
-        """All configurations that it ever asked for."""
+        """All configurations requested so far."""
 
         self._run = run
         self._plan = plan
         self._ask = calls.ask
         self._rng = dice(plan.seed, "members")
         self._notes: dict[str, bytes] = {}
-        """The positions of other disks that each node has saved in its own folder."""
+        """The peer disk positions that each node has saved in its own data directory."""
 
         self._with_copies: Sequence[str] = ()
-        """The nodes with older copies of their folders. A copy that is down still counts."""
+        """The nodes that currently have a stale data directory, whether they are up or down."""
 
     @property
     def judge(self) -> LogJudge:
-        """The judge of this run."""
+        """The checker of this run."""
         return cast("LogJudge", self._run.stage.judge)
 
     @property
     def configurations(self) -> list[Configuration]:
-        """All configurations that ever decided, or may."""
+        """All configurations that were ever in effect, or may still take effect."""
         witness = self.judge.witness
         proposed = chain.from_iterable(witness.proposed_changes.values())
         known = [configuration for _, configuration in witness.configurations.steps]
@@ -88,13 +89,13 @@ class Administrator:
         ]
 
     def leaves_quorum(self, configuration: Configuration, without: str | None = None) -> bool:
-        """Whether quorums of it have kept their disks."""
+        """Whether the members with intact disks, excluding `without`, still form quorums."""
         bad = self._run.lost | self._run.rotten | {without}
         sound = [m.node_id for m in configuration.members if m.node_id not in bad]
         return has_quorums(configuration.quorums, sound)
 
     def may_lose(self, node_id: str) -> bool:
-        """Whether quorums of all configurations would be left, and no older folder is in use."""
+        """Whether all configurations would keep their quorums, and no stale node is running."""
         return not self.runs_an_older_folder and all(
             self.leaves_quorum(each, without=node_id) for each in self.configurations
         )
@@ -102,7 +103,7 @@ class Administrator:
     # Changes.
 
     def act(self, what: str) -> None:
-        """Make this change now, if a node can be asked."""
+        """Request the change named `what`, if any node is up."""
         rng = self._rng
         up = [node_id for node_id in self._plan.node_ids if self._run.process(node_id) is not None]
         leader = self._run.stage.leaders.newest if rng.random() < 0.9 else None
@@ -129,13 +130,13 @@ class Administrator:
             self._ask(node_id, calls.AskForTransfer(0, self._rng.choice(node.log.voters)))
 
     def _activate(self, node_id: str) -> None:
-        """Ask for the next version, which no node's code knows, also as a client must not."""
+        """Request an unsupported version, both properly and as a forbidden client command."""
         version = KeyValueMachine.version + 1
         self._ask(node_id, calls.AskToActivate(0, version))
         self._ask(node_id, calls.Submit(0, encode_request(ActivateVersion(version, 0))))
 
     def _change(self, node_id: str, what: str) -> None:
-        """Ask for other members, unless they might never have a quorum."""
+        """Request a membership change, unless the new members might never form a quorum."""
         node = self._run.node(node_id)
         if node is None:
             return
@@ -187,24 +188,25 @@ class Administrator:
             case _:
                 return []
 
-    # Older copies of folders.
+    # Stale data directories.
 
     @property
     def runs_an_older_folder(self) -> bool:
-        """Whether a node runs from an older copy of its folder."""
+        """Whether any node is running from a stale data directory."""
         return any(self._run.process(node_id) is not None for node_id in self._run.lost)
 
     def job_ended(self, ended: JobEnded) -> None:
-        """Remember what a node has saved, but not what goes away with a copy of its folder."""
+        """Record the disk positions that a node has saved, unless it runs from a stale copy."""
         if self._run.stage.servers[ended.node_id].copy:
             return
         if isinstance(ended.done.job, KeepNote) and ended.done.error is None:
             self._notes[ended.node_id] = ended.done.job.note
 
     def _put_back(self, nodes: Sequence[str]) -> bool:
-        """Let nodes run from older copies of their folders for a while; return whether they may.
+        """Run nodes from stale data directories for a while. Return False if that is unsafe now.
 
-        Two of them may be a majority. So they hear nothing of each other until both are refused.
+        Two stale nodes could form a majority, so they stay partitioned from each other until both
+        have been rejected.
         """
         run, rng, is_alone = self._run, self._rng, len(nodes) == 1
         starts = [self.noticed(node_id) for node_id in nodes]
@@ -227,7 +229,7 @@ class Administrator:
         return True
 
     def _introduce(self, nodes: Sequence[str]) -> None:
-        """Let these nodes hear each other once all of them are refused."""
+        """Reconnect these nodes with each other once all of them have been rejected."""
         weather, processes = self._run.time.weather, map(self._run.process, nodes)
         if all(process is not None and process.is_refused for process in processes):
             weather.apart.clear()
@@ -235,7 +237,7 @@ class Administrator:
             self._run.time.put_in(0.02, self._introduce, nodes)
 
     def _end_copies(self, nodes: Sequence[str], goes_on: bool) -> None:
-        """Switch off nodes that run from copies. Perhaps they go on from their own folders."""
+        """Shut down the stale nodes. If `goes_on`, restart them from their own data directories."""
         for node_id in nodes:
             self._run.crash(node_id)
         self._with_copies = ()
@@ -246,10 +248,10 @@ class Administrator:
             self._run.restart(node_id)
 
     def noticed(self, node_id: str) -> list[int]:
-        """Return the starts whose folder each other member would know to be older.
+        """Return the starts whose data directory every other member would detect as stale.
 
-        That of a second node with an older folder will, too, once it goes on from its own: messages
-        may come late.
+        This includes a second stale node, which may receive delayed messages after it resumes from
+        its own data directory.
         """
         members = {m.node_id for each in self.configurations for m in each.members}
         others = members - self._run.lost - {node_id}
@@ -262,7 +264,7 @@ class Administrator:
         ]
 
     def _would_notice(self, node_id: str, backup: Backup) -> bool:
-        if node_id in self._run.rotten:  # its note may be damaged
+        if node_id in self._run.rotten:  # its saved positions may be corrupt
             return False
         sender, known = backup.identity, PeerDisks(self._notes.get(node_id, b""))
         try:

@@ -1,6 +1,6 @@
-"""The nodes of a simulated log: their stores, their services and their network.
+"""The stores, services and network of a simulated log.
 
-All parts are those that users run: the service of a log's node, its archive, and a replica.
+The log service, the archive and the replica are the production classes.
 """
 
 from __future__ import annotations
@@ -47,37 +47,37 @@ from paxos.store import create_log_store, open_log_store
 from paxos.store.archive import Archive
 
 SEGMENT_BYTES = 4096
-"""The size of a segment of the log on disk."""
+"""The size of a write-ahead log segment."""
 
 VALUE_BYTES = 3000
-"""The limit for a value and a batch. A segment has room for them."""
+"""The maximum size of a value or a batch. It fits in one segment."""
 
 MANIFEST_BYTES = 4096
-"""The size of a slot of the log's manifest: room for the few members of a simulated cluster."""
+"""The size of a manifest slot, which is enough for the few members of a simulated cluster."""
 
 PAGE_BYTES = 2048
-"""How many bytes of entries a server sends another one at once."""
+"""The maximum size of the entries in one catch-up message."""
 
 KEPT_MESSAGES = 200
-"""How many messages of each kind and link can still arrive."""
+"""How many messages of each type each link retains for later delivery."""
 
 
 class Refusal(Immutable):
-    """A message to a run of a node that is not heard any more. It says why."""
+    """Notifies a process that its messages are rejected, and why."""
 
     run: int
     reason: str
 
 
 REPORT = calls.Piece(0, 0, b"")
-"""The message of a node that has nothing to say except its position."""
+"""An empty message whose only purpose is to carry the sender's disk position."""
 
 
 class LogNodes(Nodes):
-    """The nodes of a log, their newest messages, and the positions that they report of their disks.
+    """The nodes of a log, their recent messages, and their reported disk positions.
 
-    The runtime reports positions first on each connection, and after each sync. Here, a node also
-    learns the newest position with any other message, since messages overtake each other.
+    The runtime reports a position at the start of each connection, and after each sync. Here, every
+    message also carries the latest position, because messages can be reordered.
     """
 
     def __init__(self, cluster: LogCluster) -> None:
@@ -87,17 +87,15 @@ class LogNodes(Nodes):
             lambda: deque(maxlen=KEPT_MESSAGES)
         )
         self._positions: dict[tuple[Identity, int], tuple[int, bytes]] = {}
-        """The newest run and position of each disk, and of each copy of a folder."""
+        """The latest run number and position of each data directory, including stale copies."""
 
         self._of_copies: dict[int, tuple[int, AnyEnvelope]] = {}
-        """The messages of nodes that run from copies, by their IDs."""
+        """The messages sent by nodes that run from stale copies, by `id()`."""
 
     def fresh_disk(self, identity: Identity) -> DiskState:
-        """See `Nodes`. It is a value, so it is created only once."""
         return _fresh_disk(identity, self._own.initial, self._own.window)
 
     def open(self, identity: Identity, disk: SimulatedDisk) -> KeptLog:
-        """See `Nodes`."""
         cluster, broken = self._own, self._own.breakage
         store = open_log_store(
             folder_of(identity.node_id),
@@ -113,7 +111,6 @@ class LogNodes(Nodes):
         return KeptLog(cluster, identity, archive, disks)
 
     def leave(self, server: Server, envelope: AnyEnvelope) -> None:
-        """See `Nodes`."""
         self._sent[_kind_of(envelope)].appendleft(envelope)
         if self._own.notes:
             run = len(server.backups)
@@ -122,7 +119,6 @@ class LogNodes(Nodes):
             self._of_copies[id(envelope)] = server.copy, envelope
 
     def find(self, delivery: Arrive | LoseNewest) -> AnyEnvelope:
-        """See `Nodes`."""
         link, kind = delivery.link, delivery.kind
         sent = self._sent.get((link, kind), ())
         if delivery.place >= len(sent):
@@ -130,7 +126,6 @@ class LogNodes(Nodes):
         return sent[delivery.place]
 
     def delivery_of(self, envelope: AnyEnvelope) -> Arrive | None:
-        """See `Nodes`."""
         kind = _kind_of(envelope)
         for place, sent in enumerate(self._sent[kind]):
             if sent is envelope:
@@ -140,14 +135,14 @@ class LogNodes(Nodes):
     def inputs(
         self, server: Server, process: Process, envelope: AnyEnvelope
     ) -> Iterator[outbox.ServiceInput]:
-        """Yield the message, and the connection before it if it is new.
+        """Yield the message, preceded by `PeerConnected` if the connection is new.
 
-        As in the runtime, a node listens to no older copy of a folder, and says so.
+        As in the runtime, a node rejects a peer with a stale data directory, and notifies it.
         """
         sender, message = envelope.sender.node_id, envelope.message
         service = service_of(server)
         if isinstance(message, Refusal):
-            if message.run != len(server.backups):  # it was for a connection of an earlier run
+            if message.run != len(server.backups):  # addressed to an earlier process
                 server.watch(happenings.Lost(envelope))
                 return
             server.watch(happenings.Arrived(envelope))
@@ -173,7 +168,7 @@ class LogNodes(Nodes):
             yield outbox.PartReceived(sender, message)
 
     def reports(self, server: Server) -> Iterator[AnyEnvelope]:
-        """Yield the reports to all other members."""
+        """Yield a position report for each other member."""
         service = service_of(server)
         if store_of(server).peer_disks is not None and service is not None:
             for member in service.node.log.configurations.members:
@@ -181,7 +176,7 @@ class LogNodes(Nodes):
                     yield Envelope(server.identity, member.node_id, REPORT)
 
     def _refusal(self, server: Server, envelope: AnyEnvelope) -> Refusal | None:
-        """Return the answer to a node whose folder is known to be an older copy."""
+        """Return a refusal if the sender's data directory is known to be stale."""
         disks, sender = store_of(server).peer_disks, envelope.sender
         if disks is None:
             return None
@@ -200,16 +195,16 @@ class LogNodes(Nodes):
 
 @dataclass(slots=True)
 class KeptLog:
-    """The store of a log's node on its disk."""
+    """The open store of a log's node."""
 
     cluster: LogCluster
     identity: Identity
     archive: Archive
     peer_disks: PeerDisks | None = None
-    """The positions of other disks, if this node compares them."""
+    """The peers' disk positions, if rollback detection is enabled."""
 
     replica: Replica[KeyValueMachine] = field(init=False)
-    """That of the newest process, also while it starts."""
+    """The replica of the latest process. It is available even while that process starts."""
 
     def report(self, run: int) -> bytes:
         """Encode the position of this disk, as the runtime reports it."""
@@ -221,7 +216,6 @@ class KeptLog:
         return self.archive.store.state
 
     def perform(self, work: Any) -> Any:
-        """See `Archive.perform`."""
         return self.archive.perform(work)
 
     def start(
@@ -278,41 +272,36 @@ def _kind_of(envelope: AnyEnvelope) -> tuple[Link, str]:
 
 
 class WatchedReplica(Replica[KeyValueMachine]):
-    """A replica that reports its applied entries, and the slots of its answers."""
+    """A replica that reports each applied entry, and the slot that each query result reflects."""
 
     def watch(self, node_id: str, tell: Callable[[Any], object]) -> None:
-        """Report to `tell` from now on."""
+        """Send trace events to `tell` from now on."""
         self._node_id, self._tell = node_id, tell
 
     def apply(self, slot: int, entry: Entry[bytes]) -> list[Outcome]:
-        """See `Replica.apply`."""
         expected = self.applied_below
         outcomes = super().apply(slot, entry)
         self._tell(Applied(self._node_id, slot, expected, entry, outcomes, self.digest))
         return outcomes
 
     def take_on(self, restored: Restored[KeyValueMachine]) -> None:
-        """See `Replica.take_on`."""
         super().take_on(restored)
         self._tell(TookOn(self._node_id, self.applied_below, self.digest))
 
     def query(self, query: bytes) -> Outcome:
-        """Answer a query.
-
-        The outcome's unused sequence tells below which slot everything is applied.
-        """
+        """Run a query, and store `applied_below` in the outcome's otherwise unused `sequence`."""
         return replace(super().query(query), sequence=self.applied_below)
 
 
 @lru_cache
 def _watched(mutant: Any) -> type[WatchedReplica]:
-    """Return the class of watched replicas for this mutant."""
+    """Return the `WatchedReplica` class for this mutant."""
     is_none = mutant is Replica[KeyValueMachine]
     return WatchedReplica if is_none else type("Watched", (WatchedReplica, mutant), {})
 
 
 def _draw(*seed: object) -> float:
-    """Return a number from 0 to 1, which differs for each start of each node."""
+    """Return a pseudorandom number in [0, 1) that differs for each start of each node."""
     digest = blake2b(repr(seed).encode(), digest_size=6).digest()
     return int.from_bytes(digest) / (1 << 48)
 

@@ -1,4 +1,4 @@
-"""The ticker of simulated nodes: the leader lets the log's time pass, as `ticking` does."""
+"""The simulated counterpart of `ticking`: the leader submits commands that advance log time."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from paxos.state_machine.sessions import ClientRequest, encode_request
 
 @dataclass
 class _Process:
-    """The ticker of one run of a node."""
+    """The ticker of one process of a node."""
 
     number: int
     ticker: Ticker = field(default_factory=Ticker)
@@ -26,7 +26,7 @@ class _Process:
 
 
 class TimeKeepers:
-    """The tickers of all nodes. Each one looks at its own copy of the objects."""
+    """The tickers of all nodes. Each reads its own node's replica of the objects."""
 
     def __init__(self, run: Run, calls: Calls) -> None:
         self._run = run
@@ -35,7 +35,7 @@ class TimeKeepers:
         self._processes: dict[str, _Process] = {}
 
     def begin(self) -> None:
-        """Let each node look at the time, again and again."""
+        """Start polling on every node."""
         time = self._run.time
         for node_id in self._run.plan.cluster.node_ids:
             time.put_in(time.rng.uniform(0.0, TICK / 2), self._look, node_id)
@@ -59,7 +59,7 @@ class TimeKeepers:
         process.next_at = now + TIMEOUT
 
         def answered(_: LogReply) -> None:
-            """Look at the time again, because what passes from now on counts."""
+            """Read the clock again, because the next interval is measured from now."""
             process.next_at, objects = -NEVER, self._objects(node_id)
             if objects is not None:
                 process.ticker.due(objects, run.stage.servers[node_id].now())

@@ -1,9 +1,8 @@
-"""The plan of a log's run, drawn from a seed: nodes, limits, clients, changes, and faults.
+"""Generates the plan of a log's run from a seed: nodes, limits, clients, changes and faults.
 
-As in `paxos.proof.sim.swarm`, each run has its own habits. All faults are among those that a log
-claims to survive. Members may lose their disks only as long as quorums are left of every
-configuration that may still decide. The run checks that at the moment of the fault, because the
-members are known only then.
+As in `paxos.proof.sim.swarm`, each run gets its own mix of faults, all of which a log claims to
+tolerate. A member may lose its disk only if every configuration that may still be in effect keeps
+its quorums. The run checks this when the fault is due, because only then is the membership known.
 """
 
 from __future__ import annotations
@@ -23,52 +22,48 @@ from paxos.proof.sim.log.key_value import WITH_OBJECTS
 from paxos.proof.sim.swarm import WINDOW
 
 WORDS: tuple[type, ...] = (*LOG_MESSAGES, *get_args(Part))
-"""The kinds of messages, each of which may have its own share of losses."""
+"""The message types. Each can have its own probability of loss."""
 
 CHANGES = ("add", "remove", "replace", "renew", "shuffle", "several", "transfer", "activate")
 PUT_BACK = ("put-back", "put-two-back")
 
 AT_WORK = (*CRASHES, *FAILURES)
-"""Faults that may strike while a disk installs a snapshot."""
+"""Faults that can occur while a disk is installing a snapshot."""
 
 OF_THEIR_OWN = (Fault.NO_HANDLES, Fault.BAD_COMMAND, Fault.OLDER_FOLDER)
-"""Kinds of faults with their own source of randomness, so that they change nothing else in a plan.
-"""
+"""Faults with a separate random generator, so that they do not affect the rest of a plan."""
 
 SHARE_WITH_OBJECTS = 0.3
-"""The share of runs whose log has objects."""
+"""The fraction of runs whose log has shared objects."""
 
 LONGER = 2.0
-"""How many times as long such a run takes, if the leases are long."""
+"""The factor by which such a run is stretched if its leases are long."""
 
 LEISURE = 0.2
-"""The pace of its clients: seconds between two requests."""
+"""The mean time between a client's requests in such a run, in seconds."""
 
 SPARES = "XYZ"
-"""The nodes that are not members at first."""
+"""The names of the nodes that are not members initially."""
 
 
 @dataclass(frozen=True)
 class LogWish(swarm.SimOptions):
-    """The options of a simulation of a log."""
+    """The options for simulating a log."""
 
     faults: tuple[Fault, ...] = LOG_FAULTS
     kind: str | None = "log"
     parts: tuple[int, ...] | None = None
-    """The numbers of the faults to keep; None for all.
-
-    Faults are the spells except the first, the strikes and the administrator's turns.
-    """
+    """The 1-based indexes of the `LogPlan.parts` to keep, or None for all."""
 
     def __post_init__(self) -> None:
         super().__post_init__()
         if self.breaks is not None:
-            mutants_of_a_log(self.breaks)  # raises an error if there is none
+            mutants_of_a_log(self.breaks)  # validates the rule
 
 
 @dataclass(frozen=True, slots=True)
 class Turn:
-    """A change that the administrator makes at some time."""
+    """A scheduled operation of the administrator."""
 
     at: float
     what: str
@@ -77,53 +72,53 @@ class Turn:
 
 @dataclass(frozen=True, slots=True)
 class ClientProfile:
-    """The behaviour of clients."""
+    """The behavior of the clients in one run."""
 
     clients: int
     pipeline: int
-    """The most requests that a client has under way."""
+    """The maximum number of requests that a client has in flight."""
 
     keys: int
     padding: int
     """Characters added to each value, so that logs are trimmed sooner."""
 
     pace: float
-    """Seconds between two requests of a client, on average."""
+    """The mean time between a client's requests, in seconds."""
 
     silence: float
-    """After how many seconds without an answer it asks another node."""
+    """How long a client waits for a reply before it tries another node, in seconds."""
 
     patience: float
-    """After how many seconds it gives an operation up."""
+    """How long a client waits before it abandons an operation, in seconds."""
 
     reads: float
-    """The share of gets that are queries, without an entry in the log."""
+    """The fraction of gets that are queries, which add no entry to the log."""
 
     loss: float
-    """The share of calls with which the connection to a node breaks."""
+    """The probability that a call breaks its connection."""
 
     unread: float
-    """The share of answers that a client is too slow to read, so that it must ask again."""
+    """The probability that a client is too slow to read a reply, and must retry."""
 
     mistakes: float
-    """The share of commands that fail in the middle of their change."""
+    """The fraction of commands that raise after changing the state."""
 
 
 @dataclass(frozen=True, slots=True)
 class Sharing:
-    """The behaviour of programs that share objects, and compete for locks."""
+    """The behavior of the client processes that share objects and compete for locks."""
 
     programs: int
     locks: int
     length: float
-    """After how many seconds of silence a program loses its locks."""
+    """The lease TTL in seconds: a process that is silent for this long loses its locks."""
 
     rates: tuple[float, ...]
-    """The speeds of the programs' clocks."""
+    """The rates of the processes' clocks."""
 
     pauses: float
     deaths: float
-    """How often a program pauses or dies, as a share of its turns."""
+    """The probabilities that a process pauses or dies in each step."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -132,18 +127,18 @@ class LogPlan(swarm.AnyPlan):
 
     cluster: LogCluster
     turn: float
-    """How many seconds a node collects calls."""
+    """How long a node batches calls, in seconds."""
 
     hang_ups: float
-    """The share of messages with which a connection between two nodes breaks."""
+    """The probability that a message between two nodes breaks their connection."""
 
     retires: bool
-    """Whether a node is switched off for good once it reports that it is not needed."""
+    """Whether a removed node is shut down for good once it reports that it is not needed."""
 
     turns: tuple[Turn, ...]
     habits: ClientProfile
     sharing: Sharing | None = None
-    """None if the log has no objects."""
+    """None if the log has no shared objects."""
 
     @property
     def node_ids(self) -> tuple[str, ...]:
@@ -152,12 +147,12 @@ class LogPlan(swarm.AnyPlan):
 
     @property
     def parts(self) -> tuple[swarm.Spell | swarm.Strike | Turn, ...]:
-        """The parts that can be left out. The first spell is always kept."""
+        """The faults and operations that shrinking can remove. The first period is always kept."""
         return (*self.spells[1:], *self.strikes, *self.turns)
 
 
 def draw_log_plan(seed: int, wish: LogWish, mutants: Breakage = UNBROKEN) -> LogPlan:
-    """Draw the plan of this seed: always the same for the same wish."""
+    """Generate the plan for a seed. The same seed and options always give the same plan."""
     rng = swarm.dice(seed, "log")
     faults = _draw_kinds(rng, seed, wish.faults)
     habits = _draw_habits(rng, faults)
@@ -189,7 +184,7 @@ def draw_log_plan(seed: int, wish: LogWish, mutants: Breakage = UNBROKEN) -> Log
 
 
 def _draw_sharing(rng: random.Random) -> Sharing | None:
-    """Draw whether the log has objects. Clocks of programs are often true, and sometimes fast."""
+    """Decide whether the log has objects. Client clocks are often exact, and sometimes fast."""
     if rng.random() > SHARE_WITH_OBJECTS:
         return None
     usual = rng.choice((1.0, 2.0))
@@ -205,7 +200,7 @@ def _draw_sharing(rng: random.Random) -> Sharing | None:
 
 
 def _with_objects(plan: LogPlan, sharing: Sharing) -> LogPlan:
-    """Add objects. Leases are long, so all lasts longer, and clients take their time."""
+    """Add shared objects. Leases are long, so stretch the run and slow down the clients."""
     longer = LONGER if sharing.length > 0.5 else LONGER / 2
     spells = [replace(each, at=swarm.instant(longer * each.at)) for each in plan.spells]
     strikes = [
@@ -242,11 +237,11 @@ def _draw_cluster(
     faults: tuple[Fault, ...],
     mutants: Breakage,
 ) -> LogCluster:
-    """Draw small limits, so that all are reached; sometimes too few sessions for all clients.
+    """Choose small limits so that all are reached, sometimes with fewer sessions than clients.
 
-    Some runs have leases, with a drift that the clocks of that run keep. Drifting clocks run at
-    half to twice their speed, and all others differ by a tenth: none is more than (1 + drift) / (1
-    - drift) times as fast as another.
+    Some runs have leader leases, with a drift bound that the run's clocks respect. Drifting clocks
+    run at half to double speed, and all others are within 10%. So no clock is more than (1 + drift)
+    / (1 - drift) times as fast as another.
     """
     total = rng.randint(wish.fewest, wish.most)
     phase1 = 0 if rng.random() < 0.7 else rng.randint(1, total)
@@ -303,9 +298,9 @@ def _draw_habits(rng: random.Random, faults: tuple[Fault, ...]) -> ClientProfile
 def _draw_strikes(
     rng: random.Random, cluster: LogCluster, faults: tuple[Fault, ...], lasts: float
 ) -> tuple[swarm.Strike, ...]:
-    """Draw the faults. A crash may come after any step of the disk, and some wait for a job.
+    """Generate the faults. A crash can follow any disk step, and some wait for a snapshot job.
 
-    Pauses strike the leader: once it is deposed, it goes on as if it still led.
+    Pauses target the leader, which may then resume without knowing that it was deposed.
     """
     strikes = swarm.draw_drifts(rng, cluster.node_ids, faults)
     for fault in (Fault.ROT, Fault.WIPE):
@@ -323,7 +318,7 @@ def _draw_strikes(
             amid_a_job=each.at is None and each.fault in AT_WORK and rng.random() < 0.5,
         )
         for each in strikes
-        if not (cluster.lease and each.fault is Fault.JUMP)  # such a clock keeps no limit at all
+        if not (cluster.lease and each.fault is Fault.JUMP)  # a jump exceeds any drift bound
     )
 
 

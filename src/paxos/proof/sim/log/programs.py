@@ -1,8 +1,8 @@
-"""Programs that compete for locks and for items of a queue, each with a clock of its own.
+"""Simulated client processes that compete for locks and queue items, each with its own clock.
 
-A program has a real `Holder`. It works while it has a lock, as a block of `paxos.objects` does:
-until it is done, or until its clock says that the lock is lost. Programs pause, and die without a
-word.
+Each process uses a real `Holder`. Like an `async with` block in `paxos.objects`, it works while it
+holds a lock, until it is done or its clock says that the lease has expired. Processes pause and die
+without warning.
 """
 
 from __future__ import annotations
@@ -31,47 +31,47 @@ from paxos.proof.sim.log.workloads import DICT, operation_of
 from paxos.state_machine.sessions import Verdict
 
 LONGEST_PAUSE = 4.0
-"""Of a program, in seconds. The log ends a lease of a second after two to three."""
+"""The longest pause of a process, in seconds. The log expires a 1 s lease after 2 to 3 s."""
 
 KEY, VALUE = map(msgpack.encode, ("owner", "me"))
 
 
 class LockedBlock:
-    """The work of a program while it has a lock, or an item of a queue."""
+    """The critical section of a process that holds a lock or a queue item."""
 
     def __init__(
         self, lock: str, wanted: LockRequest, clock: Clock, calls: Calls, leave_at: float
     ) -> None:
-        """Wait for the lock, and leave it at this time at the latest. An item has no name yet."""
+        """Wait for the lock, and release it by `leave_at`. For a queue item, `lock` is empty."""
         self.lock = lock
         self.wanted = wanted
         self.item: str | None = None
         self.fails = False
-        """Whether it gives its item back unfinished."""
+        """Whether the block will return its item to the queue unfinished."""
 
         self.is_asking = False
-        """Whether it waits to hear which item it has, or that this one is finished."""
+        """Whether a request to fetch or finish the item is in flight."""
 
         self.token = 0
         self.rate = clock.rate
         self.leave_at = leave_at
         self.good_until = -NEVER
-        """When the program's clock ends it."""
+        """When the lease expires, on the process's clock."""
 
         self._clock = clock
         self._time = calls.time
 
     def goes_on(self) -> bool:
-        """Whether the program still believes that it has the lock, even if it is paused."""
+        """Whether the process still believes that it holds the lock, even if it is paused."""
         return self._clock.reading(self._time.now) < self.good_until
 
     def stop_asking(self, _: float) -> None:
-        """Note that no answer came. The program asks again."""
+        """Record that the request failed, so that the process retries it."""
         self.is_asking = False
 
 
 class Program:
-    """One program, and after its death the next one in its place."""
+    """One client process, which is replaced by a new one whenever it dies."""
 
     def __init__(
         self,
@@ -92,27 +92,27 @@ class Program:
         self._tasks = tasks
         self._activities = activities
         self._items = 0
-        self._rng = random.Random(f"{plan.seed}/program {number}")  # noqa: S311 - it must be repeatable
+        self._rng = random.Random(f"{plan.seed}/program {number}")  # noqa: S311 - it must be reproducible
         self._clock = Clock()
         rate = sharing.rates[number % len(sharing.rates)]
         self._clock.set(0.0, rate=rate, reading=self._rng.uniform(0.0, 1e4))
         self._paused_until = 0.0
         self.is_stopped = False
-        """Whether it wants no more locks by itself."""
+        """Whether the process has stopped requesting locks on its own."""
 
         self._start()
 
     def _start(self) -> None:
-        """Start a process without any lock. Each one has a `holder` of its own."""
+        """Start a process that holds no locks. Each process has its own `holder`."""
         self.holder = self._plan.cluster.breakage.part(Holder)(self._sharing.length, self._rng)
         self.line = ClientLine(self._plan, self._rng, self._calls, self._ended)
         self._blocks: list[LockedBlock] = []
         self._orders: dict[PendingOperation, tuple[Order, bytes | None]] = {}
         self._tokens = b""
-        """The last answer to the holder's question."""
+        """The last result of the holder's `tokens` query."""
 
     def act(self) -> None:
-        """Take a turn, unless it pauses, and plan the next one."""
+        """Take one step, unless the process pauses, and schedule the next step."""
         sharing, rng, time = self._sharing, self._rng, self._time
         if not self.is_stopped and rng.random() < sharing.pauses:
             self._paused_until = round(time.now + rng.uniform(0.0, LONGEST_PAUSE), 6)
@@ -132,7 +132,7 @@ class Program:
         self._turn()
 
     def want(self, lock: str, lengths: float) -> LockedBlock:
-        """Wait for a lock, for so many lengths of a lease at most. "" stands for an item."""
+        """Request a lock, and release it within `lengths` lease TTLs. "" requests a queue item."""
         leave_at = self._time.now + lengths * self._sharing.length
         wanted = self.holder.want(lock) if lock else self.holder.take(*TASKS)
         block = LockedBlock(lock, wanted, self._clock, self._calls, leave_at)
@@ -140,7 +140,7 @@ class Program:
         return block
 
     def stop(self) -> None:
-        """Leave all locks, and want no others by itself."""
+        """Release all locks, and stop requesting new ones."""
         self.is_stopped, self._paused_until = True, 0.0
         for block in self._blocks:
             block.leave_at = -NEVER
@@ -152,7 +152,7 @@ class Program:
         self._start()
 
     def _turn(self) -> None:
-        """See to the blocks, and send what the holder orders."""
+        """Update the blocks, and send the calls that the holder requests."""
         now = self._clock.reading(self._time.now)
         orders = self.holder.orders(now)
         for block in tuple(self._blocks):
@@ -161,7 +161,7 @@ class Program:
             self.send(order, self._tokens if order.call.name == Objects.tokens.name else None)
 
     def send(self, order: Order, unless: bytes | None = None) -> None:
-        """Send a call. With `unless`, it is a query that waits for a different answer."""
+        """Send a call. With `unless`, send a long poll that waits for a different result."""
         operation = operation_of(order.call)
         if unless is not None:
             query = when_changed(MARK + order.call.payload, unless or None)
@@ -171,7 +171,7 @@ class Program:
         self.line.begin(operation)
 
     def _see_to(self, block: LockedBlock, now: float) -> None:
-        """Enter a block once it has its lock. End it when it is done, or has lost the lock."""
+        """Enter a block once it has its lock. Leave it when it is done or has lost the lock."""
         wanted, good_until = block.wanted, self.holder.good_until
         has_entered = block.token > 0
         is_lost = wanted.is_lost or now >= (block.good_until if has_entered else good_until)
@@ -192,14 +192,14 @@ class Program:
             self._write(block)
 
     def _leave(self, block: LockedBlock) -> None:
-        """Give back the lock, or the item."""
+        """Release the lock, or return the item to its queue."""
         block.good_until = -NEVER
         if block in self._blocks:
             self._blocks.remove(block)
             self.holder.give_back(block.wanted)
 
     def _write(self, block: LockedBlock) -> None:
-        """Write to the log, and to a resource outside. Some writes are on their way for long."""
+        """Write to the log and to an external resource. Some writes are delayed for a long time."""
         late = self._rng.choice((0.0, 0.0, 0.5, 2.0)) * self._sharing.length
         self._judge.writes(block)
         self._time.put_in(late, self._judge.writes, block)
@@ -209,7 +209,7 @@ class Program:
         guarded = Objects.guarded.call(block.lock, block.token, write.payload)
         self._time.put_in(late, self.line.begin, operation_of(guarded))
 
-    # Items of a queue.
+    # Queue items.
 
     def _put_an_item(self) -> None:
         self._items += 1
@@ -218,7 +218,7 @@ class Program:
         self.send(Order(call, lambda _, __: self._tasks.put(item), lambda _: None))
 
     def _ask_for_item(self, block: LockedBlock) -> None:
-        """Ask which item it is. The block begins with the answer."""
+        """Fetch the item that was taken. The block starts when the result arrives."""
         if block.is_asking:
             return
         block.is_asking = True
@@ -226,7 +226,7 @@ class Program:
         def answered(item: bytes | None, now: float) -> None:
             block.is_asking = False
             is_lost = not block.wanted.token or now >= self.holder.good_until
-            if item is None or is_lost:  # perhaps the program has paused meanwhile
+            if item is None or is_lost:  # the process may have paused in the meantime
                 self._leave(block)
             else:
                 block.item = msgpack.decode(item, type=str)
@@ -238,7 +238,7 @@ class Program:
         self.send(Order(call, answered, block.stop_asking))
 
     def _finish(self, block: LockedBlock, item: str) -> None:
-        """Finish an item, which then is gone for good. The block ends with the answer."""
+        """Finish an item, which removes it for good. The block ends when the result arrives."""
         block.is_asking = True
         self._tasks.finishes(item)
 
@@ -251,7 +251,7 @@ class Program:
         call = Objects.finish.call(self.holder.lease, block.wanted.number)
         self.send(Order(call, answered, block.stop_asking))
 
-    # Answers.
+    # Replies.
 
     def _give_up(self, operation: PendingOperation) -> None:
         if operation in self._orders:
@@ -259,7 +259,7 @@ class Program:
             self._ended(operation)
 
     def _ended(self, operation: PendingOperation) -> None:
-        """Hear how an order ended, after a pause if it pauses."""
+        """Deliver the result of a call, once the process is no longer paused."""
         if operation in self._orders:
             at = max(self._time.now, self._paused_until)
             self._time.put(
@@ -268,7 +268,7 @@ class Program:
 
     def _hear(self, holder: Holder, order: Order, unless: bytes | None, reply: Any) -> None:
         if holder is not self.holder:
-            return  # that program is dead
+            return  # that process has died
         now = self._clock.reading(self._time.now)
         if isinstance(reply, Answered) and reply.outcome.verdict is Verdict.ANSWERED:
             is_new = unless is None or reply.outcome.sequence == CHANGED

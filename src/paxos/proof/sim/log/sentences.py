@@ -1,4 +1,4 @@
-"""Short English lines about the events of a log: the output in transcripts."""
+"""The narrator for a log, which turns its events into transcript lines."""
 
 from __future__ import annotations
 
@@ -22,30 +22,30 @@ from paxos.proof.sim.server import Server
 from paxos.state_machine.sessions import Verdict
 
 LONGEST_WORD = 24
-"""How many characters of a value are shown."""
+"""The maximum number of characters shown for a value."""
 
 
 class LogNarrator(Narrator):
-    """Describes the events of a log, line by line."""
+    """Turns the events of a log into transcript lines."""
 
     def __init__(self) -> None:
         super().__init__()
         self._has_news = False
         self._arrival = ""
         self._answers: list[str] = []
-        """Answers stand after the events that explain them, although clients get them first."""
+        """Replies are printed after the events that explain them, though they are sent first."""
 
         self._has_explained = False
         self._refusals: set[CopyRefused] = set()
 
     def __call__(self, happening: object) -> None:
-        """Note an event."""
+        """Record an event."""
         if isinstance(happening, happenings.Arrived):
             envelope = happening.envelope
             if envelope.sender.node_id != envelope.recipient:
                 self._arrival = _text_of_message(envelope.message)
         elif isinstance(happening, CopyRefused):
-            if happening not in self._refusals:  # each one once, as in a node's log
+            if happening not in self._refusals:  # report each once, as a node's log does
                 self._refusals.add(happening)
                 self._lines.append(
                     f"{happening.node_id} refuses the older copy of {happening.other}"
@@ -82,7 +82,7 @@ class LogNarrator(Narrator):
 
 def _text_of_event(told: happenings.Told) -> str:
     event: Any = told.event
-    whole: Any = event  # checkers do not know the type of an entry
+    whole: Any = event  # type checkers cannot infer the entry type
     if isinstance(event, ReadReady | EntriesWanted):
         return ""
     if isinstance(event, EntryChosen):

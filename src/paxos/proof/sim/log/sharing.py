@@ -1,4 +1,4 @@
-"""Runs whose log has objects: clients use them, and programs compete for locks."""
+"""The workload for a log with shared objects: clients that use them, and competing lock holders."""
 
 from __future__ import annotations
 
@@ -32,12 +32,13 @@ if TYPE_CHECKING:
 ACTIVITIES: tuple[type[Activity], ...] = (EphemeralKeys, Watches)
 
 WINDOWS_TO_LOCK = 80.0
-"""Until a program has a lock that nobody else wants, in liveness windows. Its dead holder may have
-had a lease of 2 s, and a client may first ask nodes that are gone."""
+"""The limit for acquiring an uncontended lock, in election timeouts. A dead holder may have had a 2
+s lease, and the client may first try nodes that are down.
+"""
 
 
 class SharedLife:
-    """The users of a log's objects. A `LogWorkload` calls it."""
+    """The users of a log's shared objects. `LogWorkload` drives it."""
 
     def __init__(self, life: LogWorkload, sharing: Sharing) -> None:
         run, plan, calls = life.run, life.plan, life.calls
@@ -52,7 +53,7 @@ class SharedLife:
         ]
         self._applied_below = 0
         self._objects = Objects()
-        """Those of the node that has applied most."""
+        """The objects of the node that has applied the most slots."""
 
         self.handlers: Handlers = {**self._judge.handlers, Applied: self._applied}
         self.programs = [
@@ -69,15 +70,15 @@ class SharedLife:
         life.clients += users
 
     def begin(self) -> None:
-        """Let time pass in the log, and let the programs begin."""
+        """Start the tickers and the client processes."""
         self._time.begin()
         for program in self.programs:
             program.act()
 
     def demand(self, well: list[str]) -> bool:
-        """Let all programs leave their locks; return whether one of them then gets each lock.
+        """Release all locks, and return whether one process can then acquire each of them.
 
-        `well` are the members that work. If no program knows one of them, none can ask.
+        `well` lists the healthy members. The check is skipped if no process knows any of them.
         """
         for program in self.programs:
             program.stop()
@@ -105,7 +106,7 @@ class SharedLife:
         return is_met
 
     def _applied(self, applied: Applied) -> None:
-        """Show a slot to the checkers, when the first node has applied it."""
+        """Pass a slot to the checkers when the first node applies it."""
         if applied.slot < self._applied_below:
             return
         self._applied_below = applied.slot + 1

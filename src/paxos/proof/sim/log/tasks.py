@@ -1,4 +1,4 @@
-"""The judge of a queue whose items are taken, worked on, and then finished."""
+"""The checker for a work queue, whose items are taken, processed and then finished."""
 
 from __future__ import annotations
 
@@ -12,23 +12,23 @@ TASKS = "tasks", "queue[str]"
 
 
 class TaskJudge:
-    """Follows all items of one run."""
+    """Tracks all queue items of one run."""
 
     def __init__(self, verdicts: Verdicts) -> None:
         self._verdicts = verdicts
         self._put: set[str] = set()
-        """The items that are certainly in the queue, or were."""
+        """The items whose insertion was acknowledged."""
 
         self._taken: set[str] = set()
         self._finished: set[str] = set()
         self._perhaps_finished: set[str] = set()
 
     def put(self, item: str) -> None:
-        """Note that the log has answered: this item is in the queue."""
+        """Record that the log has acknowledged the insertion of an item."""
         self._put.add(item)
 
     def takes(self, item: str) -> None:
-        """Check an item that a program begins to work on."""
+        """Check an item that a process starts to work on."""
         if item in self._taken:
             self._verdicts.reach(ITEMS_ARE_KEPT)
         if item in self._finished:
@@ -36,11 +36,11 @@ class TaskJudge:
         self._taken.add(item)
 
     def finishes(self, item: str) -> None:
-        """Note that a program asks to finish an item."""
+        """Record that a process has requested to finish an item."""
         self._perhaps_finished.add(item)
 
     def finished(self, item: str) -> None:
-        """Check an item that the log has finished."""
+        """Check an item that the log has marked as finished."""
         if item in self._finished:
             self._verdicts.find(ITEMS_ARE_KEPT, f"item {item} is finished twice")
         self._finished.add(item)

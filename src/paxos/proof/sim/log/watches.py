@@ -1,4 +1,4 @@
-"""Programs watch the dict that all others change, each with a real `ObjectReader`."""
+"""Client processes watch the shared dict, each with a real `ObjectReader`, while it changes."""
 
 from __future__ import annotations
 
@@ -23,20 +23,20 @@ NO_NEWS = msgpack.encode({})
 
 
 class Watches(Activity):
-    """Each watcher's copy goes through the states of the dict, and catches up in the end."""
+    """Checks that each watcher's copy follows the states of the dict, and eventually catches up."""
 
     claim = WATCHES_FOLLOW
 
     def __init__(self, time: Timeline, verdicts: Verdicts, rng: Random) -> None:
         super().__init__(time, verdicts, rng)
         self._copies: dict[Holder, Entries] = {}
-        """What the updates so far add up to, in each process."""
+        """Each process's copy of the dict, built from the updates so far."""
 
         self._states: dict[int, Entries] = {}
         """The dict at the end of each slot, by the number of its latest change."""
 
     def act(self, program: Program) -> None:
-        """Start to watch, once in each process."""
+        """Start a watch, at most once per process."""
         if program.number >= WATCHERS or program.holder in self._copies or self.rng.random() > 0.2:
             return
         holder, steps = program.holder, ObjectReader(*DICT).watch()
@@ -58,7 +58,7 @@ class Watches(Activity):
     def _perform(
         self, program: Program, holder: Holder, step: Step, resume: Callable[[object], None]
     ) -> None:
-        """Do one step of a watch, again and again if it fails, unless its process is dead."""
+        """Perform one step of a watch, retrying on failure, unless its process has died."""
 
         def retry(_: float) -> None:
             self.time.put_in(RETRY_DELAY, self._perform, program, holder, step, resume)
@@ -81,7 +81,7 @@ class Watches(Activity):
             self.time.put_in(step, resume, None)
 
     def _check_changes(self, after: int, changes: list[RawChange] | None) -> None:
-        """Check that no change is skipped, unless the node admits that some are gone."""
+        """Check that no change is skipped, unless the node reports that it has discarded some."""
         if changes is None:
             self.verdicts.reach(self.claim)
             return
@@ -94,12 +94,12 @@ class Watches(Activity):
             self.verdicts.find(self.claim, sentence)
 
     def applied(self, calls: list[AppliedCall], objects: Objects) -> None:
-        """Remember the state of the dict."""
+        """Record the state of the dict."""
         if DICT[0] in objects.objects:
             self._states[objects.objects[DICT[0]].changed] = entries_of(objects, DICT[0])
 
     def unmet(self, program: Program, objects: Objects) -> str | None:
-        """Require that the watcher has caught up."""
+        """Check that the watcher has caught up."""
         entries = entries_of(objects, DICT[0])
         copy = self._copies.get(program.holder, entries)
         return None if copy == entries else f"a watcher still has {copy}, and not {entries}"

@@ -1,6 +1,7 @@
-"""The requests of simulated clients: keys and values, and the objects beside them.
+"""The operations of simulated clients, on the key-value store and on shared objects.
 
-Each operation goes into the history of its model: `paxos check --model` knows them by these names.
+Each operation is recorded in the history of its model. The model names are those of `paxos check
+--model`.
 """
 
 from __future__ import annotations
@@ -27,15 +28,15 @@ from paxos.state_machine.sessions import Outcome, Verdict
 ASKS = ("put", "put", "get", "get", "get", "get", "append", "cas", "cas", "delete")
 
 FAILED = "fail", Verdict.REJECTED
-"""A command with a mistake, and what its client is told."""
+"""The buggy command, and the verdict that its client receives."""
 
 Seen: TypeAlias = tuple[Literal["ok", "fail"], Json | UnsetType]
-"""How an operation ended, and the value that its event has."""
+"""The type and the value of an operation's completion event."""
 
 
 @dataclass(frozen=True, eq=False)
 class Task:
-    """One operation of a client, and its place in a history."""
+    """One client operation, and how to record it in a history."""
 
     model: str
     f: str
@@ -46,15 +47,15 @@ class Task:
 
 
 class Workload(Protocol):
-    """Decides what a client asks for next."""
+    """Generates a client's operations."""
 
     def draw(self) -> Task:
-        """Draw the next operation."""
+        """Generate the next operation."""
         ...
 
 
 class KeyValueWorkload:
-    """Keys and values of the log's own state machine."""
+    """Operations on the log's own key-value state machine."""
 
     def __init__(
         self, number: int, habits: ClientProfile, rng: random.Random, happened: Counter[Fault]
@@ -67,7 +68,6 @@ class KeyValueWorkload:
         self._seen: dict[str, str | None] = {}
 
     def draw(self) -> Task:
-        """See `Workload`."""
         ask = self._draw()
         value = (ask.expected, ask.value) if ask.f == "cas" else ask.value
         if ask.f == "get" and self._rng.random() < self._habits.reads:
@@ -78,7 +78,7 @@ class KeyValueWorkload:
         def answered(outcome: Outcome) -> Seen:
             if (ask.f, outcome.verdict) == FAILED:
                 self._happened[Fault.BAD_COMMAND] += 1
-                return "fail", UNSET  # nobody may ever see its value
+                return "fail", UNSET  # its value must never become visible
             answer = decode_answer(outcome.value())
             self._remember(ask, answer)
             return "ok", answer if ask.f == "get" or answer is False else UNSET
@@ -100,7 +100,7 @@ class KeyValueWorkload:
         return KeyValueAsk(f, key, value, self._seen.get(key) if f == "cas" else None)
 
     def _remember(self, ask: KeyValueAsk, answer: str | bool | None) -> None:
-        """Remember the last value that this client saw of a key, so that a cas may succeed."""
+        """Record the last value that this client saw for a key, so that a cas can succeed."""
         if ask.f == "get":
             self._seen[ask.key] = answer if isinstance(answer, str) else None
         elif ask.f in ("put", "cas", "delete") and answer is not False:
@@ -114,7 +114,7 @@ _encode = msgpack.Encoder().encode
 
 
 class ObjectWorkload:
-    """A dict, a counter and a queue, as `paxos.objects` has them."""
+    """Operations on a shared dict, counter and queue from `paxos.objects`."""
 
     def __init__(self, number: int, rng: random.Random) -> None:
         self._letter = "abcdefgh"[number]
@@ -123,7 +123,6 @@ class ObjectWorkload:
         self._seen: dict[str, str | None] = {}
 
     def draw(self) -> Task:
-        """See `Workload`."""
         draws = (self._of_the_dict, self._of_the_dict, self._of_the_counter, self._of_the_queue)
         return self._rng.choice(draws)()
 
@@ -172,7 +171,7 @@ class ObjectWorkload:
 
 
 def operation_of(call: Call[Any]) -> PendingOperation:
-    """Return the operation that has objects carry out a call."""
+    """Return the client operation that performs a call on the shared objects."""
     payload = MARK + call.payload
     if call.kind == "query":
         return PendingOperation(Ask(0, payload, False), changes=False)
@@ -187,7 +186,7 @@ def _task(
     call: Call[Any],
     read: Callable[[Any], Json | UnsetType] = lambda _: UNSET,
 ) -> Task:
-    """Make a task of a call. `read` turns its answer into the value of the event."""
+    """Wrap a call in a task. `read` converts its result to the value of the completion event."""
     return Task(
         model,
         f,
