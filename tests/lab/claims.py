@@ -327,6 +327,9 @@ CLAIMS: dict[str, Check] = {
     f"{V} ha(?:s|ve) voted for {V}: it is chosen, although {V} is chosen, too!": (
         lambda f, w, v, x: is_chosen(f, w, v) and max(map(len, f.voters(x))) >= f.quorum and v != x
     ),
+    f"{N} believes that {V} is chosen, but {N} believes that {V} is!": lambda f, n, v, m, w: (
+        f.knows(n, v) and f.knows(m, w) and v != w
+    ),
     f"Now {N} knows that {V} is chosen(?:, too)?.": lambda f, n, v: (
         v in values(f.told(n, ValueChosen))
     ),

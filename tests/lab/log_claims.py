@@ -48,6 +48,7 @@ def is_entry(said: str, entry: object) -> bool:
 
 
 def is_short_for(said: str, text: str) -> bool:
+    text = re.sub(r"\.{4,}$", "", text)  # the page hides padding
     return said == text or (said.endswith("…") and text.startswith(said[:-1].rstrip(".")))
 
 
@@ -262,7 +263,7 @@ LOG_CLAIMS: dict[str, Check] = {
     f"The disk of {N} is fast again.": lambda f, n: commanded(f, "free", n),
     "Messages are lost.": lambda f: bool(f.lost()),
     f"Violated: {V}.": CLAIMS[f"Violated: {V}."],
-    f"(?:The cable|These links) {V} (cut|restored){V}": lambda f, which, how, _: (
+    f"(?:The link|These links) {V} (cut|restored){V}": lambda f, which, how, _: (
         bool(f.cut) or how != "cut"
     ),
     "Time passes, and nothing new happens.": lambda f: not any(isinstance(h, Broke) for h in f.now),

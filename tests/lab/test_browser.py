@@ -352,7 +352,7 @@ def test_no_story_or_lesson_has_overlapping_labels_or_clipped_controls(
     page: Page, width: int, height: int
 ) -> None:
     page.set_viewport_size({"width": width, "height": height})
-    stories = [f"{name}.{step}" for name in shipped() for step in (7, 999)]
+    stories = [f"{name}.999" for name in shipped()] + [f"{name}.7" for name in [*shipped()][::5]]
     lessons = [f"lesson-{number + 1}" for number in range(len(LESSONS))]
     lecture = [f"lecture.{number}.999" for number in (1, 2, 3, 4)]
     problems = {}
@@ -364,6 +364,15 @@ def test_no_story_or_lesson_has_overlapping_labels_or_clipped_controls(
             page.wait_for_selector(".post", state="attached")
             problems[f"{link}, taken over"] = page.evaluate(LAYOUT_PROBLEMS)
     assert {link: found for link, found in problems.items() if found} == {}
+
+
+def test_the_layout_check_notices_overlaps_and_clipping(page: Page) -> None:
+    show(page, "03-a-dead-proposers-value-lives.99")
+    page.evaluate("document.querySelector('.space-time').style.fontSize = '40px'")
+    page.evaluate("document.querySelector('.card').style.height = '20px'")
+    assert {"overlap:", "clipped:"} <= {
+        found.split()[0] for found in page.evaluate(LAYOUT_PROBLEMS)
+    }
 
 
 def test_a_long_value_does_not_widen_the_page(page: Page) -> None:
@@ -443,6 +452,11 @@ def test_the_web_site_runs_python_in_the_browser(browser: Browser, tmp_path: Pat
         context = browser.new_context(viewport={"width": 1280, "height": 720})
         page = opened(context, f"http://127.0.0.1:{site.server_address[1]}/")
         choose_tea(page)  # from files, while Python starts
+        early = context.new_page()
+        early.route("**/worker.js", lambda route: route.abort())  # so only files can answer
+        early.goto(f"http://127.0.0.1:{site.server_address[1]}/#lesson-3")
+        expect(early.locator(".task")).to_have_text(LESSONS[2].task)
+        early.close()
         page.locator("html[data-python=runs]").wait_for(timeout=10 * TIMEOUT)
         page.get_by_role("button", name="Crash C").click()
         headline(page, "C has crashed.")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from html import unescape
 from itertools import combinations
+from pathlib import Path
 from random import Random
 
 import pytest
@@ -18,7 +19,8 @@ from paxos.lab._model.recording import Recording
 from paxos.lab._model.tally import enough, missing
 from paxos.lab._text.lessons import LESSONS
 from paxos.lab.play import played
-from paxos.lab.state import pack
+from paxos.lab.state import pack, unpack
+from paxos.proof.rules.own_code import with_own_code
 from paxos.proof.scenario.transcript import shipped
 from variants import first_quick
 
@@ -85,6 +87,17 @@ def test_the_table_shows_as_chosen_whatever_a_node_knows(name: str) -> None:
 )
 def test_the_table_is_true_with_any_quorum_sizes(quorums: str, seed: int) -> None:
     check_table(random_run(f"cluster node A B C D {quorums}", seed))
+
+
+@pytest.mark.parametrize("seed", first_quick(range(8), 1))
+def test_the_table_is_true_with_a_grid_of_quorums(seed: int, tmp_path: Path) -> None:
+    (tmp_path / "grid.py").write_text(GRID)
+    run = random_run(with_own_code("cluster node A B C D\n", f"{tmp_path}/grid.py:Grid"), seed)
+    check_table(run)
+    for chosen, at in run.tally.chosen.items():
+        voters = {*run.tally.voters_of(chosen, at)}
+        assert {"A", "C"} <= voters or {"B", "D"} <= voters
+    assert not any(" of 4 are enough" in beat.caption.text for beat in run.beats)
 
 
 def random_run(opening: str, seed: int) -> Recording:
@@ -167,3 +180,14 @@ def test_a_lecture_has_the_stories_of_its_link() -> None:
 def test_punctuation_after_a_link_is_ignored() -> None:
     link = f"#1.{pack('cluster node A B C' + chr(10) + 'propose A tea')}"
     assert Reader().do("link", f"{link}).").headline.startswith("A wants tea.")
+
+
+@pytest.mark.parametrize("number", [n for n, each in enumerate(LESSONS) if "log" not in each.start])
+def test_a_headline_calls_a_value_chosen_only_if_the_table_does(number: int) -> None:
+    reader = Reader().do(f"lesson {number}").do("solve")
+    run = played(unpack(reader.state["run"]))
+    for at, beat in enumerate(run.beats):
+        facts = re.sub(r"believes that \S+ is", "", beat.caption.text)
+        facts = re.sub(r"(\w+): it is chosen", r"\1 is chosen", facts)
+        for value in re.findall(r"(\w+)'? is chosen", facts):
+            assert f'<b>{value}</b><span class="won">' in _votes(run, at), (at, beat.caption.text)

@@ -292,7 +292,9 @@ def _toggle(field: str, state: PageState, _rest: str, _value: str) -> None:
 
 
 def _set_dialog(state: PageState, rest: str, _value: str) -> None:
-    state.dialog, state.rule, state.picked = rest, "", -1
+    state.dialog, state.picked = rest, -1
+    if state.lesson < 0:  # in a lesson, the rule is the reader's answer
+        state.rule = ""
 
 
 def _set_rule(state: PageState, rest: str, _value: str) -> None:

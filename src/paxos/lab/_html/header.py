@@ -167,10 +167,10 @@ def _in_a_lesson(run: Recording, state: PageState) -> tuple[Child, str]:
             return [el("b", ask), rules], "answers"
         return _success(state), "solved"
     if is_at_end and state.at > state.home and lesson.is_missed(run):
-        chosen = next((each.value for each in run.tally.chosen), "a value")
+        chosen = [each.value for each, at in run.tally.chosen.items() if at > state.home]
         again = el("button", "Try this lesson again", data_do=f"lesson {state.lesson}")
-        failed = f"{chosen[:1].upper()}{chosen[1:]} was chosen, so this attempt failed. "
-        return [failed, lesson.hint, " ", again], "trouble"
+        why = f"{chosen[0].capitalize()} was chosen" if chosen else "Every node knows the decision"
+        return [f"{why}, so this attempt failed. ", lesson.hint, " ", again], "trouble"
     if state.shows_hint:
         return [el("b", "Hint: "), lesson.hint], ""
     if state.at == state.home:

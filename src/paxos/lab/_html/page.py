@@ -92,7 +92,7 @@ def _welcome(state: PageState, width: int) -> Html:
     captions = [el("p", beat.story, data_step=at) for at, beat in enumerate(run.beats) if at]
     stage = el(
         "section",
-        panels.ring(run.cluster.node_ids, frozenset(), is_live=False),
+        panels.ring(run.cluster.node_ids, run.beats[0].cut, is_live=False),
         el("div", captions, cls="captions"),
         el("div", Html(picture.inline()), cls="timeline"),
         cls="demo", data_key="demo", aria_label="An example run",

@@ -23,7 +23,7 @@ from paxos.proof.scenario.commands import Link
 from paxos.proof.scenario.diagram.picture import shortened
 
 LAWS = {
-    "agreement": "Only one value is chosen",
+    "agreement": "Only one value is decided",
     "validity": "Only a proposed value is chosen",
     "one-value-an-id": "One value per ballot",
     "promise-kept": "Promises are kept",

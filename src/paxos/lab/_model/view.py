@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from typing import Any, NamedTuple
 
 from paxos.heartbeat import HeartbeatNode
-from paxos.lab._text.log_words import say_entry
+from paxos.lab._text.log_words import say_entry, unpadded
 from paxos.messages import (
     NO_PROPOSAL,
     NO_VALUE,
@@ -153,7 +153,7 @@ def view_of_log_node(server: Server) -> LogView:
         is_saving=server.is_saving,
         leads=service.node.heartbeats.leads,
         ballot=log.ballot,
-        holds=", ".join(f"{key} = {str(value).rstrip('.')}" for key, value in values),
+        holds=", ".join(f"{key} = {unpadded(str(value))}" for key, value in values),
         snapshot_below=snapshot.chosen_below
         if (snapshot := store_of(server).archive.store.snapshot)
         else 0,

@@ -134,7 +134,8 @@ def caption(facts: StepFacts) -> Caption:
     if facts.chosen is not None:
         return _chosen(facts.chosen, facts.after)
     if facts.broke is not None:
-        return Caption(text_of_broken(facts.broke), 3, facts.node_id, "breaks a rule")
+        text = _false_belief(facts, facts.broke) or text_of_broken(facts.broke)
+        return Caption(text, 3, facts.node_id, "breaks a rule")
     amid = [each.command for each in facts.happenings[1:] if isinstance(each, Commanded)]
     if amid:  # a command that was given for later
         return Caption(f"In the middle of this step: {amid[0]}.", 3, facts.node_id, "is disturbed")
@@ -148,16 +149,27 @@ def caption(facts: StepFacts) -> Caption:
     return caption_of_fault(facts)
 
 
+def _false_belief(facts: StepFacts, broke: Broke) -> str:
+    """Describe nodes that disagree although this step has completed no quorum of votes."""
+    believers = {view.knows.value: name for name, view in facts.after.items() if view.knows}
+    if broke.invariant != "agreement" or len(believers) < 2:
+        return ""
+    (one, first), (other, second), *_ = believers.items()
+    return f"{first} believes that {one} is chosen, but {second} believes that {other} is!"
+
+
 def text_of_broken(broke: Broke, *, is_log: bool = False) -> str:
     """Say what was violated. A sentence that quotes raw bytes gives way to the invariant."""
     if is_log:
         is_readable = not re.search(r"\bb['\"]", broke.sentence)
         return f"Violated: {f'{broke.sentence}.' if is_readable else ALWAYS[broke.invariant]}"
     if broke.invariant == NO_CONFLICT.id:
-        return f"{broke.sentence.partition(':')[0]}: {TWO_VALUES}."
+        return f"{broke.sentence.split()[0]} halts: {TWO_VALUES}."
     if broke.invariant == DURABLE_FIRST.id:
         node_id, verb, *_ = broke.sentence.split()
         return f"{node_id} sent its {SAID[verb]} before saving it."
+    if found := re.fullmatch(r"'(.*)' is chosen under \S+, and '(.*)' under \S+", broke.sentence):
+        return f"The nodes have decided on both {found[1]} and {found[2]}."
     if found := re.fullmatch(r"'(.*)' and '(.*)' are proposed under one ID, (.+)", broke.sentence):
         return f"Ballot {found[3]} now proposes both {found[1]} and {found[2]}."
     return f"{broke.sentence[:1].upper()}{broke.sentence[1:]}."
@@ -183,7 +195,7 @@ def _event(facts: StepFacts) -> Caption | None:
                 return Caption(f"{node_id} leads with ballot {id}.", 2, node_id, "leads")
             case Told(_, LeadershipLost(_, reason)):
                 text = f"{node_id} no longer leads: {reason}."
-                return Caption(text, 3, node_id, "steps down")
+                return Caption(text, 3, node_id, "resigns")
             case _:
                 pass
     return None

@@ -212,7 +212,7 @@ def _promised(proposer: str, value: str, voter: str, reported: str = "nothing") 
 def _mystery(title: str, rule_id: str, hint: str, solution: str) -> Exercise:
     """Return a lesson in which a rule is missing, and the reader must find out which."""
     start, moral = f"cluster node A B C breaks={rule_id}\n", rule_of(rule_id).rule
-    task = "One rule is missing. Get two values chosen, then name the rule."
+    task = "One rule is missing. Make the nodes decide on two values, then name the rule."
     return Exercise(title, start, task, _breaks("agreement"), moral, hint, solution, is_secret=True)
 
 

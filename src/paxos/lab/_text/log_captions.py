@@ -148,7 +148,7 @@ TELL: dict[type[Any], Callable[[str, Any], Caption | None]] = {
         f"{n} loads a snapshot of all slots below {each.applied_below}.", 3, n, "loads snapshot"
     ),
     LeadershipLost: lambda n, each: Caption(
-        f"{n} no longer leads: {each.reason}.", 3, n, "steps down"
+        f"{n} no longer leads: {each.reason}.", 3, n, "resigns"
     ),
     LeadershipAcquired: lambda n, each: Caption(f"{n} leads with ballot {each.id}.", 3, n, "leads"),
     MembersChanged: lambda n, each: Caption(

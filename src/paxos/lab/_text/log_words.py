@@ -41,13 +41,18 @@ PLAIN = {
 """Says a command, by its first word. Other commands are plain as they are."""
 
 
+def unpadded(value: str) -> str:
+    """Remove the dots with which a scenario makes a value large."""
+    return re.sub(r"\.{4,}$", "", value)
+
+
 def say(words: Sequence[str]) -> str:
     """Say a command that is given as the words of a scenario. Its number in a session follows."""
     number = ""
     if len(words) > 4 and words[-4] == "in":
         of, sequence = words[-3:-1]
         words, number = words[:-4], f" (no. {sequence})" * (of != "()")
-    verb, *rest = (re.sub(r"\.{4,}$", "", word) for word in words)  # padding makes values large
+    verb, *rest = map(unpadded, words)
     if verb in ("object", "look"):
         text = OF_OBJECTS.get(rest[0], rest[0].replace("_", " "))
     else:

@@ -228,7 +228,7 @@ class _Drawing:
         picture, size = self.picture, min(self.picture.font, 17)
         limit, top = picture.width - 1.0, picture.height - FOOT + 4
         needed = sum(width_of(milestone.label, size) + 20 for milestone in picture.milestones)
-        is_crowded = needed > picture.width or len(picture.milestones) > 3
+        is_crowded = needed > picture.width or len(picture.milestones) > 5
         labels = [(m, m.short_label if is_crowded else m.label) for m in sorted(picture.milestones)]
         reserved = 0 if is_crowded else needed  # for the labels further left
         for i, (milestone, label) in reversed(list(enumerate(labels))):
@@ -254,8 +254,8 @@ class _Drawing:
         x2, y2 = self.x(arrow.end), self.y[arrow.recipient]
         rows, gap = abs(y2 - y1) / self.picture.row, self.radius + 2
         if arrow.fate != "arrived":
-            x2 = min(x1 + 6 + self.pitch * 0.22 + 11 * (rows - 1), self.picture.width - 6)
-            y2, gap = y1 + math.copysign(self.picture.row * 0.52, y2 - y1), 0
+            x2 = min(x1 + 3 + 11 * (rows - 1), self.picture.width - 6)
+            y2, gap = y1 + math.copysign(self.picture.row * 0.5, y2 - y1), 0
         bend = min(self.pitch / 3, 26) * (rows > 1.5 and arrow.fate == "arrived")  # around dots
         cx, cy = (x1 + x2) / 2 + bend, (y1 + y2) / 2
         angle, size = math.atan2(y2 - cy, x2 - cx), max(6, self.radius * 1.35)

@@ -63,11 +63,14 @@ def svg(cluster: ClusterModel, happenings: Iterable[TraceEvent], title: str) -> 
         restart = None if outage.ended is None else step[outage.ended]
         picture.outages.append((outage.node_id, step[outage.began], restart))
     picture.milestones += _decisions(chart, step)
-    notes: list[str] = []
-    for place, breach in chart.breaches:
-        label = f"breaks {breach.invariant}"
-        picture.milestones.append(Milestone(step[place], label, breach.invariant, is_bad=True))
-        notes.append(f"Step {chart.step_at(place).label} {label}: {breach.sentence}.")
+    first = {breach.invariant: step[place] for place, breach in reversed(chart.breaches)}
+    picture.milestones += [
+        Milestone(at, f"breaks {name}", name, is_bad=True) for name, at in first.items()
+    ]
+    notes = [
+        f"Step {chart.step_at(place).label} breaks {breach.invariant}: {breach.sentence}."
+        for place, breach in chart.breaches
+    ]
     steps = "; ".join(f"{each.label}. {each.text}".removeprefix(". ") for each in chart.steps)
     about = f"A space-time diagram of the nodes {', '.join(chart.columns)}. The steps: {steps}."
     return picture.document(title, notes, " ".join([about, *notes]))
