@@ -1,15 +1,14 @@
-"""The command `paxos`.
+"""The `paxos` command.
 
-Run a cluster: init, node, inspect, status, decide, put, get, members, activate, backup,
-restore. Learn: demo, lab, rules, replay. Prove: sim, explore. Check clients' histories: check.
+Run a cluster: init, node, certs, inspect, status, decide, put, get, watch, members, activate,
+backup, restore. Learn: demo, lab, rules, replay. Verify: sim, explore, check.
 
-With `--json`, a command prints one JSON document on standard output and no text. An object in it
-has `ok`, which tells whether the exit code is 0. (`rules` prints a list, and `status --watch` one
-document after the other.) If a file goes to standard output, as with `backup -`, all text goes to
-standard error.
+With `--json`, a command prints one JSON document to standard output, and no text. Its `ok` field is
+true if the exit code is 0. (`rules` prints a list, and `status --watch` a stream of documents.) If
+a file is written to standard output, as with `backup -`, all text goes to standard error.
 
-Exit codes: 0 if what the command claims holds; 1 if it does not, with the reason on standard error;
-2 for wrong arguments; 3 if the outcome is unknown.
+Exit codes: 0 on success; 1 on failure, with the reason on standard error; 2 for invalid arguments;
+3 if the outcome is unknown.
 """
 
 from __future__ import annotations
@@ -44,11 +43,11 @@ __all__ = ["main"]
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run one command line; return its exit code."""
+    """Run a command line, and return its exit code."""
     _prepare_standard_streams()
     parser = program()
     words = sys.argv[1:] if arguments is None else [*arguments]
-    if words[:1] == ["help"]:  # `paxos help` and `paxos help get` are typed first
+    if words[:1] == ["help"]:  # accept `paxos help` and `paxos help get`
         words = [*words[1:], "--help"]
     options = parser.parse_args(words)
     if options.command is None:
@@ -56,19 +55,19 @@ def main(arguments: Sequence[str] | None = None) -> int:
         parser.exit(MISUSED)
     errors = Output(stderr=True)
     if getattr(options, "log_format", "text") == "json":  # only `paxos node` has it
-        from paxos.cli.logs import LoggedOutput  # noqa: PLC0415 - see above
+        from paxos.cli.logs import LoggedOutput  # noqa: PLC0415 - keeps startup fast
 
         errors = LoggedOutput(logging.ERROR)
     try:
         with redirect_stdout(sys.stderr if files_on_stdout(options) else sys.stdout):
-            code, answer = _perform(options, Output(quiet=options.json))
-        if isinstance(answer, dict):
-            answer = {"ok": code == OK, **answer}
-            if "error" in answer:
-                errors.print(f"paxos: {answer['error']}")
-        if options.json and answer is not None:
-            write_line(encode_json(answer))
-    except OSError as error:  # no command expects it: for example, a full disk under the output
+            code, result = _dispatch(options, Output(quiet=options.json))
+        if isinstance(result, dict):
+            result = {"ok": code == OK, **result}
+            if "error" in result:
+                errors.print(f"paxos: {result['error']}")
+        if options.json and result is not None:
+            write_line(encode_json(result))
+    except OSError as error:  # not handled by any command, such as stdout on a full disk
         discard_output()
         errors.print(f"paxos: {error}")
         return FAILED
@@ -79,7 +78,7 @@ def _prepare_standard_streams() -> None:
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):  # escape characters that the terminal cannot show
             stream.reconfigure(errors="backslashreplace")
-    if logging.lastResort is not None:  # it prints warnings, which may quote what a peer has sent
+    if logging.lastResort is not None:  # its warnings may quote what a peer has sent
         logging.lastResort.setFormatter(PrintableFormatter())
     # Keep files and sockets off a closed descriptor 0, 1 or 2. libuv aborts if it gets one.
     while (descriptor := os.open(os.devnull, os.O_RDWR)) <= 2:
@@ -87,29 +86,29 @@ def _prepare_standard_streams() -> None:
     os.close(descriptor)
 
 
-def _perform(options: argparse.Namespace, out: Output) -> Answer:
-    """Import and run the command. Turn our errors, and an interruption, into answers."""
+def _dispatch(options: argparse.Namespace, out: Output) -> Answer:
+    """Import and run the command. Convert library errors and Ctrl-C to an exit code."""
     if options.command == "node":
-        # It takes a while until it listens for signals, and the first process of a container
-        # ignores those without a handler.
+        # The node installs its own handlers late, and PID 1 in a container ignores any signal that
+        # has no handler.
         signal.signal(signal.SIGTERM, lambda _number, _frame: sys.exit(OK))
     module, _, name = options.function.partition(":")
     function: Callable[[argparse.Namespace, Output], Answer]
     try:
-        function = getattr(import_module(f"paxos.cli.{module}"), name)  # may read texts of rules
+        function = getattr(import_module(f"paxos.cli.{module}"), name)  # may load the rule files
         return function(options, out)
     except InconclusiveError as error:
         return UNKNOWN, {"error": str(error)}
     except PaxosError as error:
         return FAILED, {"error": str(error)}
     except KeyboardInterrupt as stop:
-        return UNKNOWN, {"error": f"interrupted{_own_place(options, stop)}"}
+        return UNKNOWN, {"error": f"interrupted{_interrupted_at(options, stop)}"}
 
 
-def _own_place(options: argparse.Namespace, stop: KeyboardInterrupt) -> str:
-    """Tell where a class of one's own was interrupted: perhaps in an endless loop."""
+def _interrupted_at(options: argparse.Namespace, stop: KeyboardInterrupt) -> str:
+    """Describe where the user's class was interrupted, to help find an infinite loop."""
     if getattr(options, "own", None) is None:
         return ""
-    from paxos.proof.rules.own_code import place_in  # noqa: PLC0415 - see above
+    from paxos.proof.rules.own_code import place_in  # noqa: PLC0415 - keeps startup fast
 
     return place_in(options.own, stop)

@@ -1,4 +1,4 @@
-"""`paxos backup` and `restore`, and `paxos inspect` for a backup."""
+"""`paxos backup`, `paxos restore`, and `paxos inspect` for backup files."""
 
 from __future__ import annotations
 
@@ -24,40 +24,40 @@ from paxos.state_machine.replica import Make
 
 
 def backup(options: argparse.Namespace, out: Output) -> Answer:
-    """Write a backup of a running cluster, or of the folder of one node."""
+    """Back up a running cluster, or one node's data directory."""
     file, data_dir = options.file, options.data_dir
     if data_dir is None:
         if options.own is not None:
-            raise MisuseError("a running node knows its class: leave out --with")
+            raise MisuseError("a running node already has its state machine class: omit --with")
         cluster = cluster_of(options)
-        made = asyncio.run(
+        info = asyncio.run(
             create_backup(cluster, file, node_id=options.node, timeout=options.timeout)
         )
     else:
         if options.node is not None:
-            raise MisuseError("a folder belongs to one node: leave out --node")
+            raise MisuseError("a data directory belongs to a single node: omit --node")
         machine = _machine_named(machine_in(data_dir), data_dir, options.own)
-        made = create_backup_from_dir(data_dir, file, machine)
-    out.print(f"Wrote {name_of_file(file)}: {_summary(made)}")
+        info = create_backup_from_dir(data_dir, file, machine)
+    out.print(f"Wrote {name_of_file(file)}: {_summary(info)}")
     if data_dir is not None:
-        out.print(_warning(made))
-    return OK, _as_json(made)
+        out.print(_warning(info))
+    return OK, _as_json(info)
 
 
 def restore_node(options: argparse.Namespace, out: Output) -> Answer:
-    """Prepare the folder of a founder of a new log, which begins with a backup."""
+    """Create the data directory of an initial member of a new cluster from a backup."""
     file, data_dir, node_id = options.file, options.data_dir, options.node
     cluster = read_cluster_file(options.cluster)
     found = restore(file, cluster, node_id, data_dir)
-    out.print(f'Created folder {data_dir} for node {node_id} of cluster "{cluster.name}"')
+    out.print(f'Created data directory {data_dir} for node {node_id} of cluster "{cluster.name}"')
     others = sorted(cluster.addresses.keys() - cluster.joining - {node_id})
     if others:
-        out.print(f"Restore {', '.join(others)} from the same file, too. Then start all of them")
+        out.print(f"Restore {', '.join(others)} from the same file, then start all nodes")
     return OK, {"folder": str(data_dir), "backup": _as_json(found)}
 
 
 def show(file: File, out: Output) -> Answer:
-    """Show what a backup contains. The claim is that it is whole."""
+    """Show a backup's contents. Fails if the backup is damaged or incomplete."""
     found = read_backup(file)
     taken = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(found.taken_at))
     out.print(f"sound: {_summary(found)}")
@@ -68,43 +68,43 @@ def show(file: File, out: Output) -> Answer:
     return OK, _as_json(found)
 
 
-def _summary(made: LogBackup) -> str:
-    return f'all slots below {made.chosen_below} of cluster "{made.cluster}", {made.size} bytes'
+def _summary(info: LogBackup) -> str:
+    return f'all slots below {info.chosen_below} of cluster "{info.cluster}", {info.size} bytes'
 
 
-def _warning(made: LogBackup) -> str:
-    """Say what may be missing in a backup of one folder, and what may be too much."""
+def _warning(info: LogBackup) -> str:
+    """Warn that a backup of one data directory may lack entries, or include unchosen ones."""
     text = (
-        f"This is what node {made.node_id} had. Commands that only other nodes had are missing, "
-        "even if they were acknowledged. If other folders are left, back them up, too, and restore "
-        "the backup with the highest slot"
+        f"This backup contains only the state of node {info.node_id}. Commands that only other "
+        "nodes had are missing, even if they were acknowledged. If other data directories "
+        "survive, back them up too, and restore the backup with the highest slot"
     )
-    if made.undecided:
-        entries = f"last {made.undecided} entries" if made.undecided > 1 else "last entry"
-        text += f". It holds the {entries}, perhaps never decided: this folder does not tell"
+    if info.undecided:
+        entries = f"last {info.undecided} entries" if info.undecided > 1 else "last entry"
+        text += f". It includes the {entries}, which may never have been chosen"
     return text
 
 
-def _as_json(made: LogBackup) -> dict[str, Any]:
+def _as_json(info: LogBackup) -> dict[str, Any]:
     return {
-        "cluster": made.cluster,
-        "node": made.node_id,
-        "machine": made.machine,
-        "taken_at": made.taken_at,
-        "chosen_below": made.chosen_below,
-        "undecided": made.undecided,
-        "version": made.active_version,
-        "bytes": made.size,
-        "digest": made.digest.hex(),
+        "cluster": info.cluster,
+        "node": info.node_id,
+        "machine": info.machine,
+        "taken_at": info.taken_at,
+        "chosen_below": info.chosen_below,
+        "undecided": info.undecided,
+        "version": info.active_version,
+        "bytes": info.size,
+        "digest": info.digest.hex(),
     }
 
 
-def _machine_named(name: str, place: Path, own: str | None) -> Make[StateMachine]:
-    """Return the class of this name, whose state is in this place. It has objects, if possible.
+def _machine_named(name: str, data_dir: Path, own: str | None) -> Make[StateMachine]:
+    """Return the state machine class with this name, with shared objects added if possible.
 
-    Raises `MisuseError` if it is a class of the user, and was not named.
+    Raises `MisuseError` for a user's class that was not given with `--with`.
     """
-    # To import the objects takes long, and only this needs them.
+    # Importing the objects is slow, and only this function needs them.
     from paxos.objects.combined import Nothing, with_objects  # noqa: PLC0415 - see above
 
     if own is not None:
@@ -115,14 +115,14 @@ def _machine_named(name: str, place: Path, own: str | None) -> Make[StateMachine
         if name in {"", name_of(known())}:
             return with_objects(known)
     raise MisuseError(
-        f"{place} holds the state of your class {name}: name its file, as in --with my.py:{name}"
+        f"{data_dir} holds the state of your class {name}: name its file, as in --with my.py:{name}"
     )
 
 
 def _own_class(named: str) -> Any:
     found = re.fullmatch(r"(.+\.py):(\w+)", named)
     if found is None:
-        raise MisuseError(f"{named!r} names no class: write it as shop.py:Inventory")
+        raise MisuseError(f"{named!r} does not name a class: write it like shop.py:Inventory")
     machine = getattr(imported(Path(found[1])), found[2], None)
     if not (isinstance(machine, type) and issubclass(machine, StateMachine)):
         raise MisuseError(f"{found[1]} defines no state machine {found[2]}")

@@ -1,4 +1,4 @@
-"""`paxos certs`: an authority, and certificates for all nodes and clients of a test cluster."""
+"""`paxos certs`: create a CA, and certificates for the nodes and clients of a test cluster."""
 
 from __future__ import annotations
 
@@ -18,7 +18,9 @@ try:
     from cryptography.hazmat.primitives import hashes, serialization
     from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519
 except ModuleNotFoundError as error:
-    raise MisuseError("this needs a library: pip install cryptography") from error
+    raise MisuseError(
+        "`paxos certs` needs the cryptography package: pip install cryptography"
+    ) from error
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.types import CertificateIssuerPrivateKeyTypes
@@ -27,7 +29,7 @@ T = TypeVar("T")
 
 LIFETIME = timedelta(days=3650)
 
-HOW_TO_BEGIN = """first write into {} where to put the certificates:
+MISSING_TLS = """first add a [tls] section to {}, to say where the certificates go:
 
 [tls]
 authority = "certificates/authority.pem"
@@ -37,20 +39,22 @@ key = "certificates/{{node}}.key"
 
 
 def make_certificates(options: argparse.Namespace, out: Output) -> Answer:
-    """Create the files that `[tls]` names, except those that exist."""
+    """Create the files that `[tls]` names. Existing files are kept."""
     cluster = read_cluster_file(options.cluster)
     if cluster.tls is None:
-        raise MisuseError(HOW_TO_BEGIN.format(options.cluster))
+        raise MisuseError(MISSING_TLS.format(options.cluster))
     authority = cluster.tls.authority
     files = {name: cluster.tls.named(name) for name in (*cluster.addresses, CLIENT)}
-    if len({authority, *(each.certificate for each in files.values())}) <= len(files):
+    if len({authority, *(entry.certificate for entry in files.values())}) <= len(files):
         raise MisuseError("each node needs its own certificate: write {node} in its path")
     signer, made = authority.with_suffix(".key"), list[str]()
     if not authority.exists():
         make_certificate("authority", x509.DNSName("authority"), authority, signer, signed_by=None)
     elif not signer.exists():
-        raise MisuseError(f"{signer} does not exist, and must sign the new certificates")
-    for name, (_, certificate, key) in ((name, each.paths) for name, each in files.items()):
+        raise MisuseError(
+            f"{signer} does not exist; this CA key is needed to sign the new certificates"
+        )
+    for name, (_, certificate, key) in ((name, entry.paths) for name, entry in files.items()):
         if certificate.exists():
             out.print(f"{name}  {certificate} exists, and is kept")
             continue
@@ -73,23 +77,23 @@ def make_certificate(
     *,
     signed_by: tuple[Path, Path] | None,
 ) -> None:
-    """Create a certificate for this key, and a key if there is none.
+    """Create a certificate for a key. If the key does not exist, create it too.
 
-    Without `signed_by`, it is an authority.
+    With `signed_by=None`, the result is a self-signed CA certificate.
     """
-    own = signer = _key_in(key)
+    own = signer = _load_or_create_key(key)
     subject = issuer = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, name)])
     own_id = signer_id = x509.SubjectKeyIdentifier.from_public_key(own.public_key())
-    is_authority = signed_by is None
+    is_ca = signed_by is None
     if signed_by is not None:
-        signer = _key_in(signed_by[1])
-        issuer, signer_id = _authority(*signed_by, signer)
+        signer = _load_or_create_key(signed_by[1])
+        issuer, signer_id = _ca_identity(*signed_by, signer)
     now, public = datetime.now(UTC), own.public_key()
     made = x509.CertificateBuilder(issuer, subject, public, x509.random_serial_number())
     made = made.not_valid_before(now - timedelta(days=1)).not_valid_after(now + LIFETIME)
-    no, signs = False, is_authority
+    no, signs = False, is_ca
     for extension, is_critical in (
-        (x509.BasicConstraints(is_authority, None), True),
+        (x509.BasicConstraints(is_ca, None), True),
         (x509.KeyUsage(True, no, no, no, no, signs, signs, no, no), True),
         (x509.SubjectAlternativeName([host]), False),
         (own_id, False),
@@ -102,10 +106,10 @@ def make_certificate(
     _write(certificate, signed, 0o666)
 
 
-def _authority(
+def _ca_identity(
     path: Path, key_path: Path, key: CertificateIssuerPrivateKeyTypes
 ) -> tuple[x509.Name, x509.SubjectKeyIdentifier]:
-    """Return the name and the key ID of the CA in this file that has this key."""
+    """Find the CA certificate for `key` in a bundle, and return its subject and key ID."""
     bundle = _read(path, x509.load_pem_x509_certificates)
     found = next((ca for ca in bundle if ca.public_key() == key.public_key()), None)
     if found is None:
@@ -119,8 +123,8 @@ def _authority(
     return found.subject, key_id
 
 
-def _key_in(path: Path) -> CertificateIssuerPrivateKeyTypes:
-    """Return the private key in this file. If there is no file, make both."""
+def _load_or_create_key(path: Path) -> CertificateIssuerPrivateKeyTypes:
+    """Load a private key, generating it first if the file does not exist."""
     if not path.exists():
         secret = ec.generate_private_key(ec.SECP256R1()).private_bytes(
             serialization.Encoding.PEM,
@@ -129,21 +133,21 @@ def _key_in(path: Path) -> CertificateIssuerPrivateKeyTypes:
         )
         _write(path, secret, 0o600)
     found = _read(path, lambda data: serialization.load_pem_private_key(data, None))
-    return cast("CertificateIssuerPrivateKeyTypes", found)  # others are for encryption alone
+    return cast("CertificateIssuerPrivateKeyTypes", found)  # other key types cannot sign
 
 
 def _read(path: Path, load: Callable[[bytes], T]) -> T:
-    """Read a PEM file. Raises `MisuseError`, which names it, if it holds something else."""
+    """Read a PEM file. Raises `MisuseError` if it cannot be parsed."""
     try:
         return load(path.read_bytes())
-    except (TypeError, ValueError) as error:  # `TypeError` for a key with a pass phrase
+    except (TypeError, ValueError) as error:  # `TypeError` if the key has a passphrase
         raise MisuseError(f"cannot use {path}: {error}") from error
 
 
 def _write(path: Path, content: bytes, mode: int) -> None:
-    """Write a file that gets its name once it is whole: the next run keeps what exists."""
+    """Write a file atomically, because the next run keeps any file that exists."""
     path.parent.mkdir(parents=True, exist_ok=True)
-    unfinished = path.with_name(f"{path.name}.new")
-    unfinished.touch(mode)
-    unfinished.write_bytes(content)
-    unfinished.rename(path)
+    temporary = path.with_name(f"{path.name}.new")
+    temporary.touch(mode)
+    temporary.write_bytes(content)
+    temporary.rename(path)

@@ -1,4 +1,4 @@
-"""`paxos check`: test whether the history of some clients is linearizable."""
+"""`paxos check`: check whether a recorded client history is linearizable."""
 
 from __future__ import annotations
 
@@ -23,16 +23,16 @@ from paxos.proof.verify import (
     read_history,
 )
 
-WIDEST_TIMELINE = 60
+MAX_TIMELINE_WIDTH = 60
 MAX_SHOWN = 30
 
 
 def check(options: argparse.Namespace, out: Output) -> Answer:
-    """Check a history. A file that is not a history is a wrong argument, not a verdict."""
-    began = time.monotonic()
+    """Check a history. A malformed file is a usage error, not a failed check."""
+    started = time.monotonic()
 
     def watch(_states: int) -> str | None:
-        over = options.seconds is not None and time.monotonic() - began > options.seconds
+        over = options.seconds is not None and time.monotonic() - started > options.seconds
         return f"the limit of {options.seconds:g} seconds was reached" if over else None
 
     try:
@@ -41,20 +41,21 @@ def check(options: argparse.Namespace, out: Output) -> Answer:
             history, MODELS[options.model](), options.states or MAX_STATES, watch
         )
         if not any(operation.known for operation in history.operations):
-            raise MisuseError("nothing to check: no operation has an answer. Did the recorder run?")
+            raise MisuseError("nothing to check: no operation has a result. Did the recorder run?")
     except PaxosError as error:
         return MISUSED, {"error": f"{name_of_file(options.history)}: {error}"}
-    spent = time.monotonic() - began
+    elapsed = time.monotonic() - started
     if history.ignored:
         out.print(f"ignored fields: {', '.join(history.ignored)}")
     if history.back_in_time is not None:
         out.print_wrapped(
-            f"line {history.back_in_time} has an earlier time than the event before it. The order "
-            "of the lines counts: if you joined several files, sort the events by time first"
+            f"line {history.back_in_time} has an earlier time than the event before it. Line "
+            "order determines event order: if you concatenated several files, sort the events by "
+            "time first"
         )
-    _show(result, spent, out)
+    _show(result, elapsed, out)
     verdict = {True: OK, False: FAILED, None: UNKNOWN}[result.linearizable]
-    return verdict, _as_json(result, spent) | _error(result)
+    return verdict, _as_json(result, elapsed) | _error(result)
 
 
 def _read(file: Path | BinaryIO) -> History:
@@ -76,22 +77,22 @@ def _error(result: Linearizability) -> dict[str, str]:
     return {}
 
 
-# For people.
+# Text output.
 
 
-def _show(result: Linearizability, spent: float, out: Output) -> None:
+def _show(result: Linearizability, elapsed: float, out: Output) -> None:
     verdict = {True: "linearizable", False: "not linearizable", None: "unknown"}
     out.print(
         f"{verdict[result.linearizable]}: {plural(result.operations, 'operation')} in "
         f"{plural(result.partitions, 'partition')}, {plural(result.states, 'configuration')}, "
-        f"{spent:.2f} s"
+        f"{elapsed:.2f} s"
     )
     if result.conflict is not None:
         _show_conflict(result, result.conflict, out)
 
 
 def _show_conflict(result: Linearizability, conflict: Conflict, out: Output) -> None:
-    """Print the operations that have no order on a timeline, and those that cannot help."""
+    """Print the conflicting operations on a timeline, and the related writes that do not help."""
     if conflict.partition is not None:
         out.print(f"failing keys: {', '.join(map(repr, result.failing[:MAX_SHOWN]))}")
         out.print(f"of key {conflict.partition!r}:")
@@ -108,38 +109,35 @@ def _show_conflict(result: Linearizability, conflict: Conflict, out: Output) -> 
     if conflict.helpers:
         out.print("\nThese also write a value that one of them needs, but still leave no order:\n")
         for operation in conflict.helpers[:MAX_SHOWN]:
-            out.print(f"  line {operation.invoked}: {_said(operation)}")
+            out.print(f"  line {operation.invoked}: {_describe(operation)}")
     if not conflict.minimal:
-        out.print("\nFewer of them may be enough: the search for the fewest was stopped.")
+        out.print("\nFewer of them may be enough: the search for a minimal set was stopped.")
     if conflict.state is not Hint.VARIES:
         out.print(
             f"\n{plural(conflict.prefix, 'operation')} returned before line "
-            f"{conflict.impossible.returned}. They have an order. It ends with the value "
+            f"{conflict.impossible.returned}. They have a valid order, which ends with the value "
             f"{_text(conflict.state)}."
         )
 
 
 def timeline(operations: Sequence[Operation]) -> list[str]:
-    """One line per operation, with a bar from its invocation to its return."""
-    moments = sorted(
-        {each.invoked for each in operations} | {each.returned or 0 for each in operations}
-    )
-    step = max(1, min(4, WIDEST_TIMELINE // max(1, len(moments))))
+    """Draw one line per operation, with a bar from its invocation to its return."""
+    moments = sorted({op.invoked for op in operations} | {op.returned or 0 for op in operations})
+    step = max(1, min(4, MAX_TIMELINE_WIDTH // max(1, len(moments))))
     column = {moment: index * step for index, moment in enumerate(moments)}
-    who = [f"{each.process}" for each in operations]
-    what = [_said(each) for each in operations]
-    widths = max(map(len, who), default=0), max(map(len, what), default=0)
+    processes = [f"{op.process}" for op in operations]
+    labels = [_describe(op) for op in operations]
+    widths = max(map(len, processes), default=0), max(map(len, labels), default=0)
     lines: list[str] = []
-    for each, name, said in zip(operations, who, what, strict=True):
-        start, end = column[each.invoked], column[each.returned or 0]
+    for op, name, label in zip(operations, processes, labels, strict=True):
+        start, end = column[op.invoked], column[op.returned or 0]
         bar = " " * start + "|" + "-" * (end - start - 1) + "|"
-        where = f"lines {each.invoked} to {each.returned}"
-        lines.append(f"process {name:<{widths[0]}}  {said:<{widths[1]}}  {bar}  {where}")
+        where = f"lines {op.invoked} to {op.returned}"
+        lines.append(f"process {name:<{widths[0]}}  {label:<{widths[1]}}  {bar}  {where}")
     return lines
 
 
-def _said(operation: Operation) -> str:
-    """Describe an operation."""
+def _describe(operation: Operation) -> str:
     given, answer = operation.input, operation.output
     match operation.f:
         case "read" | "get" | "pop":
@@ -160,20 +158,20 @@ def _text(value: object) -> str:
     return text if len(text) <= 40 else f"{text[:18]}...{text[-18:]}"
 
 
-# For programs.
+# JSON output.
 
 
-def _as_json(result: Linearizability, spent: float) -> dict[str, Any]:
+def _as_json(result: Linearizability, elapsed: float) -> dict[str, Any]:
     conflict = None if result.conflict is None else _conflict_as_json(result.conflict)
-    return asdict(result) | {"seconds": round(spent, 3), "conflict": conflict}
+    return asdict(result) | {"seconds": round(elapsed, 3), "conflict": conflict}
 
 
 def _conflict_as_json(conflict: Conflict) -> dict[str, Any]:
     return asdict(conflict) | {
         "key": conflict.partition,
         "state": None if conflict.state is Hint.VARIES else conflict.state,
-        "operations": [_operation_as_json(each) for each in conflict.operations],
-        "helpers": [_operation_as_json(each) for each in conflict.helpers],
+        "operations": [_operation_as_json(op) for op in conflict.operations],
+        "helpers": [_operation_as_json(op) for op in conflict.helpers],
         "impossible": _operation_as_json(conflict.impossible),
     }
 

@@ -1,4 +1,4 @@
-"""Commands that ask running nodes: decide, put, get, watch, activate, members."""
+"""Client commands: decide, put, get, watch, activate, members."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ from paxos.state_machine.application import MalformedCommandError, UnknownComman
 R = TypeVar("R")
 
 RETRY_DELAY = 0.1
-"""Seconds before a new node that has not caught up is proposed again."""
+"""Seconds before a membership change is retried, while a new node catches up."""
 
 OBJECTS_HINT = (
     "`paxos get` shows only what `paxos put` has stored. Read shared objects, such as dicts and "
@@ -53,12 +53,12 @@ OBJECTS_HINT = (
 )
 
 
-def _run(asking: Coroutine[object, None, R]) -> R:
-    """Run to the end. Raises `InconclusiveError` if the outcome is unknown."""
+def _run(request: Coroutine[object, None, R]) -> R:
+    """Run a request to completion. Raises `InconclusiveError` if its outcome is unknown."""
     try:
-        return asyncio.run(asking)
+        return asyncio.run(request)
     except KeyboardInterrupt:
-        raise InconclusiveError("interrupted: what was sent may still be carried out") from None
+        raise InconclusiveError("interrupted: what was sent may still take effect") from None
     except UnknownOutcomeError as fault:
         raise InconclusiveError(f"the outcome is unknown: {fault}") from fault
 
@@ -85,7 +85,7 @@ def decide(options: argparse.Namespace, out: Output) -> Answer:
 async def _decide_at(
     cluster: Cluster, nodes: Sequence[str], value: bytes, seconds: float
 ) -> protocol.ChosenOutcome:
-    """Ask the first node that can be reached. To ask another after that would still be safe."""
+    """Propose to the first reachable node. Retrying on another node would be safe too."""
     problems: list[str] = []
     try:
         async with asyncio.timeout(seconds):
@@ -99,18 +99,18 @@ async def _decide_at(
         raise InconclusiveError(
             f"no answer within {seconds:g} seconds: the outcome is unknown. A decision needs "
             f"{max(quorums.phase1, quorums.phase2)} of {quorums.weight(quorums.members)} votes: "
-            "are enough nodes running? Asking again is safe"
+            "are enough nodes running? It is safe to retry"
         ) from None
     except FaultError as fault:
-        raise InconclusiveError(f"the outcome is unknown: {fault}. Asking again is safe") from fault
+        raise InconclusiveError(f"the outcome is unknown: {fault}. It is safe to retry") from fault
     raise UnreachableError("nothing was proposed: " + "; ".join(problems))
 
 
-# A log of keys and values, as `paxos node` runs it.
+# The key-value state machine of `paxos node`.
 
 
 def put(options: argparse.Namespace, out: Output) -> Answer:
-    """Store a value under a key."""
+    """Set the value of a key."""
     call = KeyValues.put.call(_utf8("KEY", options.key), _utf8("VALUE", options.value))
     writes = _ask_log(options, lambda client: client.call(call, timeout=options.timeout))
     out.print(f"Stored. This was write number {writes}")
@@ -118,9 +118,9 @@ def put(options: argparse.Namespace, out: Output) -> Answer:
 
 
 def get(options: argparse.Namespace, out: Output) -> Answer:
-    """Print the value under a key, or all keys. It shows every write that was acknowledged before.
+    """Print the value of a key, or list all keys. The read is linearizable.
 
-    With `--stale`, it is what one node has applied so far, which needs no quorum.
+    With `--stale`, it reflects what one node has applied so far, and needs no quorum.
     """
     limits = {"stale": options.stale, "timeout": options.timeout}
     notes = Output(stderr=True, quiet=out.quiet)
@@ -145,7 +145,7 @@ def get(options: argparse.Namespace, out: Output) -> Answer:
 
 
 def watch(options: argparse.Namespace, _: Output) -> Answer:
-    """Print the value under a key, and again whenever it has changed, until Ctrl-C."""
+    """Print the value of a key each time it changes, until Ctrl-C."""
     errors = Output(stderr=True)
     call = KeyValues.get.call(_utf8("KEY", options.key))
 
@@ -163,7 +163,7 @@ def watch(options: argparse.Namespace, _: Output) -> Answer:
 
 
 def _utf8(name: str, argument: str) -> str:
-    """Raise `MisuseError` for bytes that are not UTF-8, which Python passes on as surrogates."""
+    """Return the argument, unless it had invalid UTF-8, which Python decodes to surrogates."""
     try:
         argument.encode()
     except UnicodeEncodeError:
@@ -172,7 +172,7 @@ def _utf8(name: str, argument: str) -> str:
 
 
 def activate(options: argparse.Namespace, out: Output) -> Answer:
-    """Switch a log to a version of its commands."""
+    """Activate a version of the state machine's commands."""
     version: int = options.version
     _ask_log(options, lambda client: client.activate_version(version, timeout=options.timeout))
     out.print(f"Version {version} of the commands is active")
@@ -190,7 +190,7 @@ def _ask_log(options: argparse.Namespace, ask: Callable[[LogClient], Awaitable[R
         return _run(with_client())
     except (UnknownCommandError, MalformedCommandError) as error:
         raise MisuseError(
-            f"this log does not run the keys and values of `paxos node`, which `paxos "
+            "this cluster does not run the key-value state machine of `paxos node`, which `paxos "
             f"{options.command}` needs: use `connect` of paxos.objects in Python, or LogClient"
         ) from error
 
@@ -204,21 +204,20 @@ def _read_log_cluster(options: argparse.Namespace) -> Cluster:
     return cluster
 
 
-# Members of a log.
+# Membership.
 
 
 def members(options: argparse.Namespace, out: Output) -> Answer:
-    """List the members, after changing them if that is asked for."""
+    """Apply any requested membership change, then list the members."""
     cluster = _read_log_cluster(options)
     change = options.add, options.remove, options.move, options.phase1 or 0, options.phase2 or 0
-    present = _run(change_members(cluster, options.timeout, *change))
-    for member in present:
+    current = _run(change_members(cluster, options.timeout, *change))
+    for member in current:
         out.print(f"{member.node_id}  {member.address}")
         if member.address != str(cluster.addresses.get(member.node_id, "")):
             out.print(f"   {options.cluster} does not have this address: update the file")
     described = [
-        {"node": each.node_id, "address": each.address, "incarnation": each.incarnation}
-        for each in present
+        {"node": m.node_id, "address": m.address, "incarnation": m.incarnation} for m in current
     ]
     return OK, {"members": described}
 
@@ -232,77 +231,77 @@ async def change_members(
     phase1: int = 0,
     phase2: int = 0,
 ) -> tuple[Member, ...]:
-    """Carry out a change within this time, and return the new members: see `wanted_members`.
+    """Change the membership within `seconds`, and return the new members.
 
-    A new node is refused until it has caught up. Until then, the request is repeated. So it is when
-    an answer was lost.
+    The request is retried while a new node is still catching up, and if a reply is lost.
+    `wanted_members` describes the arguments.
     """
     now = asyncio.get_running_loop().time
-    until = now() + seconds
-    patience = min(CONNECT_TIMEOUT, seconds / 3)  # for nodes that may be down
-    present = await _present_members(cluster, patience)
-    named = {each.node_id for each in present}
-    if add and await _have_joined(add, present, cluster, patience):
-        # An earlier try was carried out, but its answer was lost, or nobody waited for it.
-        add, remove = (), sorted(named.intersection(remove))
-    wanted = wanted_members(present, cluster, add, remove, move)
-    if wanted == present and not (phase1 or phase2):
-        return present
+    deadline = now() + seconds
+    status_timeout = min(CONNECT_TIMEOUT, seconds / 3)  # for nodes that may be down
+    current = await _current_members(cluster, status_timeout)
+    current_ids = {fields.node_id for fields in current}
+    if add and await _have_joined(add, current, cluster, status_timeout):
+        # An earlier attempt succeeded, but its reply was lost or its client gave up.
+        add, remove = (), sorted(current_ids.intersection(remove))
+    wanted = wanted_members(current, cluster, add, remove, move)
+    if wanted == current and not (phase1 or phase2):
+        return current
     known = [
-        each if each.node_id in named else await _with_incarnation(cluster, each, patience)
-        for each in wanted
+        m if m.node_id in current_ids else await _with_incarnation(cluster, m, status_timeout)
+        for m in wanted
     ]
     async with LogClient(cluster) as log_client:
-        doubt: UnknownOutcomeError | None = None
+        unknown_outcome: UnknownOutcomeError | None = None
         while True:
             try:
                 await log_client.change_members(
                     known,
-                    expected=present,
+                    expected=current,
                     phase1=phase1,
                     phase2=phase2,
-                    timeout=max(until - now(), RETRY_DELAY),
+                    timeout=max(deadline - now(), RETRY_DELAY),
                 )
             except UnknownOutcomeError as error:
-                doubt = error  # to ask again does no harm
-                if now() + RETRY_DELAY > until:
+                unknown_outcome = error  # the request is idempotent
+                if now() + RETRY_DELAY > deadline:
                     raise
             except RefusedError as error:
-                if not add or now() + RETRY_DELAY > until:
-                    if doubt is None:
+                if not add or now() + RETRY_DELAY > deadline:
+                    if unknown_outcome is None:
                         raise
-                    raise doubt from error
+                    raise unknown_outcome from error
             else:
                 return tuple(known)
             await asyncio.sleep(RETRY_DELAY)
 
 
-async def _present_members(cluster: Cluster, seconds: float) -> tuple[Member, ...]:
-    """Return the members that the newest answer names."""
+async def _current_members(cluster: Cluster, seconds: float) -> tuple[Member, ...]:
+    """Return the members according to the most advanced node that replies."""
     statuses = await statuses_of(cluster, cluster.addresses, seconds)
     newest = newest_of(statuses)
     if newest is None:
         raise UnreachableError("no node answers: " + "; ".join(map(str, statuses.values())))
-    return tuple(Member(*each) for each in newest.members)
+    return tuple(Member(*m) for m in newest.members)
 
 
 async def _have_joined(
-    add: Sequence[str], present: tuple[Member, ...], cluster: Cluster, seconds: float
+    add: Sequence[str], current: tuple[Member, ...], cluster: Cluster, seconds: float
 ) -> bool:
-    """Whether these nodes are members already, with the disks that they have now."""
-    named = {each.node_id for each in present}
+    """Whether these nodes are already members, with their current incarnations."""
+    current_ids = {fields.node_id for fields in current}
     for argument in add:
-        node_id, address = _located(argument, cluster)
-        if node_id not in named:
+        node_id, address = _parse_member(argument, cluster)
+        if node_id not in current_ids:
             return False
         found = await _with_incarnation(cluster, Member(node_id, "", address), seconds)
-        if not found.incarnation or found not in present:
+        if not found.incarnation or found not in current:
             return False
     return True
 
 
 async def _with_incarnation(cluster: Cluster, new: Member, seconds: float) -> Member:
-    """Add the incarnation of a new node if it answers, so that no other disk can replace it."""
+    """Add a new node's incarnation if it replies, so that no other disk can take its place."""
     address = Address.parse(new.address)
     alone = replace(cluster, addresses={new.node_id: address})
     try:
@@ -313,45 +312,45 @@ async def _with_incarnation(cluster: Cluster, new: Member, seconds: float) -> Me
 
 
 def wanted_members(
-    present: Iterable[Member],
+    current: Iterable[Member],
     cluster: Cluster,
     add: Sequence[str],
     remove: Sequence[str],
     move: Sequence[str],
 ) -> tuple[Member, ...]:
-    """The members after a change. Raises `MisuseError` for a change that makes no sense.
+    """Return the members after a change. Raises `MisuseError` if the change is invalid.
 
-    `add` and `move` have the form ID or ID=HOST:PORT. ID alone takes its address from the cluster
-    file.
+    Items of `add` and `move` have the form ID or ID=HOST:PORT. A bare ID takes its address from the
+    cluster file.
     """
-    members = {each.node_id: each for each in present}
+    members = {m.node_id: m for m in current}
     for node_id in remove:
         if node_id not in members:
             raise MisuseError(f"{node_id} is not a member: `paxos members` lists them")
         del members[node_id]
     for argument in move:
-        node_id, address = _located(argument, cluster)
+        node_id, address = _parse_member(argument, cluster)
         if node_id not in members:
             raise MisuseError(f"{node_id} is not a member: use --add")
         members[node_id] = Member(node_id, members[node_id].incarnation, address)
     for argument in add:
-        node_id, address = _located(argument, cluster)
+        node_id, address = _parse_member(argument, cluster)
         if node_id in members or node_id in remove:
             raise MisuseError(f"{node_id} is already a member: give a new disk a new node ID")
         members[node_id] = Member(node_id, "", address)
     if not members:
         raise MisuseError("this would remove the last member: keep one")
     if add or move:
-        warn_of_unreachable({name: Address.parse(each.address) for name, each in members.items()})
-    return tuple(sorted(members.values(), key=lambda each: each.node_id))
+        warn_of_unreachable({name: Address.parse(m.address) for name, m in members.items()})
+    return tuple(sorted(members.values(), key=lambda m: m.node_id))
 
 
-def _located(argument: str, cluster: Cluster) -> tuple[str, str]:
+def _parse_member(argument: str, cluster: Cluster) -> tuple[str, str]:
     node_id, _, address = argument.partition("=")
     if address:
         return node_id, str(Address.parse(address))
     if node_id not in cluster.addresses:
         raise MisuseError(
-            f"the cluster file has no address of {node_id}: write {node_id}=HOST:PORT"
+            f"the cluster file has no address for {node_id}: write {node_id}=HOST:PORT"
         )
     return node_id, str(cluster.addresses[node_id])

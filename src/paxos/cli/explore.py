@@ -1,4 +1,4 @@
-"""`paxos explore`: try every order of events within bounds."""
+"""`paxos explore`: model-check every order of events within bounds."""
 
 from __future__ import annotations
 
@@ -38,31 +38,33 @@ from paxos.proof.verify.verdicts import DECIDES, NO_ERROR
 AnyResult: TypeAlias = Result | LogResult
 
 AGREEMENT = "agreement"
-HARM = (AGREEMENT, DECIDES, NO_ERROR.id, EXACT_COUNT)
-"""Failures in their own right. Other mistakes may lead to two chosen values."""
+SEVERE = (AGREEMENT, DECIDES, NO_ERROR.id, EXACT_COUNT)
+"""Violations that are reported as they are. After any other, the search goes on to look for two
+chosen values.
+"""
 
-ENOUGH = 200_000
-"""The states after which one of several searches ends. The library needs 126,000 at most."""
+MAX_STATES_PER_SEARCH = 200_000
+"""The state limit for each of the standard searches. The library needs at most 126,000."""
 
-FURTHER = 100_000
-"""The states after which nobody looks any further for two chosen values."""
+MAX_EXTRA_STATES = 100_000
+"""How many more states to search for two chosen values after a lesser violation."""
 
 
 def explore(options: argparse.Namespace, out: Output) -> Answer:
-    """Explore one decision or a log, or count the states of Lamport's specification.
+    """Explore a single decision or a log, or count the states of Lamport's specification.
 
-    The claim is that no invariant breaks; with `--break`, that one does.
+    Succeeds if no invariant breaks or, with `--break`, if one does.
     """
     rule = None if options.breaks is None else rule_named(options.breaks)
     if options.spec or (rule is not None and rule.found_by is FoundBy.EXACT_COUNT):
         return _count(options, out, rule)
     searches = searches_of(options, rule)
     if len(searches) > 1 and options.max_states is None:
-        options.max_states = ENOUGH
+        options.max_states = MAX_STATES_PER_SEARCH
     with ProgressLine(out) as line:
         watch = watch_search(options, line)
         plan = Plan(_only(rule), symmetry=not options.no_symmetry, watch=watch)
-        results = _explored(searches, plan, out)
+        results = _run_searches(searches, plan, out)
     found = Exploration(results, line.seconds, rule)
     found.show(out)
     if found.played is not None:
@@ -77,41 +79,41 @@ def explore(options: argparse.Namespace, out: Output) -> Answer:
     return code, found.as_json() | error
 
 
-def _explored(searches: dict[str, Search], plan: Plan, out: Output) -> list[AnyResult]:
-    """Search until something is wrong, and on until two values are chosen, if that ever happens.
+def _run_searches(searches: dict[str, Search], plan: Plan, out: Output) -> list[AnyResult]:
+    """Search until an invariant breaks, then go on to look for a run that chooses two values.
 
-    Two chosen values are easier to understand than the mistake that leads there.
+    Two chosen values are easier to understand than the bug that causes them.
     """
-    results, first, more = list[AnyResult](), list[AnyResult](), 0
-    for words, search in searches.items():
+    results, first, extra_states = list[AnyResult](), list[AnyResult](), 0
+    for label, search in searches.items():
         result = search(plan)
-        if plan.only is None and result.violation and result.violation.invariant not in HARM:
+        if plan.only is None and result.violation and result.violation.invariant not in SEVERE:
             out.print(f"{': '.join(result.violation)}. Does that lead to two chosen values?")
             first, plan = [result], replace(plan, only=AGREEMENT)
             result = search(plan)
         if isinstance(result, Result) and result.bounds.cluster.disjoint_quorums:
             out.print(f"{result.bounds.left_out}: messages go only to them")
         results.append(result)
-        if words:
-            out.print(f"{result.progress.states:>11,} states  {words}")
-        more += result.progress.states if first else 0
-        if result.violation is not None or more > FURTHER:
+        if label:
+            out.print(f"{result.progress.states:>11,} states  {label}")
+        extra_states += result.progress.states if first else 0
+        if result.violation is not None or extra_states > MAX_EXTRA_STATES:
             break
     return results if results[-1].violation else results + first
 
 
 def _only(rule: Rule | None) -> str | None:
-    """The invariant that a rule's mutant must break. It may break others before."""
+    """Return the invariant that a rule's mutant must break. It may break others first."""
     if rule is None:
         return None
     if rule.breaks == "progress":
         return DECIDES
-    return rule.breaks if rule.breaks in {each.id for each in INVARIANTS} else None
+    return rule.breaks if rule.breaks in {invariant.id for invariant in INVARIANTS} else None
 
 
 @dataclass(frozen=True)
 class Exploration:
-    """The results of some searches. Only the last one may have a counterexample, shown as a run."""
+    """The results of one or more searches. Only the last can have a counterexample."""
 
     results: Sequence[AnyResult]
     seconds: float
@@ -125,35 +127,35 @@ class Exploration:
 
     @property
     def stopped(self) -> str | None:
-        """Why some states were not seen, or None."""
-        return next((each.stopped for each in self.results if each.stopped is not None), None)
+        """Why a search stopped before visiting all states, or None."""
+        return next((r.stopped for r in self.results if r.stopped is not None), None)
 
     @property
     def title(self) -> str:
         """One line about the counterexample. Empty if there is none."""
-        wrong = self.last.counterexample
-        if wrong is None:
+        example = self.last.counterexample
+        if example is None:
             return ""
         without = "" if self.rule is None else f"Without {self.rule.id}: "
-        return f"{without}{wrong.violation.invariant} breaks in {plural(wrong.steps, 'step')}"
+        return f"{without}{example.violation.invariant} breaks in {plural(example.steps, 'step')}"
 
     @cached_property
     def played(self) -> Player | None:
         """The counterexample as a scenario with its output. None for a log, which has none."""
-        wrong = self.last.counterexample
-        if not isinstance(wrong, Counterexample):
+        example = self.last.counterexample
+        if not isinstance(example, Counterexample):
             return None
-        comment = f"{self.title}.\n{wrong.violation.sentence}."
+        comment = f"{self.title}.\n{example.violation.sentence}."
         if self.rule is not None:
             comment += f"\nThe rule: {self.rule.rule} ({self.rule.source})"
-        return play(write(wrong.opening, wrong.commands, comment))
+        return play(write(example.opening, example.commands, comment))
 
     @property
     def transcript(self) -> str | None:
         """The counterexample as text."""
-        wrong = self.last.counterexample
-        if isinstance(wrong, LogCounterexample):
-            return wrong.text
+        example = self.last.counterexample
+        if isinstance(example, LogCounterexample):
+            return example.text
         return None if self.played is None else self.played.text
 
     @property
@@ -168,7 +170,7 @@ class Exploration:
         return [*played.happenings, Broke(*violation)]
 
     def conclude(self) -> tuple[int, dict[str, str]]:
-        """The exit code, and the error if there is one.
+        """Return the exit code, and the error if there is one.
 
         Without `--break`, success means that no invariant broke; with it, that one did.
         """
@@ -183,20 +185,20 @@ class Exploration:
         return OK, {}
 
     def as_json(self) -> dict[str, Any]:
-        """The results. `scenario` is the text of a file for `paxos replay`."""
-        wrong, steps = self.last.counterexample, [asdict(each.progress) for each in self.results]
+        """Convert the results for `--json`. `scenario` can be saved for `paxos replay`."""
+        example, steps = self.last.counterexample, [asdict(r.progress) for r in self.results]
         invariant, sentence = self.last.violation or (None, None)
         total = {
-            name: (max if name in {"depth", "bytes"} else sum)(each[name] for each in steps)
+            name: (max if name in {"depth", "bytes"} else sum)(counts[name] for counts in steps)
             for name in steps[0]
         }
         return total | {
             "exhausted": self.stopped is None and invariant is None,
             "stopped": self.stopped,
-            "renamings": max(each.renamings for each in self.results),
-            "local_states": sum(each.local_states for each in self.results),
-            "messages": sum(each.messages for each in self.results),
-            "steps_computed": sum(each.steps for each in self.results),
+            "renamings": max(r.renamings for r in self.results),
+            "local_states": sum(r.local_states for r in self.results),
+            "messages": sum(r.messages for r in self.results),
+            "steps_computed": sum(r.steps for r in self.results),
             "seconds": round(self.seconds, 3),
             "rate": round(total["states"] / max(self.seconds, 0.001)),
             "always": self._always(when_quiet=False),
@@ -204,57 +206,57 @@ class Exploration:
             "when_quiet": self._always(when_quiet=True),
             "violated": invariant,
             "sentence": sentence,
-            "steps": None if wrong is None else wrong.steps,
+            "steps": None if example is None else example.steps,
             "scenario": None if self.played is None else self.played.text,
             "transcript": self.transcript,
-            "untested": untested([each.bounds for each in self.results]),
+            "untested": untested([r.bounds for r in self.results]),
         }
 
     def _always(self, *, when_quiet: bool) -> list[dict[str, Any]]:
-        """The invariants that must hold always, or only when quiet, each with a verdict."""
+        """Return a verdict for each invariant of all states, or of quiet states only."""
         holds = "holds" if self.stopped is None and self.last.violation is None else "so far"
         return [
             asdict(each) | {"verdict": holds if each.holds else "broken"}
             for each in {
-                each.id: each for result in self.results for each in result.always
+                check.id: check for result in self.results for check in result.always
             }.values()
             if (each.id == DECIDES) is when_quiet
         ]
 
     @property
     def _sometimes(self) -> list[Sometimes]:
-        """The situations that the searches looked for: those of the invariants that they tested."""
-        tested = {each.id for result in self.results for each in result.always}
-        untested = {each.id for each in INVARIANTS} - tested
-        every = [each for result in self.results for each in result.sometimes]
-        reached = {each.id: each for each in sorted(every, key=lambda each: each.reached)}
-        return [each for id, each in reached.items() if id not in untested]
+        """The situations that the searches tried to reach, for the invariants that they checked."""
+        tested = {check.id for result in self.results for check in result.always}
+        untested = {invariant.id for invariant in INVARIANTS} - tested
+        situations = [s for result in self.results for s in result.sometimes]
+        reached = {each.id: each for each in sorted(situations, key=lambda s: s.reached)}
+        return [s for id, s in reached.items() if id not in untested]
 
     def show(self, out: Output) -> None:
         """Print the results, and the counterexample or what was tested."""
-        told, violation = self.as_json(), self.last.violation
+        summary, violation = self.as_json(), self.last.violation
         out.print(
-            f"{plural(told['states'], 'state')} ({told['quiet']:,} quiet), depth {told['depth']}, "
-            f"{plural(told['transitions'], 'transition')}, in {self.seconds:.1f} s"
+            f"{plural(summary['states'], 'state')} ({summary['quiet']:,} quiet), depth {summary['depth']}, "
+            f"{plural(summary['transitions'], 'transition')}, in {self.seconds:.1f} s"
         )
-        if told["renamings"] > 1:
-            out.print(f"each stands for up to {told['renamings']:,} that differ only in names")
+        if summary["renamings"] > 1:
+            out.print(f"each represents up to {summary['renamings']:,} symmetric states")
         if violation is not None:
             out.print()
             if self.transcript is not None:
                 print_transcript(f"{self.transcript}\n", out)
-            after = "" if told["steps"] is None else f"Step {told['steps']} breaks "
+            after = "" if summary["steps"] is None else f"Step {summary['steps']} breaks "
             out.print(after + ": ".join(violation), style="bold")
             return
         _show_end(self.stopped, out)
         for heading in ("always", "sometimes", "when_quiet"):
             out.print(f"\n{heading.replace('_', ' ')}", style="bold")
-            for each in map(to_builtins, told[heading]):
-                verdict = each.get("verdict") or ("reached" if each["reached"] else "never")
+            for row in map(to_builtins, summary[heading]):
+                verdict = row.get("verdict") or ("reached" if row["reached"] else "never")
                 style = "green" if verdict in {"holds", "reached"} else "yellow"
-                out.print_wrapped(each["sentence"], f"  {verdict:<7} {each['id']:<22} ", style)
+                out.print_wrapped(row["sentence"], f"  {verdict:<7} {row['id']:<22} ", style)
         out.print()
-        out.print_wrapped(f"Not tested: {', '.join(told['untested'])}.")
+        out.print_wrapped(f"Not tested: {', '.join(summary['untested'])}.")
 
 
 def _show_end(stopped: str | None, out: Output) -> None:
@@ -267,7 +269,7 @@ def _show_end(stopped: str | None, out: Output) -> None:
 def _count(options: argparse.Namespace, out: Output, rule: Rule | None) -> Answer:
     """Count the states of Lamport's specification.
 
-    With a rule, show by another count that nodes without it do something else.
+    With a rule, count again without it: a different count shows that the behavior differs.
     """
     bounds = specification_bounds(options)
     with ProgressLine(out) as line:

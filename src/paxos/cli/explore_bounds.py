@@ -1,7 +1,7 @@
 """The options of `paxos explore`, and the bounds that they describe.
 
-A field of `Bounds` or `LogBounds` with a help text is an option. Functions that make bounds raise
-`MisuseError` for options that contradict each other.
+Each field of `Bounds` or `LogBounds` that has a help text becomes an option. The functions that
+build bounds raise `MisuseError` for conflicting options.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from functools import partial
 from string import ascii_uppercase
 from typing import Any, TypeAlias
 
-from paxos.cli.arguments import above_0, program, whole_number
+from paxos.cli.arguments import positive_number, program, whole_number
 from paxos.cli.output import plural
 from paxos.cli.rules import rule_named
 from paxos.errors import MisuseError
@@ -37,13 +37,15 @@ NUMBERS = {
     "phase1": "promises that form a quorum (default: a majority)",
     "phase2": "votes that form a quorum (default: a majority)",
 }
-OF_THE_CLUSTER = ("kind", "nodes", "acceptors", "proposers", "values")
-OF_A_RUN = ("save", "svg", "mermaid")
-NOT_OF_A_LOG = (
+CLUSTER_OPTIONS = ("kind", "nodes", "acceptors", "proposers", "values")
+OUTPUT_OPTIONS = ("save", "svg", "mermaid")
+DECISION_OPTIONS = (
     *("values", "phase1", "phase2", "breaks", "like", "spec", "timeouts", "slow_disks"),
-    *OF_A_RUN,
+    *OUTPUT_OPTIONS,
 )
-NOT_COUNTED = "does not go with --spec, which has one proposer per ballot, and no timers: omit it"
+NOT_WITH_SPEC = (
+    "cannot be used with --spec, which has one proposer per ballot, and no timers: omit it"
+)
 
 STANDARD = (
     "--no-hints",
@@ -65,69 +67,77 @@ STANDARD = (
     "--kind log --nodes 2 --proposers 1 --slots 1 --window 1 --ballots 1 --change A",
     "--kind log --nodes 2 --proposers 1 --slots 2 --ballots 1 --change A --again",
 )
-"""The searches that together find the mistakes that any search can find. Those with the plainest
-runs come first. They are options, so that users can vary them."""
+"""The default searches. Together they find every bug that the model checker can find. Those with
+the simplest counterexamples come first. They are written as options so that users can vary them.
+"""
 
-APART = "PQRSTUVWXYZ"
+PROPOSER_NAMES = "PQRSTUVWXYZ"
 """The names of separate proposers of a log. Members are A, B, C ..."""
 
 
 def add_arguments(command: argparse.ArgumentParser) -> None:
-    """Add the options. One that was not given is None."""
+    """Add the options of `paxos explore`. Each defaults to None."""
     nodes = command.add_argument_group("the nodes")
-    what = (
+    text = (
         "node: each node has all roles (default); heartbeat: the same, with timers; roles: "
         "separate acceptors and proposers; log: many decisions"
     )
-    nodes.add_argument("--kind", choices=("node", "heartbeat", "roles", "log"), help=what)
-    for name, what in NUMBERS.items():
-        nodes.add_argument(f"--{name}", type=whole_number(1), metavar="N", help=what)
+    nodes.add_argument("--kind", choices=("node", "heartbeat", "roles", "log"), help=text)
+    for name, text in NUMBERS.items():
+        nodes.add_argument(f"--{name}", type=whole_number(1), metavar="N", help=text)
     rule = nodes.add_mutually_exclusive_group()
-    what = "all nodes ignore this rule; its own bounds apply unless you give others"
-    rule.add_argument("--break", metavar="RULE", dest="breaks", help=what)
-    what = "use the bounds of this rule, but obey all rules"
-    rule.add_argument("--like", metavar="RULE", help=what)
-    what = "run this class of yours in place of ours, such as my.py:MyAcceptor"
-    rule.add_argument("--with", metavar="FILE.py:CLASS", dest="own", help=what)
-    what = "count the states of Lamport's specification; with --break, compare the counts"
-    nodes.add_argument("--spec", choices=["lamport"], help=what)
+    text = "all nodes ignore this rule; its own bounds apply unless you give others"
+    rule.add_argument("--break", metavar="RULE", dest="breaks", help=text)
+    text = "use the bounds of this rule, but obey all rules"
+    rule.add_argument("--like", metavar="RULE", help=text)
+    text = "use your own class instead of the built-in one, such as my.py:MyAcceptor"
+    rule.add_argument("--with", metavar="FILE.py:CLASS", dest="own", help=text)
+    text = "count the states of Lamport's specification; with --break, compare the counts"
+    nodes.add_argument("--spec", choices=["lamport"], help=text)
 
-    _add_fields(command.add_argument_group("how much may happen"), Bounds, but={})
-    _add_fields(command.add_argument_group("with --kind log"), LogBounds, but=_options_of(Bounds))
+    _add_fields(command.add_argument_group("bounds"), Bounds, skip={})
+    _add_fields(command.add_argument_group("with --kind log"), LogBounds, skip=_options_of(Bounds))
 
     search = command.add_argument_group("the search")
-    what = "include states that differ only in names"
-    search.add_argument("--no-symmetry", action="store_true", help=what)
-    what = "stop at this much memory"
-    search.add_argument("--memory", type=above_0, metavar="GIB", help=what)
-    what = "stop after this many states"
-    search.add_argument("--max-states", type=whole_number(1), metavar="N", help=what)
-    search.add_argument("--seconds", type=above_0, metavar="S", help="stop after this time")
+    text = "disable symmetry reduction: visit states that differ only in names"
+    search.add_argument("--no-symmetry", action="store_true", help=text)
+    text = "stop at this memory usage"
+    search.add_argument("--memory", type=positive_number, metavar="GIB", help=text)
+    text = "stop after this many states"
+    search.add_argument("--max-states", type=whole_number(1), metavar="N", help=text)
+    search.add_argument("--seconds", type=positive_number, metavar="S", help="stop after this time")
     search.add_argument("--depth-first", action="store_true", help=argparse.SUPPRESS)
-    for name in ("--workers", "--checkpoint", "--resume"):  # without effect, as the one above
+    for name in (
+        "--workers",
+        "--checkpoint",
+        "--resume",
+    ):  # accepted for compatibility, and ignored
         search.add_argument(name, help=argparse.SUPPRESS)
 
 
 def _options_of(kind: type[Any]) -> dict[str, str]:
-    """Map the options that come from these bounds to their fields."""
-    named = ((each.metadata.get("option", each.name), each) for each in fields(kind))
-    return {option: each.name for option, each in named if "help" in each.metadata}
+    """Map each option derived from this bounds class to its field name."""
+    named = ((field.metadata.get("option", field.name), field) for field in fields(kind))
+    return {option: field.name for option, field in named if "help" in field.metadata}
 
 
-def _add_fields(group: Any, kind: type[Any], but: Mapping[str, str]) -> None:
-    """Add an option for each field of these bounds that has a help text, except those in `but`."""
-    fields_of = {each.name: each for each in fields(kind)}
+def _add_fields(group: Any, kind: type[Any], skip: Mapping[str, str]) -> None:
+    """Add an option for each field that has a help text, except those in `skip`."""
+    fields_of = {field.name: field for field in fields(kind)}
     for option, name in _options_of(kind).items():
-        if option in but:
+        if option in skip:
             continue
-        default, what = fields_of[name].default, fields_of[name].metadata["help"]
-        how: dict[str, Any] = {"metavar": "NODES", "action": "append" if default == () else "store"}
+        default, text = fields_of[name].default, fields_of[name].metadata["help"]
+        settings: dict[str, Any] = {
+            "metavar": "NODES",
+            "action": "append" if default == () else "store",
+        }
         if isinstance(default, bool):
-            is_on = default  # then it can be switched off, or on again where a rule has it off
-            how = {"action": argparse.BooleanOptionalAction if is_on else "store_true"}
+            is_on = default  # allow both forms, since a rule's bounds may turn it off
+            settings = {"action": argparse.BooleanOptionalAction if is_on else "store_true"}
         elif isinstance(default, int) or default is MISSING:
-            how = {"metavar": "N", "type": whole_number(0 if default == 0 else 1)}
-        group.add_argument(f"--{option.replace('_', '-')}", default=None, help=what, **how)
+            settings = {"metavar": "N", "type": whole_number(0 if default == 0 else 1)}
+        group.add_argument(f"--{option.replace('_', '-')}", default=None, help=text, **settings)
 
 
 def _given(options: argparse.Namespace, kind: type[Any]) -> dict[str, Any]:
@@ -145,12 +155,12 @@ def _refuse(options: argparse.Namespace, names: Iterable[str], advice: str) -> N
 
 
 def searches_of(options: argparse.Namespace, rule: Rule | None) -> dict[str, Search]:
-    """Return the searches within the given bounds, by the options that describe them.
+    """Return the searches to run, keyed by the options that describe them.
 
-    Without any, there are several `STANDARD` ones. `--kind` alone selects some of them.
+    If no bounds are given, these are the `STANDARD` searches. `--kind` alone selects a subset.
     """
-    names = {*OF_THE_CLUSTER, *NOT_OF_A_LOG, *_options_of(Bounds), *_options_of(LogBounds)}
-    given = [name for name in names - set(OF_A_RUN) if getattr(options, name) is not None]
+    names = {*CLUSTER_OPTIONS, *DECISION_OPTIONS, *_options_of(Bounds), *_options_of(LogBounds)}
+    given = [name for name in names - set(OUTPUT_OPTIONS) if getattr(options, name) is not None]
     if given not in ([], ["kind"]) or options.kind == "roles":
         own = options.own and adopt(options.own, PARTS[options.kind or "node"])
         return {"": _search(options, rule, own)}
@@ -159,14 +169,14 @@ def searches_of(options: argparse.Namespace, rule: Rule | None) -> dict[str, Sea
 
 
 def standard_searches(kind: str | None, mutant: str | None) -> dict[str, Search]:
-    """Return the `STANDARD` searches, perhaps of one kind of nodes, and those that a mutant has."""
+    """Return the `STANDARD` searches that apply to this kind of node and to this mutant."""
     parsed = {line: program().parse_args(["explore", *line.split()]) for line in STANDARD}
     return {
-        line: _search(each, None, mutant)
-        for line, each in parsed.items()
-        if kind in (None, "node" if each.kind in (None, "roles") else each.kind)
-        and (mutant is None or mutant in (LOG_MUTANTS if each.kind == "log" else MUTANTS))
-        and not (each.spec and mutant and MUTANTS[mutant].has_own(Quorums))  # it counts majorities
+        line: _search(args, None, mutant)
+        for line, args in parsed.items()
+        if kind in (None, "node" if args.kind in (None, "roles") else args.kind)
+        and (mutant is None or mutant in (LOG_MUTANTS if args.kind == "log" else MUTANTS))
+        and not (args.spec and mutant and MUTANTS[mutant].has_own(Quorums))  # it counts majorities
     }
 
 
@@ -184,15 +194,15 @@ def _search(options: argparse.Namespace, rule: Rule | None, mutant: str | None) 
 
 
 def untested(bounds: Collection[Bounds | LogBounds]) -> list[str]:
-    """Return what no search within these bounds can show."""
+    """List what searches within these bounds do not cover."""
     ballots, crashes = (max(getattr(b, name) for b in bounds) for name in ("ballots", "crashes"))
     missing = [
         f"more than {plural(ballots, 'ballot')} (--ballots)",
         f"{f'more than {crashes}' if crashes else 'any'} crash (--crashes)",
     ]
-    if not any(isinstance(each, LogBounds) for each in bounds):
+    if not any(isinstance(b, LogBounds) for b in bounds):
         missing.append("logs (--kind log)")
-    if not any(each.timeouts for each in bounds):
+    if not any(b.timeouts for b in bounds):
         missing.append("timers (--kind heartbeat)")
     return [*missing, "time, slow disks and broken disks (`paxos sim`)"]
 
@@ -201,7 +211,7 @@ def untested(bounds: Collection[Bounds | LogBounds]) -> list[str]:
 
 
 def decision_bounds(options: argparse.Namespace, rule: Rule | None) -> Bounds:
-    """The bounds for one decision, without a rule if one is given."""
+    """Return the bounds for a single decision. The nodes ignore `rule`, if it is given."""
     _refuse(options, _options_of(LogBounds).keys() - _options_of(Bounds), "needs --kind log")
     bounds = _named_bounds(options, rule)
     if bounds.cluster.kind is not Kind.HEARTBEAT:
@@ -210,7 +220,7 @@ def decision_bounds(options: argparse.Namespace, rule: Rule | None) -> Bounds:
 
 
 def _with_quorums(bounds: Bounds, options: argparse.Namespace) -> ClusterModel:
-    """Sizes that need not intersect are explored too, because the run shows why they must."""
+    """Apply the quorum sizes. Disjoint quorums are allowed, so that a run can show the harm."""
     sized = partial(replace, bounds.cluster, phase1=options.phase1, phase2=options.phase2)
     try:
         return sized()
@@ -223,7 +233,7 @@ def _with_quorums(bounds: Bounds, options: argparse.Namespace) -> ClusterModel:
 def _named_bounds(options: argparse.Namespace, rule: Rule | None) -> Bounds:
     """The bounds of a rule, or of the cluster that the options describe."""
     named = rule if options.like is None else rule_named(options.like)
-    if named is not None and all(getattr(options, name) is None for name in OF_THE_CLUSTER):
+    if named is not None and all(getattr(options, name) is None for name in CLUSTER_OPTIONS):
         return bounds_of(named, broken=rule is not None)
     bounds = _bounds_of_cluster(options)
     if rule is None:
@@ -244,13 +254,13 @@ def _bounds_of_cluster(options: argparse.Namespace) -> Bounds:
             f"and at most {len(ascii_uppercase)} nodes"
         )
     members = tuple(ascii_uppercase[:nodes])
-    proposals = _shared_out(members[:proposers], options.values or proposers)
+    proposals = _assign_values(members[:proposers], options.values or proposers)
     timeouts = 2 if kind is Kind.HEARTBEAT else 0
     return Bounds(ClusterModel(members, kind), proposals, ballots=2, timeouts=timeouts)
 
 
-def _shared_out(proposers: Sequence[str], values: int) -> tuple[tuple[str, str], ...]:
-    """Pair proposers with values, beginning again with the shorter list until both are used up."""
+def _assign_values(proposers: Sequence[str], values: int) -> tuple[tuple[str, str], ...]:
+    """Pair proposers with values, cycling through the shorter list."""
     wanted = [name.lower() for name in ascii_uppercase[:values]]
     if len(wanted) < values:
         raise MisuseError(f"there may be at most {len(ascii_uppercase)} values")
@@ -261,8 +271,10 @@ def _shared_out(proposers: Sequence[str], values: int) -> tuple[tuple[str, str],
 
 
 def _bounds_of_roles(options: argparse.Namespace) -> Bounds:
-    """Any proposer may be asked for any value."""
-    _refuse(options, ["nodes"], "does not go with separate roles: give --acceptors and --proposers")
+    """Return bounds with separate roles, in which any proposer may propose any value."""
+    _refuse(
+        options, ["nodes"], "cannot be used with separate roles: give --acceptors and --proposers"
+    )
     ballots = options.ballots or 2
     proposers = options.proposers or ballots
     bounds = separate_roles(options.acceptors or 3, options.values or 2, proposers, hints=True)
@@ -273,9 +285,11 @@ def specification_bounds(options: argparse.Namespace) -> Bounds:
     """The bounds for a count of the states of Lamport's specification."""
     if options.kind not in (None, "roles"):
         raise MisuseError("the specification has separate roles: give --acceptors, not --kind")
-    _refuse(options, ("timeouts", "proposers", "like"), NOT_COUNTED)
+    _refuse(options, ("timeouts", "proposers", "like"), NOT_WITH_SPEC)
     _refuse(
-        options, ("save", "svg", "mermaid"), "needs a run, and a count has no run to show: omit it"
+        options,
+        ("save", "svg", "mermaid"),
+        "needs a run, and counting states produces none: omit it",
     )
     bounds = _bounds_of_roles(options)
     given = {"hints": False, **_given(options, Bounds)}
@@ -287,15 +301,17 @@ def specification_bounds(options: argparse.Namespace) -> Bounds:
 
 def log_bounds(options: argparse.Namespace) -> LogBounds:
     """The bounds for a log."""
-    _refuse(options, NOT_OF_A_LOG, "does not go with --kind log: omit it")
-    apart = options.acceptors is not None
-    if apart:
-        _refuse(options, ["nodes"], "does not go with --acceptors: omit one of them")
+    _refuse(options, DECISION_OPTIONS, "cannot be used with --kind log: omit it")
+    separate = options.acceptors is not None
+    if separate:
+        _refuse(options, ["nodes"], "cannot be used with --acceptors: omit one of them")
     members = options.acceptors or options.nodes or 3
-    proposers = options.proposers or (2 if apart else min(2, members))
-    most = len(ascii_uppercase) - len(APART)
-    if members > most or proposers > (len(APART) if apart else members):
-        raise MisuseError(f"there may be at most {most} members, and no more proposers than nodes")
+    proposers = options.proposers or (2 if separate else min(2, members))
+    max_members = len(ascii_uppercase) - len(PROPOSER_NAMES)
+    if members > max_members or proposers > (len(PROPOSER_NAMES) if separate else members):
+        raise MisuseError(
+            f"there may be at most {max_members} members, and no more proposers than nodes"
+        )
     names = tuple(ascii_uppercase[:members])
     given = _given(options, LogBounds)
     if options.taught is not None:
@@ -305,8 +321,10 @@ def log_bounds(options: argparse.Namespace) -> LogBounds:
     if options.asked is not None:
         given["asked"] = _names(options.asked)
     given["changes"] = tuple(map(_names, options.change or ()))
-    number = 1 if apart and proposers >= (options.ballots or 2) else None
-    return LogBounds(names, tuple((APART if apart else names)[:proposers]), number=number, **given)
+    number = 1 if separate and proposers >= (options.ballots or 2) else None
+    return LogBounds(
+        names, tuple((PROPOSER_NAMES if separate else names)[:proposers]), number=number, **given
+    )
 
 
 def _names(text: str) -> tuple[str, ...]:

@@ -1,4 +1,4 @@
-"""The state machine that `paxos node` runs in a log: keys and values."""
+"""The key-value state machine that `paxos node` runs in log mode."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from typing import Any
 from paxos.state_machine.application import Call, CommandError, TypedStateMachine, command, query
 
 PAGE_KEYS, PAGE_BYTES = 1000, 500_000
-"""How many keys stand in one answer, and how long they may be together."""
+"""The maximum number of keys in one reply, and their maximum total size."""
 
 
 class KeyValues(TypedStateMachine):
-    """Text values under text keys, and the number of writes."""
+    """A string-to-string map that counts its writes."""
 
     values: dict[str, str]
     writes: int = 0
@@ -36,42 +36,42 @@ class KeyValues(TypedStateMachine):
 
     @query
     def get(self, key: str) -> str | None:
-        """The value of a key, or None."""
+        """Return the value of a key, or None if it does not exist."""
         return self.values.get(key)
 
     @query
     def count(self) -> tuple[int, int]:
-        """The number of keys, and the number of writes."""
+        """Return the number of keys and the number of writes."""
         return len(self.values), self.writes
 
     @query
     def keys(self, start: int) -> list[str]:
-        """A page of the keys, from this position on, in the order of their first writes."""
+        """Return a page of keys in insertion order, starting at position `start`."""
         return _page(islice(self.values, start, None))
 
     @query
     def keys_before(self, end: int) -> list[str]:
-        """A page of the keys before this position, the last one first."""
+        """Return a page of the keys before position `end`, in reverse order."""
         return _page(islice(reversed(self.values), max(0, len(self.values) - end), None))
 
 
 def _page(keys: Iterator[str]) -> list[str]:
-    """Take as many keys as one answer may hold, but at least one."""
+    """Take as many keys as fit in one reply, and at least one."""
     page: list[str] = []
-    room = PAGE_BYTES
+    remaining = PAGE_BYTES
     for key in islice(keys, PAGE_KEYS):
-        room -= len(key.encode())
-        if page and room < 0:
+        remaining -= len(key.encode())
+        if page and remaining < 0:
             break
         page.append(key)
     return page
 
 
 async def all_keys(ask: Callable[[Call[Any]], Awaitable[Any]]) -> list[str]:
-    """List all keys in the order of their first writes. `ask` is that of a client.
+    """List all keys in insertion order. `ask` is a client's `ask` method.
 
-    It begins with the last ones. If a key is removed meanwhile, those after it move down, so a page
-    may repeat some. In the other direction, it would skip some.
+    Pages are read from last to first. Removing a key meanwhile shifts the later keys down, so a
+    page may repeat some keys. Reading from first to last would skip keys instead.
     """
     end, _ = await ask(KeyValues.count.call())
     found: dict[str, None] = {}

@@ -1,4 +1,4 @@
-"""The log of `paxos node`: lines for people, or JSON for programs that collect logs."""
+"""Logging for `paxos node`: plain text, or JSON for log collectors."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ log = logging.getLogger("paxos.node")
 
 
 class JSONLines(logging.Formatter):
-    """Writes each record as one JSON object on a line of its own."""
+    """Formats each record as a single-line JSON object."""
 
     def format(self, record: logging.LogRecord) -> str:
-        """Return the object. A traceback is a text in it."""
+        """Return the record as JSON, with any traceback as a string field."""
         line = {
             "time": datetime.fromtimestamp(record.created, UTC).isoformat(timespec="milliseconds"),
             "level": record.levelname.lower(),
@@ -31,7 +31,7 @@ class JSONLines(logging.Formatter):
 
 
 class LoggedOutput(Output):
-    """Turns what a command prints into records of the log."""
+    """Redirects a command's output to the log."""
 
     def __init__(self, level: int) -> None:
         super().__init__(quiet=True)
@@ -43,7 +43,7 @@ class LoggedOutput(Output):
 
 
 def begin_log(form: str) -> None:
-    """Write all records to standard error from now on."""
+    """Send all log records to standard error, in this format: "text" or "json"."""
     handler = logging.StreamHandler(sys.stderr)
     if form == "json":
         handler.setFormatter(JSONLines())

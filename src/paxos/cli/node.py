@@ -1,4 +1,4 @@
-"""`paxos init`, `node` and `inspect`: commands for the machine of a node, and for its folder."""
+"""`paxos init`, `node` and `inspect`: the commands that run on a node's host."""
 
 from __future__ import annotations
 
@@ -42,24 +42,24 @@ from paxos.runtime._data_dir.recover import OtherMachineError
 from paxos.runtime._net.log_protocol import LogStatus
 from paxos.runtime.protocol import text
 
-DESCRIPTORS = Path("/dev"), Path("/dev/fd"), Path("/proc/self/fd")
-"""Where open files have names, such as /dev/stdin. No data directory belongs there."""
+DESCRIPTOR_DIRS = Path("/dev"), Path("/dev/fd"), Path("/proc/self/fd")
+"""Directories of file descriptors, such as /dev/stdin. A data directory cannot go there."""
 
 
 def init(options: argparse.Namespace, out: Output) -> Answer:
-    """Create the folder of a node that has never run."""
+    """Create the data directory of a node that has never run."""
     cluster = read_cluster_file(options.cluster)
     if cluster.is_log and options.node not in cluster.addresses:
         raise MisuseError(
             f"{options.cluster} has no node {options.node}: add [nodes.{options.node}] with its "
-            "address, and with joins = true if the log has run before"
+            "address, and with joins = true if the cluster has run before"
         )
     if cluster.is_log:
         asyncio.run(require_unknown(cluster, options.node))
         forget_unjoined(options.data_dir)
         if inspect_founding(options.data_dir) is not None:
             raise MisuseError(
-                f"{options.data_dir} founds a log without `paxos init`. Start it with: "
+                f"{options.data_dir} bootstraps its cluster without `paxos init`. Start it with: "
                 f"paxos node --node {options.node} {options.data_dir}"
             )
     try:
@@ -69,10 +69,11 @@ def init(options: argparse.Namespace, out: Output) -> Answer:
             raise
         reason, parent = error.__cause__.strerror, options.data_dir.parent
         if not parent.exists():
-            reason = f"there is no folder {parent}. Create that first"
+            reason = f"there is no directory {parent}. Create it first"
         raise MisuseError(f"cannot create {options.data_dir}: {reason}") from error
     out.print(
-        f'Created folder {options.data_dir} for node {owner.node_id} of cluster "{cluster.name}"'
+        f"Created data directory {options.data_dir} for node {owner.node_id} of cluster "
+        f'"{cluster.name}"'
     )
     return OK, {"folder": str(options.data_dir), "owner": owner}
 
@@ -90,7 +91,7 @@ def run_node(options: argparse.Namespace, out: Output) -> Answer:
     if data_dir is None:
         if node_id is None:
             raise MisuseError("name the node, as in: paxos node --node A")
-        if not options.cluster.is_file() or options.cluster.parent in DESCRIPTORS:
+        if not options.cluster.is_file() or options.cluster.parent in DESCRIPTOR_DIRS:
             raise MisuseError(
                 f"the cluster file is a stream, so name the data directory, as in: paxos node "
                 f"--node {node_id} --cluster {options.cluster} ./{cluster.name}-{node_id}"
@@ -100,8 +101,8 @@ def run_node(options: argparse.Namespace, out: Output) -> Answer:
         is_node = str(data_dir) in cluster.addresses  # `paxos node A` means `--node A`
         start = f"paxos node --node {data_dir if is_node else f'A {data_dir}'}"
         raise MisuseError(
-            f"there is no node in {data_dir}. If it has run before, name the right folder. For its "
-            f"first start, name the node, as in: {start}"
+            f"there is no node in {data_dir}. If it has run before, check the path. For its first "
+            f"start, name the node, as in: {start}"
         )
     try:
         with asyncio.Runner(loop_factory=_new_loop) as runner:
@@ -111,14 +112,14 @@ def run_node(options: argparse.Namespace, out: Output) -> Answer:
             raise
         raise MisuseError(
             f"there is no node in {data_dir}. If it has run before, name the right folder. Before "
-            f"its first start, run: paxos init --node {node_id or 'A'} {data_dir}. If the cluster "
-            f'is to decide more than once, first write mode = "log" into {options.cluster}'
+            f"its first start, run: paxos init --node {node_id or 'A'} {data_dir}. For a replicated "
+            f'log instead of a single decision, first add mode = "log" to {options.cluster}'
         ) from error
     return OK, {"node": status.node_id, **status_as_json(status)}
 
 
 def _new_loop() -> asyncio.AbstractEventLoop:
-    """Return a loop of uvloop, with which a node takes less processor time, if it is installed."""
+    """Create an event loop. Prefer uvloop if it is installed, because it uses less CPU time."""
     try:
         import uvloop  # noqa: PLC0415 - not on every platform
     except ImportError:
@@ -129,58 +130,64 @@ def _new_loop() -> asyncio.AbstractEventLoop:
 async def _serve_until_signal(
     cluster: Cluster, node_id: str | None, data_dir: Path, out: Output
 ) -> protocol.Status | LogStatus:
-    """Serve one decision; or a log of objects, with keys and values for `paxos put` and `get`."""
+    """Serve a single decision, or a log with shared objects and the key-value state machine."""
     stop = asyncio.Event()
     if not cluster.is_log:
         async with serve(cluster, data_dir) as server:
             await _run_until(stop, server.identity.node_id, cluster, out)
             return server.status()
-    # To import the objects takes long, and not every node needs them.
+    # Importing the objects is slow, and not every node needs them.
     from paxos.objects.combined import Nothing, with_objects  # noqa: PLC0415 - see above
     from paxos.objects.ticking import ticking  # noqa: PLC0415 - see above
 
     async with AsyncExitStack() as stack:
         try:
             machine = with_objects(KeyValues)
-            machine.may_be_added = False  # the place stays free for a machine of the user's
+            machine.may_be_added = False  # a user's own state machine can still be added later
             serving = serve_log(cluster, data_dir, machine, node_id=node_id)
             log = await stack.enter_async_context(serving)
         except OtherMachineError as error:
             if error.found != Nothing.machine_name:
                 raise
-            # `join` has run this node, without keys and values.
+            # This node was created by `join`, without the key-value state machine.
             serving = serve_log(cluster, data_dir, with_objects(), node_id=node_id)
             log = await stack.enter_async_context(serving)
         await stack.enter_async_context(ticking(log))
         tasks = await stack.enter_async_context(asyncio.TaskGroup())
-        leaving = tasks.create_task(_stop_once_removed(log, stop, out))
-        own, is_member = log.identity.node_id, log.node.log.is_member
-        await _run_until(stop, own, cluster, out, is_member=is_member)
-        leaving.cancel()
+        removal = tasks.create_task(_stop_once_removed(log, stop, out))
+        own_id, is_member = log.identity.node_id, log.node.log.is_member
+        await _run_until(stop, own_id, cluster, out, is_member=is_member)
+        removal.cancel()
         return log.status()
 
 
 async def _stop_once_removed(server: LogServer, stop: asyncio.Event, out: Output) -> None:
     await server.removed()
-    own, name = server.identity.node_id, server.cluster.name
-    _say(out, f"{own} was removed from {name}. Neither it nor its folder is needed any longer")
+    node_id, name = server.identity.node_id, server.cluster.name
+    _print(
+        out,
+        f"{node_id} was removed from {name}. The node and its data directory are no longer needed",
+    )
     stop.set()
 
 
 async def _run_until(
-    stop: asyncio.Event, own: str, cluster: Cluster, out: Output, *, is_member: bool = True
+    stop: asyncio.Event, node_id: str, cluster: Cluster, out: Output, *, is_member: bool = True
 ) -> None:
-    for name in (signal.SIGTERM, signal.SIGINT):  # not before: it may take long to start
+    for name in (signal.SIGTERM, signal.SIGINT):  # only now, because startup may take long
         asyncio.get_running_loop().add_signal_handler(name, stop.set)
-    _say(out, f"{own} of {cluster.name} listens at {cluster.bind(own)}")
+    _print(out, f"{node_id} of {cluster.name} listens at {cluster.bind(node_id)}")
     if not is_member:
-        _say(out, f"{own} is not a member of {cluster.name} yet: run `paxos members --add {own}`")
+        _print(
+            out,
+            f"{node_id} is not a member of {cluster.name} yet: run `paxos members --add {node_id}`",
+        )
     await stop.wait()
-    _say(out, f"{own} stops")
+    _print(out, f"{node_id} stops")
 
 
-def _say(out: Output, text: str) -> None:
-    """Print a line. A full disk under the output must not stop a node."""
+def _print(out: Output, text: str) -> None:
+    """Print a line. A write error, such as a full disk, must not stop the node."""
     try:
         out.print(text)
     except OSError:
@@ -191,42 +198,42 @@ def _say(out: Output, text: str) -> None:
 
 
 WHEN_FULL = dict.fromkeys(("ext4", "xfs"), "the node can still stop cleanly") | dict.fromkeys(
-    ("btrfs", "zfs"), "any save can fail and end the node, since each one needs new space"
+    ("btrfs", "zfs"), "any write can fail and stop the node, because every write needs new space"
 )
-"""What happens if a file system is full."""
+"""What happens when the disk is full, by file system type."""
 
 
 def file_system_of(data_dir: Path, mounts: Path = Path("/proc/self/mountinfo")) -> str:
-    """Return the type of the file system, or an empty string where the system does not tell."""
-    data_dir, found, place = data_dir.resolve(), "", Path()
+    """Return the type of the directory's file system, or an empty string if it is unknown."""
+    data_dir, found, mount_point = data_dir.resolve(), "", Path()
     with suppress(OSError):
         for line in mounts.read_text(errors="surrogateescape").splitlines():
             mount, _, kind = line.partition(" - ")
             path = Path(mount.split()[4].replace("\\040", " "))
-            if data_dir.is_relative_to(path) and len(path.parts) >= len(place.parts):
-                found, place = kind.split()[0], path  # a later mount hides an earlier one
+            if data_dir.is_relative_to(path) and len(path.parts) >= len(mount_point.parts):
+                found, mount_point = kind.split()[0], path  # a later mount hides an earlier one
     return found
 
 
-SOUND = ("sound", "fresh")
-"""The answers of stores that can be opened."""
+USABLE = ("sound", "fresh")
+"""The inspection results of a store that can be opened."""
 
 
 def inspect(options: argparse.Namespace, out: Output) -> Answer:
-    """Show what a folder contains. The claim is that a node can start from it.
+    """Inspect a data directory or a backup.
 
-    Show what a backup contains. The claim is that it is whole.
+    Fails if a node could not start from the directory, or if the backup is damaged.
     """
     if regular_path(options.data_dir) is None or options.data_dir.is_file():
-        from paxos.cli.backup import show  # noqa: PLC0415 - folders do not need it
+        from paxos.cli.backup import show  # noqa: PLC0415 - only backups need it
 
         return show(options.data_dir, out)
     found_log = inspect_log(options.data_dir)
     if found_log is not None:
         return _show_log(options.data_dir, found_log, out)
-    card = inspect_founding(options.data_dir)
-    if card is not None:
-        return _show_founding(card, out)
+    record = inspect_founding(options.data_dir)
+    if record is not None:
+        return _show_bootstrap(record, out)
     found = inspect_store(options.data_dir)
     report, state = found.report, found.state
     answer = _show_report(options.data_dir, report, report.answer.value, report.what, out)
@@ -242,17 +249,21 @@ def inspect(options: argparse.Namespace, out: Output) -> Answer:
     }
 
 
-def _show_founding(card: BootstrapRecord, out: Output) -> Answer:
-    """Show the folder of a founder whose log has not begun."""
-    founding = card.founding
+def _show_bootstrap(record: BootstrapRecord, out: Output) -> Answer:
+    """Show the data directory of an initial member that is still bootstrapping."""
+    founding = record.founding
     members = () if founding is None else founding.configuration.members
-    names = [each.node_id for each in members]
-    joined = f"has joined the founding of {', '.join(names)}" if names else "has joined nothing"
-    what = f"no log has begun here: the disk of node {card.node_id} {joined}, and has never voted"
-    if card.state:
-        what += ". Its log will begin with a backup"
-    out.print(f"founding: {what}")
-    return OK, {"answer": "founding", "what": what, "node": card.node_id, "founders": names}
+    names = [member.node_id for member in members]
+    joined = (
+        f"has joined the bootstrap of {', '.join(names)}"
+        if names
+        else ("has not joined a bootstrap")
+    )
+    what = f"the cluster has not started yet: node {record.node_id} {joined}, and has never voted"
+    if record.state:
+        what += ". Its log will start from a backup"
+    out.print(f"bootstrapping: {what}")
+    return OK, {"answer": "founding", "what": what, "node": record.node_id, "founders": names}
 
 
 def _show_report(
@@ -262,12 +273,14 @@ def _show_report(
     what: str,
     out: Output,
 ) -> dict[str, object]:
-    """Show whether the store is sound, and whose it is. Standard error says what is wrong."""
-    details = f": {what}" if answer in SOUND else ""
+    """Show the store's condition and owner. Any problem is reported on standard error."""
+    details = f": {what}" if answer in USABLE else ""
     out.print(f"{answer}{details}{' (in use)' if report.locked else ''}")
     if report.owner is not None:
-        who = report.owner
-        out.print(f'node {who.node_id} of cluster "{who.cluster}", incarnation {who.incarnation}')
+        owner = report.owner
+        out.print(
+            f'node {owner.node_id} of cluster "{owner.cluster}", incarnation {owner.incarnation}'
+        )
     kind = file_system_of(data_dir)
     if kind in WHEN_FULL:
         out.print(f"disk     {kind}: if it is full, {WHEN_FULL[kind]}")
@@ -283,30 +296,32 @@ def _show_report(
 
 
 def _show_log(data_dir: Path, found: LogInspection, out: Output) -> Answer:
-    """Show the folder of a node of a log. The claim is that the node can start from it."""
+    """Show the data directory of a log node. Fails if the node could not start from it."""
     report = found.report
     answer = report.answer.value
-    if found.problem and answer in SOUND:
+    if found.problem and answer in USABLE:
         answer = "corrupt"
     what = found.problem or report.what
     described = _show_report(data_dir, report, answer, what, out)
     out.print(f"records  {found.records} are readable; the last is {found.last}")
     if report.torn:
-        out.print("torn     the last write is incomplete. It was never acknowledged: ignored")
+        out.print(
+            "torn     the last write is incomplete. It was never acknowledged, and is ignored"
+        )
     described |= {"records": found.records, "last_record": found.last}
     described |= _anchor(found, out) | _log_state(found, out)
     return (OK, described) if found.problem is None else (FAILED, described | {"error": what})
 
 
 def _anchor(found: LogInspection, out: Output) -> dict[str, object]:
-    """Show what is stored besides the records."""
+    """Show the metadata that is stored alongside the records."""
     anchor = found.anchor
     if anchor is None:
         return {}
     snapshot = anchor.snapshot
     out.print(
-        f"entries  from slot {anchor.first_kept}; new members decide {anchor.window} slots after "
-        "their change"
+        f"entries  from slot {anchor.first_kept}; a membership change takes effect after "
+        f"{anchor.window} slots"
     )
     out.print(f"machine  {anchor.machine or 'none has run yet'}")
     if snapshot is not None:
@@ -331,11 +346,13 @@ def _log_state(found: LogInspection, out: Output) -> dict[str, object]:
         f"all slots below {state.chosen_below} are chosen"
     )
     members = state.configurations.newest.members
-    out.print("members  " + ", ".join(f"{each.node_id} at {each.address}" for each in members))
+    out.print(
+        "members  " + ", ".join(f"{member.node_id} at {member.address}" for member in members)
+    )
     return {
         "segments": report.segments,
         "ballot": state.ballot,
         "promised": str(state.promised),
         "chosen_below": state.chosen_below,
-        "members": [{"node": each.node_id, "address": each.address} for each in members],
+        "members": [{"node": member.node_id, "address": member.address} for member in members],
     }

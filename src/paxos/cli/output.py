@@ -1,4 +1,4 @@
-"""The output of commands, their exit codes, and the files that they write."""
+"""Command output, exit codes, and output files."""
 
 from __future__ import annotations
 
@@ -26,19 +26,20 @@ if TYPE_CHECKING:
     from paxos.proof.scenario.happenings import TraceEvent
 
 OK, FAILED, MISUSED, UNKNOWN = 0, 1, 2, 3
-"""Exit codes: the claim of the command holds, does not hold, was not tested, is undecided."""
+"""Exit codes: success, failure, invalid arguments, unknown outcome."""
 
 Answer: TypeAlias = tuple[int, dict[str, Any] | list[Any] | None]
-"""An exit code, and what `--json` prints: an object, to which `ok` is added, or a list as it is. An
-"error" in an object goes to standard error in any case. None prints nothing more."""
+"""A command's result: its exit code, and what `--json` prints (nothing, for None). A dict gains an
+`ok` field, and its "error" also goes to standard error, with or without `--json`.
+"""
 
 
 WIDTH_IN_A_PIPE = 80
-"""Columns for tables and prose that go to no terminal."""
+"""The line width of tables and prose when the output is not a terminal."""
 
 
 class InconclusiveError(FaultError):
-    """The command cannot tell whether its claim holds. It exits with `UNKNOWN`."""
+    """The command's outcome is unknown. It exits with `UNKNOWN`."""
 
 
 class Output(Console):
@@ -54,17 +55,17 @@ class Output(Console):
     def render(
         self, renderable: RenderableType, options: ConsoleOptions | None = None
     ) -> Iterable[Segment]:
-        """See `Console`. Everything that is printed passes through here."""
+        """Escape control characters. All printed output passes through here."""
         for segment in super().render(renderable, options):
             yield segment if segment.control else Segment(printable(segment.text), segment.style)
 
     def on_broken_pipe(self) -> None:
-        """Go on in silence: a node must not stop because nobody reads its output."""
+        """Discard further output: a closed pipe must not stop a node."""
         discard_output()
         self.quiet = True
 
     def print_wrapped(self, text: str, label: str = "", style: str = "") -> None:
-        """Print prose that fits the screen's width, beside a label in this style."""
+        """Print text wrapped to the screen's width, after a label in the given style."""
         wrapped = textwrap.fill(
             text,
             max(self.width, len(label) + 20),
@@ -76,7 +77,7 @@ class Output(Console):
         self.print(Text.assemble((wrapped[: len(label)], style), wrapped[len(label) :]))
 
     def print_table(self, rows: Iterable[tuple[str, str]], indent: int = 0) -> None:
-        """Print a name and a text in each row. Long texts wrap beside their names."""
+        """Print rows of a name and a text. Long texts wrap within their column."""
         rows = list(rows)
         width = max((len(name) for name, _ in rows), default=0)
         for name, text in rows:
@@ -84,34 +85,34 @@ class Output(Console):
 
 
 def stop_if_killed(live: Live) -> None:
-    """Stop a live display before a signal ends this process. Otherwise the cursor stays hidden."""
+    """Stop a live display before a signal kills the process, so that the cursor is restored."""
 
-    def end(number: int, _: object) -> None:
+    def on_signal(number: int, _: object) -> None:
         signal.signal(number, signal.SIG_DFL)
         if os.getpid() == owner:
             live.stop()
         signal.raise_signal(number)
 
-    owner = os.getpid()  # processes that it forks inherit the handler
+    owner = os.getpid()  # forked children inherit the handler
     for name in ("SIGTERM", "SIGHUP"):  # Windows has no SIGHUP
         number = getattr(signal, name, None)
         if number is not None and signal.getsignal(number) is signal.SIG_DFL:  # not under nohup
-            signal.signal(number, end)
+            signal.signal(number, on_signal)
 
 
 def discard_output() -> None:
-    """Discard all further standard output, because nobody reads it."""
+    """Redirect standard output to the null device."""
     if getattr(sys, "stdout", None) is None:  # it was closed
         return
-    nowhere = os.open(os.devnull, os.O_WRONLY)
-    os.dup2(nowhere, sys.stdout.fileno())
-    os.close(nowhere)
+    devnull = os.open(os.devnull, os.O_WRONLY)
+    os.dup2(devnull, sys.stdout.fileno())
+    os.close(devnull)
 
 
 def write_line(text: str, keep: str = "") -> bool:
-    """Write a line to standard output. Return whether anybody reads it.
+    """Write a line to standard output. Return False if it is closed or has no reader.
 
-    A pipe or a file gets the exact text. A terminal gets no control characters but those in `keep`.
+    A pipe or file gets the exact text. On a terminal, control characters not in `keep` are escaped.
     """
     if getattr(sys, "stdout", None) is None:  # it was closed
         return False
@@ -123,19 +124,19 @@ def write_line(text: str, keep: str = "") -> bool:
     return True
 
 
-def encode_json(answer: object) -> str:
-    """Encode an answer, with escapes for characters that standard output cannot show."""
+def encode_json(result: object) -> str:
+    """Encode a result as JSON, escaping the characters that standard output cannot show."""
     try:
-        text = msgspec.json.encode(answer).decode()
-        if sys.stdout is not None:  # it is if standard output was closed
+        text = msgspec.json.encode(result).decode()
+        if sys.stdout is not None:  # None if standard output is closed
             text.encode(sys.stdout.encoding or "utf-8")
     except UnicodeEncodeError:  # another encoding, or a file name that is not UTF-8
-        return json.dumps(msgspec.to_builtins(answer, str_keys=True))
+        return json.dumps(msgspec.to_builtins(result, str_keys=True))
     return CONTROL.sub(lambda found: f"\\u{ord(found[0]):04x}", text)
 
 
 def json_value(value: bytes) -> str | dict[str, str]:
-    """A value for programs: a string if it is text, else an object with its hexadecimal form."""
+    """Convert a value for JSON: a string if it is valid UTF-8, otherwise `{"hex": ...}`."""
     try:
         return value.decode()
     except UnicodeDecodeError:
@@ -143,31 +144,31 @@ def json_value(value: bytes) -> str | dict[str, str]:
 
 
 def plural(number: int, noun: str) -> str:
-    """A number with its noun: "1 node", "3 nodes"."""
+    """Format a count with its noun: "1 node", "3 nodes"."""
     return f"{number:,} {noun}{'' if number == 1 else 's'}"
 
 
 # Files.
 
 
-def create_folder(data_dir: Path, *, exist_ok: bool = False) -> Path:
-    """Create a folder and those above it. Raises `MisuseError` with the system's reason."""
+def create_directory(path: Path, *, exist_ok: bool = False) -> Path:
+    """Create a directory and its parents. Raises `MisuseError` on failure."""
     try:
-        data_dir.mkdir(parents=True, exist_ok=exist_ok)
+        path.mkdir(parents=True, exist_ok=exist_ok)
     except OSError as error:
         raise MisuseError(
-            f"cannot create {data_dir}: {error.strerror}. Name another folder"
+            f"cannot create {path}: {error.strerror}. Choose another directory"
         ) from error
-    return data_dir
+    return path
 
 
 def name_of_file(file: Path | IO[bytes]) -> str:
-    """Name a file or a standard stream in a message."""
+    """Return the name to show in messages: the path, or "-" for a standard stream."""
     return str(file) if isinstance(file, Path) else "-"
 
 
 def write_text(path: Path | IO[bytes], text: str, out: Console) -> None:
-    """Write a file, and report it. Raises `MisuseError` with the system's reason."""
+    """Write a file and print its name. Raises `MisuseError` on failure."""
     if not isinstance(path, Path):
         path.write((printable(text) if path.isatty() else text).encode())
         path.flush()
@@ -175,15 +176,15 @@ def write_text(path: Path | IO[bytes], text: str, out: Console) -> None:
     try:
         path.write_text(text, encoding="utf-8")
     except OSError as error:
-        raise MisuseError(f"cannot write {path}: {error.strerror}. Name another file") from error
+        raise MisuseError(f"cannot write {path}: {error.strerror}. Choose another file") from error
     out.print(f"Wrote {path}")
 
 
 def print_transcript(text: str, out: Console) -> None:
-    """Print the text of a scenario, or its differences from a file, in colours."""
-    colours = {"#": "dim", "-": "red", "+": "green", "@": "cyan"}
+    """Print a scenario transcript, or a diff of one, in color."""
+    colors = {"#": "dim", "-": "red", "+": "green", "@": "cyan"}
     for line in text.splitlines():
-        out.print(Text(line, "bold red" if "BROKEN" in line else colours.get(line[:1], "")))
+        out.print(Text(line, "bold red" if "BROKEN" in line else colors.get(line[:1], "")))
 
 
 def write_diagrams(
@@ -193,8 +194,8 @@ def write_diagrams(
     happenings: Iterable[TraceEvent],
     title: str,
 ) -> None:
-    """Draw a run into the files given by `--svg` and `--mermaid`."""
-    from paxos.proof.scenario import diagram  # noqa: PLC0415 - needs the proving code
+    """Write diagrams of a run to the files given by `--svg` and `--mermaid`."""
+    from paxos.proof.scenario import diagram  # noqa: PLC0415 - slow to import
 
     if (options.svg or options.mermaid) and not hasattr(cluster, "kind"):
         raise MisuseError("diagrams show one decision, not a log: omit --svg and --mermaid")

@@ -1,4 +1,4 @@
-"""The progress of long commands, and the limits at which an exploration stops."""
+"""Progress display for long commands, and the resource limits of a search."""
 
 from __future__ import annotations
 
@@ -19,21 +19,22 @@ SECONDS_A_LINE = 10.0
 
 GIB = 1 << 30
 
-SHARE_OF_MEMORY = 0.8
-"""The share of this computer's memory to use. With more, it would begin to swap."""
+MEMORY_FRACTION = 0.8
+"""The fraction of physical memory that a search may use without causing swapping."""
 
 
 class ProgressLine:
-    """A line of figures about a long command.
+    """A status line for a long command.
 
-    A terminal shows it until the block ends. Otherwise it is printed every ten seconds.
+    On a terminal, it is updated in place until the `with` block exits. Otherwise it is printed
+    every ten seconds.
     """
 
     def __init__(self, out: Console, clock: Callable[[], float] = time.monotonic) -> None:
-        """`clock` gives seconds that never go back."""
+        """`clock` is a monotonic clock, in seconds."""
         self._out = out
         self._clock = clock
-        self._began = self._printed = clock()
+        self._started = self._printed = clock()
         self._line: Callable[[], str] = str
         self._live = Live(
             get_renderable=lambda: Text(f"{self.seconds:,.0f} s: {self._line()}"),
@@ -44,8 +45,8 @@ class ProgressLine:
 
     @property
     def seconds(self) -> float:
-        """Seconds since the beginning."""
-        return self._clock() - self._began
+        """The elapsed time in seconds."""
+        return self._clock() - self._started
 
     def __enter__(self) -> Self:
         if self._out.is_terminal and not self._out.quiet:
@@ -57,7 +58,7 @@ class ProgressLine:
         self._live.stop()
 
     def update(self, line: Callable[[], str]) -> None:
-        """Show a new line if it is time for one. Otherwise `line` is not called."""
+        """Set the function that renders the line. It is called only when the line is displayed."""
         self._line = line
         if not self._out.is_terminal and self._clock() - self._printed >= SECONDS_A_LINE:
             self._printed = self._clock()
@@ -65,18 +66,18 @@ class ProgressLine:
 
 
 def usable_memory() -> float | None:
-    """How much memory an exploration may use (GiB). None if the system does not tell."""
+    """Return how many GiB of memory a search may use, or None if that is unknown."""
     if not hasattr(os, "sysconf"):
         return None
-    return SHARE_OF_MEMORY * os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") / GIB
+    return MEMORY_FRACTION * os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") / GIB
 
 
 def watch_search(
     options: argparse.Namespace, line: ProgressLine
 ) -> Callable[[Progress], str | None]:
-    """A function that shows the progress of a search, and names the limit at which it stops.
+    """Return a callback that shows a search's progress, and reports when it reaches a limit.
 
-    The limits are those of `--max-states`, `--seconds` and `--memory`.
+    The limits are `--max-states`, `--seconds` and `--memory`.
     """
     memory = usable_memory() if options.memory is None else options.memory
 

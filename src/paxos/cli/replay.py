@@ -1,4 +1,4 @@
-"""`paxos replay`: play a scenario, and compare the outcome with its file."""
+"""`paxos replay`: play a scenario, and compare its output with the file."""
 
 from __future__ import annotations
 
@@ -26,11 +26,11 @@ from paxos.proof.scenario.transcript import SUFFIX, difference, lab_command, par
 from paxos.proof.sim.player import MAX_LISTED, Player, play
 
 MAX_SCENARIO_BYTES = 4 << 20
-"""Far more than a person writes or the simulator saves."""
+"""The size limit, far above that of any handwritten or simulator-generated scenario."""
 
 
 def replay(options: argparse.Namespace, out: Output) -> Answer:
-    """Play a scenario, or list those that come with paxos."""
+    """Play a scenario, or list the bundled scenarios."""
     if options.scenario is None:
         return _list(options, out)
     path, text = find_scenario(options.scenario)
@@ -49,7 +49,7 @@ def replay(options: argparse.Namespace, out: Output) -> Answer:
 
 
 def _show_until(error: MisuseError, text: str, out: Output) -> Answer:
-    """Play the lines above the one that an error names, and list what may come next."""
+    """Play the scenario up to the line with the error, and list the possible next deliveries."""
     named = re.match(r"line ([0-9]+)", str(error))
     above = text.split("\n")[: int(named[1]) - 1] if named else []
     try:
@@ -58,20 +58,20 @@ def _show_until(error: MisuseError, text: str, out: Output) -> Answer:
         raise error from None
     print_transcript(played.text, out)
     commands = map(played.delivery_of, played.undelivered)
-    possible = list(dict.fromkeys(str(each) for each in commands if each is not None))
+    possible = list(dict.fromkeys(str(command) for command in commands if command is not None))
     if possible:
         out.print("\nNot delivered yet:")
-        out.print("\n".join(f"  {each}" for each in possible[:MAX_LISTED]))
+        out.print("\n".join(f"  {command}" for command in possible[:MAX_LISTED]))
     return FAILED, {"error": str(error), "text": played.text, "possible": possible}
 
 
 def _compare(options: argparse.Namespace, out: Output, text: str, played: Player) -> Answer:
-    """The claim is that the output is that of the file, and that nothing else is broken."""
+    """Report the run. Fails if the output differs or an invariant breaks unexpectedly."""
     has_output = any(block.output for block in parse(text))
     is_compared = has_output and not options.rewrite and not played.has_failed
     differs = difference(text, played.text) if is_compared else ""
     expected = {line.strip() for line in text.splitlines()}
-    surprises = [
+    unexpected = [
         f"{broken.invariant} ({broken.sentence})"
         for broken in played.broken
         if f"BROKEN {broken.invariant}: {broken.sentence}" not in expected
@@ -94,30 +94,26 @@ def _compare(options: argparse.Namespace, out: Output, text: str, played: Player
         "difference": differs,
         "text": played.text,
     }
-    if surprises:
-        return FAILED, answer | {
-            "error": f"broken, which the file does not expect: {'; '.join(surprises)}"
-        }
+    if unexpected:
+        return FAILED, answer | {"error": f"broken unexpectedly: {'; '.join(unexpected)}"}
     if differs:
         return FAILED, answer | {
             "error": "the output differs from the file: - is the file, + is the output"
         }
-    verdict = (
-        "the output is that of the file" if has_output else "the file has no output to compare"
-    )
+    verdict = "the output matches the file" if has_output else "the file has no output to compare"
     if options.rewrite:
-        verdict = "the file has the new output"
+        verdict = "the file was updated"
     out.print(f"\n{plural(steps, 'step')}: {verdict}")
     return OK, answer
 
 
 def _steps(commands: Iterable[object]) -> int:
-    """Count the steps. Telling a disk to wait is not one, as in diagrams."""
+    """Count the steps. As in diagrams, making a disk hang does not count."""
     return sum(not isinstance(command, Hang) for command in commands)
 
 
 def find_scenario(scenario: str) -> tuple[Path | None, str]:
-    """The text of a scenario, and its path if it is the user's own file."""
+    """Return a scenario's path (None unless it is the user's own file) and its text."""
     path = Path(scenario)
     if scenario == "-" or (path.exists() and not path.is_dir()):
         file = None if scenario == "-" else path
@@ -127,7 +123,7 @@ def find_scenario(scenario: str) -> tuple[Path | None, str]:
 
 
 def _read(file: Path | None) -> str:
-    """The text of a scenario file, or of standard input. An error names the cause."""
+    """Read a scenario from a file, or from standard input if `file` is None."""
     path = file or "standard input"
     try:
         with file.open("rb") if file else open(0, "rb", closefd=False) as opened:
@@ -146,11 +142,11 @@ def _list(options: argparse.Namespace, out: Output) -> Answer:
     if options.rewrite or options.svg is not None or options.mermaid is not None:
         raise MisuseError("name a scenario: `paxos replay` alone lists them")
     scenarios = [{"name": name, "about": _about(text)} for name, text in shipped().items()]
-    out.print_table((each["name"], each["about"]) for each in scenarios)
+    out.print_table((row["name"], row["about"]) for row in scenarios)
     return OK, {"scenarios": scenarios}
 
 
 def _about(text: str) -> str:
-    """The first line of a scenario, if it is a comment."""
+    """Return the scenario's first line if it is a comment, or an empty string."""
     first = text.lstrip().partition("\n")[0]
     return first.lstrip("# ").rstrip() if first.startswith("#") else ""

@@ -1,4 +1,4 @@
-"""`paxos rules`: list the rules of the algorithm, or explain one, beginning with its question."""
+"""`paxos rules`: list the rules of the algorithm, or explain one, starting with a question."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def rules(options: argparse.Namespace, out: Output) -> Answer:
             out.print()
         out.print("`paxos rules RULE` explains one of them.")
         return OK, table
-    (rule,) = (each for each in table if each["id"] == rule_named(options.rule).id)
+    (rule,) = (row for row in table if row["id"] == rule_named(options.rule).id)
     out.print(rule["id"], style="bold")
     _ask(rule["lesson"], out)
     _explain(rule, out)
@@ -32,12 +32,12 @@ def rules(options: argparse.Namespace, out: Output) -> Answer:
 
 
 def rule_named(wanted: str) -> Rule:
-    """Find the rule that a user means. Raises `MisuseError` if there is none."""
+    """Resolve a rule name given by the user. Raises `MisuseError` if it matches no rule."""
     return rule_of(name_in([rule.id for rule in RULES], wanted, "rule", "rules"))
 
 
 def _ask(lesson: dict[str, Any], out: Output) -> None:
-    """Ask the question. On a terminal, wait for an answer before telling the right one."""
+    """Print the quiz question. On a terminal, wait for an answer before revealing the solution."""
     out.print()
     out.print_wrapped(lesson["question"])
     for number, answer in enumerate(lesson["answers"], start=1):
@@ -52,20 +52,20 @@ def _ask(lesson: dict[str, Any], out: Output) -> None:
     out.print_wrapped(verdict + lesson["why"])
 
 
-def _read_answer(most: int, out: Output) -> str:
-    """Read the number of an answer. Empty if the reader wants to see it."""
+def _read_answer(count: int, out: Output) -> str:
+    """Read the number of an answer. Returns an empty string if the user skips the question."""
     while True:
         try:
-            given = out.input(f"Your answer (1 to {most}, or Enter to see it): ").strip()
+            given = out.input(f"Your answer (1 to {count}, or Enter to see it): ").strip()
         except EOFError:
             out.print()
             return ""
-        if not given or given in map(str, range(1, most + 1)):
+        if not given or given in map(str, range(1, count + 1)):
             return given
 
 
 def _explain(rule: dict[str, Any], out: Output) -> None:
-    """Print the rule, what happens without it, and where to see that."""
+    """Print the rule, what goes wrong without it, and the commands that demonstrate that."""
     out.print()
     outcome_of = {outcome_id: words for words, outcome_id in OUTCOMES.items()}
     facts = {
@@ -76,7 +76,7 @@ def _explain(rule: dict[str, Any], out: Output) -> None:
         "Mutant": f"{rule['mutant']}, found by: {rule['found_by']}",
         "Test": rule["test"],
         "Note": rule["note"],
-        "Refutes": " ".join(f'"{each["belief"]}"' for each in rule["misconceptions"]),
+        "Refutes": " ".join(f'"{belief["belief"]}"' for belief in rule["misconceptions"]),
     }
     out.print_table((name, text) for name, text in facts.items() if text)
     for name, command in ("See it", rule["shown_by"]), ("In a log", rule["shown_in_a_log_by"]):

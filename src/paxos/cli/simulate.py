@@ -20,7 +20,7 @@ from paxos.cli.output import (
     UNKNOWN,
     Answer,
     Output,
-    create_folder,
+    create_directory,
     plural,
     write_text,
 )
@@ -46,24 +46,24 @@ from paxos.proof.sim.outcome import simulate as run_seed
 from paxos.proof.sim.swarm import SimOptions
 
 MAX_SAVED = 10
-"""How many failures are shortened and saved. More would take minutes and show little new."""
+"""The maximum number of failures to shrink and save. More would take minutes, and add little."""
 
 MAX_SHOWN = 20
-"""How many failures are printed."""
+"""The maximum number of failures to print."""
 
 
 def simulate(options: argparse.Namespace, out: Output) -> Answer:
     """Run one seed or many.
 
-    The claim is that no run breaks an invariant; with `--break`, that one does.
+    Succeeds if no run breaks an invariant or, with `--break`, if one does.
     """
     if options.faults == "help":
         faults = {fault.label: fault.what for fault in known_faults(options.kind)}
         out.print_table(faults.items())
         return OK, {"faults": faults}
-    fewest, most = options.nodes
+    min_nodes, max_nodes = options.nodes
     breaks = options.breaks and rule_named(options.breaks).id
-    wish = wish_for(fewest, most, options.faults, options.kind, breaks, options.own)
+    wish = wish_for(min_nodes, max_nodes, options.faults, options.kind, breaks, options.own)
     if options.parts is not None:
         if not isinstance(wish, LogWish) or options.seed is None:
             raise MisuseError("--parts needs one seed of a log: add --kind log --seed N")
@@ -77,9 +77,9 @@ def simulate(options: argparse.Namespace, out: Output) -> Answer:
 
 
 def _run_one(options: argparse.Namespace, wish: SimOptions, out: Output) -> Answer:
-    began = time.perf_counter()
+    started = time.perf_counter()
     outcome = run_seed(options.seed, wish)
-    seconds = time.perf_counter() - began
+    seconds = time.perf_counter() - started
     faults = [fault.label for fault in outcome.plan.faults]
     kind, nodes, size = _describe(outcome)
     answer: dict[str, Any] = {
@@ -100,7 +100,7 @@ def _run_one(options: argparse.Namespace, wish: SimOptions, out: Output) -> Answ
     out.print(f"faults: {' '.join(faults) or 'none'}")
     if outcome.slots is not None:
         _save_history(outcome, options.save, out)
-        answer["undecided"] = False  # earlier releases could give up on a history
+        answer["undecided"] = False  # kept for compatibility
     if outcome.broken is None:
         out.print("nothing is broken", style="green")
         if wish.rule is None:
@@ -115,7 +115,7 @@ def _run_one(options: argparse.Namespace, wish: SimOptions, out: Output) -> Answ
 
 
 def _describe(outcome: RunOutcome) -> tuple[str, tuple[str, ...], str]:
-    """The kind of the nodes, their IDs, and how much happened."""
+    """Return the kind of the nodes, their IDs, and the size of the run."""
     if outcome.slots is not None:
         answers = sum(event.type == "ok" for event in outcome.events)
         size = f"{plural(outcome.slots, 'slot')}, {plural(answers, 'answer')}"
@@ -124,15 +124,15 @@ def _describe(outcome: RunOutcome) -> tuple[str, tuple[str, ...], str]:
     return cluster.kind.value, cluster.node_ids, plural(len(outcome.commands), "command")
 
 
-def _save_history(outcome: RunOutcome, data_dir: Path | None, out: Output) -> None:
+def _save_history(outcome: RunOutcome, directory: Path | None, out: Output) -> None:
     """Save the clients' history, for `paxos check`."""
-    if data_dir is not None:
+    if directory is not None:
         text = b"".join(encode_history(outcome.events)).decode()
-        path = create_folder(data_dir, exist_ok=True) / f"history-{outcome.plan.seed}.jsonl"
+        path = create_directory(directory, exist_ok=True) / f"history-{outcome.plan.seed}.jsonl"
         write_text(path, text, out)
 
 
-# Many.
+# Many seeds.
 
 
 def _run_many(options: argparse.Namespace, wish: SimOptions, out: Output) -> Answer:
@@ -142,7 +142,7 @@ def _run_many(options: argparse.Namespace, wish: SimOptions, out: Output) -> Ans
     workers: AbstractContextManager[tuple[Executor, int]] = (
         local_workers(options.workers) if options.dask is None else dask_workers(options.dask)
     )
-    logging.getLogger("distributed.client").disabled = True  # our own error has one line
+    logging.getLogger("distributed.client").disabled = True  # we report its errors in one line
 
     def show(summary: Summary) -> None:
         rate = summary.effects / max(line.seconds, 0.001)
@@ -167,20 +167,22 @@ def _run_many(options: argparse.Namespace, wish: SimOptions, out: Output) -> Ans
     _show_summary(summary, seconds, parallel, out)
     findings = _shrink_some(summary, options)
     failures = [
-        _report(each, findings.get(each.seed), wish, options, out, is_shown=number < MAX_SHOWN)
-        for number, each in enumerate(summary.failures)
+        _report(
+            failure, findings.get(failure.seed), wish, options, out, is_shown=number < MAX_SHOWN
+        )
+        for number, failure in enumerate(summary.failures)
     ]
     return _answer(summary, seconds, parallel, failures)
 
 
 def _shrink_some(summary: Summary, options: argparse.Namespace) -> dict[int, Finding]:
-    """Shorten one failure per invariant, then others, up to a bound. Keyed by seed."""
-    most = 1 if options.until_failure or options.breaks is not None else 0
+    """Shrink one failure per invariant, then others, up to a limit. Returns them by seed."""
+    limit = 1 if options.until_failure or options.breaks is not None else 0
     if options.save is not None:
-        most = MAX_SAVED
-    first_of_each = {failure.invariant: failure for failure in reversed(summary.failures)}
-    chosen = [*first_of_each.values(), *summary.failures]
-    seeds = list(dict.fromkeys(failure.seed for failure in chosen))[:most]
+        limit = MAX_SAVED
+    first_by_invariant = {failure.invariant: failure for failure in reversed(summary.failures)}
+    chosen = [*first_by_invariant.values(), *summary.failures]
+    seeds = list(dict.fromkeys(failure.seed for failure in chosen))[:limit]
     return {seed: find(seed, summary.wish) for seed in seeds}
 
 
@@ -193,21 +195,21 @@ def _report(
     *,
     is_shown: bool = True,
 ) -> dict[str, Any]:
-    """Print a failure, save its scenario if that is asked for, and return both for `--json`."""
-    again, path = replay_line(failure.seed, wish), None
+    """Print a failure, save its scenario if requested, and return its JSON form."""
+    replay_command, path = replay_line(failure.seed, wish), None
     if finding is not None and options.save is not None:
         name = f"{failure.invariant}-{failure.seed}{SUFFIX}"
-        path = create_folder(options.save, exist_ok=True) / name
+        path = create_directory(options.save, exist_ok=True) / name
         write_text(path, finding.text, out)
     if is_shown:
         out.print(Text(f"\nseed {failure.seed}: {failure.invariant} is broken", "bold red"))
         out.print(f"  {failure.sentence}")
-        out.print(f"  run it again:    {again}")
+        out.print(f"  run it again:    {replay_command}")
         if path is not None:
             out.print(f"  a shorter run:   {lab_command(path, options.own, 'replay')}")
             out.print(f"  in the browser:  {lab_command(path, options.own)}")
     return asdict(failure) | {
-        "replay": again,
+        "replay": replay_command,
         "steps": None if finding is None else finding.steps,
         "scenario": None if finding is None else finding.text,
         "path": None if path is None else str(path),
@@ -223,7 +225,7 @@ def _show_summary(summary: Summary, seconds: float, parallel: int, out: Output) 
     )
     for name, windows in sorted(summary.slowest.items()):
         out.print(f"slowest {name} after the last fault: {windows:.2f} liveness windows")
-    out.print("\nIn how many runs this happened:")
+    out.print("\nNumber of runs in which this happened:")
     for what, count in _sometimes(summary):
         out.print_wrapped(what, f"  {count or 'never':>9}  ", "" if count else "bold red")
     if summary.failures:
@@ -256,12 +258,12 @@ def _answer(
         "rate": round(summary.effects / max(seconds, 0.001)),
         "workers": parallel,
         "busiest": summary.busiest,
-        "windows": {name: round(most, 3) for name, most in sorted(summary.slowest.items())},
-        "reached": {each: summary.reached[each] for each in sorted(summary.reached)},
+        "windows": {name: round(worst, 3) for name, worst in sorted(summary.slowest.items())},
+        "reached": {name: summary.reached[name] for name in sorted(summary.reached)},
         "never_reached": summary.never_reached,
         "happened": {fault.label: summary.happened[fault.label] for fault in wish.faults},
         "never_happened": summary.never_happened,
-        "undecided": 0,  # earlier releases could give up on a history
+        "undecided": 0,  # kept for compatibility
         "interrupted": summary.interrupted,
         "failures": failures,
     }
@@ -269,7 +271,7 @@ def _answer(
         return FAILED, answer | {"error": _broken(summary)}
     if summary.lost is not None:
         return FAILED, answer | {
-            "error": f"{summary.lost}. {plural(summary.runs, 'run')} had ended"
+            "error": f"{summary.lost}. {plural(summary.runs, 'run')} had finished"
         }
     if wish.rule is not None and not summary.failures and not summary.interrupted:
         return FAILED, answer | {"error": f"no run failed without the rule {wish.rule}"}

@@ -1,4 +1,4 @@
-"""`paxos status`: how the nodes are, once or again and again."""
+"""`paxos status`: show the status of each node."""
 
 from __future__ import annotations
 
@@ -50,21 +50,21 @@ def cluster_of(options: argparse.Namespace) -> Cluster:
 
 
 Described: TypeAlias = protocol.Status | LogStatus | str
-"""The status of a node, or why there is none."""
+"""A node's status, or the reason why it is unavailable."""
 
 
 def status(options: argparse.Namespace, out: Output) -> Answer:
-    """Ask nodes for their status.
+    """Show the status of each node.
 
-    The claim is that all members answer and follow a leader, and that no copies differ.
+    Fails unless all members reply and have a leader, and no replicas have diverged.
     """
     cluster = cluster_of(options)
     if options.watch:
         from paxos.cli.status_watch import watch  # noqa: PLC0415 - it imports this module
 
         return watch(cluster, options, out)
-    asking = statuses_of(cluster, [options.node]) if options.node else _of_everybody(cluster)
-    statuses = asyncio.run(asking)
+    request = statuses_of(cluster, [options.node]) if options.node else _all_statuses(cluster)
+    statuses = asyncio.run(request)
     newest = newest_of(statuses)
     members = list(statuses) if newest is None else [member[0] for member in newest.members]
     infos = asyncio.run(_infos(cluster, statuses))
@@ -94,43 +94,48 @@ def status(options: argparse.Namespace, out: Output) -> Answer:
 def problems_in(
     statuses: Mapping[str, Described], members: Iterable[str], differ: Sequence[str]
 ) -> list[str]:
-    """Say what is wrong with these members. `differ` names the pairs with different states."""
+    """List the problems of these members. `differ` names the pairs whose states have diverged."""
     found = {node_id: statuses.get(node_id) for node_id in members}
     without = {node_id: status for node_id, status in found.items() if isinstance(status, str)}
     silent = [node_id for node_id, why in without.items() if " does not answer" in why]
     waiting = [node_id for node_id in without if node_id not in silent]
     problems = [f"no answer from {', '.join(silent)}"] if silent else []
     if waiting:
-        problems.append(f"no status of {', '.join(waiting)}: its answer says why")
-    if lost := [node_id for node_id, status in found.items() if _is_lost(status)]:
-        problems.append(_why_lost(", ".join(lost), found.values(), is_missing=bool(silent)))
+        problems.append(f"no status from {', '.join(waiting)}: its reply gives the reason")
+    if leaderless := [node_id for node_id, status in found.items() if _has_no_leader(status)]:
+        problems.append(
+            _explain_no_leader(", ".join(leaderless), found.values(), is_missing=bool(silent))
+        )
     if differ:
         problems.append(
-            f"the copies of {', '.join(differ)} differ: a folder was put back from an older copy, "
-            "or the state machine is not deterministic. Fix that; stop and replace the wrong nodes"
+            f"the copies of {', '.join(differ)} differ: a stale data directory was restored, or "
+            "the state machine is not deterministic. Fix the cause, then stop and replace the "
+            "diverged nodes"
         )
     return problems
 
 
-def _why_lost(lost: str, found: Collection[Described | None], *, is_missing: bool) -> str:
-    """Say why these nodes follow nobody. `found` has None for each member that was not asked."""
-    if any(isinstance(each, LogStatus) and (each.leads or each.leader) for each in found):
-        return f"no leader for {lost}: its vote does not count, and its log says why"
+def _explain_no_leader(
+    leaderless: str, found: Collection[Described | None], *, is_missing: bool
+) -> str:
+    """Explain why these nodes have no leader. `found` has None for members that were not asked."""
+    if any(isinstance(s, LogStatus) and (s.leads or s.leader) for s in found):
+        return f"no leader for {leaderless}: its vote does not count, and its log gives the reason"
     if None in found:
-        return f"{lost} knows no leader: `paxos status` without --node asks all nodes"
-    remedy = "start the missing nodes" if is_missing else "if that lasts, the nodes' logs say why"
+        return f"{leaderless} knows no leader: `paxos status` without --node asks all nodes"
+    remedy = "start the missing nodes" if is_missing else "if this persists, check the nodes' logs"
     return f"no node leads at the moment: {remedy}"
 
 
-async def _of_everybody(cluster: Cluster) -> dict[str, Described]:
-    """Ask the nodes in the cluster file, and members that have joined without it."""
+async def _all_statuses(cluster: Cluster) -> dict[str, Described]:
+    """Query the nodes in the cluster file, and any members that the file does not list."""
     statuses = await statuses_of(cluster, cluster.addresses)
     joined = members_besides(cluster, statuses)
     return statuses | await statuses_of(joined, joined.addresses)
 
 
 def members_besides(cluster: Cluster, statuses: Mapping[str, Described]) -> Cluster:
-    """Return a cluster of those members that these statuses name, but that were not asked."""
+    """Return a cluster of the members that these statuses mention but that were not queried."""
     newest = newest_of(statuses)
     members = () if newest is None else newest.members
     joined = {name: Address.parse(where) for name, _, where in members if name not in statuses}
@@ -153,7 +158,7 @@ async def status_of(
 async def statuses_of(
     cluster: Cluster, nodes: Iterable[str], seconds: float = CONNECT_TIMEOUT
 ) -> dict[str, Described]:
-    """Ask these nodes for their status, for this many seconds at most."""
+    """Query these nodes concurrently, with a timeout of `seconds`."""
 
     async def ask(node_id: str) -> Described:
         try:
@@ -166,7 +171,7 @@ async def statuses_of(
 
 
 def unreachable(cluster: Cluster, node_id: str, fault: Exception) -> str:
-    """Report that a node does not answer, with the reason if it is known."""
+    """Describe an unreachable node, with the reason if it is known."""
     where = f"{node_id} ({cluster.addresses[node_id]})"
     _, is_silent, why = str(fault).partition(" does not answer")
     if is_silent:
@@ -175,49 +180,49 @@ def unreachable(cluster: Cluster, node_id: str, fault: Exception) -> str:
 
 
 def newest_of(statuses: Mapping[str, Described]) -> LogStatus | None:
-    """The status of a log's most advanced node. None if there is none."""
+    """Return the status of the most advanced log node, or None if there is none."""
     logs = [status for status in statuses.values() if isinstance(status, LogStatus)]
-    return max(logs, key=lambda each: each.chosen_below, default=None)
+    return max(logs, key=lambda s: s.chosen_below, default=None)
 
 
-def _is_lost(status: Described | None) -> bool:
-    """Whether this is a log's node that neither leads nor follows."""
+def _has_no_leader(status: Described | None) -> bool:
+    """Whether this is a log node that neither leads nor follows a leader."""
     return isinstance(status, LogStatus) and not (status.leads or status.leader)
 
 
 def differing_copies(statuses: Mapping[str, Described]) -> list[str]:
-    """The pairs of nodes that applied the same slots and have different states."""
+    """Return the pairs of nodes that have applied the same slots but have different digests."""
     logs = [status for status in statuses.values() if isinstance(status, LogStatus)]
     return [
-        f"{one.node_id} and {other.node_id}"
-        for one, other in combinations(logs, 2)
-        if one.applied_below == other.applied_below and one.digest != other.digest
+        f"{node.node_id} and {other.node_id}"
+        for node, other in combinations(logs, 2)
+        if node.applied_below == other.applied_below and node.digest != other.digest
     ]
 
 
 async def _different_states(cluster: Cluster, statuses: Mapping[str, Described]) -> list[str]:
-    """The pairs of nodes whose whole states differed after the same slots. Old nodes tell none."""
+    """Return the pairs of nodes whose full state digests differ. Older releases report none."""
 
     async def ask(node_id: str) -> dict[int, bytes]:
-        async with LogClient(cluster, node_id=node_id, pinned=True) as one:
+        async with LogClient(cluster, node_id=node_id, pinned=True) as node:
             with suppress(PaxosError):
-                return await one.ask(STATE_DIGESTS, stale=True, timeout=CONNECT_TIMEOUT)
+                return await node.ask(STATE_DIGESTS, stale=True, timeout=CONNECT_TIMEOUT)
         return {}
 
-    nodes = [each for each in cluster.addresses if isinstance(statuses.get(each), LogStatus)]
+    nodes = [name for name in cluster.addresses if isinstance(statuses.get(name), LogStatus)]
     digests = dict(zip(nodes, await asyncio.gather(*map(ask, nodes)), strict=True))
     return [" and ".join(pair) for pair in differing(digests)]
 
 
 async def _infos(cluster: Cluster, statuses: Mapping[str, Described]) -> dict[str, NodeInfo]:
-    """Ask the nodes of a log that have answered for their cluster ID and library version."""
+    """Fetch the cluster ID and library version from each log node that has replied."""
     joined = members_besides(cluster, {name: statuses.get(name, "") for name in cluster.addresses})
 
     async def ask(node_id: str) -> NodeInfo:
         known = cluster if node_id in cluster.addresses else joined
         with suppress(PaxosError):
-            async with LogClient(known, node_id=node_id, pinned=True) as one:
-                return await one.node_info(timeout=CONNECT_TIMEOUT)
+            async with LogClient(known, node_id=node_id, pinned=True) as node:
+                return await node.node_info(timeout=CONNECT_TIMEOUT)
         return NodeInfo()
 
     nodes = [name for name, status in statuses.items() if isinstance(status, LogStatus)]
@@ -245,7 +250,7 @@ def _line(status: protocol.Status | LogStatus) -> str:
 
 
 def status_as_json(status: protocol.Status | LogStatus) -> dict[str, object]:
-    """The status of a node, for programs."""
+    """Convert a node's status for `--json`."""
     described: dict[str, object] = {
         "incarnation": status.incarnation,
         "leads": status.leads,

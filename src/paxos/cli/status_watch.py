@@ -1,4 +1,4 @@
-"""`paxos status --watch`: the nodes of a log, looked at again every two seconds."""
+"""`paxos status --watch`: poll the nodes of a log every two seconds."""
 
 from __future__ import annotations
 
@@ -29,161 +29,163 @@ from paxos.errors import FaultError, MisuseError
 from paxos.runtime import Cluster, LogClient, RefusedError
 from paxos.runtime._net.log_protocol import LogStatus
 
-EVERY = 2.0
-"""Seconds between two looks."""
+INTERVAL = 2.0
+"""Seconds between two samples."""
 
 TIMEOUT = 1.5
-"""How many seconds a node may take to answer."""
+"""Seconds to wait for a node's reply."""
 
-SOON = 30 * 86400.0
-"""How many seconds before its end a certificate is shown."""
+EXPIRY_WARNING = 30 * 86400.0
+"""A certificate is mentioned if it expires within this many seconds."""
 
-Figures: TypeAlias = Mapping[str, float]
-"""The answer of a node to `NODE_FIGURES`. Older nodes tell nothing."""
+Metrics: TypeAlias = Mapping[str, float]
+"""A node's reply to `NODE_FIGURES`. Empty for older releases."""
 
 
 @dataclass(frozen=True)
-class Look:
+class Sample:
     """The reports of all nodes at one moment."""
 
     at: float
-    """Seconds since 1970."""
+    """Unix time."""
 
     statuses: Mapping[str, Described]
-    figures: Mapping[str, Figures]
+    metrics: Mapping[str, Metrics]
     measured_at: float
-    """Seconds of a clock that nobody sets."""
+    """Monotonic time, in seconds."""
 
 
 @dataclass(frozen=True)
 class NodeLine:
-    """A node, as it is shown."""
+    """One row of the table."""
 
     status: Described
     is_member: bool
     lag: int = 0
-    """How many chosen slots it has yet to apply."""
+    """The number of chosen slots that the node has not applied yet."""
 
     save_seconds: float | None = None
-    """How long a save has taken on average since the last look. None if there was none."""
+    """The mean duration of a save since the previous sample. None if there were no saves."""
 
     certificate_end: float | None = None
-    """When its first certificate ends (seconds since 1970)."""
+    """When the first of the node's certificates expires, in Unix time."""
 
 
 @dataclass(frozen=True)
 class Comparison:
-    """The changes between two looks."""
+    """The changes between two samples."""
 
     at: float
     rows: Mapping[str, NodeLine]
     problems: list[str]
     writes_per_second: float | None
-    """None at the first look."""
+    """None for the first sample."""
 
 
 def watch(cluster: Cluster, options: argparse.Namespace, out: Output) -> Answer:
-    """Show the status again and again. The claim is that of the last look."""
+    """Show the status until Ctrl-C. The exit code reflects the last sample."""
     if not cluster.is_log:
-        raise MisuseError(f"{options.cluster} describes no log: omit --watch")
+        raise MisuseError(f"{options.cluster} does not describe a log: omit --watch")
     nodes = [cluster.require(options.node)] if options.node else list(cluster.addresses)
     screen = Live(console=out, auto_refresh=False) if out.is_terminal and not out.quiet else None
-    last: Look | None = None
+    last: Sample | None = None
     code = OK
     if screen is not None:
         stop_if_killed(screen)
     try:
         with screen or nullcontext():
             while True:
-                began = monotonic()
-                look = asyncio.run(_look(cluster, nodes, everybody=not options.node))
-                view = compare(look, last)
-                last, code = look, FAILED if view.problems else OK
+                started = monotonic()
+                sample = asyncio.run(_sample(cluster, nodes, all_members=not options.node))
+                view = compare(sample, last)
+                last, code = sample, FAILED if view.problems else OK
                 if screen is not None:
                     screen.update(table_of(view), refresh=True)
                 elif not _print(view, options, out):
                     return code, None
-                sleep(max(0.0, EVERY - (monotonic() - began)))
+                sleep(max(0.0, INTERVAL - (monotonic() - started)))
     except KeyboardInterrupt:
         return code, None
 
 
 def _print(view: Comparison, options: argparse.Namespace, out: Output) -> bool:
-    """Print a line of JSON or a table. Return whether anybody still reads."""
+    """Print a line of JSON or a table. Return False if the output has no reader."""
     if options.json:
         return write_line(encode_json(as_json(view)))
     out.print(table_of(view))
     return not out.quiet
 
 
-async def _look(cluster: Cluster, nodes: list[str], *, everybody: bool) -> Look:
-    """Ask these nodes, and also members that have joined without the cluster file."""
+async def _sample(cluster: Cluster, nodes: list[str], *, all_members: bool) -> Sample:
+    """Query these nodes and, with `all_members`, the members that the cluster file omits."""
     answers = await _ask(cluster, nodes)
-    if everybody:
+    if all_members:
         statuses = {node_id: status for node_id, (status, _) in answers.items()}
         joined = members_besides(cluster, statuses)
         answers |= await _ask(joined, joined.addresses)
-    return Look(
+    return Sample(
         time(),
         {node_id: status for node_id, (status, _) in answers.items()},
-        {node_id: figures for node_id, (_, figures) in answers.items()},
+        {node_id: metrics for node_id, (_, metrics) in answers.items()},
         monotonic(),
     )
 
 
-async def _ask(cluster: Cluster, nodes: Collection[str]) -> dict[str, tuple[Described, Figures]]:
-    async def ask(node_id: str) -> tuple[Described, Figures]:
+async def _ask(cluster: Cluster, nodes: Collection[str]) -> dict[str, tuple[Described, Metrics]]:
+    async def ask(node_id: str) -> tuple[Described, Metrics]:
         try:
             async with LogClient(cluster, node_id=node_id, pinned=True) as client:
                 status = await client.status(timeout=TIMEOUT)
                 try:
-                    figures = await client.ask(NODE_FIGURES, stale=True, timeout=TIMEOUT)
-                except RefusedError:  # an older node
+                    metrics = await client.ask(NODE_FIGURES, stale=True, timeout=TIMEOUT)
+                except RefusedError:  # an older release
                     return status, {}
-                return status, figures
+                return status, metrics
         except (FaultError, RefusedError) as fault:
             return unreachable(cluster, node_id, fault), {}
 
     return dict(zip(nodes, await asyncio.gather(*map(ask, nodes)), strict=True))
 
 
-def compare(look: Look, last: Look | None) -> Comparison:
-    """Tell what is new since the last look."""
-    newest = newest_of(look.statuses)
-    members = list(look.statuses) if newest is None else [each[0] for each in newest.members]
-    shown = [node_id for node_id in members if node_id in look.statuses]
-    before: Mapping[str, Figures] = {} if last is None else last.figures
+def compare(sample: Sample, last: Sample | None) -> Comparison:
+    """Compute the rows and rates from this sample and the previous one."""
+    newest = newest_of(sample.statuses)
+    members = list(sample.statuses) if newest is None else [member[0] for member in newest.members]
+    shown = [node_id for node_id in members if node_id in sample.statuses]
+    before: Mapping[str, Metrics] = {} if last is None else last.metrics
     rows = dict[str, NodeLine]()
     writes: float | None = None
-    for node_id, status in look.statuses.items():
-        figures, older = look.figures[node_id], before.get(node_id, {})
+    for node_id, status in sample.statuses.items():
+        metrics, previous = sample.metrics[node_id], before.get(node_id, {})
         if isinstance(status, LogStatus) and newest is not None:
-            saves = _growth(figures, older, "saves")
-            seconds = _growth(figures, older, "save_seconds")
+            saves = _growth(metrics, previous, "saves")
+            seconds = _growth(metrics, previous, "save_seconds")
             rows[node_id] = NodeLine(
                 status,
                 node_id in members,
                 newest.chosen_below - status.applied_below,
                 seconds / saves if saves else None,
-                figures.get("certificate_end"),
+                metrics.get("certificate_end"),
             )
-            if older and last is not None:
-                rate = _growth(figures, older, "commands") / (look.measured_at - last.measured_at)
+            if previous and last is not None:
+                rate = _growth(metrics, previous, "commands") / (
+                    sample.measured_at - last.measured_at
+                )
                 writes = max(writes or 0.0, rate)
         else:
             rows[node_id] = NodeLine(status, node_id in members)
-    problems = problems_in(look.statuses, shown, differing_copies(look.statuses))
-    return Comparison(look.at, rows, problems, writes)
+    problems = problems_in(sample.statuses, shown, differing_copies(sample.statuses))
+    return Comparison(sample.at, rows, problems, writes)
 
 
-def _growth(figures: Figures, older: Figures, name: str) -> float:
-    """Return how much a figure has grown. It begins at 0 when the node starts."""
-    now, before = figures.get(name, 0.0), older.get(name, 0.0)
+def _growth(metrics: Metrics, previous: Metrics, name: str) -> float:
+    """Return the increase of a counter, which resets to 0 when the node restarts."""
+    now, before = metrics.get(name, 0.0), previous.get(name, 0.0)
     return now - before if now >= before else now
 
 
 def as_json(view: Comparison) -> dict[str, object]:
-    """Return a line for programs."""
+    """Convert a comparison for `--json`."""
     nodes: dict[str, object] = {}
     for node_id, row in view.rows.items():
         if isinstance(row.status, str):
@@ -206,7 +208,7 @@ def as_json(view: Comparison) -> dict[str, object]:
 
 
 def table_of(view: Comparison) -> Table:
-    """Return a table for people, with a row for each node."""
+    """Render a comparison as a table with one row per node."""
     clock = datetime.fromtimestamp(view.at).astimezone().strftime("%H:%M:%S")
     writes = "" if view.writes_per_second is None else f"{view.writes_per_second:,.0f} writes/s"
     table = Table(
@@ -230,10 +232,12 @@ def table_of(view: Comparison) -> Table:
 
 
 def _remarks(row: NodeLine, now: float) -> str:
-    """Say what else matters about a node."""
+    """Return any warnings about a node."""
     remarks = [] if row.is_member else ["not a member"]
     end = row.certificate_end
-    if end is not None and end - now < SOON:
+    if end is not None and end - now < EXPIRY_WARNING:
         days = (end - now) / 86400
-        remarks.append(f"certificate ends in {days:.0f} days" if end > now else "certificate ended")
+        remarks.append(
+            f"certificate expires in {days:.0f} days" if end > now else "certificate expired"
+        )
     return ", ".join(remarks)

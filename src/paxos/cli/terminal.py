@@ -1,4 +1,4 @@
-"""Escapes control characters, so that text from users and peers cannot steer a terminal."""
+"""Escapes control characters, so that text from users and peers cannot control the terminal."""
 
 from __future__ import annotations
 
@@ -19,5 +19,5 @@ class PrintableFormatter(logging.Formatter):
     """Formats log records without control characters."""
 
     def format(self, record: logging.LogRecord) -> str:
-        """See `logging.Formatter`."""
+        """Format the record, and escape its control characters."""
         return printable(super().format(record))

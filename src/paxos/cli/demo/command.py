@@ -1,4 +1,4 @@
-"""`paxos demo`: play one of the demos, and check the end."""
+"""`paxos demo`: run one of the demos, and check the final state."""
 
 from __future__ import annotations
 
@@ -17,48 +17,52 @@ from rich.text import Text
 from paxos.cli.demo.decision import DecisionDemo
 from paxos.cli.demo.log import LogDemo
 from paxos.cli.demo.processes import DemoCheck
-from paxos.cli.output import FAILED, OK, Answer, Output, create_folder
+from paxos.cli.output import FAILED, OK, Answer, Output, create_directory
 from paxos.errors import MisuseError
 
 
 def demo(options: argparse.Namespace, out: Output) -> Answer:
-    """Play a demo in a temporary folder or in `--keep`. The claim is that all checks hold."""
+    """Run a demo in a temporary directory, or in `--keep`. Fails if any check fails."""
     if options.keep is None:
-        with tempfile.TemporaryDirectory(prefix="paxos-demo-") as folder:
-            return _play(options, out, Path(folder))
-    answer = _play(options, out, create_folder(options.keep))
-    out.print(f"The folders are in {options.keep}")
+        with tempfile.TemporaryDirectory(prefix="paxos-demo-") as directory:
+            return _play(options, out, Path(directory))
+    answer = _play(options, out, create_directory(options.keep))
+    out.print(f"The data directories are in {options.keep}")
     return answer
 
 
-def _play(options: argparse.Namespace, out: Output, folder: Path) -> Answer:
+def _play(options: argparse.Namespace, out: Output, directory: Path) -> Answer:
     seed: int = secrets.randbelow(1_000_000) if options.seed is None else options.seed
-    demo = _prepare(options, out, folder, seed)
+    demo = _prepare(options, out, directory, seed)
     asyncio.run(demo.play())
     checks = demo.checks()
     _show_checks(checks, out)
-    answer: dict[str, Any] = {"seed": seed, "seconds": round(demo.seconds, 3), **demo.figures(out)}
-    again = "--log" if options.log else f"--nodes {len(demo.nodes)}"
+    answer: dict[str, Any] = {
+        "seed": seed,
+        "seconds": round(demo.seconds, 3),
+        **demo.measurements(out),
+    }
+    flags = "--log" if options.log else f"--nodes {len(demo.nodes)}"
     values = "".join(f" --value {shlex.quote(value)}" for value in options.value or ())
-    out.print(f"\nRun it again: paxos demo {again} --seed {seed}{values}")
-    answer["checks"] = {each.name: each.holds for each in checks}
+    out.print(f"\nRun it again: paxos demo {flags} --seed {seed}{values}")
+    answer["checks"] = {check.name: check.holds for check in checks}
     answer["timeline"] = demo.entries
-    broken = [each.name for each in checks if not each.holds]
+    broken = [check.name for check in checks if not check.holds]
     return (FAILED, answer | {"error": f"broken: {', '.join(broken)}"}) if broken else (OK, answer)
 
 
 def _prepare(
-    options: argparse.Namespace, out: Output, folder: Path, seed: int
+    options: argparse.Namespace, out: Output, directory: Path, seed: int
 ) -> DecisionDemo | LogDemo:
     if options.log:
         if options.nodes is not None or options.value:
             raise MisuseError("--log has three nodes and its own values: omit --nodes and --value")
-        return LogDemo(out, folder, seed)
+        return LogDemo(out, directory, seed)
     values = [os.fsencode(value) for value in options.value or ("tea", "coffee")]
     if len(values) != 2:
         raise MisuseError("the demo has two proposers: give --value twice, or not at all")
     count = 5 if options.nodes is None else options.nodes
-    return DecisionDemo(out, folder, count, values, seed)
+    return DecisionDemo(out, directory, count, values, seed)
 
 
 def _show_checks(checks: Sequence[DemoCheck], out: Output) -> None:

@@ -1,8 +1,8 @@
-"""The demo of one decision: two proposers race while one node and the leader are killed.
+"""The single-decision demo: two proposers race while the leader and another node are killed.
 
-Nodes are processes with real disks, killed by SIGKILL and started again. The seed selects the
-proposers, the first victim and all delays. Who leads still differs from run to run, since it also
-depends on the operating system. At the end, each node and each disk is checked.
+The nodes are processes with real disks, which are killed with SIGKILL and restarted. The seed
+selects the proposers, the first victim and all delays. The leader still varies between runs, since
+it also depends on the operating system's scheduling. Finally, every node and disk is checked.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from paxos.cli.demo.processes import POLL, Demo, DemoCheck, free_addresses, until
+from paxos.cli.demo.processes import POLL_INTERVAL, Demo, DemoCheck, free_addresses, until
 from paxos.cli.output import Output, json_value
 from paxos.errors import FaultError, MisuseError
 from paxos.messages import NO_PROPOSAL, NOTHING_ACCEPTED, ProposalID
@@ -25,12 +25,12 @@ from paxos.runtime import Cluster, client, inspect_store, protocol
 from paxos.runtime.protocol import text
 
 MIN_NODES, MAX_NODES = 3, 9
-"""Two nodes do not survive a kill; more than nine are too many for one machine."""
+"""Two nodes cannot tolerate a failure, and more than nine are too many for one host."""
 
 
 @dataclass(frozen=True, slots=True)
 class RestartedNode:
-    """A node that was killed, and what its disk held before it was started again."""
+    """A node that was killed, and the contents of its disk before it was restarted."""
 
     node_id: str
     disk: DurableState[bytes]
@@ -41,124 +41,125 @@ class DecisionDemo(Demo[protocol.Status]):
     """Two clients propose two values to a cluster."""
 
     def __init__(
-        self, out: Output, folder: Path, count: int, values: Sequence[bytes], seed: int
+        self, out: Output, directory: Path, count: int, values: Sequence[bytes], seed: int
     ) -> None:
         """Prepare this many nodes. Raises `MisuseError` for too few or too many."""
         if not MIN_NODES <= count <= MAX_NODES:
             raise MisuseError(f"the demo needs {MIN_NODES} to {MAX_NODES} nodes")
         names = "ABCDEFGHI"[:count]
         addresses = dict(zip(names, free_addresses(count), strict=True))
-        super().__init__(out, folder, Cluster("demo", addresses, Quorums.majority(names)), seed)
+        super().__init__(out, directory, Cluster("demo", addresses, Quorums.majority(names)), seed)
         self.values = values
         self.recoveries: list[RestartedNode] = []
 
     async def script(self, tasks: asyncio.TaskGroup) -> None:
-        """Let two clients propose to two nodes at once. Meanwhile two nodes are killed."""
-        self.tell(f"starts {len(self.nodes)} node processes")
+        """Have two clients propose to two nodes concurrently, and kill two nodes meanwhile."""
+        self.announce(f"starts {len(self.nodes)} node processes")
         await self.start(*self.nodes)
-        self.tell("all nodes answer")
+        self.announce("all nodes answer")
         leader = await self.leader()  # it leads at least until a value is chosen
-        proposers = self.draw.sample(sorted(self.nodes), 2)
+        proposers = self.rng.sample(sorted(self.nodes), 2)
         minority = asyncio.Semaphore((len(self.nodes) - 1) // 2)
         async with asyncio.TaskGroup() as race:
             for node_id, value in zip(proposers, self.values, strict=True):
                 race.create_task(self._propose(node_id, value))
-            for node_id, latest in zip(self.choose_victims(leader), (0.004, 0.02), strict=True):
-                # All numbers are drawn here: tasks would draw them in an order that varies.
-                after, rests = self.draw.uniform(0, latest), self.draw.uniform(0.2, 0.8)
-                race.create_task(self._kill_and_restart(node_id, after, rests, minority))
-        self.statuses.clear()  # from before a restart, it proves nothing
+            for node_id, max_delay in zip(self.choose_victims(leader), (0.004, 0.02), strict=True):
+                # Draw all random numbers here, since the order of the tasks varies.
+                delay, downtime = self.rng.uniform(0, max_delay), self.rng.uniform(0.2, 0.8)
+                race.create_task(self._kill_and_restart(node_id, delay, downtime, minority))
+        self.statuses.clear()  # a status from before a restart proves nothing
         await until(lambda: len(self._answers()) == len(self.nodes))
-        self.tell("all nodes know the decision")
+        self.announce("all nodes know the decision")
 
     def choose_victims(self, leader: str) -> tuple[str, str]:
         """The leader and another node."""
-        return leader, self.draw.choice([each for each in sorted(self.nodes) if each != leader])
+        return leader, self.rng.choice([name for name in sorted(self.nodes) if name != leader])
 
     async def _propose(self, node_id: str, value: bytes) -> None:
         """Propose a value. When the node dies, propose the same value to the next one."""
         names = sorted(self.nodes)
         while True:
-            self.tell(f"proposes {text(value)} to {node_id}")
+            self.announce(f"proposes {text(value)} to {node_id}")
             try:
                 outcome = await client.decide(self.cluster, node_id, value)
             except FaultError:
-                self.tell(f"gets no answer from {node_id}: the outcome is unknown")
+                self.announce(f"gets no answer from {node_id}: the outcome is unknown")
                 node_id = names[(names.index(node_id) + 1) % len(names)]
-                await asyncio.sleep(POLL)
+                await asyncio.sleep(POLL_INTERVAL)
             else:
-                self.tell(f"hears from {node_id} that {text(outcome.value)} is chosen")
+                self.announce(f"learns from {node_id} that {text(outcome.value)} is chosen")
                 return
 
     async def _kill_and_restart(
-        self, node_id: str, after: float, rests: float, minority: asyncio.Semaphore
+        self, node_id: str, delay: float, downtime: float, minority: asyncio.Semaphore
     ) -> None:
-        await asyncio.sleep(after)
+        await asyncio.sleep(delay)
         async with minority:
             await self.nodes[node_id].end(signal.SIGKILL)
             status = self.statuses.pop(node_id, None)
             role = "the leader " if status is not None and status.leads else ""
-            self.tell(f"has killed {role}{node_id} (SIGKILL)")
-            await asyncio.sleep(rests)
-            found = inspect_store(self.folder / node_id)
+            self.announce(f"has killed {role}{node_id} (SIGKILL)")
+            await asyncio.sleep(downtime)
+            found = inspect_store(self.directory / node_id)
             if found.state is None or found.report.owner is None:
                 raise FaultError(f"the disk of {node_id} is not sound: {found.problem}")
             vote = found.state.accepted
             held = "nothing" if vote is NOTHING_ACCEPTED else text(vote.value)
             promised = f"promised {found.state.promised}, accepted {held}"
-            self.tell(f"starts {node_id} again; its disk: {promised}")
+            self.announce(f"restarts {node_id}; its disk: {promised}")
             incarnation = found.report.owner.incarnation
             self.recoveries.append(RestartedNode(node_id, found.state, incarnation))
             await self.nodes[node_id].start()
 
     def watchers(self) -> list[Coroutine[Any, Any, None]]:
-        """Follow the events of each node, too."""
+        """Also stream the events of each node."""
         return [*super().watchers(), *map(self._watch, self.nodes)]
 
     async def _watch(self, node_id: str) -> None:
-        """Tell of the events of a node, also after restarts."""
+        """Add a node's events to the timeline, reconnecting after restarts."""
         while True:
             with suppress(FaultError):
                 async for report in client.watch(self.cluster, node_id):
                     if isinstance(report, protocol.Happened):
-                        self.tell(report.text, node_id)
-            await asyncio.sleep(POLL)
+                        self.announce(report.text, node_id)
+            await asyncio.sleep(POLL_INTERVAL)
 
     # The results.
 
-    def figures(self, out: Output) -> dict[str, Any]:
+    def measurements(self, out: Output) -> dict[str, Any]:
         """Return the chosen value."""
         answers = self._answers()
         return {"value": json_value(answers[0].value) if answers else None}
 
     def _answers(self) -> list[protocol.ChosenOutcome]:
         """The decision, from each node that knows it."""
-        return [each.chosen for each in self.statuses.values() if each.chosen is not None]
+        return [status.chosen for status in self.statuses.values() if status.chosen is not None]
 
     def checks(self) -> list[DemoCheck]:
         """Check agreement, validity, recovery, the disks and the exit codes, in this order."""
         answers = self._answers()
         values = {answer.value for answer in answers}
-        told = f"{len(answers)} of {len(self.nodes)} nodes answer {', '.join(map(text, values))}"
+        replies = f"{len(answers)} of {len(self.nodes)} nodes answer {', '.join(map(text, values))}"
         proposed = f"the proposed values are {' and '.join(map(text, self.values))}"
-        disks = {name: inspect_store(node.folder).state for name, node in self.nodes.items()}
+        disks = {name: inspect_store(node.directory).state for name, node in self.nodes.items()}
         returned = ", ".join(recovery.node_id for recovery in self.recoveries)
         return [
-            DemoCheck("agreement", len(values) == 1 and len(answers) == len(self.nodes), told),
+            DemoCheck("agreement", len(values) == 1 and len(answers) == len(self.nodes), replies),
             DemoCheck("validity", bool(values) and values <= set(self.values), proposed),
             DemoCheck(
                 "recovery",
-                bool(returned) and all(self._has_kept_all(each, disks) for each in self.recoveries),
+                bool(returned)
+                and all(self._has_recovered(recovery, disks) for recovery in self.recoveries),
                 f"restarted from disk with every promise and vote: {returned}",
             ),
             self._chosen_on_disk(answers, disks),
             self.clean_stop(),
         ]
 
-    def _has_kept_all(
+    def _has_recovered(
         self, before: RestartedNode, disks: Mapping[str, DurableState[bytes] | None]
     ) -> bool:
-        """Whether a restarted node is the killed one, and keeps every promise and vote."""
+        """Whether a restarted node has the same incarnation, and all of its promises and votes."""
         status, disk = self.statuses.get(before.node_id), disks[before.node_id]
         return (
             status is not None
@@ -174,7 +175,7 @@ class DecisionDemo(Demo[protocol.Status]):
         answers: Sequence[protocol.ChosenOutcome],
         disks: Mapping[str, DurableState[bytes] | None],
     ) -> DemoCheck:
-        """The disks of a quorum hold the value, accepted under the chosen ID or a later one."""
+        """Check that a quorum of disks accepted the value, under the chosen ID or a later one."""
         first = min(((ProposalID(o.number, o.node_id), o.value) for o in answers), default=None)
         holders = [
             node_id

@@ -1,4 +1,4 @@
-"""The parts that both demos share: node processes, a timeline, and the end."""
+"""What both demos share: node processes, the timeline, and the final checks."""
 
 from __future__ import annotations
 
@@ -32,43 +32,42 @@ from paxos.runtime._net.log_protocol import LogStatus
 from paxos.runtime.protocol import Status
 
 TIMEOUT = 200.0
-"""Seconds until a demo has failed. It takes a few, and many on a busy machine."""
+"""Seconds before a demo fails. It normally takes a few, but far longer on a busy host."""
 
 START_TIMEOUT = 60.0
-"""Seconds until a process must answer. It takes one, and many on a busy machine."""
+"""Seconds to wait for a new process to reply. It normally takes about one."""
 
-POLL = 0.05
-"""Seconds between two questions to a node."""
+POLL_INTERVAL = 0.05
+"""Seconds between two status requests to a node."""
 
-LOOK = 0.001
-"""Seconds between two looks at the answers. A leader decides soon, and must be killed before."""
+CHECK_INTERVAL = 0.001
+"""Seconds between checks of a condition. It is short, to kill a leader before it decides."""
 
 
 class NodeProcess:
-    """One node in its own process, with its own folder."""
+    """One node in its own process, with its own data directory."""
 
-    def __init__(self, cluster: Cluster, cluster_file: Path, node_id: str, folder: Path) -> None:
-        """Name the node; `start` starts it."""
+    def __init__(self, cluster: Cluster, cluster_file: Path, node_id: str, data_dir: Path) -> None:
         self.cluster = cluster
         self.node_id = node_id
-        self.folder = folder
+        self.data_dir = data_dir
         self.starts = 0
         self._cluster_file = cluster_file
         self._process: asyncio.subprocess.Process | None = None
 
     @property
     def is_running(self) -> bool:
-        """Whether the process was started and has not ended."""
+        """Whether the process has started and not yet exited."""
         return self._process is not None and self._process.returncode is None
 
     async def start(self) -> None:
         """Start the process and wait until the node answers. Raises `FaultError`."""
         self.starts += 1
-        log_file = self.folder.with_suffix(".log")
+        log_file = self.data_dir.with_suffix(".log")
         with log_file.open("ab") as log:
             self._process = await asyncio.create_subprocess_exec(
                 sys.executable,
-                *("-m", "paxos", "node", str(self.folder), "--cluster", str(self._cluster_file)),
+                *("-m", "paxos", "node", str(self.data_dir), "--cluster", str(self._cluster_file)),
                 stdin=asyncio.subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
@@ -77,8 +76,8 @@ class NodeProcess:
             async with asyncio.timeout(START_TIMEOUT):
                 while not await self._answers():
                     if not self.is_running:
-                        raise FaultError(f"{self.node_id} ended while starting: see {log_file}")
-                    await asyncio.sleep(POLL)
+                        raise FaultError(f"{self.node_id} exited during startup: see {log_file}")
+                    await asyncio.sleep(POLL_INTERVAL)
         except TimeoutError:
             raise FaultError(f"{self.node_id} does not answer: see {log_file}") from None
 
@@ -88,28 +87,28 @@ class NodeProcess:
             return True
         return False
 
-    async def end(self, how: signal.Signals) -> int:
-        """End the process by this signal, if it still runs; return its exit code."""
+    async def end(self, signum: signal.Signals) -> int:
+        """Signal the process if it is still running, wait for it, and return its exit code."""
         if self._process is None:
             return 0
         if self.is_running:
-            self._process.send_signal(how)
+            self._process.send_signal(signum)
         return await self._process.wait()
 
 
 def free_addresses(count: int) -> list[Address]:
-    """Different loopback addresses whose ports were free a moment ago."""
-    with ExitStack() as held:
-        sockets = [held.enter_context(socket.socket()) for _ in range(count)]
-        for each in sockets:
-            each.bind(("127.0.0.1", 0))
-        return [Address("127.0.0.1", each.getsockname()[1]) for each in sockets]
+    """Return distinct loopback addresses whose ports were free a moment ago."""
+    with ExitStack() as stack:
+        sockets = [stack.enter_context(socket.socket()) for _ in range(count)]
+        for sock in sockets:
+            sock.bind(("127.0.0.1", 0))
+        return [Address("127.0.0.1", sock.getsockname()[1]) for sock in sockets]
 
 
 async def until(holds: Callable[[], bool]) -> None:
-    """Wait for something that other processes cause. The demo's patience bounds the time."""
+    """Poll until a condition holds. The caller is responsible for the timeout."""
     while not holds():  # noqa: ASYNC110 - other processes cannot set an event here
-        await asyncio.sleep(LOOK)
+        await asyncio.sleep(CHECK_INTERVAL)
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,7 +116,7 @@ class Entry:
     """An event on the timeline."""
 
     seconds: float
-    """Since the demo began."""
+    """Time since the start of the demo."""
 
     who: str
     """A node ID, or "demo"."""
@@ -126,16 +125,16 @@ class Entry:
 
     @property
     def line(self) -> Text:
-        """The event for people. On a terminal, colours mark leaders, deaths and decisions."""
+        """The formatted event. On a terminal, colors mark leaders, kills and decisions."""
         style = "yellow" if self.what.startswith("leads") else ""
-        for word, colour in ("chosen", "green"), ("killed", "red"):
-            style = colour if word in self.what else style
+        for word, color in ("chosen", "green"), ("killed", "red"):
+            style = color if word in self.what else style
         return Text(f"{self.seconds:7.3f} s  {self.who:<5} {self.what}", style)
 
 
 @dataclass(frozen=True, slots=True)
 class DemoCheck:
-    """A claim about the end of a demo, and whether it holds."""
+    """The result of one check of a demo's final state."""
 
     name: str
     holds: bool
@@ -149,46 +148,46 @@ S = TypeVar("S", Status, LogStatus)
 class Demo(ABC, Generic[S]):
     """The nodes of a demo, and what is known about them."""
 
-    def __init__(self, out: Output, folder: Path, cluster: Cluster, seed: int) -> None:
-        """Write `cluster.toml`, and create the folders of all nodes that do not join later."""
-        self.folder = folder
+    def __init__(self, out: Output, directory: Path, cluster: Cluster, seed: int) -> None:
+        """Write `cluster.toml`, and create the data directories of the initial members."""
+        self.directory = directory
         self.cluster = cluster
-        self.draw = random.Random(seed)  # noqa: S311 - repeatable, not secret
+        self.rng = random.Random(seed)  # noqa: S311 - repeatable, not secret
         self.entries: list[Entry] = []
         """The timeline, in the order in which this process noticed the events."""
 
         self.statuses: dict[str, S] = {}
         self.exit_codes: dict[str, int] = {}
         self._out = out
-        self._began = time.monotonic()
-        file = folder / "cluster.toml"
+        self._started = time.monotonic()
+        file = directory / "cluster.toml"
         write_cluster_file(file, cluster)
         self.nodes = {
-            name: NodeProcess(cluster, file, name, folder / name) for name in cluster.addresses
+            name: NodeProcess(cluster, file, name, directory / name) for name in cluster.addresses
         }
         for name in cluster.addresses:
             if name not in cluster.joining:
-                create_store(cluster, name, folder / name)
+                create_store(cluster, name, directory / name)
 
     @abstractmethod
     async def script(self, tasks: asyncio.TaskGroup) -> None:
-        """Start the nodes, and let everything happen."""
+        """Start the nodes, and run the demo's events."""
 
     @abstractmethod
     def checks(self) -> list[DemoCheck]:
-        """Check the end."""
+        """Check the final state."""
 
     @abstractmethod
-    def figures(self, out: Output) -> dict[str, Any]:
+    def measurements(self, out: Output) -> dict[str, Any]:
         """Print what was measured, and return it for `--json`."""
 
     @property
     def seconds(self) -> float:
-        """Seconds since the beginning."""
-        return time.monotonic() - self._began
+        """The elapsed time in seconds."""
+        return time.monotonic() - self._started
 
-    def tell(self, what: str, who: str = "demo") -> None:
-        """Print an event that happened just now."""
+    def announce(self, what: str, who: str = "demo") -> None:
+        """Add an event to the timeline, and print it."""
         self.entries.append(Entry(self.seconds, who, what))
         self._out.print(self.entries[-1].line)
 
@@ -196,18 +195,18 @@ class Demo(ABC, Generic[S]):
         """Play the demo from the first start to the last stop. Raises `FaultError`."""
         try:
             async with asyncio.timeout(TIMEOUT), asyncio.TaskGroup() as tasks:
-                watching = [tasks.create_task(each) for each in self.watchers()]
+                watchers = [tasks.create_task(watcher) for watcher in self.watchers()]
                 await self.script(tasks)
-                for task in watching:
+                for task in watchers:
                     task.cancel()
                 for name in sorted(self.nodes.keys() - self.exit_codes.keys()):
                     self.exit_codes[name] = await self.nodes[name].end(signal.SIGTERM)
-                self.tell("has stopped all nodes (SIGTERM)")
+                self.announce("has stopped all nodes (SIGTERM)")
         except TimeoutError:
-            raise FaultError(f"the demo did not end within {TIMEOUT:g} seconds") from None
+            raise FaultError(f"the demo did not finish within {TIMEOUT:g} seconds") from None
         except ExceptionGroup as group:
             first: Any = group
-            while hasattr(first, "exceptions"):  # tasks of tasks
+            while hasattr(first, "exceptions"):  # nested task groups
                 first = first.exceptions[0]
             raise first from None
         finally:
@@ -215,26 +214,26 @@ class Demo(ABC, Generic[S]):
                 await node.end(signal.SIGKILL)
 
     async def start(self, *names: str) -> None:
-        """Start these nodes at once, and wait until they answer."""
+        """Start these nodes concurrently, and wait until they reply."""
         async with asyncio.TaskGroup() as starting:
             for name in names:
                 starting.create_task(self.nodes[name].start())
 
     async def leader(self) -> str:
-        """Wait until a node leads, and return the one that said so last."""
+        """Wait for a leader, and return the node that most recently reported leading."""
         await until(lambda: any(status.leads for status in self.statuses.values()))
         return [name for name, status in self.statuses.items() if status.leads][-1]
 
     def watchers(self) -> list[Coroutine[Any, Any, None]]:
-        """The tasks that run until the nodes are stopped: each asks one node for its status."""
-        return [self._look(name) for name in self.nodes]
+        """Return the background tasks that poll each node's status until the nodes are stopped."""
+        return [self._poll_status(name) for name in self.nodes]
 
-    async def _look(self, name: str) -> None:
+    async def _poll_status(self, name: str) -> None:
         while True:
             if self.nodes[name].is_running:
                 with suppress(FaultError, RefusedError):
                     self.note_status(name, cast("S", await status_of(self.cluster, name)))
-            await asyncio.sleep(POLL)
+            await asyncio.sleep(POLL_INTERVAL)
 
     def note_status(self, name: str, status: S) -> None:
         """Keep the latest status of a node."""
