@@ -62,8 +62,8 @@ async def test_a_folder_needs_the_class_of_its_state_machine(
 @pytest.mark.parametrize(
     ("arguments", "reason"),
     [
-        (["--data-dir", ".", "--node", "A"], "a folder belongs to one node"),
-        (["--with", "own.py:Own"], "a running node knows its class"),
+        (["--data-dir", ".", "--node", "A"], "a data directory belongs to a single node"),
+        (["--with", "own.py:Own"], "a running node already has its state machine class"),
         (["--data-dir", "."], "is not the folder of a node of a log"),
     ],
 )

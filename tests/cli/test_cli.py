@@ -141,7 +141,7 @@ def test_init_refuses_a_node_that_the_cluster_does_not_have(cluster: Path, capsy
 def test_init_below_a_missing_folder_names_it(cluster: Path, capsys: Capture) -> None:
     missing = cluster.parent / "missing"
     assert main(["init", str(missing / "A"), "--node", "A", "--cluster", str(cluster)]) == 1
-    assert f"there is no folder {missing}" in capsys.readouterr().err
+    assert f"there is no directory {missing}" in capsys.readouterr().err
 
 
 def test_init_tells_the_reason_of_the_operating_system(cluster: Path, capsys: Capture) -> None:
@@ -272,7 +272,7 @@ def test_a_timeout_that_is_none_is_nonsense(seconds: str, capsys: Capture) -> No
 @pytest.mark.parametrize(
     ("command", "said"),
     [
-        (["decide", "tea"], "interrupted: what was sent may still be carried out"),
+        (["decide", "tea"], "interrupted: what was sent may still take effect"),
         (["status"], "interrupted"),
     ],
 )

@@ -303,7 +303,7 @@ def test_what_does_not_go_together_is_told_with_what_does(arguments: str, advice
         ("--timeouts 1", "no timers"),
         ("--proposers 1", "one proposer"),
         ("--like quorums-meet", "one proposer"),
-        ("--svg x.svg", "no run to show"),
+        ("--svg x.svg", "counting states produces none"),
     ],
 )
 def test_the_specification_knows_only_acceptors_values_and_ballots(

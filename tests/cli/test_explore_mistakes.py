@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from paxos.cli import main
-from paxos.cli.explore import ENOUGH
+from paxos.cli.explore import MAX_STATES_PER_SEARCH
 from paxos.cli.explore_bounds import standard_searches
 from paxos.node import Acceptor
 from paxos.proof.rules.rule import FoundBy, Rule
@@ -41,7 +41,7 @@ def test_a_slip_is_shown_with_its_line_and_the_steps_before_it(
 @pytest.mark.long
 @pytest.mark.parametrize("rule", FINDABLE, ids=lambda rule: rule.id)
 def test_without_bounds_the_mistake_of_each_rule_is_found(rule: Rule) -> None:
-    plan = Plan(watch=lambda so_far: "enough" if so_far.states > ENOUGH else None)
+    plan = Plan(watch=lambda so_far: "enough" if so_far.states > MAX_STATES_PER_SEARCH else None)
     searches = standard_searches(None, rule.id).values()
     assert any(search(plan).violation is not None for search in searches)
 

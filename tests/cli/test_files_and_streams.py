@@ -95,8 +95,8 @@ def kind_of(command: str, name: str) -> Kind:
 def parsers() -> dict[str, argparse.ArgumentParser]:
     found = arguments.program()._subparsers._group_actions[0].choices
     for parser in found.values():
-        if parser.more_from:
-            import_module(parser.more_from).add_arguments(parser)
+        if parser.arguments_module:
+            import_module(parser.arguments_module).add_arguments(parser)
     return found
 
 
@@ -297,7 +297,7 @@ def test_a_file_on_a_closed_stream_is_refused(words, stream, monkeypatch, capsys
 def test_standard_output_takes_only_one_document(words, capsys) -> None:
     with pytest.raises(SystemExit, match="2"):
         main(words.split())
-    assert "standard output can take one file" in capsys.readouterr().err
+    assert "standard output can carry only one file" in capsys.readouterr().err
 
 
 @pytest.mark.long

@@ -79,7 +79,7 @@ def test_inspect_tells_that_no_log_has_begun(
     assert main(["inspect", str(folder / "a")]) == 0
     said = capsys.readouterr().out
     assert "no log has begun here: the disk of node A has joined nothing" in said
-    assert ("will begin with a backup" in said) == bool(state)
+    assert ("will start from a backup" in said) == bool(state)
 
 
 def test_init_does_not_replace_what_a_founder_has_joined(
@@ -92,7 +92,7 @@ def test_init_does_not_replace_what_a_founder_has_joined(
         card = BootstrapRecord("A", "disk", founding=Founding(0, cluster.founding))
         store.save(msgspec.msgpack.encode(card))
     assert main(["init", "--node", "A", str(folder / "a"), "--cluster", str(file)]) == 1
-    assert "founds a log without `paxos init`" in capsys.readouterr().err
+    assert "bootstraps its cluster without `paxos init`" in capsys.readouterr().err
     assert not (folder / "a" / "state").exists()
 
 

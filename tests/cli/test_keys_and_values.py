@@ -110,7 +110,7 @@ async def test_a_log_of_another_machine_has_no_keys_and_values(
         for command in (("put", "tea", "hot"), ("get", "tea")):
             assert await paxos(shop, *command) == 1
             said = told_error(capsys)
-            assert "this log does not run the keys and values of `paxos node`" in said
+            assert "this cluster does not run the key-value state machine of `paxos node`" in said
 
 
 @pytest.mark.parametrize("removed", ["0", "4", "9"])

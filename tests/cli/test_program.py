@@ -131,13 +131,13 @@ def test_without_a_command_it_lists_them_and_ends_with_two(capsys: Capture) -> N
     ("words", "reason"),
     [
         ("explore --nodes 0", "'0' is not a whole number from 1 up"),
-        ("put options --verbose", "before text that begins with a dash, write --"),
-        ("put options tea --verbose", "before text that begins with a dash, write --"),
-        ("decide -1e5", "before text that begins with a dash, write --"),
-        ("demo --value -x", "if its value begins with a dash, write = "),
-        ("explore --svg missing/run.svg", "there is no folder missing"),
-        ("explore --save .", "is a folder: name a file in it"),
-        ("sim --save pyproject.toml/runs", "is no folder"),
+        ("put options --verbose", "put -- before text that starts with a dash"),
+        ("put options tea --verbose", "put -- before text that starts with a dash"),
+        ("decide -1e5", "put -- before text that starts with a dash"),
+        ("demo --value -x", "if its value starts with a dash, write = "),
+        ("explore --svg missing/run.svg", "there is no directory missing"),
+        ("explore --save .", "is a directory: name a file in it"),
+        ("sim --save pyproject.toml/runs", "is not a directory"),
     ],
 )
 def test_a_wrong_argument_ends_with_its_reason_in_one_line(

@@ -51,7 +51,7 @@ def test_a_scenario_that_comes_with_paxos_is_played_by_its_name() -> None:
     name = next(iter(shipped()))
     ran = paxos("replay", name)
     assert (ran.returncode, ran.stderr) == (0, "")
-    assert "the output is that of the file" in ran.stdout.splitlines()[-1]
+    assert "the output matches the file" in ran.stdout.splitlines()[-1]
 
 
 @pytest.mark.long
@@ -130,7 +130,7 @@ def test_one_that_the_file_expects_is_what_the_file_says(tmp_path: Path, capsys:
     assert main(["replay", str(path), "--rewrite"]) == 1  # it is news to the file
     assert "BROKEN durable-first" in path.read_text()
     assert main(["replay", str(path)]) == 0
-    assert "the output is that of the file" in capsys.readouterr().out
+    assert "the output matches the file" in capsys.readouterr().out
 
 
 def test_the_run_is_drawn(file: Path, capsys: Capture) -> None:
@@ -173,9 +173,9 @@ def test_a_diagram_of_no_scenario_is_refused(tmp_path: Path, capsys: Capture) ->
 def test_a_name_that_nobody_knows_is_told_with_the_nearest(capsys: Capture) -> None:
     name = next(iter(shipped()))
     assert main(["replay", f"{name}x"]) == 1
-    assert f"Do you mean {name}?" in capsys.readouterr().err
+    assert f"Did you mean {name}?" in capsys.readouterr().err
     assert main(["replay", "§"]) == 1
-    assert "Do you mean" not in capsys.readouterr().err
+    assert "Did you mean" not in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("name", ["1", "01", "Three nodes agree", "01_three_nodes"])

@@ -126,7 +126,7 @@ def test_a_rule_that_a_log_inherits_comes_with_the_command_for_a_log(capsys: Cap
 def test_a_rule_that_nobody_knows_is_told_with_the_nearest(capsys: Capture) -> None:
     for command in (["rules"], ["explore", "--break"], ["sim", "--break"]):
         assert main([*command, f"{RULE.id}x"]) == 1
-        assert f"Do you mean {RULE.id}?" in capsys.readouterr().err
+        assert f"Did you mean {RULE.id}?" in capsys.readouterr().err
 
 
 def test_part_of_several_names_suggests_them_all(capsys: Capture) -> None:

@@ -18,7 +18,7 @@ from cli.test_cli import Capture
 from cli.test_status_of_a_log import status
 from paxos.cli import main, status_watch
 from paxos.cli.demo.processes import free_addresses
-from paxos.cli.status_watch import Comparison, Look, compare, table_of
+from paxos.cli.status_watch import Comparison, Sample, compare, table_of
 from paxos.runtime import write_cluster_file
 from runtime.event_loop import in_event_loop
 from runtime.log_loopback import Ledger, log_loopback
@@ -26,11 +26,11 @@ from runtime.log_loopback import Ledger, log_loopback
 DAY = 86400.0
 
 
-def look(at: float, commands: float = 0, day: float = 0, **figures: float) -> Look:
+def sample(at: float, commands: float = 0, day: float = 0, **figures: float) -> Sample:
     """A look at A, B and C, of which C is silent, and B lags. The wall clock may be set."""
     statuses = {"A": status("A"), "B": status("B", below=4), "C": "C (h:3) does not answer"}
     seen = {"A": {"commands": commands, **figures}, "B": {}, "C": {}}
-    return Look(at + day * DAY, statuses, seen, at)
+    return Sample(at + day * DAY, statuses, seen, at)
 
 
 def shown(comparison: Comparison) -> str:
@@ -41,43 +41,43 @@ def shown(comparison: Comparison) -> str:
 
 
 def test_writes_are_those_since_the_last_look() -> None:
-    assert compare(look(10, commands=100), None).writes_per_second is None
-    assert compare(look(12, commands=150), look(10, commands=100)).writes_per_second == 25
+    assert compare(sample(10, commands=100), None).writes_per_second is None
+    assert compare(sample(12, commands=150), sample(10, commands=100)).writes_per_second == 25
 
 
 def test_a_clock_that_is_set_back_does_not_change_the_writes() -> None:
-    seen = compare(look(12, commands=150, day=1), look(10, commands=100, day=2))
+    seen = compare(sample(12, commands=150, day=1), sample(10, commands=100, day=2))
     assert seen.writes_per_second == 25
 
 
 def test_a_node_that_was_started_anew_counts_from_0() -> None:
-    assert compare(look(12, commands=50), look(10, commands=100)).writes_per_second == 25
+    assert compare(sample(12, commands=50), sample(10, commands=100)).writes_per_second == 25
 
 
 def test_a_save_lasts_as_long_as_those_since_the_last_look() -> None:
-    before = look(10, saves=1000, save_seconds=50.0)
-    now = compare(look(12, saves=1010, save_seconds=50.1), before)
+    before = sample(10, saves=1000, save_seconds=50.0)
+    now = compare(sample(12, saves=1010, save_seconds=50.1), before)
     assert now.rows["A"].save_seconds == pytest.approx(0.01)
     assert "10.0 ms" in shown(now)
 
 
 def test_a_node_that_lags_and_one_that_is_silent_are_shown() -> None:
-    text = shown(compare(look(10), None))
+    text = shown(compare(sample(10), None))
     assert "3 slots" in text
     assert "does not answer" in text
     assert "no answer from C" in text
 
 
 def test_a_node_that_has_left_may_be_silent() -> None:
-    seen = Look(10, {"A": status("A", "AB"), "C": "C is silent"}, {"A": {}, "C": {}}, 10)
+    seen = Sample(10, {"A": status("A", "AB"), "C": "C is silent"}, {"A": {}, "C": {}}, 10)
     assert "not a member" in shown(compare(seen, None))
 
 
 def test_a_certificate_is_shown_if_it_ends_soon() -> None:
     now = 100 * DAY
-    for end, words in ((12 * DAY, "ends in 12 days"), (-DAY, "certificate ended")):
-        assert words in shown(compare(look(now, certificate_end=now + end), None))
-    assert "certificate" not in shown(compare(look(now, certificate_end=now + 31 * DAY), None))
+    for end, words in ((12 * DAY, "ends in 12 days"), (-DAY, "certificate expired")):
+        assert words in shown(compare(sample(now, certificate_end=now + end), None))
+    assert "certificate" not in shown(compare(sample(now, certificate_end=now + 31 * DAY), None))
 
 
 @in_event_loop
@@ -111,7 +111,7 @@ def test_one_decision_is_not_watched(tmp_path: Path, capsys: Capture) -> None:
     path = tmp_path / "cluster.toml"
     path.write_text('cluster = "shop"\n[nodes.A]\naddress = "127.0.0.1:7000"\n')
     assert main(["status", "--watch", "--cluster", str(path)]) == 1
-    assert "describes no log: omit --watch" in capsys.readouterr().err
+    assert "does not describe a log: omit --watch" in capsys.readouterr().err
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="it has no terminals of this kind")

@@ -25,7 +25,7 @@ def story(tmp_path: Path) -> DecisionDemo:
     for node_id, node in story.nodes.items():
         save(story, node_id, ACCEPTED)
         story.statuses[node_id] = protocol.Status(
-            node_id, incarnation(node.folder), "1.A", node_id == "A", "1.A", "1.A", CHOSEN
+            node_id, incarnation(node.data_dir), "1.A", node_id == "A", "1.A", "1.A", CHOSEN
         )
         story.exit_codes[node_id] = 0
     story.recoveries.append(RestartedNode("B", ACCEPTED, incarnation(tmp_path / "B")))
@@ -38,7 +38,7 @@ def incarnation(folder: Path) -> str:
 
 
 def save(story: DecisionDemo, node_id: str, state: DurableState[bytes]) -> None:
-    with durable.open(story.nodes[node_id].folder) as store:
+    with durable.open(story.nodes[node_id].data_dir) as store:
         store.save(encode_state(state))
 
 

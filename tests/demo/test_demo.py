@@ -55,7 +55,7 @@ def test_a_node_and_the_leader_are_killed_and_come_back(told: dict[str, Any]) ->
     kills = [what for what in said if what.startswith("has killed")]
     assert len(kills) == 2
     assert any("the leader" in what for what in kills)
-    assert sum("again; its disk" in what for what in said) == 2
+    assert sum("; its disk" in what for what in said) == 2
 
 
 def test_the_demo_takes_less_than_fifteen_seconds_of_processor_time(told: dict[str, Any]) -> None:
@@ -110,7 +110,7 @@ def test_kept_folders_hold_what_was_decided(tmp_path: Path) -> None:
 def test_an_existing_folder_is_not_used_for_keeping(tmp_path: Path) -> None:
     ran = run_demo("--keep", str(tmp_path))
     assert ran.returncode == 1
-    assert "Name another folder" in ran.stderr
+    assert "Choose another directory" in ran.stderr
 
 
 @pytest.mark.long

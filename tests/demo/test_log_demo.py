@@ -55,7 +55,7 @@ def test_it_says_what_was_measured(told: dict[str, Any]) -> None:
 
 def test_the_story_is_told(told: dict[str, Any]) -> None:
     said = " / ".join(entry["what"] for entry in told["timeline"] if entry["who"] == "demo")
-    for part in ("has killed the leader", "again, from its disk", "to replace", "by itself"):
+    for part in ("has killed the leader", "from its disk", "to replace", "on its own"):
         assert part in said
 
 

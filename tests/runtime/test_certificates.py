@@ -457,7 +457,7 @@ def test_certificates_that_exist_are_kept(pair: Loopback, tmp_path: Path) -> Non
 @pytest.mark.parametrize(
     ("text", "complaint"),
     [
-        ("", "first write into"),
+        ("", "first add a [tls] section to"),
         ('[tls]\nauthority = "a.pem"\ncertificate = "node.pem"\nkey = "node.key"', "{node}"),
     ],
 )

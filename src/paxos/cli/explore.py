@@ -215,12 +215,11 @@ class Exploration:
     def _always(self, *, when_quiet: bool) -> list[dict[str, Any]]:
         """Return a verdict for each invariant of all states, or of quiet states only."""
         holds = "holds" if self.stopped is None and self.last.violation is None else "so far"
+        checks = {check.id: check for result in self.results for check in result.always}
         return [
-            asdict(each) | {"verdict": holds if each.holds else "broken"}
-            for each in {
-                check.id: check for result in self.results for check in result.always
-            }.values()
-            if (each.id == DECIDES) is when_quiet
+            asdict(check) | {"verdict": holds if check.holds else "broken"}
+            for check in checks.values()
+            if (check.id == DECIDES) is when_quiet
         ]
 
     @property
@@ -229,14 +228,15 @@ class Exploration:
         tested = {check.id for result in self.results for check in result.always}
         untested = {invariant.id for invariant in INVARIANTS} - tested
         situations = [s for result in self.results for s in result.sometimes]
-        reached = {each.id: each for each in sorted(situations, key=lambda s: s.reached)}
+        reached = {s.id: s for s in sorted(situations, key=lambda s: s.reached)}
         return [s for id, s in reached.items() if id not in untested]
 
     def show(self, out: Output) -> None:
         """Print the results, and the counterexample or what was tested."""
         summary, violation = self.as_json(), self.last.violation
         out.print(
-            f"{plural(summary['states'], 'state')} ({summary['quiet']:,} quiet), depth {summary['depth']}, "
+            f"{plural(summary['states'], 'state')} ({summary['quiet']:,} quiet), "
+            f"depth {summary['depth']}, "
             f"{plural(summary['transitions'], 'transition')}, in {self.seconds:.1f} s"
         )
         if summary["renamings"] > 1:

@@ -111,8 +111,8 @@ def run_node(options: argparse.Namespace, out: Output) -> Answer:
         if cluster.is_log or not is_unused(data_dir):
             raise
         raise MisuseError(
-            f"there is no node in {data_dir}. If it has run before, name the right folder. Before "
-            f"its first start, run: paxos init --node {node_id or 'A'} {data_dir}. For a replicated "
+            f"there is no node in {data_dir}. If it has run before, check the path. Before "
+            f"its first start, run: paxos init --node {node_id or 'A'} {data_dir}. For a "
             f'log instead of a single decision, first add mode = "log" to {options.cluster}'
         ) from error
     return OK, {"node": status.node_id, **status_as_json(status)}
@@ -255,9 +255,7 @@ def _show_bootstrap(record: BootstrapRecord, out: Output) -> Answer:
     members = () if founding is None else founding.configuration.members
     names = [member.node_id for member in members]
     joined = (
-        f"has joined the bootstrap of {', '.join(names)}"
-        if names
-        else ("has not joined a bootstrap")
+        f"has joined the bootstrap of {', '.join(names)}" if names else "has not joined a bootstrap"
     )
     what = f"the cluster has not started yet: node {record.node_id} {joined}, and has never voted"
     if record.state:
