@@ -1,4 +1,4 @@
-"""Whole clusters for your tests, and conformance suites for your own store or transport.
+"""In-process clusters for your tests, and conformance suites for your own store or transport.
 
     def test_the_stock_outlives_the_leader(paxos_cluster):
         stock = paxos_cluster.dict[str, int]("stock")
@@ -6,7 +6,7 @@
         paxos_cluster.stop(paxos_cluster.leader)
         assert stock.get("bolt") == 3
 
-The fixture is a `LocalCluster`, which also works without pytest. A suite is a class to derive from:
+The fixture is a `LocalCluster`, which also works without pytest. To use a suite, subclass it:
 
     class TestMyStore(StoreSuite):
         def create(self, disk, initial):
@@ -15,8 +15,8 @@ The fixture is a `LocalCluster`, which also works without pytest. A suite is a c
         def open(self, disk):
             return my_store.open(self.folder, disk=disk)
 
-Each test of a suite checks one sentence of the contract at the top of `paxos.testing.store` or
-`paxos.testing.transport`. They need pytest: install the extra `testing`.
+Each test of a suite checks one clause of the contract described in `paxos.testing.store` or
+`paxos.testing.transport`. The suites need pytest: install the `testing` extra.
 """
 
 from importlib.util import find_spec

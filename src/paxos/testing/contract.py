@@ -1,16 +1,16 @@
-"""The errors of a suite when a contract is broken."""
+"""The error that conformance suites raise, and helpers for raising it."""
 
 from __future__ import annotations
 
 
 class ContractError(AssertionError):
-    """A contract is broken. The text names the sentence, the cause, and the right result."""
+    """An implementation violates its contract. The message gives the actual and expected result."""
 
 
-def demand(fact: object, otherwise: str) -> None:
-    """Raise `ContractError` with this text if `fact` is false."""
-    if not fact:
-        raise ContractError(otherwise)
+def check(condition: object, message: str) -> None:
+    """Raise `ContractError` with this message if the condition is false."""
+    if not condition:
+        raise ContractError(message)
 
 
 def short(data: bytes) -> str:

@@ -6,7 +6,7 @@
         cluster.stop(cluster.leader)
         assert stock.get("bolt") == 3
 
-`AsyncLocalCluster` is the same for asynchronous tests, which run by `run_in_virtual_time`.
+`AsyncLocalCluster` is the equivalent for async tests, which run under `run_in_virtual_time`.
 """
 
 from __future__ import annotations
@@ -45,18 +45,28 @@ from paxos.state_machine.application import TypedStateMachine
 from paxos.store import create_log_store
 from paxos.testing.virtual_loop import VirtualLoop
 from paxos.testing.virtual_network import HOST, Host, VirtualNetwork, on
-from paxos.testing.virtual_threads import LONGEST, VirtualDiskThread, VirtualThread
+from paxos.testing.virtual_threads import CALL_TIMEOUT, VirtualDiskThread, VirtualThread
 
 SEGMENT_BYTES: Final = 1 << 19
-"""The size of a log's files, unless values are large. A simulated disk copies one at each write."""
+"""The segment size, unless values are large. A simulated disk copies a segment on each write."""
 
 TIMEOUT: Final = 10.0
-"""How many seconds a test waits until a node leads."""
+"""Seconds of virtual time to wait for a leader."""
 
 
 @compatible
 class AsyncLocalCluster(ObjectCluster):
-    """Nodes in one process, and a client that uses their objects."""
+    """An in-process cluster for async tests, and a client of its shared objects.
+
+    Use it with `async with`, in a coroutine passed to `run_in_virtual_time`.
+
+    Args:
+        machine: Your own state machine class, which runs alongside the shared objects.
+        nodes: The node IDs. A string gives one ID per character.
+        seed: The seed of all random numbers. By default, each cluster picks a new one.
+        value_bytes: The maximum size of a value, as in `paxos.runtime.Cluster`.
+        snapshot_entries: Entries between snapshots, as in `paxos.runtime.Cluster`.
+    """
 
     def __init__(
         self,
@@ -67,21 +77,16 @@ class AsyncLocalCluster(ObjectCluster):
         value_bytes: int = DEFAULT_VALUE_BYTES,
         snapshot_entries: int = DEFAULT_SNAPSHOT_ENTRIES,
     ) -> None:
-        """Prepare these nodes, with a state machine of your own, if given.
-
-        All random numbers come from the seed. By default, each cluster draws another one. The rest
-        is as in a cluster file: see `paxos.runtime.Cluster`.
-        """
         self.seed = random.SystemRandom().getrandbits(32) if seed is None else seed
-        """Give it to another cluster to repeat what has happened in this one."""
+        """The seed. Pass it to another cluster to reproduce this run."""
 
         if isinstance(nodes, int):
             raise MisuseError('`nodes` are names, as in nodes="ABCDE"')
         self.nodes = tuple(sorted(nodes))
-        places = {node: Address(HOST, port) for port, node in enumerate(self.nodes, 1)}
+        addresses = {node: Address(HOST, port) for port, node in enumerate(self.nodes, 1)}
         self._own_settings = Cluster(
             "local",
-            places,
+            addresses,
             Quorums.majority(self.nodes),
             timing=Timing(seed=self.seed),
             value_bytes=value_bytes,
@@ -105,14 +110,14 @@ class AsyncLocalCluster(ObjectCluster):
         def __getattr__(self, name: str) -> Never:
             text = f"{type(self).__name__!r} object has no attribute {name!r}"
             if "client" not in vars(self):
-                text += " before its block: write `async with AsyncLocalCluster() as cluster:`"
+                text += " outside its block: write `async with AsyncLocalCluster() as cluster:`"
             raise AttributeError(text)
 
     def _rng(self, purpose: object) -> random.Random:
-        """Return random numbers that nothing else uses."""
-        self._uses[purpose] += 1  # a client that returns must not get its earlier session again
+        """Return an independent random generator for this purpose."""
+        self._uses[purpose] += 1  # a client that reconnects must not reuse its old session ID
         seed = f"{self.seed} {purpose} {self._uses[purpose]}"
-        return random.Random(seed)  # noqa: S311 - they must be repeatable
+        return random.Random(seed)  # noqa: S311 - must be reproducible
 
     async def __aenter__(self) -> Self:
         loop = asyncio.get_running_loop()
@@ -123,11 +128,11 @@ class AsyncLocalCluster(ObjectCluster):
         segments = 1 + 2 * self._own_settings.value_bytes // SEGMENT_BYTES
         for node in self.nodes:
             self._disks[node] = SimulatedDisk()
-            founders = Configurations.fixed(self._own_settings.founding)
+            configurations = Configurations.fixed(self._own_settings.founding)
             create_log_store(
                 f"/{node}",
                 Owner("local", node, f"disk of {node}"),
-                founders,
+                configurations,
                 window=self._own_settings.log_limits.window,
                 secret=self._rng(node).randbytes(16),
                 segment_bytes=segments * SEGMENT_BYTES,
@@ -145,7 +150,7 @@ class AsyncLocalCluster(ObjectCluster):
         traceback: TracebackType | None,
     ) -> None:
         if error is not None:
-            error.add_note(f"To repeat this run, give the cluster the seed {self.seed}")
+            error.add_note(f"To reproduce this run, give the cluster the seed {self.seed}")
         self.heal()
         await self.close()
         await self._client.aclose()
@@ -156,21 +161,25 @@ class AsyncLocalCluster(ObjectCluster):
 
     @property
     def now(self) -> float:
-        """The virtual time, in seconds since the beginning."""
+        """The virtual time, in seconds since the event loop started."""
         return self._network.loop.time()
 
     @property
     def running(self) -> tuple[str, ...]:
-        """The nodes that run."""
+        """The IDs of the running nodes."""
         return tuple(node for node in self.nodes if node in self._running)
 
     async def start(self, *nodes: str) -> None:
-        """Start these nodes, each from its own disk."""
+        """Start these nodes, each from its own disk.
+
+        Raises:
+            MisuseError: A node is unknown or already running.
+        """
         for node in nodes:
             if node not in self._disks:
                 raise MisuseError(f"there is no node {node}, only {', '.join(self.nodes)}")
             if node in self._running:
-                raise MisuseError(f"{node} runs already")
+                raise MisuseError(f"{node} is already running")
         await asyncio.gather(*map(self._start, nodes))
 
     async def _start(self, node: str) -> None:
@@ -192,85 +201,108 @@ class AsyncLocalCluster(ObjectCluster):
             self._running[node] = block, await block.enter()
 
     async def stop(self, *nodes: str) -> None:
-        """Stop these nodes in an orderly way, as a restart does."""
+        """Shut these nodes down gracefully. Raises `MisuseError` if one is not running."""
         await asyncio.gather(*(self._block(node).leave() for node in nodes))
 
     async def crash(self, *nodes: str) -> None:
-        """Cut the power of these nodes. Nothing that they have not saved is left."""
+        """Simulate a power failure on these nodes. Data that they have not synced may be lost."""
         for node in nodes:
             block = self._block(node)
             self._network.switch_off(self._hosts[node])
-            left = self._disks[node].state.power_cut(Drawn(self._rng((node, "power cut"))))
-            self._disks[node] = SimulatedDisk(left)
+            remaining = self._disks[node].state.power_cut(Drawn(self._rng((node, "power cut"))))
+            self._disks[node] = SimulatedDisk(remaining)
             task = block.cancel()
             if task is not None:
                 self._crashed.append(task)
 
     def _block(self, node: str) -> TaskBlock[ObjectCluster]:
-        self._demand(node)
+        self._check_running(node)
         return self._running.pop(node)[0]
 
-    def _demand(self, node: str) -> None:
+    def _check_running(self, node: str) -> None:
         if node not in self._running:
-            raise MisuseError(f"{node} does not run, only {', '.join(self.running) or 'nobody'}")
+            raise MisuseError(
+                f"{node} is not running (running: {', '.join(self.running) or 'none'})"
+            )
 
     async def leader(self) -> str:
-        """Return the node that leads, as soon as one does that most others can reach."""
+        """Wait for a leader that can reach a majority of the nodes, and return its ID.
+
+        Raises:
+            FaultError: There is no such leader after 10 seconds of virtual time.
+        """
         loop = self._network.loop
-        patient_until = loop.time() + TIMEOUT
-        while loop.time() < patient_until:
+        deadline = loop.time() + TIMEOUT
+        while loop.time() < deadline:
             for node in self.running:
                 server = self._running[node][1].server
-                if self._reaches_most(node) and server is not None and server.leads:
+                if self._reaches_majority(node) and server is not None and server.leads:
                     return node
             await asyncio.sleep(0.005)
-        raise FaultError(f"nobody leads, and {', '.join(self.running) or 'nobody'} runs")
+        raise FaultError(f"no leader was elected (running: {', '.join(self.running) or 'none'})")
 
-    def _reaches_most(self, node: str) -> bool:
+    def _reaches_majority(self, node: str) -> bool:
         is_cut = self._network.is_cut
         return 2 * sum(not is_cut(node, other) for other in self._running) > len(self.nodes)
 
     # Links.
 
     def cut(self, name: str, *others: str) -> None:
-        """Cut the links of a node or client: those to the others, or all if none is given."""
+        """Cut network links, until `heal` is called.
+
+        Args:
+            name: A node ID, or the name of a client.
+            *others: The nodes or clients to cut it off from. By default, all of them.
+
+        Raises:
+            MisuseError: A name is unknown.
+        """
         names = {*self.nodes, *(client for client in self._hosts)}
-        for each in (name, *others):
-            if each not in names:
-                raise MisuseError(f"nobody is called {each}, only {', '.join(sorted(names))}")
+        for given in (name, *others):
+            if given not in names:
+                raise MisuseError(
+                    f"there is no node or client {given}, only {', '.join(sorted(names))}"
+                )
         pairs = [frozenset({name, other}) for other in others] or [frozenset({name})]
         self._network.cuts.update(pairs)
 
     def heal(self) -> None:
-        """Let all links work again."""
+        """Restore all links that were cut."""
         self._network.heal([*self._network.cuts])
 
-    # Programs.
+    # Clients.
 
     @block
     async def connect(self, name: str) -> AsyncGenerator[ObjectCluster]:
-        """Use the objects as another program does. `cut` may name it."""
+        """Connect another client, as a separate process would.
+
+        Args:
+            name: A unique name for the client, which can be passed to `cut`.
+        """
         if name in self._hosts:
-            raise MisuseError(f"there is a {name} already: choose another name")
+            raise MisuseError(f"the name {name} is already in use: choose another name")
         self._hosts[name] = host = Host(name)
         try:
             async with AsyncExitStack() as stack:
-                with on(host):  # and not what the block starts
+                with on(host):  # tasks that the caller's block starts must not inherit the host
                     program = connect(self._own_settings, rng=self._rng(name))
-                    made = await stack.enter_async_context(program)
-                yield made
+                    objects = await stack.enter_async_context(program)
+                yield objects
         finally:
             del self._hosts[name]
 
     def program(self, node: str) -> ObjectCluster:
-        """Return the objects as the program that runs this node sees them."""
-        self._demand(node)
+        """Return the shared objects as seen by the process that runs this node."""
+        self._check_running(node)
         return self._running[node][1]
 
 
 @compatible
 class LocalCluster(blocking.ObjectCluster):
-    """Nodes in one process for tests without asyncio, and the objects that they serve."""
+    """An in-process cluster for tests without asyncio, and a client of its shared objects.
+
+    The nodes start immediately. The arguments are those of `AsyncLocalCluster`.
+    """
 
     def __init__(
         self,
@@ -281,7 +313,6 @@ class LocalCluster(blocking.ObjectCluster):
         value_bytes: int = DEFAULT_VALUE_BYTES,
         snapshot_entries: int = DEFAULT_SNAPSHOT_ENTRIES,
     ) -> None:
-        """Start these nodes. See `AsyncLocalCluster`."""
         inner = AsyncLocalCluster(
             machine,
             nodes=nodes,
@@ -293,7 +324,7 @@ class LocalCluster(blocking.ObjectCluster):
 
     @property
     def seed(self) -> int:
-        """See `AsyncLocalCluster`."""
+        """The seed. Pass it to another cluster to reproduce this run."""
         return self._nodes.seed
 
     @property
@@ -303,49 +334,53 @@ class LocalCluster(blocking.ObjectCluster):
 
     @property
     def leader(self) -> str:
-        """The node that leads, as soon as one does that most others can reach."""
+        """The ID of the leader. Waits for one that can reach a majority of the nodes.
+
+        Raises:
+            FaultError: There is no such leader after 10 seconds of virtual time.
+        """
         return self._wait(self._nodes.leader())
 
     @property
     def running(self) -> tuple[str, ...]:
-        """The nodes that run."""
+        """The IDs of the running nodes."""
         return self._nodes.running
 
     def start(self, *nodes: str) -> None:
-        """Start these nodes, each from its own disk."""
+        """Start these nodes from their disks. Raises `MisuseError` if one is already running."""
         self._wait(self._nodes.start(*nodes))
 
     def stop(self, *nodes: str) -> None:
-        """Stop these nodes in an orderly way, as a restart does."""
+        """Shut these nodes down gracefully. Raises `MisuseError` if one is not running."""
         self._wait(self._nodes.stop(*nodes))
 
     def crash(self, *nodes: str) -> None:
-        """Cut the power of these nodes. Nothing that they have not saved is left."""
+        """Simulate a power failure on these nodes. Data that they have not synced may be lost."""
         self._wait(self._nodes.crash(*nodes))
 
     def cut(self, name: str, *others: str) -> None:
-        """Cut the links of a node or client: those to the others, or all if none is given."""
+        """Cut the links between a node or client and `others`, or all of its links by default."""
         self._call(partial(self._nodes.cut, name, *others))
 
     def heal(self) -> None:
-        """Let all links work again."""
+        """Restore all links that were cut."""
         self._call(self._nodes.heal)
 
     @property
     def now(self) -> float:
-        """The virtual time, in seconds since the beginning."""
+        """The virtual time, in seconds since the cluster started."""
         return self._nodes.now
 
     def sleep(self, seconds: float) -> None:
-        """Let virtual time pass."""
+        """Advance virtual time by this many seconds, while the nodes keep running."""
         while seconds > 0:
-            self._wait(asyncio.sleep(min(seconds, LONGEST / 2)))
-            seconds -= LONGEST / 2
+            self._wait(asyncio.sleep(min(seconds, CALL_TIMEOUT / 2)))
+            seconds -= CALL_TIMEOUT / 2
 
     def connect(self, name: str) -> blocking.ObjectCluster:
-        """Use the objects as another program does. `cut` may name it."""
+        """Connect another client, as a separate process would. `name` can be passed to `cut`."""
         return blocking.ObjectCluster.opened(self._nodes.connect(name), beside=self)
 
     def program(self, node: str) -> blocking.ObjectCluster:
-        """Return the objects as the program that runs this node sees them."""
+        """Return the shared objects as seen by the process that runs this node."""
         return blocking.ObjectCluster.around(self._nodes.program(node), self._thread)

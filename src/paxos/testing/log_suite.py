@@ -1,16 +1,17 @@
-"""The suite for a write-ahead log: the part of its contract that a store does not have.
+"""The conformance suite for a write-ahead log. It extends the contract of a store.
 
-A log holds batches of bytes in the order in which they were appended, and a label. The contract of
+A log holds a label, and batches of bytes in the order in which they were appended. The contract of
 `paxos.testing.store` applies to its newest batch. In addition:
 
-1. `append` returns when the batch is on stable storage. After a crash at any moment, all
-   acknowledged batches are there, in order, and perhaps the one that was being appended: complete,
-   and after them. Nothing else is there.
-2. A batch that was cut off is left out without an error, and the next batch takes its place.
-3. Damage to any kept batch raises an error, or loses nothing. The log never becomes shorter.
-4. `trim` never loses any of the batches that must stay, at no moment. The label changes together
-   with it, or not at all.
-5. When an append fails, the earlier batches are there, and the log refuses further calls.
+1. `append` returns once the batch is on stable storage. After a crash at any point, the log holds
+   all acknowledged batches in order, possibly followed by the complete batch that was being
+   appended, and nothing else.
+2. A torn batch is dropped without an error, and the next batch takes its place.
+3. Damage to any retained batch either raises an error or loses nothing. The log is never silently
+   truncated.
+4. `trim` never loses a batch that it must keep, even in a crash. The label changes atomically with
+   the trim.
+5. After a failed append, the earlier batches are intact, and the log refuses further calls.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ import pytest
 from paxos.durable import Disk
 from paxos.proof.sim.disk_state import SECTOR_BYTES, DiskState
 from paxos.proof.sim.simulated_disk import SimulatedDisk
-from paxos.testing.contract import demand
+from paxos.testing.contract import check
 from paxos.testing.store import StoreSuite
 from paxos.testing.store_bench import Acceptable
 
@@ -33,24 +34,24 @@ __all__ = ["LogUnderTest", "WriteAheadLogSuite"]
 
 
 class LogUnderTest(Protocol):
-    """The methods that the suite needs of an open log."""
+    """The interface that the suite requires of an open log."""
 
     @property
     def label(self) -> bytes:
-        """The label from creation or from the last `trim`."""
+        """The label given at creation, or to the last `trim`."""
         ...
 
     @property
     def batches(self) -> Sequence[bytes]:
-        """All batches in the log, the oldest first: found on opening, or appended since."""
+        """All batches in the log, oldest first, including those appended since it was opened."""
         ...
 
     def append(self, batch: bytes) -> None:
-        """Return when this batch is on stable storage, behind all others."""
+        """Append a batch, and return once it is on stable storage."""
         ...
 
     def trim(self, keep: int, label: bytes) -> None:
-        """Change the label, and forget old batches. At least the newest `keep` must stay."""
+        """Set the label, and discard old batches. At least the newest `keep` must remain."""
         ...
 
     def close(self) -> None:
@@ -59,33 +60,36 @@ class LogUnderTest(Protocol):
 
 
 class LogAsStore:
-    """A log as a store: its state is the newest batch, or the label if there is none.
+    """Adapts a log to a store, whose state is the newest batch, or the label if there is none.
 
-    Each batch begins with a checksum of the one before it. So each opening notices if any batch is
-    lost, repeated or in another place.
+    Each batch starts with a checksum of the previous one, so opening detects any lost, duplicated
+    or reordered batch.
     """
 
     def __init__(self, log: LogUnderTest) -> None:
         self._log = log
         before = log.label
         for number, batch in enumerate(log.batches):
-            demand(batch[:4] == _link(before), f"batch {number} is not what followed there")
+            check(
+                batch[:4] == _link(before),
+                f"batch {number} does not follow the batch that preceded it",
+            )
             before = batch
         self._newest = before
 
     @property
     def state(self) -> bytes:
-        """See `StoreUnderTest`."""
+        """The newest batch without its checksum, or the label."""
         return self._newest[4:] if self._log.batches else self._newest
 
     def save(self, state: bytes) -> None:
-        """See `StoreUnderTest`."""
+        """Append the state as a batch."""
         batch = _link(self._newest) + state
         self._log.append(batch)
         self._newest = batch
 
     def close(self) -> None:
-        """See `StoreUnderTest`."""
+        """Close the log."""
         self._log.close()
 
 
@@ -94,9 +98,9 @@ def _link(batch: bytes) -> bytes:
 
 
 class WriteAheadLogSuite(StoreSuite):
-    """Derive a test class from it, and write `create_log` and `open_log`; the tests are inherited.
+    """Conformance tests for a write-ahead log.
 
-    The rest of `StoreSuite`'s description applies here, too.
+    Subclass it, and implement `create_log` and `open_log`. The settings of `StoreSuite` apply too.
     """
 
     batch_sizes: ClassVar[tuple[int, ...]] = (1, 600, 0, 3000, 40, 1500, 488, 489)
@@ -104,11 +108,13 @@ class WriteAheadLogSuite(StoreSuite):
 
     def create_log(self, disk: Disk, label: bytes) -> None:
         """Create an empty log in `folder`, with this label."""
-        raise NotImplementedError("a log's suite needs a method create_log(self, disk, label)")
+        raise NotImplementedError(
+            "a WriteAheadLogSuite needs a method create_log(self, disk, label)"
+        )
 
     def open_log(self, disk: Disk) -> LogUnderTest:
-        """Open the log in `folder`, for one process alone."""
-        raise NotImplementedError("a log's suite needs a method open_log(self, disk)")
+        """Open the log in `folder` for exclusive use."""
+        raise NotImplementedError("a WriteAheadLogSuite needs a method open_log(self, disk)")
 
     def create(self, disk: Disk, initial: bytes) -> None:
         """Create a log that acts as a store with this initial state."""
@@ -124,7 +130,7 @@ class WriteAheadLogSuite(StoreSuite):
             raise
 
     def batch(self, number: int) -> bytes:
-        """Return a batch that contains its number everywhere."""
+        """Return a batch that is filled with its own number."""
         size = self.batch_sizes[number % len(self.batch_sizes)]
         return (b"%07d," % number * (size // 8 + 1))[:size]
 
@@ -134,12 +140,12 @@ class WriteAheadLogSuite(StoreSuite):
         store = self.open(disk)
         for number in range(9):
             store.save(self.batch(number))
-        right = {store.state: "acknowledged"}
+        expected = {store.state: "acknowledged"}
         store.close()
-        return disk.state.flush(), right
+        return disk.state.flush(), expected
 
     def test_a_crash_during_an_append_costs_nothing(self) -> None:
-        """This holds for batches of all sizes, and wherever a file ends."""
+        """This holds for batches of all sizes, including those at a file boundary."""
         disk = self.created()
         for number in range(2 * len(self.batch_sizes)):
             crashes, acceptable = self._crashes_of_a_save(disk, self.batch(number))
@@ -149,16 +155,16 @@ class WriteAheadLogSuite(StoreSuite):
                 self._require_next_save(crashes, acceptable)
 
     def test_damage_to_two_sectors_is_a_fault_or_costs_nothing(self) -> None:
-        """Two neighbours, which often fail together."""
-        state, right = self.saved()
+        """Adjacent sectors often fail together."""
+        state, expected = self.saved()
         for path, at in self.sectors(state):
             size = len(state.content(path))
             damaged = state.damage(path, at, (b"\x55" * 2 * SECTOR_BYTES)[: size - at])
-            how = f"Rot took two sectors at byte {at} of {path}."
-            self.require(damaged, right, how, or_fault=True)
+            how = f"Bit rot destroyed two sectors at byte {at} of {path}."
+            self.require(damaged, expected, how, or_fault=True)
 
     def test_trimming_never_loses_the_tail(self) -> None:
-        """At every moment the newest batches are there, and the label is the old or the new one."""
+        """After any crash, the newest batches remain, and the label is the old or the new one."""
         for keep in (0, 1, 4):
             disk = self._log_with(12)
             log = self.open_log(disk)
@@ -173,7 +179,7 @@ class WriteAheadLogSuite(StoreSuite):
 
     @pytest.mark.parametrize("error", [errno.EIO, errno.ENOSPC], ids=["EIO", "ENOSPC"])
     def test_a_trim_whose_disk_fails_loses_no_tail(self, error: int) -> None:
-        """Each call fails in turn."""
+        """Each disk call fails in turn."""
         before = self._log_with(12).state
         for failed in self.failing(
             before, lambda log: log.trim(3, b"trimmed"), error, self.open_log
@@ -184,15 +190,15 @@ class WriteAheadLogSuite(StoreSuite):
     def test_a_log_that_is_trimmed_and_appended_to_stays_small(self) -> None:
         """Files that are no longer needed are removed."""
         disk = self._log_with(8)
-        most = 0
+        limit = 0
         for number in range(8, 60):
             log = self.open_log(disk)
             log.append(self.batch(number))
             log.trim(2, b"label")
             log.close()
             size = sum(len(disk.state.content(path)) for path in disk.state.paths)
-            most = most or 3 * size
-            demand(size <= most, f"{number} batches, of which 2 are kept, take {size} bytes")
+            limit = limit or 3 * size
+            check(size <= limit, f"{number} batches, of which 2 are kept, take {size} bytes")
 
     def _log_with(self, count: int) -> SimulatedDisk:
         """Return a disk with a closed log of this many batches."""
@@ -211,9 +217,11 @@ class WriteAheadLogSuite(StoreSuite):
         fault = self.attempt(
             f"{how}\nopen", lambda: found.append(self.open_log(SimulatedDisk(state)))
         )
-        demand(fault is None, f"{how}\nBut open raised {fault!r}")
+        check(fault is None, f"{how}\nBut open raised {fault!r}")
         label, batches = found[0].label, found[0].batches
-        demand(label in labels, f"{how}\nThe label is {label!r}")
-        demand(len(batches) >= keep, f"{how}\n{keep} batches were to stay; {len(batches)} are left")
+        check(label in labels, f"{how}\nThe label is {label!r}")
+        check(
+            len(batches) >= keep, f"{how}\n{keep} batches had to be kept; {len(batches)} are left"
+        )
         newest = list(map(self.batch, range(count - len(batches), count)))
-        demand(list(batches) == newest, f"{how}\nThe batches that are left are not the newest ones")
+        check(list(batches) == newest, f"{how}\nThe batches that are left are not the newest ones")

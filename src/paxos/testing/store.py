@@ -1,23 +1,23 @@
-"""The suite for a store: the contract of a node's storage, sentence by sentence.
+"""The conformance suite for a store: the contract of a node's storage, clause by clause.
 
-A store holds one state, as bytes, in a folder of a `paxos.durable.disk.Disk`. Its contract:
+A store holds one state, as bytes, in a directory of a `paxos.durable.disk.Disk`. Its contract:
 
-1. `create` makes a store that holds the initial state. The store becomes visible when it is
-   complete. If there is one already, `create` refuses. `open` never creates one.
-2. One process at a time has it open. A process that has ended no longer holds it.
-3. `save` returns when the state is on stable storage. After a crash at any moment, the store holds
-   the last acknowledged state or the one that was being saved, and `open` never raises an error.
-4. `open` ends with a write. The state that it returns is on stable storage, even if it was read
-   from a cache that never reached the disk.
-5. A failed save is final: the store refuses further calls until it is opened again. No sync is
-   repeated, and a read or write of too few bytes never counts as a success.
-6. Damage to acknowledged data loses nothing, or makes `open` raise a fault without changing
-   anything. `open` never returns an older state instead.
-7. If the disk or a file is at fault, the store raises a fault (`faults`) and nothing else, and
-   closes all files.
+1. `create` creates a store that holds the initial state. The store becomes visible atomically.
+   `create` refuses to overwrite an existing store, and `open` never creates one.
+2. Only one process at a time can have the store open. Its lock is released when that process exits.
+3. `save` returns once the state is on stable storage. After a crash at any point, the store holds
+   either the last acknowledged state or the one that was being saved, and `open` succeeds.
+4. `open` finishes with a write. The state that it returns is on stable storage, even if it was read
+   from a cache that had never been flushed.
+5. A failed save is final: the store refuses further calls until it is reopened. A failed sync is
+   never retried, and a short read or write never counts as a success.
+6. Damage to acknowledged data either loses nothing, or makes `open` raise a fault without changing
+   anything. `open` never falls back to an older state.
+7. If the disk or a file is faulty, the store raises one of `faults` and nothing else, and closes
+   all files.
 
-The disk, for its part, changes a sector completely or not at all, in any order until a sync
-returns; and damage never restores old content. `paxos.proof.sim.disk_state` has the details.
+The disk model: a sector is written atomically, writes may be reordered until a sync returns, and
+damage never restores old content. `paxos.proof.sim.disk_state` has the details.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ import pytest
 
 from paxos.proof.sim.disk_state import SECTOR_BYTES, DiskState, Drawn
 from paxos.proof.sim.simulated_disk import SimulatedDisk, nth_call_fails
-from paxos.testing.contract import ContractError, demand, short
+from paxos.testing.contract import ContractError, check, short
 from paxos.testing.store_bench import (
     Acceptable,
     CrashOutcome,
@@ -49,25 +49,25 @@ each_error = pytest.mark.parametrize(
 
 
 class StoreSuite(StoreBench):
-    """Derive a test class from it, and write `create` and `open`; the tests are inherited.
+    """Conformance tests for a store. Subclass it, and implement `create` and `open`.
 
-    `faults` and `misuse` name your errors, and `state_bytes` is the size of the saved states.
-    `power_cuts_at_most`, `flip_every` and `histories` set how thorough the tests are.
+    `faults` and `misuse` list your exception classes, and `state_bytes` is the size of the saved
+    states. `power_cuts_at_most`, `flip_every` and `histories` control how thorough the tests are.
     """
 
-    # While the disk works: create, save, open and close, and the lock of an open store.
+    # With a working disk: create, save, open, close, and locking.
 
     def test_a_new_store_holds_the_initial_state(self) -> None:
-        """`create` makes the store, and `open` finds it."""
+        """`open` finds the store that `create` created."""
         self.require(self.created().state, {self.filled("i"): "the initial one"}, "Created.")
 
     def test_what_was_saved_last_is_there_when_it_is_opened_again(self) -> None:
-        """After any earlier state: a longer, a shorter or an empty one."""
+        """This holds whether the previous state was longer, shorter or empty."""
         disk = self.created()
         for state in (self.filled("a"), b"short", b"", self.filled("b"), b"\0", self.filled("c")):
             store = self.open(disk)
             store.save(state)
-            demand(
+            check(
                 store.state == state,
                 f"save({short(state)}) returned, and the state is {short(store.state)}",
             )
@@ -75,7 +75,7 @@ class StoreSuite(StoreBench):
             self.require(disk.state, {state: "saved last"}, f"save({short(state)}) returned.")
 
     def test_many_saves_in_one_life_end_with_the_last(self) -> None:
-        """Repeated saves use up nothing."""
+        """Repeated saves do not exhaust any resource."""
         disk = self.created()
         store = self.open(disk)
         for number in range(50):
@@ -91,43 +91,43 @@ class StoreSuite(StoreBench):
                 "create, where there is a store,",
                 partial(self.create, disk, self.filled("x")),
             )
-            demand(disk.open_handles == 0, "create was refused, and left files open")
-            demand(
+            check(disk.open_handles == 0, "create was refused, and left files open")
+            check(
                 self.look(disk.state, "create was refused.") == held,
                 "create was refused, and the store is not what it was",
             )
 
     def test_open_never_creates(self) -> None:
-        """Without a store, `open` creates nothing: a lost store must not look like a new one."""
+        """A lost store must not be mistaken for a new one."""
         empty, folder_only = SimulatedDisk(), SimulatedDisk()
         folder_only.make_folder(self.folder)
         for disk in (empty, folder_only):
             before = disk.state
             self.require_fault("open, where there is no store,", partial(self.open, disk))
-            demand(disk.state == before, "open found no store, and changed the disk")
-            demand(disk.open_handles == 0, "open found no store, and left files open")
+            check(disk.state == before, "open found no store, and changed the disk")
+            check(disk.open_handles == 0, "open found no store, and left files open")
 
     def test_only_one_process_has_the_store_open(self) -> None:
-        """Two processes with one store would break each other's promises."""
+        """Two processes that share a store would break each other's promises."""
         disk = self.created()
         store = self.open(disk)
         before = disk.state
         self.require_fault("open, while the store is open,", lambda: self.open(disk))
-        demand(disk.state == before, "open was refused, and changed the disk")
+        check(disk.state == before, "open was refused, and changed the disk")
         store.save(self.filled("a"))
         store.close()
         self.require(disk.state, {self.filled("a"): "saved last"}, "Opened twice.")
 
     def test_a_store_is_free_again_when_its_process_is_gone(self) -> None:
-        """Whether it closed the store, or was killed with open files."""
+        """This holds whether the process closed the store or was killed."""
         disk = self.created()
         self.open(disk).close()
-        demand(disk.open_handles == 0, "close left files open")
+        check(disk.open_handles == 0, "close left files open")
         self.open(disk)
         disk.kill()
         store = self.open(disk)
         store.close()
-        demand(disk.open_handles == 0, "close left files open")
+        check(disk.open_handles == 0, "close left files open")
 
     def test_a_closed_store_takes_nothing(self) -> None:
         """Another process may have the store open by now."""
@@ -136,9 +136,9 @@ class StoreSuite(StoreBench):
         store.close()
         before = disk.state
         self.require_misuse("save, on a closed store,", lambda: store.save(self.filled("x")))
-        demand(disk.state == before, "save on a closed store was refused, and changed the disk")
+        check(disk.state == before, "save on a closed store was refused, and changed the disk")
 
-    # Crashes. One at any moment, with any part of the unsynced data, loses no acknowledged state.
+    # Crashes. No acknowledged state is lost, whenever the crash occurs and whatever was unsynced.
 
     def test_a_save_that_returned_survives_a_power_cut(self) -> None:
         """Everything that is unsynced when `save` returns may be lost."""
@@ -150,14 +150,14 @@ class StoreSuite(StoreBench):
             self.require_after_power_cuts(disk.state, acknowledged, "save returned.")
 
     def test_a_crash_during_a_save_leaves_the_old_state_or_the_new_one(self) -> None:
-        """Never an error: a write that was cut off is not damage."""
+        """`open` must not fail: a torn write is not corruption."""
         for before in (self.created(), self.disk_with("o"), self.disk_with("x", "o")):
             crashes, acceptable = self._crashes_of_a_save(before)
             for crash in crashes:
                 self.require(crash.state, acceptable, crash)
 
     def test_a_new_store_survives_a_power_cut(self) -> None:
-        """Its file, and the names of its file and its folder, survive."""
+        """The file's content, its directory entry and the directory itself are all durable."""
         initial = {self.filled("i"): "the initial one"}
         self.require_after_power_cuts(self.created().state, initial, "create returned.")
 
@@ -167,26 +167,26 @@ class StoreSuite(StoreBench):
             self._require_whole_or_none(crash.state, crash)
 
     def test_opening_ends_with_a_write(self) -> None:
-        """The state from `open` is on stable storage, even if nobody has synced it before.
+        """The state that `open` returns is on stable storage, even if it was never synced before.
 
-        After a failed sync, the system shows data that it will no longer write, so that a mere sync
-        would not help.
+        After a failed sync, the page cache can hold data that the kernel will never write, so
+        another sync is not enough.
         """
         crashes, acceptable = self._crashes_of_a_save(self.disk_with("x", "o"))
         for crash in crashes:
             if crash.before is None:
-                self._require_settled_by_opening(crash.state, acceptable, crash)
+                self._require_durable_after_open(crash.state, acceptable, crash)
         for failed in self._failing_saves(errno.EIO):
             if failed.fault is not None:
                 how = f"save raised {failed.fault!r}."
-                self._require_settled_by_opening(failed.disk.state, self._old_or_new, how)
+                self._require_durable_after_open(failed.disk.state, self._old_or_new, how)
         for crash in self._crashes_of_create():
             if crash.before is None and self.look(crash.state, crash) is not None:
                 initial = {self.filled("i"): "the initial one"}
-                self._require_settled_by_opening(crash.state, initial, crash)
+                self._require_durable_after_open(crash.state, initial, crash)
 
     def test_a_second_crash_during_opening_costs_nothing_more(self) -> None:
-        """Crash during a save, and again during the next opening."""
+        """Crash during a save, and again during the next `open`."""
         checked: set[tuple[DiskState, frozenset[bytes]]] = set()
         crashes, acceptable = self._crashes_of_a_save(self.disk_with("x", "o"))
         for crash in self.some(crashes):
@@ -206,44 +206,44 @@ class StoreSuite(StoreBench):
         self._require_next_save(crashes, acceptable)
 
     def test_no_history_of_crashes_loses_what_was_acknowledged(self) -> None:
-        """Saves, kills, power cuts and failing calls in random order, from seeds."""
+        """Saves, kills, power cuts and failing calls in a seeded random order."""
         for seed in range(self.histories):
-            dice = Random(seed)  # noqa: S311 - it must be repeatable
-            self._live(dice, f"In the history of seed {seed}")
+            rng = Random(seed)  # noqa: S311 - must be reproducible
+            self._run_history(rng, f"In the history of seed {seed}")
 
-    # Failures. Each call fails in turn. An action succeeds or raises a fault, and loses nothing.
+    # Failures. Each disk call fails in turn. The action succeeds or raises, and loses nothing.
 
     @each_error
     def test_a_save_whose_disk_fails_is_done_or_raises_a_fault(self, error: int) -> None:
-        """If `save` returns, it is done; otherwise the store holds the old or the new state.
+        """A failed `save` leaves the old state or the new one, and a successful one the new.
 
-        A failed write may have written something.
+        A failed write may have written part of its data.
         """
         for written in (0, SECTOR_BYTES, self.state_bytes // 2):
             for failed in self._failing_saves(error, written):
                 self._require_done_or_fault(failed.disk, failed.fault, failed.how)
 
     def test_a_failed_sync_is_final(self) -> None:
-        """The system may have dropped the data, so a second sync would prove nothing."""
+        """The kernel may have dropped the data, so a second sync would prove nothing."""
         for failed in self._failing_saves(errno.EIO):
             if failed.call.method in {"sync", "sync_folder"}:
-                demand(failed.fault is not None, f"{failed.how} save raised no fault")
+                check(failed.fault is not None, f"{failed.how} save raised no fault")
 
     def test_after_a_save_that_failed_the_store_takes_no_more(self) -> None:
-        """Even if the disk works again: its contents are unknown until the next opening."""
+        """Even if the disk recovers, its contents are unknown until the store is reopened."""
         for failed in self._failing_saves(errno.EIO):
             if failed.fault is None:
                 continue
             before = failed.disk.state
-            what = f"{failed.how} The disk is well again, and save"
+            what = f"{failed.how} The disk works again, and save"
             self.require_fault(what, partial(failed.subject.save, self.filled("x")))
-            demand(failed.disk.state == before, f"{what} changed the disk")
+            check(failed.disk.state == before, f"{what} changed the disk")
             failed.subject.close()
-            demand(failed.disk.open_handles == 0, f"{failed.how} Then close left files open")
+            check(failed.disk.open_handles == 0, f"{failed.how} Then close left files open")
 
     @pytest.mark.parametrize("taken", [SECTOR_BYTES, 100], ids=["512-bytes", "100-bytes"])
     def test_a_write_that_takes_less_than_all_is_noticed(self, taken: int) -> None:
-        """The rest is written, too, or there is a fault; for `save` as for `create`."""
+        """After a short write, `save` and `create` write the rest or raise a fault."""
         how = f"Each write took {taken} bytes."
         disk = self.disk_with("o")
         store = self.open(disk)
@@ -259,16 +259,16 @@ class StoreSuite(StoreBench):
 
     @pytest.mark.parametrize("given", [SECTOR_BYTES, 100, 0])
     def test_a_read_that_gives_less_than_all_is_noticed(self, given: int) -> None:
-        """The rest is read, too, or `open` raises a fault."""
+        """After a short read, `open` reads the rest or raises a fault."""
         disk = self.disk_with("x", "o")
         disk.given_by_a_read = given
         how = f"Each read returned {given} bytes."
         opened: list[StoreUnderTest] = []
         fault = self.attempt(f"{how} open", lambda: opened.append(self.open(disk)))
         if fault is None:
-            demand(opened[0].state == self.filled("o"), f"{how} Then open returned another state")
+            check(opened[0].state == self.filled("o"), f"{how} Then open returned another state")
         else:
-            demand(disk.open_handles == 0, f"{how} open raised {fault!r}, and left files open")
+            check(disk.open_handles == 0, f"{how} open raised {fault!r}, and left files open")
 
     @each_error
     def test_an_opening_whose_disk_fails_loses_nothing(self, error: int) -> None:
@@ -277,42 +277,42 @@ class StoreSuite(StoreBench):
         before = self.disk_with("x", "o").state
         for failed in self.failing(before, lambda disk: self.open(disk).close(), error):
             if failed.fault is not None:
-                demand(failed.disk.open_handles == 0, f"{failed.how} Then open left files open")
+                check(failed.disk.open_handles == 0, f"{failed.how} Then open left files open")
             self.require(failed.disk.state, held, failed.how)
             self.require_after_power_cuts(failed.disk.state, held, failed.how)
 
     @each_error
     def test_a_create_whose_disk_fails_leaves_a_whole_store_or_none(self, error: int) -> None:
-        """If `create` returns, it is done; otherwise it works again, unless the store exists."""
+        """If `create` fails, either the store is complete or `create` can be retried."""
         initial = self.filled("i")
         for failed in self.failing(SimulatedDisk().state, lambda d: self.create(d, initial), error):
             self._require_created_or_fault(failed.disk, failed.fault, failed.how)
 
-    # Damage. It loses nothing, or raises a fault. `open` never returns an older state.
+    # Damage. `open` either loses nothing or raises a fault. It never returns an older state.
 
     @pytest.mark.parametrize("bits", [0xFF, 0x01], ids=["all-bits", "one-bit"])
     def test_no_damaged_byte_goes_unnoticed(self, bits: int) -> None:
-        """At any place in any file of a store."""
-        state, right = self.saved()
-        for path, offset in self._places(state):
-            how = f"Rot changed byte {offset} of {path}."
-            self._require_right_or_fault(state.flip(path, offset, bits), right, how)
+        """This holds at any offset in any file of the store."""
+        state, expected = self.saved()
+        for path, offset in self._offsets(state):
+            how = f"Bit rot changed byte {offset} of {path}."
+            self._require_right_or_fault(state.flip(path, offset, bits), expected, how)
 
     @pytest.mark.parametrize("content", [bytes(SECTOR_BYTES), b"\xff" * SECTOR_BYTES],
                              ids=["zeros", "ones"])  # fmt: skip
     def test_no_damaged_sector_goes_unnoticed(self, content: bytes) -> None:
         """For example, a sector that can no longer be read."""
-        state, right = self.saved()
+        state, expected = self.saved()
         for path, at in self.sectors(state):
             size = len(state.content(path))
             damaged = state.damage(path, at, content[: size - at])
-            how = f"Rot took the sector at byte {at} of {path}."
-            self._require_right_or_fault(damaged, right, how)
+            how = f"Bit rot destroyed the sector at byte {at} of {path}."
+            self._require_right_or_fault(damaged, expected, how)
 
     def test_no_misplaced_sector_goes_unnoticed(self) -> None:
-        """A good sector in a wrong place, where the drive wrote it by mistake.
+        """A valid sector appears at the wrong offset, as after a misdirected write.
 
-        The old content of the same place does not count as damage: nothing in the file can reveal a
+        Old content at the same offset does not count as damage: nothing in the file can reveal a
         lost write.
         """
         disk = self.disk_with("x")
@@ -320,7 +320,7 @@ class StoreSuite(StoreBench):
         with disk.recorded() as record:
             store.save(self.filled("n"))
             store.close()
-        right = {self.filled("n"): "acknowledged"}
+        expected = {self.filled("n"): "acknowledged"}
         for path in disk.state.paths:
             was = [_split(state, path) for state in record.moments if path in state.paths]
             now = _split(disk.state, path)
@@ -330,7 +330,7 @@ class StoreSuite(StoreBench):
                     if content not in history and len(content) == len(now[at]):
                         damaged = disk.state.damage(path, at * SECTOR_BYTES, content)
                         how = f"Sector {other} of {path} was written to sector {at}, too."
-                        self._require_right_or_fault(damaged, right, how)
+                        self._require_right_or_fault(damaged, expected, how)
 
     def test_damage_after_a_write_that_was_cut_off_brings_back_nothing_older(self) -> None:
         """`open` returns the acknowledged state or the one being saved, or raises a fault."""
@@ -338,39 +338,39 @@ class StoreSuite(StoreBench):
         store = self.open(disk)
         with disk.recorded() as record:
             store.save(self.filled("n"))
-        cut_off = [state.flush() for state in record.moments[1:-1]]
-        for state in (cut_off[n] for n in sorted({0, len(cut_off) // 2, len(cut_off) - 1})):
-            for path, offset in self._places(state):
-                how = f"A save was cut off, and rot changed byte {offset} of {path}."
+        torn = [state.flush() for state in record.moments[1:-1]]
+        for state in (torn[n] for n in sorted({0, len(torn) // 2, len(torn) - 1})):
+            for path, offset in self._offsets(state):
+                how = f"A save was interrupted, and bit rot changed byte {offset} of {path}."
                 self._require_right_or_fault(state.flip(path, offset), self._old_or_new, how)
 
     def test_what_was_found_sound_stays_sound(self) -> None:
-        """If damage loses nothing at first, it loses nothing later: in a crash, or after a save."""
-        state, right = self.saved()
+        """Damage that `open` tolerates causes no loss later, in a crash or after a save."""
+        state, expected = self.saved()
         for path, offset in self.sectors(state):
             damaged = state.flip(path, offset)
-            how = f"Rot changed byte {offset} of {path}."
-            if self.require(damaged, right, how, or_fault=True) is None:
+            how = f"Bit rot changed byte {offset} of {path}."
+            if self.require(damaged, expected, how, or_fault=True) is None:
                 continue
             disk = SimulatedDisk(damaged)
             with disk.recorded() as record:
-                store = self.require_opened(disk, right, how)
+                store = self.require_opened(disk, expected, how)
             for crash in self.some(self.crashes("the opening", record)):
-                self.require(crash.state, right, f"{how} {crash}")
+                self.require(crash.state, expected, f"{how} {crash}")
             store.save(self.filled("z"))
             saved = {self.filled("z"): "acknowledged"}
             self.require_after_power_cuts(disk.state, saved, f"{how} A save returned.")
 
     def test_a_file_of_another_length_gives_no_other_state(self) -> None:
-        """Shortened or extended, at a sector's end or anywhere."""
-        state, right = self.saved()
+        """The file is truncated or extended, at or near a sector boundary."""
+        state, expected = self.saved()
         for path in state.paths:
             content = state.content(path)
             ends = {end + by for end in range(0, len(content) + 1, 512) for by in (-1, 0, 1)}
             for end in sorted(ends | {len(content) + by for by in (-1, 0, 1, 512, 100_000)}):
                 other = content[: max(0, end)].ljust(end, b"\0")
                 how = f"{path} of {len(content)} bytes became one of {len(other)}."
-                self._require_right_or_fault(state.with_content(path, other), right, how)
+                self._require_right_or_fault(state.with_content(path, other), expected, how)
 
     @pytest.mark.parametrize("content", [b"", bytes(8192), b"my diary\n" * 1000],
                              ids=["empty", "zeros", "a-diary"])  # fmt: skip
@@ -389,26 +389,26 @@ class StoreSuite(StoreBench):
             except (*self.faults, *self.misuse):
                 pass
             else:
-                raise ContractError(f"There were files of somebody else, and {what} took them")
+                raise ContractError(f"The directory held unrelated files, and {what} accepted them")
             left = {path: disk.state.content(path) for path in disk.state.paths}
-            demand(
+            check(
                 left == dict.fromkeys(state.paths, content),
-                f"There were files of somebody else, and {what} changed them",
+                f"The directory held unrelated files, and {what} changed them",
             )
-            demand(disk.open_handles == 0, f"{what} failed, and left files open")
+            check(disk.open_handles == 0, f"{what} failed, and left files open")
 
     def test_a_lost_file_is_a_fault_or_costs_nothing(self) -> None:
         """Nothing is created in its place."""
-        state, right = self.saved()
+        state, expected = self.saved()
         for path in state.paths:
-            self._require_right_or_fault(state.without(path), right, f"{path} was lost.")
+            self._require_right_or_fault(state.without(path), expected, f"{path} was lost.")
         nothing = state.without(self.folder)
-        demand(nothing != state, f"the store is not in {self.folder}")
+        check(nothing != state, f"the store is not in {self.folder}")
         disk = SimulatedDisk(nothing)
         self.require_fault("open, where all was lost,", lambda: self.open(disk))
-        demand(disk.state == nothing, "All was lost, and open changed the disk")
+        check(disk.state == nothing, "All was lost, and open changed the disk")
 
-    # Requirements of several tests.
+    # Checks that several tests share.
 
     @property
     def _old_or_new(self) -> Acceptable:
@@ -423,7 +423,7 @@ class StoreSuite(StoreBench):
     def _crashes_of_a_save(
         self, disk: SimulatedDisk, state: bytes | None = None
     ) -> tuple[list[CrashOutcome], Acceptable]:
-        """Return every crash during a save to this store, and the right states after it."""
+        """Return every possible crash during a save, and the acceptable states afterward."""
         state = self.filled("n") if state is None else state
         store = self.open(disk)
         acceptable = {store.state: "acknowledged", state: "being saved"}
@@ -433,17 +433,17 @@ class StoreSuite(StoreBench):
         return self.crashes("save", record), acceptable
 
     def _require_next_save(self, crashes: list[CrashOutcome], acceptable: Acceptable) -> None:
-        """Open the store after some of these crashes, and save again, with a second crash."""
+        """Reopen the store after some of these crashes, and crash again during the next save."""
         for first in self.some(crashes):
             disk = SimulatedDisk(first.state)
             store = self.require_opened(disk, acceptable, first)
-            right = {store.state: "what open had returned", self.filled("n"): "being saved"}
+            expected = {store.state: "what open had returned", self.filled("n"): "being saved"}
             with disk.recorded() as record:
                 store.save(self.filled("n"))
             for second in self.crashes("the next save", record):
-                self.require(second.state, right, f"{first}\n{second}")
+                self.require(second.state, expected, f"{first}\n{second}")
 
-    def _require_settled_by_opening(
+    def _require_durable_after_open(
         self, state: DiskState, acceptable: Acceptable, how: object
     ) -> None:
         disk = SimulatedDisk(state)
@@ -465,40 +465,40 @@ class StoreSuite(StoreBench):
             raise ContractError(f"{how} It raised {error!r}") from error
         self.require(disk.state, {self.filled("a"): "the initial one"}, how)
 
-    def _live(self, random: Random, where: str) -> None:
-        """Open the store many times on one disk, and end each time in a random way."""
+    def _run_history(self, rng: Random, where: str) -> None:
+        """Open the store many times on one disk, and stop or crash it in a random way each time."""
         disk = self.created()
         acceptable = {self.filled("i"): "the initial one"}
         for life in range(20):
-            how = f"{where}, in life {life}:"
+            how = f"{where}, in run {life}:"
             with disk.recorded() as record:
                 store = self.require_opened(disk, acceptable, how)
-            if random.random() < 0.2:
-                _crash(disk, random, record.moments)
+            if rng.random() < 0.2:
+                _crash(disk, rng, record.moments)
                 continue
             acceptable = {store.state: "what open had returned"}
-            for number in range(random.randrange(3)):
+            for number in range(rng.randrange(3)):
                 state = b"%d of life %d" % (number, life)
                 store.save(state)
                 acceptable = {state: "acknowledged"}
-            if random.random() < 0.2:
+            if rng.random() < 0.2:
                 store.close()
                 continue
             last = self.filled(chr(ord("a") + life))
-            if random.random() < 0.5:
+            if rng.random() < 0.5:
                 with disk.recorded() as record:
                     store.save(last)
-                _crash(disk, random, record.moments)
+                _crash(disk, rng, record.moments)
             else:
-                disk.fault = nth_call_fails(random.randrange(10), errno.EIO)
+                disk.fault = nth_call_fails(rng.randrange(10), errno.EIO)
                 if self.attempt("save", partial(store.save, last)) is None:
                     acceptable = {}
                 disk.fault = None
-                _crash(disk, random, [disk.state])
-            acceptable[last] = "the last of the life before"
+                _crash(disk, rng, [disk.state])
+            acceptable[last] = "being saved when the previous run crashed"
 
     def _failing_saves(self, error: int, written: int = 0) -> Iterator[Failed]:
-        """Save to a store, once for each call that this takes, and let that call fail."""
+        """Repeat a save once for each disk call that it makes, with that call failing."""
 
         def opened(disk: SimulatedDisk) -> StoreUnderTest:
             disk.taken_by_a_failing_write = written
@@ -519,36 +519,36 @@ class StoreSuite(StoreBench):
     def _require_created_or_fault(
         self, disk: SimulatedDisk, fault: Exception | None, how: str
     ) -> None:
-        demand(disk.open_handles == 0, f"{how} Then create left files open")
+        check(disk.open_handles == 0, f"{how} Then create left files open")
         if fault is None:
             initial = {self.filled("i"): "the initial one"}
             self.require_after_power_cuts(disk.state, initial, f"{how} create returned.")
         else:
             self._require_whole_or_none(disk.state, how)
 
-    def _places(self, state: DiskState) -> Iterator[tuple[Path, int]]:
-        """Yield some bytes of each sector of each file, including the first and the last one."""
+    def _offsets(self, state: DiskState) -> Iterator[tuple[Path, int]]:
+        """Yield a sample of offsets in each file, including the first and last of each sector."""
         for path in state.paths:
             size = len(state.content(path))
-            places = {*range(0, size, self.flip_every), *range(0, size, SECTOR_BYTES)}
-            places.update(range(SECTOR_BYTES - 1, size, SECTOR_BYTES))
-            yield from ((path, offset) for offset in sorted(places))
+            offsets = {*range(0, size, self.flip_every), *range(0, size, SECTOR_BYTES)}
+            offsets.update(range(SECTOR_BYTES - 1, size, SECTOR_BYTES))
+            yield from ((path, offset) for offset in sorted(offsets))
 
-    def _require_right_or_fault(self, damaged: DiskState, right: Acceptable, how: str) -> None:
+    def _require_right_or_fault(self, damaged: DiskState, expected: Acceptable, how: str) -> None:
         disk = SimulatedDisk(damaged)
-        if self.require(damaged, right, how, or_fault=True) is None:
+        if self.require(damaged, expected, how, or_fault=True) is None:
             self.attempt("open", lambda: self.open(disk))
-            demand(_contents(disk.state) == _contents(damaged), f"{how} open changed a file")
-            demand(disk.open_handles == 0, f"{how} open raised a fault, and left files open")
+            check(_contents(disk.state) == _contents(damaged), f"{how} open changed a file")
+            check(disk.open_handles == 0, f"{how} open raised a fault, and left files open")
 
 
-def _crash(disk: SimulatedDisk, random: Random, moments: list[DiskState]) -> None:
+def _crash(disk: SimulatedDisk, rng: Random, moments: list[DiskState]) -> None:
     """Crash in a random way at one of these moments."""
-    disk.state = random.choice(moments)
-    if random.random() < 0.5:
+    disk.state = rng.choice(moments)
+    if rng.random() < 0.5:
         disk.kill()
     else:
-        disk.power_cut(Drawn(random))
+        disk.power_cut(Drawn(rng))
 
 
 def _contents(state: DiskState) -> dict[Path, bytes]:

@@ -1,8 +1,7 @@
-"""The bench for a store: a simulated disk, crashes, and a check of what they leave.
+"""The test harness for a store: a simulated disk, crashes, and checks of what survives them.
 
-`StoreBench` has the shared parts of the suite: the two methods that you write, the numbers that set
-how thorough the tests are, and the question of all tests: if you open the store on this disk, does
-it hold one of the right states?
+`StoreBench` holds the two methods that you implement, the settings that control thoroughness, and
+the check behind every test: opened on this disk, does the store hold an acceptable state?
 """
 
 from __future__ import annotations
@@ -19,19 +18,19 @@ from paxos.durable import Disk
 from paxos.errors import FaultError, MisuseError
 from paxos.proof.sim.disk_state import SECTOR_BYTES, DiskState
 from paxos.proof.sim.simulated_disk import DiskCall, Record, SimulatedDisk, nth_call_fails
-from paxos.testing.contract import ContractError, demand, short
+from paxos.testing.contract import ContractError, check, short
 
 
 class StoreUnderTest(Protocol):
-    """The methods that the suite needs of an open store, such as `paxos.durable.store.Store`."""
+    """The interface that the suite requires of an open store, such as `paxos.durable.Store`."""
 
     @property
     def state(self) -> bytes:
-        """The state that was saved last, or found on opening."""
+        """The state that was last saved, or found by `open`."""
         ...
 
     def save(self, state: bytes) -> None:
-        """Return when this state is on stable storage."""
+        """Save a state, and return once it is on stable storage."""
         ...
 
     def close(self) -> None:
@@ -40,7 +39,7 @@ class StoreUnderTest(Protocol):
 
 
 Acceptable = Mapping[bytes, str]
-"""The right states, each with a short reason."""
+"""The acceptable states, each with a short reason."""
 
 
 class CrashOutcome(NamedTuple):
@@ -48,10 +47,10 @@ class CrashOutcome(NamedTuple):
 
     state: DiskState
     how: object
-    """The event, or the one before a power cut."""
+    """The crash or, for a power cut, the event before it."""
 
     before: DiskState | None = None
-    """The disk before a power cut, which loses some unsynced data. After a kill, all is there."""
+    """The disk just before a power cut. None for a killed process, which loses no data."""
 
     def __str__(self) -> str:
         if self.before is None:
@@ -61,10 +60,10 @@ class CrashOutcome(NamedTuple):
 
 
 class Failed(NamedTuple):
-    """The result of an action during which one call failed. After that, the disk works again."""
+    """The result of an action during which one disk call failed. Later calls succeed."""
 
     subject: Any
-    """The acting object: a store, for instance."""
+    """The object that performed the action, such as a store."""
 
     call: DiskCall
     how: str
@@ -74,40 +73,39 @@ class Failed(NamedTuple):
 
 
 class StoreBench:
-    """The methods that you write, and the shared parts of the suite."""
+    """The methods that you implement, and the helpers that the suite's tests share."""
 
     folder: ClassVar[Path] = Path("/store")
-    """The folder of the store. Its parent exists; it does not."""
+    """The store's directory. It does not exist yet, but its parent does."""
 
     faults: ClassVar[tuple[type[Exception], ...]] = (FaultError,)
-    """The errors for a faulty disk or file. The store may then raise nothing else."""
+    """The exceptions that the store may raise for a faulty disk or file."""
 
     misuse: ClassVar[tuple[type[Exception], ...]] = (MisuseError,)
-    """The errors for a caller's mistake."""
+    """The exceptions that the store raises for a caller's error."""
 
     state_bytes: ClassVar[int] = 3000
     """The size of the saved states. The more sectors they fill, the more can go wrong."""
 
     power_cuts_at_most: ClassVar[int] = 64
-    """How many power cuts are tried at one moment, if there are more: see
-    `DiskState.some_power_cuts`."""
+    """The maximum number of power cut outcomes to try at each point in time."""
 
     flip_every: ClassVar[int] = 61
-    """One byte in so many is damaged. 1 takes long, and leaves nothing out."""
+    """The distance between the bytes that are damaged. 1 is exhaustive, but slow."""
 
     histories: ClassVar[int] = 10
-    """How many random histories are tried."""
+    """The number of random histories to run."""
 
     def create(self, disk: Disk, initial: bytes) -> None:
         """Create a store in `folder` that holds the state `initial`."""
         raise NotImplementedError("a StoreSuite needs a method create(self, disk, initial)")
 
     def open(self, disk: Disk) -> StoreUnderTest:
-        """Open the store in `folder`, for one process alone."""
+        """Open the store in `folder` for exclusive use."""
         raise NotImplementedError("a StoreSuite needs a method open(self, disk)")
 
     def filled(self, letter: str) -> bytes:
-        """Return a state that contains its letter and the offset everywhere."""
+        """Return a state that is filled with this letter and running offsets."""
         words = (b"%s%07d" % (letter.encode(), n) for n in range(self.state_bytes // 8 + 1))
         return b"".join(words)[: self.state_bytes]
 
@@ -127,9 +125,9 @@ class StoreBench:
         return disk
 
     def saved(self) -> tuple[DiskState, Acceptable]:
-        """Return a disk to damage, with nothing unsynced, and the right state of its store."""
+        """Return a fully synced disk to damage, and the state that its store holds."""
         state = self.disk_with("o", "n").state.flush()
-        demand(state.paths, "a store has no file")
+        check(state.paths, "a store has no file")
         return state, {self.filled("n"): "acknowledged"}
 
     def sectors(self, state: DiskState) -> Iterator[tuple[Path, int]]:
@@ -151,57 +149,58 @@ class StoreBench:
     def require(
         self, state: DiskState, acceptable: Acceptable, how: object, *, or_fault: bool = False
     ) -> bytes | None:
-        """Raise `ContractError` unless this store holds one of these states; return it."""
+        """Return the store's state. Raises `ContractError` if it is not acceptable."""
         found = self.look(state, how)
         if not (found in acceptable or (found is None and or_fault)):
-            raise ContractError(f"{how}\n{_wrong(found, acceptable, or_fault=or_fault)}")
+            raise ContractError(
+                f"{how}\n{_describe_mismatch(found, acceptable, or_fault=or_fault)}"
+            )
         return found
 
     def require_opened(
         self, disk: SimulatedDisk, acceptable: Acceptable, how: object
     ) -> StoreUnderTest:
-        """Open the store on this disk.
-
-        Raise `ContractError` unless it holds one of these states.
-        """
+        """Open and return the store. Raises `ContractError` if its state is not acceptable."""
         try:
             store = self.open(disk)
         except Exception as error:
             raise ContractError(f"{how}\nBut open raised {error!r}") from error
         if store.state not in acceptable:
-            raise ContractError(f"{how}\n{_wrong(store.state, acceptable, or_fault=False)}")
+            raise ContractError(
+                f"{how}\n{_describe_mismatch(store.state, acceptable, or_fault=False)}"
+            )
         return store
 
     def require_after_power_cuts(
         self, state: DiskState, acceptable: Acceptable, how: object
     ) -> None:
-        """Require the same after every power cut at this moment."""
+        """Require an acceptable state after each possible power cut at this point."""
         for left in self.power_cuts(state):
             self.require(left, acceptable, CrashOutcome(left, how, state))
 
     def power_cuts(self, state: DiskState) -> Iterator[DiskState]:
-        """Yield the possible results of a power cut at this moment, each once."""
+        """Yield the distinct disk states that a power cut at this point can leave."""
         seen: set[DiskState] = set()
-        dice = Random(0)  # noqa: S311 - it must be repeatable
-        for left in state.some_power_cuts(self.power_cuts_at_most, dice):
+        rng = Random(0)  # noqa: S311 - must be reproducible
+        for left in state.some_power_cuts(self.power_cuts_at_most, rng):
             if left not in seen:
                 seen.add(left)
                 yield left
 
     def crashes(self, what: str, record: Record) -> list[CrashOutcome]:
-        """Return every crash during the recorded calls, of both kinds, but none after them."""
+        """Return every kill and power cut during the recorded calls, but none after the last."""
         found: dict[DiskState, CrashOutcome] = {}
-        for state, began in zip(record.moments[:-1], record.after, strict=False):
-            calls = f"at call {began} of {len(record.calls)}, {record.calls[began - 1]}"
-            when = f"{what}, {calls if began else 'before the first call'}"
+        for state, call_number in zip(record.moments[:-1], record.after, strict=False):
+            calls = f"at call {call_number} of {len(record.calls)}, {record.calls[call_number - 1]}"
+            when = f"{what}, {calls if call_number else 'before the first call'}"
             found.setdefault(state, CrashOutcome(state, f"The process was killed during {when}."))
             for left in self.power_cuts(state):
-                how = f"During {when}, the process stood still."
+                how = f"During {when}, the process stalled."
                 found.setdefault(left, CrashOutcome(left, how, state))
         return list(found.values())
 
     def some(self, crashes: list[CrashOutcome]) -> list[CrashOutcome]:
-        """Return a quarter of `power_cuts_at_most` crashes at most, to continue from each."""
+        """Sample at most `power_cuts_at_most / 4` of these crashes, to continue from."""
         return crashes[:: 1 + len(crashes) * 4 // self.power_cuts_at_most]
 
     def attempt(
@@ -210,14 +209,14 @@ class StoreBench:
         action: Callable[[], object],
         expected: tuple[type[Exception], ...] | None = None,
     ) -> Exception | None:
-        """Return the fault or other expected error that an action raises; None if it returns."""
+        """Run an action, and return the expected error that it raises, or None if it succeeds."""
         expected = expected or self.faults
         try:
             action()
         except expected as fault:
             return fault
         except Exception as error:
-            names = " or ".join(each.__name__ for each in expected)
+            names = " or ".join(cls.__name__ for cls in expected)
             raise ContractError(f"{what} raised {error!r}, not {names}") from error
         return None
 
@@ -228,10 +227,10 @@ class StoreBench:
         error: int,
         subject_on: Callable[[SimulatedDisk], object] = lambda disk: disk,
     ) -> Iterator[Failed]:
-        """Repeat an action, once for each call that it takes, and let that call fail."""
-        well = SimulatedDisk(before)
-        subject = subject_on(well)
-        with well.recorded() as record:
+        """Repeat an action once for each disk call that it makes, with that call failing."""
+        healthy = SimulatedDisk(before)
+        subject = subject_on(healthy)
+        with healthy.recorded() as record:
             action(subject)
         for nth, call in enumerate(record.calls):
             disk = SimulatedDisk(before)
@@ -244,25 +243,25 @@ class StoreBench:
 
     def require_fault(self, what: str, action: Callable[[], object]) -> None:
         """Raise `ContractError` unless the action raises a fault."""
-        demand(self.attempt(what, action) is not None, f"{what} raised no fault")
+        check(self.attempt(what, action) is not None, f"{what} raised no fault")
 
     def require_misuse(self, what: str, action: Callable[[], object]) -> None:
         """Raise `ContractError` unless the action is refused as misuse."""
-        demand(self.attempt(what, action, self.misuse) is not None, f"{what} was not refused")
+        check(self.attempt(what, action, self.misuse) is not None, f"{what} was not refused")
 
 
-def _wrong(found: bytes | None, acceptable: Acceptable, *, or_fault: bool) -> str:
-    right = " or ".join(f"{short(each)}, {why}" for each, why in acceptable.items())
+def _describe_mismatch(found: bytes | None, acceptable: Acceptable, *, or_fault: bool) -> str:
+    expected_text = " or ".join(f"{short(state)}, {why}" for state, why in acceptable.items())
     what = "found a fault" if found is None else f"returned {short(found)}"
     (only, *others) = acceptable
     if found is not None and not others and len(found) == len(only):
         at = next(n for n in range(len(only)) if found[n] != only[n])
         what += f", which differs from that at byte {at}"
-    return f"Expected {right}{', or a fault' if or_fault else ''}. But open {what}."
+    return f"Expected {expected_text}{', or a fault' if or_fault else ''}. But open {what}."
 
 
 def what_was_lost(before: DiskState, after: DiskState) -> str:
-    """Name the unsynced data that a power cut has taken."""
+    """Describe the unsynced data that was lost in a power cut."""
     lost = [f"the name {path}" for path, cell in before.names if after.lookup(path) != cell.cached]
     for path in after.paths:
         number = after.lookup(path)
@@ -278,8 +277,8 @@ def what_was_lost(before: DiskState, after: DiskState) -> str:
 
 
 def _sectors(numbers: list[int]) -> str:
-    """Name these sectors briefly."""
-    runs = groupby(enumerate(numbers), key=lambda each: each[1] - each[0])
+    """Format sector numbers as ranges."""
+    runs = groupby(enumerate(numbers), key=lambda pair: pair[1] - pair[0])
     ends = [[number for _, number in run] for _, run in runs]
     spans = (f"{run[0]}-{run[-1]}" if len(run) > 1 else str(run[0]) for run in ends)
     return f"{'sector' if len(numbers) == 1 else 'sectors'} {', '.join(spans)}"

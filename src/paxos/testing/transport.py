@@ -1,21 +1,21 @@
-"""The suite for a transport, which carries envelopes between nodes.
+"""The conformance suite for a transport, which carries envelopes between nodes.
 
 Its contract:
 
-1. An envelope arrives unchanged. It may be lost, repeated, reordered or delayed, because the
+1. An envelope arrives unchanged. It may be lost, duplicated, reordered or delayed, because the
    algorithm tolerates all of that.
 2. It arrives only at its recipient, and only within its cluster.
-3. The transport vouches for the sender: for its cluster, node ID and incarnation. (Against forged
-   network traffic, that takes TLS or the like.)
-4. `send` returns at once, and never raises an error because of a peer. The waiting data is limited;
-   the rest is dropped.
-5. While two nodes run, an envelope that one of them keeps sending arrives at the other, whatever a
-   third one does.
-6. Peers may stop and return, start first or last, never read, or send nonsense.
-7. When it ends, it soon closes everything that it opened, whatever still waits. After that, nothing
-   arrives.
+3. The transport identifies the sender correctly: its cluster, node ID and incarnation. (Protection
+   against forged network traffic requires TLS or similar.)
+4. `send` returns immediately, and never raises because of a peer. Buffers are bounded, and excess
+   data is dropped.
+5. While two nodes are running, an envelope that one keeps sending eventually reaches the other,
+   regardless of any third node.
+6. Peers may stop and restart, start in any order, never read, or send garbage.
+7. On shutdown, the transport promptly closes everything that it opened, even if data is still
+   buffered. Nothing is delivered after that.
 
-The rest of a node relies on nothing else: neither on order nor on a connection.
+A node relies on nothing else. In particular, it needs neither ordering nor connections.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ from paxos.messages import (
     ProposalID,
     Request,
 )
-from paxos.testing.contract import demand
+from paxos.testing.contract import check
 from paxos.testing.transport_bench import (
     TALKS,
     TURNS,
@@ -65,7 +65,7 @@ __all__ = ["Endpoint", "Hear", "TransportSuite"]
 
 
 def messages(value_bytes: int) -> list[Message[bytes]]:
-    """Return one message of each kind, with values and numbers from the smallest to the largest."""
+    """Return one message of each kind, covering the extremes of values and numbers."""
     one, last = ProposalID(1, "A"), ProposalID(MAX_NUMBER, "C")
     return [
         Prepare(last),
@@ -82,13 +82,13 @@ def messages(value_bytes: int) -> list[Message[bytes]]:
 
 
 class TransportSuite(TransportBench):
-    """Derive a test class from it, and write `start`; the tests are inherited.
+    """Conformance tests for a transport. Subclass it, and implement `start`.
 
-    They use real sockets on loopback. For a transport over something else, also write `addresses`,
-    `deaf`, `say` and `overhear`. `value_bytes` and `most_bytes_waiting` are its limits.
+    The tests use real TCP sockets on loopback. For any other medium, also override `addresses`,
+    `deaf`, `say` and `overhear`. Set `value_bytes` and `most_bytes_waiting` to your limits.
     """
 
-    # While the network works.
+    # With a working network.
 
     @in_event_loop
     async def test_what_arrives_is_what_was_sent(self) -> None:
@@ -106,11 +106,11 @@ class TransportSuite(TransportBench):
 
     @in_event_loop
     async def test_only_the_recipient_hears_it(self) -> None:
-        """No other node gets it, and an envelope for an unknown node goes nowhere."""
+        """No other node receives an envelope, and one for an unknown node is dropped."""
         async with self.network("ABC") as network, network.all_nodes() as (a, b, c):
             for _ in range(TALKS):
-                network.send(a, network.news(a, "Z"))
-                network.send(a, network.news(a, "C"))
+                network.send(a, network.new_envelope(a, "Z"))
+                network.send(a, network.new_envelope(a, "C"))
                 await network.talk(a, b)
             await network.talk(a, c)
 
@@ -125,13 +125,13 @@ class TransportSuite(TransportBench):
                 replace(a.identity, incarnation="second"),
                 replace(a.identity, cluster="bakery"),
             ):
-                network.forge(a, replace(network.news(a, "B"), sender=sender))
+                network.forge(a, replace(network.new_envelope(a, "B"), sender=sender))
                 await network.talk(a, b)
                 await network.talk(c, b)
 
     @in_event_loop
     async def test_strangers_are_not_heard(self) -> None:
-        """Neither a node of another cluster, nor one that is no member, though they know us."""
+        """Envelopes from another cluster, or from a node that is not a member, are dropped."""
         async with (
             self.network("ABXZ") as network,
             network.node("A", members="AB") as a,
@@ -140,13 +140,13 @@ class TransportSuite(TransportBench):
             network.node("Z") as z,
         ):
             for _ in range(TALKS):
-                network.forge(x, network.news(x, "B"))
-                network.forge(z, network.news(z, "B"))
+                network.forge(x, network.new_envelope(x, "B"))
+                network.forge(z, network.new_envelope(z, "B"))
                 await network.talk(a, b)
 
     @in_event_loop
     async def test_what_is_too_large_harms_nobody(self) -> None:
-        """A large envelope arrives complete or not at all. Others arrive as before."""
+        """An oversized envelope arrives intact or not at all, and does not affect others."""
         async with self.network("AB") as network, network.node("A") as a, network.node("B") as b:
             for size in (self.value_bytes + 5000, MAX_VALUE_BYTES, MAX_VALUE_BYTES + 1):
                 large = Request(bytes(size))
@@ -154,23 +154,23 @@ class TransportSuite(TransportBench):
                 await turns(TALKS)
                 await network.talk(a, b)
 
-    # While peers stop, return, never read, or send nonsense.
+    # With peers that stop, restart, never read, or send garbage.
 
     @in_event_loop
     async def test_sending_never_waits_and_what_waits_is_bounded(self) -> None:
-        """For a stopped peer, and for one that never reads."""
+        """This holds for a stopped peer, and for one that never reads."""
         async with self.network("ABC") as network, network.node("A") as a:
             with self.deaf(network.addresses["C"]):
                 tracemalloc.start()
                 try:
                     for recipient in "BC":
                         await self._flood(network, a, recipient, 2 * self.most_bytes_waiting)
-                    taken, _ = tracemalloc.get_traced_memory()
+                    used, _ = tracemalloc.get_traced_memory()
                 finally:
                     tracemalloc.stop()
-                demand(
-                    taken < self.most_bytes_waiting,
-                    f"{taken} bytes wait for peers that do not take them",
+                check(
+                    used < self.most_bytes_waiting,
+                    f"{used} bytes are buffered for peers that do not read",
                 )
 
     @in_event_loop
@@ -184,24 +184,24 @@ class TransportSuite(TransportBench):
 
     @in_event_loop
     async def test_a_peer_that_comes_back_is_reached_again(self) -> None:
-        """At the same address, however often it stops.
+        """This holds however often the peer restarts at the same address.
 
-        If it has lost its disk, it has another incarnation. The transport reports that, and the
-        node decides what it means.
+        A peer that has lost its disk has a new incarnation. The transport reports it, and the node
+        decides what that means.
         """
         async with self.network("AB") as network, network.node("A") as a:
             for incarnation in ("first", "first", "second"):
                 async with network.node("B", incarnation=incarnation) as b:
                     await network.talk(a, b)
-                network.send(a, network.news(a, "B"))
+                network.send(a, network.new_envelope(a, "B"))
                 await turns(TURNS)
 
     @in_event_loop
     async def test_a_peer_may_be_up_long_before_another(self) -> None:
-        """The first node tries until the other one runs."""
+        """The first node keeps retrying until the other one is up."""
         async with self.network("AB") as network, network.node("A") as a:
             for _ in range(20):
-                network.send(a, network.news(a, "B"))
+                network.send(a, network.new_envelope(a, "B"))
                 await turns(TURNS)
             async with network.node("B") as b:
                 await network.talk(a, b)
@@ -209,17 +209,17 @@ class TransportSuite(TransportBench):
     @pytest.mark.parametrize("seed", range(3))
     @in_event_loop
     async def test_noise_disturbs_nobody(self, seed: int) -> None:
-        """This holds for all data of strangers, even if it differs from a peer's by one bit.
+        """The transport survives garbage, even if it differs from valid data by only one bit.
 
-        If a stranger sends exactly a peer's data, it is accepted: only TLS can tell them apart.
+        An exact replay of a peer's data is accepted: only TLS can tell the senders apart.
         """
         async with self.network("AB") as network, network.node("A") as a:
-            said = await self.overhear(
-                network.addresses["B"], lambda: network.send(a, network.news(a, "B"))
+            sample = await self.overhear(
+                network.addresses["B"], lambda: network.send(a, network.new_envelope(a, "B"))
             )
             async with network.node("B") as b:
-                network.nodes.remove(b)  # nobody can judge what it receives from strangers
-                for noise in noises(said, seed):
+                network.nodes.remove(b)  # garbled data may be valid, so do not check what B gets
+                for noise in noises(sample, seed):
                     await self.say(network.addresses["B"], noise)
                 await network.talk(a, b)
 
@@ -235,19 +235,19 @@ class TransportSuite(TransportBench):
 
     @in_event_loop
     async def test_nothing_is_heard_after_the_end(self) -> None:
-        """Even if peers still send, and other nodes still receive."""
+        """This holds even while peers keep sending, and other nodes keep receiving."""
         async with self.network("ABC") as network, network.node("A") as a, network.node("C") as c:
             async with network.node("B") as b:
                 await network.talk(a, b)
             heard = len(b.heard)
             for _ in range(TALKS):
-                network.send(a, network.news(a, "B"))
+                network.send(a, network.new_envelope(a, "B"))
                 await network.talk(a, c)
-            demand(len(b.heard) == heard, "B had ended, and something was heard there")
+            check(len(b.heard) == heard, "B received an envelope after it had stopped")
 
     @in_event_loop
     async def test_it_ends_though_much_still_waits(self) -> None:
-        """A peer that never reads does not delay the end."""
+        """A peer that never reads does not delay shutdown."""
         async with self.network("ABC") as network:
             with self.deaf(network.addresses["C"]):
                 async with network.node("A") as a:
@@ -255,7 +255,7 @@ class TransportSuite(TransportBench):
 
     @in_event_loop
     async def test_it_may_be_cancelled_while_it_starts(self) -> None:
-        """At any moment: nothing is left, and the address is free."""
+        """Cancellation at any point leaks nothing, and frees the address."""
 
         async def run(network: TestedNetwork) -> None:
             async with network.node("A"):

@@ -1,7 +1,7 @@
-"""The bench for a transport: nodes on this computer that send and record envelopes.
+"""The test harness for a transport: local nodes that send and record envelopes.
 
-Nothing here sleeps, and no result depends on speed: a test sends an envelope repeatedly until it
-arrives. Only one that never arrives takes `patience`.
+Nothing here sleeps, and no result depends on speed: a test resends an envelope until it arrives.
+Only an envelope that never arrives runs into the `patience` timeout.
 """
 
 from __future__ import annotations
@@ -28,39 +28,38 @@ from typing import Any, ClassVar, ParamSpec, Protocol, cast
 from paxos.errors import MisuseError
 from paxos.messages import Envelope, Identity, Message, Request
 from paxos.runtime import Address
-from paxos.testing.contract import ContractError, demand
+from paxos.testing.contract import ContractError, check
 
 AnyEnvelope = Envelope[Message[bytes]]
 Hear = Callable[[Envelope[Any]], object]
 P = ParamSpec("P")
 
 TURNS = 50
-"""How many turns of the event loop pass before an envelope is sent again."""
+"""The number of event loop iterations before an envelope is resent."""
 
 TALKS = 30
-"""How many envelopes are exchanged while another one must not arrive: it would have arrived by
-then."""
+"""The number of envelopes to exchange before concluding that a forbidden one will not arrive."""
 
 
 class Endpoint(Protocol):
-    """One node's end of a transport, while it runs."""
+    """One node's endpoint of a running transport."""
 
     def send(self, envelope: Envelope[Any], /) -> None:
-        """Send it to `envelope.recipient`, or drop it. Return at once, whatever the peer does."""
+        """Send the envelope to its recipient, or drop it. Never block, whatever the peer does."""
         ...
 
 
 @dataclass
 class TestedNode:
-    """A node on the bench."""
+    """A node under test."""
 
     identity: Identity
     endpoint: Endpoint
     heard: list[AnyEnvelope]
-    """In the order of arrival."""
+    """The received envelopes, in order of arrival."""
 
     judged: int = 0
-    """How many of them were already checked."""
+    """How many of them have been checked."""
 
     @property
     def node_id(self) -> str:
@@ -69,40 +68,42 @@ class TestedNode:
 
 
 class TransportBench:
-    """The methods that you write, and the shared parts of the suite."""
+    """The methods that you implement, and the helpers that the suite's tests share."""
 
     misuse: ClassVar[tuple[type[Exception], ...]] = (MisuseError,)
-    """The errors that `send` may raise for an envelope that its caller should not have sent."""
+    """The exceptions that `send` may raise for an invalid envelope."""
 
     value_bytes: ClassVar[int] = 3000
-    """The size of the largest values that it must carry."""
+    """The size of the largest value that the transport must carry."""
 
     most_bytes_waiting: ClassVar[int] = 16 << 20
-    """The most memory that the waiting data for two peers may take."""
+    """The maximum memory, in bytes, that the send buffers for two peers may use."""
 
     patience: ClassVar[float] = 30.0
-    """After how many seconds a test gives up. It only matters for a broken transport."""
+    """The timeout of a test, in seconds. Only a broken transport reaches it."""
 
     def start(
         self, identity: Identity, addresses: Mapping[str, Address], hear: Hear
     ) -> AbstractAsyncContextManager[Endpoint]:
-        """Run one node's end until the block ends.
+        """Return a context manager that runs one node's endpoint.
 
-        `addresses` has all members of its cluster, including itself. `hear` gets each envelope that
-        arrives, in the event loop.
+        Args:
+            identity: The node's cluster, ID and incarnation.
+            addresses: The addresses of all members of the cluster, including this node.
+            hear: The callback for each received envelope. Call it on the event loop.
         """
         raise NotImplementedError("a TransportSuite needs a method start(...)")
 
     @contextmanager
     def addresses(self, node_ids: Sequence[str]) -> Generator[Mapping[str, Address]]:
-        """Give each node an address: here, a free TCP port on loopback."""
-        with ExitStack() as held:
-            sockets = [held.enter_context(socket.socket()) for _ in node_ids]
-            for each in sockets:
-                each.bind(("127.0.0.1", 0))
+        """Assign each node an address: by default, a free TCP port on loopback."""
+        with ExitStack() as stack:
+            sockets = [stack.enter_context(socket.socket()) for _ in node_ids]
+            for sock in sockets:
+                sock.bind(("127.0.0.1", 0))
             found = {
-                node_id: Address("127.0.0.1", each.getsockname()[1])
-                for node_id, each in zip(node_ids, sockets, strict=True)
+                node_id: Address("127.0.0.1", sock.getsockname()[1])
+                for node_id, sock in zip(node_ids, sockets, strict=True)
             }
         yield found
 
@@ -133,10 +134,10 @@ class TransportBench:
         heard: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
 
         async def listen(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-            said = await reader.read(1 << 16)
+            data = await reader.read(1 << 16)
             writer.transport.abort()
             if not heard.done():
-                heard.set_result(said)
+                heard.set_result(data)
 
         server = await asyncio.start_server(listen, address.host, address.port, start_serving=False)
         try:
@@ -151,7 +152,7 @@ class TransportBench:
 
     @asynccontextmanager
     async def network(self, node_ids: str) -> AsyncGenerator[TestedNetwork]:
-        """Give these nodes addresses. When the block ends, check everything that they received."""
+        """Assign addresses to these nodes. On exit, check everything that they received."""
         with self.addresses(node_ids) as addresses:
             network = TestedNetwork(self, addresses)
             yield network
@@ -181,9 +182,9 @@ class TestedNetwork:
         incarnation: str = "first",
         members: str | None = None,
     ) -> AsyncGenerator[TestedNode]:
-        """Run one node that knows these members; by default, all."""
+        """Run one node that knows these members (all, by default)."""
         identity = Identity(cluster, node_id, incarnation)
-        known = {each: self.addresses[each] for each in members or self.addresses}
+        known = {member: self.addresses[member] for member in members or self.addresses}
         heard: list[AnyEnvelope] = []
         async with self.bench.start(identity, known, heard.append) as endpoint:
             node = TestedNode(identity, endpoint, heard)
@@ -194,9 +195,11 @@ class TestedNetwork:
     async def all_nodes(self) -> AsyncGenerator[list[TestedNode]]:
         """Run all nodes."""
         async with AsyncExitStack() as running:
-            yield [await running.enter_async_context(self.node(each)) for each in self.addresses]
+            yield [
+                await running.enter_async_context(self.node(node_id)) for node_id in self.addresses
+            ]
 
-    def news(self, sender: TestedNode, recipient: str) -> AnyEnvelope:
+    def new_envelope(self, sender: TestedNode, recipient: str) -> AnyEnvelope:
         """Return a new envelope."""
         value = b"%d" % next(self.numbers)
         return Envelope(sender.identity, recipient, Request(value))
@@ -213,27 +216,27 @@ class TestedNetwork:
         except self.bench.misuse:
             pass
         except Exception as error:
-            names = " or ".join(each.__name__ for each in self.bench.misuse)
+            names = " or ".join(cls.__name__ for cls in self.bench.misuse)
             raise ContractError(f"send raised {error!r}, not {names}") from error
 
     async def arrives(
         self, sender: TestedNode, recipient: TestedNode, envelope: AnyEnvelope | None = None
     ) -> None:
         """Send an envelope repeatedly until it arrives."""
-        said = envelope or self.news(sender, recipient.node_id)
+        envelope = envelope or self.new_envelope(sender, recipient.node_id)
         times = 0
         try:
             async with asyncio.timeout(self.bench.patience):
-                while said not in recipient.heard:
+                while envelope not in recipient.heard:
                     times += 1
-                    self.send(sender, said)
-                    await self._turn_until_more_is_heard(recipient)
+                    self.send(sender, envelope)
+                    await self._wait_for_delivery(recipient)
                     self.judge()
         except TimeoutError as error:
-            who = f"{sender.node_id} said it {times} times, and {recipient.node_id}"
-            raise ContractError(f"{who} never heard it: {said}") from error
+            who = f"{sender.node_id} sent it {times} times, and {recipient.node_id}"
+            raise ContractError(f"{who} never received it: {envelope}") from error
 
-    async def _turn_until_more_is_heard(self, recipient: TestedNode) -> None:
+    async def _wait_for_delivery(self, recipient: TestedNode) -> None:
         before = len(recipient.heard)
         for _ in range(TURNS):
             await asyncio.sleep(0)
@@ -241,7 +244,7 @@ class TestedNetwork:
                 break
 
     async def talk(self, one: TestedNode, other: TestedNode, times: int = 1) -> None:
-        """Let two nodes exchange new envelopes, this many times."""
+        """Exchange new envelopes between two nodes, this many times."""
         for _ in range(times):
             await self.arrives(one, other)
             await self.arrives(other, one)
@@ -251,19 +254,21 @@ class TestedNetwork:
         for node in self.nodes:
             for envelope in node.heard[node.judged :]:
                 to, by = envelope.recipient, envelope.sender
-                demand(to == node.node_id, f"{node.node_id} heard what was for {to}: {envelope}")
+                check(
+                    to == node.node_id, f"{node.node_id} received an envelope for {to}: {envelope}"
+                )
                 if envelope not in self.sent:
-                    raise ContractError(f"{node.node_id} heard what {by} never sent: {envelope}")
+                    raise ContractError(f"{node.node_id} received what {by} never sent: {envelope}")
                 node.judged += 1
 
 
-def noises(said: bytes, seed: int) -> Generator[bytes]:
-    """Yield data that strangers may send: nonsense, and damaged copies of real data."""
-    random = Random(seed)  # noqa: S311 - it must be repeatable
+def noises(data: bytes, seed: int) -> Generator[bytes]:
+    """Yield garbage that an unknown peer might send: random bytes, and corrupted real data."""
+    random = Random(seed)  # noqa: S311 - must be reproducible
     yield from (b"", b"\0" * 64, b"\xff" * 64, b"GET / HTTP/1.1\r\nHost: shop\r\n\r\n")
     yield from (random.randbytes(size) for size in (1, 4, 5, 64, 5000))
     for _ in range(20):
-        garbled = bytearray(said)
+        garbled = bytearray(data)
         for _ in range(random.randint(1, 3)):
             garbled[random.randrange(len(garbled))] = random.randrange(256)
         yield bytes(garbled[: random.randint(1, len(garbled))])
@@ -273,29 +278,28 @@ def noises(said: bytes, seed: int) -> Generator[bytes]:
 
 
 def in_event_loop(test: Callable[P, Coroutine[Any, Any, None]]) -> Callable[P, None]:
-    """Return a suite's test as a plain method.
-
-    The test must leave no task, and no unhandled error.
-    """
+    """Wrap an async test as a plain method. It fails if it leaks a task or an unhandled error."""
 
     @functools.wraps(test)
     def run(*args: P.args, **kwargs: P.kwargs) -> None:
         patience = cast("TransportBench", args[0]).patience
-        unseen: list[str] = []
+        unhandled: list[str] = []
 
         async def main() -> None:
             asyncio.get_running_loop().set_exception_handler(
-                lambda _, context: unseen.append(f"{context['message']}: {context}")
+                lambda _, context: unhandled.append(f"{context['message']}: {context}")
             )
             try:
-                async with asyncio.timeout(2 * patience):  # a test itself may wait for one patience
+                async with asyncio.timeout(2 * patience):  # leave room for an inner timeout
                     await test(*args, **kwargs)
             except TimeoutError as error:
-                raise ContractError(f"it did not end within {2 * patience} seconds") from error
+                raise ContractError(
+                    f"the test did not finish within {2 * patience} seconds"
+                ) from error
             check_no_tasks()
 
         asyncio.run(main())
-        demand(not unseen, f"errors that nobody saw: {'; '.join(unseen)}")
+        check(not unhandled, f"unhandled errors: {'; '.join(unhandled)}")
 
     return run
 
@@ -303,11 +307,11 @@ def in_event_loop(test: Callable[P, Coroutine[Any, Any, None]]) -> Callable[P, N
 def check_no_tasks() -> None:
     """Raise `ContractError` if any other task runs in this loop."""
     left = [repr(task) for task in asyncio.all_tasks() if task is not asyncio.current_task()]
-    demand(not left, f"these tasks were left running: {', '.join(left)}")
+    check(not left, f"these tasks were left running: {', '.join(left)}")
 
 
 async def turns(count: int) -> None:
-    """Let the event loop run this many turns."""
+    """Let the event loop run this many iterations."""
     for _ in range(count):
         await asyncio.sleep(0)
 
@@ -318,14 +322,14 @@ def no_files_left_open() -> Generator[None]:
     before = open_files().keys()
     yield
     left = {number: what for number, what in open_files().items() if number not in before}
-    demand(not left, f"these files and sockets were left open, by number: {left}")
+    check(not left, f"these files and sockets were left open, by descriptor: {left}")
 
 
 def open_files() -> dict[str, str]:
-    """Return the open files of this process, by number; none if the system does not list them."""
+    """Return this process's open files by descriptor, or nothing if the system cannot list them."""
     found: dict[str, str] = {}
     with suppress(OSError):
         for number in os.listdir("/dev/fd"):  # noqa: PTH208 - only the names are needed
-            with suppress(OSError):  # the listed folder itself is closed by now
+            with suppress(OSError):  # the listing's own descriptor is closed by now
                 found[number] = stat.filemode(os.fstat(int(number)).st_mode)
     return found

@@ -1,7 +1,7 @@
-"""An event loop whose time passes only while nothing else is left to do.
+"""An event loop with a virtual clock, which advances only when the loop is idle.
 
-Its clock moves to the next timer at once. So a test takes as long as its own code, and a busy
-machine makes no difference.
+The clock jumps straight to the next timer. A test therefore takes only as long as its own code, and
+its result does not depend on the load of the host.
 """
 
 from __future__ import annotations
@@ -26,20 +26,20 @@ Ts = TypeVarTuple("Ts")
 
 
 class Pace(enum.Enum):
-    """How virtual time passes while the loop has nothing to do."""
+    """How virtual time advances while the loop is idle."""
 
-    SKIPS = "skips"
-    """It is the time of the next timer at once."""
+    SKIP = "skip"
+    """It jumps to the next timer."""
 
-    RUNS = "runs"
-    """It is as fast as real time, because something else is at work that the loop may wait for."""
+    REAL_TIME = "real time"
+    """It follows real time, because the loop may be waiting for a thread or a real socket."""
 
-    STANDS = "stands"
-    """It stands still until another thread wants something."""
+    PAUSED = "paused"
+    """It is paused until another thread makes a call."""
 
 
 class _Selector(selectors.DefaultSelector):
-    """Waits for sockets and other threads, and sets the clock instead of waiting for timers."""
+    """Waits for sockets and other threads, but advances the clock instead of waiting for timers."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -48,27 +48,28 @@ class _Selector(selectors.DefaultSelector):
         self.take_call: Callable[[], bool]
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
-        """See `selectors.BaseSelector`."""
+        """Return the ready events. If there are none, let virtual time advance."""
         if timeout != 0 and self.take_call():
             return []
-        found = super().select(0)
-        if found or timeout == 0:
-            return found
+        events = super().select(0)
+        if events or timeout == 0:
+            return events
         pace = self.pace()
-        if timeout is None or pace is Pace.STANDS:
+        if timeout is None or pace is Pace.PAUSED:
             return super().select(None)
-        if pace is Pace.RUNS:
-            began = time.monotonic()
-            found = super().select(timeout)
-            timeout = min(timeout, time.monotonic() - began)
+        if pace is Pace.REAL_TIME:
+            started = time.monotonic()
+            events = super().select(timeout)
+            timeout = min(timeout, time.monotonic() - started)
         self.now += timeout
-        return found
+        return events
 
 
 class VirtualLoop(SelectorEventLoop):
-    """An event loop with its own time and its own network.
+    """An event loop with a virtual clock and an in-memory network.
 
-    While a thread of `asyncio.to_thread` works, or a real socket is open, time is not skipped.
+    While an `asyncio.to_thread` call is running or a real socket is open, the clock follows real
+    time instead of jumping ahead.
     """
 
     def __init__(self) -> None:
@@ -76,21 +77,21 @@ class VirtualLoop(SelectorEventLoop):
         self._virtual.pace, self._virtual.take_call = self._pace, self._take_call
         self._calls = deque[tuple[asyncio.Handle, Callable[[], object]]]()
         self.network = VirtualNetwork(self)
-        self.pace_of_callers: Callable[[], Pace] = lambda: Pace.SKIPS
-        """Returns how other threads let time pass, if the loop serves them."""
+        self.pace_of_callers: Callable[[], Pace] = lambda: Pace.SKIP
+        """Returns the pace that the other threads allow, if the loop serves any."""
 
         self._jobs = 0
         super().__init__(self._virtual)
         self._own_sockets = len(self._virtual.get_map())
 
     def time(self) -> float:
-        """Return the virtual time, which begins with 0."""
+        """Return the virtual time, which starts at 0."""
         return self._virtual.now
 
     def _pace(self) -> Pace:
-        is_alone = not self._jobs and len(self._virtual.get_map()) == self._own_sockets
+        is_isolated = not self._jobs and len(self._virtual.get_map()) == self._own_sockets
         pace = self.pace_of_callers()
-        return pace if is_alone or pace is Pace.STANDS else Pace.RUNS
+        return pace if is_isolated or pace is Pace.PAUSED else Pace.REAL_TIME
 
     def call_soon_threadsafe(
         self,
@@ -98,9 +99,9 @@ class VirtualLoop(SelectorEventLoop):
         *args: *Ts,
         context: Context | None = None,
     ) -> asyncio.Handle:
-        """See `asyncio`. A call of another thread waits until nothing else is left to do.
+        """Schedule a callback. One from another thread is deferred until the loop is idle.
 
-        So it does not matter how fast that thread is.
+        This makes the order of events independent of that thread's speed.
         """
         if not self.is_running() or asyncio._get_running_loop() is self:
             return super().call_soon_threadsafe(callback, *args, context=context)
@@ -111,18 +112,18 @@ class VirtualLoop(SelectorEventLoop):
         return handle
 
     def _take_call(self) -> bool:
-        """Begin the next call of another thread, if there is one."""
+        """Schedule the next call from another thread. Return False if there is none."""
         if not self._calls:
             return False
-        handle, begin = self._calls.popleft()
+        handle, schedule = self._calls.popleft()
         if not handle.cancelled():
-            begin()
+            schedule()
         return True
 
     def run_in_executor(
         self, executor: Executor | None, func: Callable[[*Ts], T], *args: *Ts
     ) -> asyncio.Future[T]:
-        """See `asyncio`."""
+        """Run a function in a thread. The clock follows real time until it returns."""
         job = super().run_in_executor(executor, func, *args)
         self._jobs += 1
         job.add_done_callback(self._end_job)
@@ -136,13 +137,13 @@ class VirtualLoop(SelectorEventLoop):
     async def create_server(
         self, protocol_factory: Any, host: Any = None, port: Any = None, **options: Any
     ) -> Any:
-        """See `asyncio`."""
+        """Listen on the virtual network if the address is virtual, or else on a real socket."""
         if self.network.has(host, port):
             return Listener(self.network, port, protocol_factory)
         return await super().create_server(protocol_factory, host, port, **options)
 
     async def sock_connect(self, sock: socket.socket, address: Any) -> None:
-        """See `asyncio`."""
+        """Connect a socket to a virtual or real address."""
         if self.network.has(*address[:2]):
             await self.network.dial(sock, address[1])
         else:
@@ -151,7 +152,7 @@ class VirtualLoop(SelectorEventLoop):
     async def create_connection(
         self, protocol_factory: Any, *arguments: Any, **options: Any
     ) -> Any:
-        """See `asyncio`."""
+        """Create a connection, which is in-memory if `sock` was connected to a virtual address."""
         sock = options.get("sock")
         if sock in self.network.dialled:
             return self.network.connect(sock, protocol_factory)
@@ -159,6 +160,6 @@ class VirtualLoop(SelectorEventLoop):
 
 
 def run_in_virtual_time(main: Coroutine[Any, Any, T]) -> T:
-    """Run a coroutine as `asyncio.run` does, on a `VirtualLoop`."""
+    """Run a coroutine like `asyncio.run`, but on a `VirtualLoop`, and return its result."""
     with asyncio.Runner(loop_factory=VirtualLoop) as runner:
         return runner.run(main)

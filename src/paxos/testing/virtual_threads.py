@@ -1,4 +1,4 @@
-"""The threads of nodes and clients in virtual time."""
+"""Virtual-time replacements for the threads of nodes and clients."""
 
 from __future__ import annotations
 
@@ -16,19 +16,18 @@ from paxos.testing.virtual_loop import Pace, VirtualLoop
 
 T = TypeVar("T")
 
-SYNC: Final = 0.0005
-"""How many seconds a save takes."""
+SYNC_SECONDS: Final = 0.0005
+"""The simulated duration of a save."""
 
-LONGEST: Final = 100.0
-"""After how many seconds a call of a thread ends with an error."""
+CALL_TIMEOUT: Final = 100.0
+"""Seconds of virtual time after which a blocking call raises an error."""
 
 
 class VirtualDiskThread(DiskThread):
-    """Does the work of a disk's thread in the event loop. Each piece takes a moment."""
+    """Runs the disk thread's jobs on the event loop, each after a short simulated delay."""
 
     def __init__(self, close: Callable[[], None], data_dir: Path) -> None:
-        """See `DiskThread`."""
-        self.data_dir = Path(os.devnull, data_dir.name)  # there is none whose free space counts
+        self.data_dir = Path(os.devnull, data_dir.name)  # no real directory, so no free space check
         self._finish = close
         self._clock = asyncio.get_running_loop()
         self._free_at = 0.0
@@ -36,18 +35,18 @@ class VirtualDiskThread(DiskThread):
 
     @staticmethod
     async def run_blocking(call: Callable[[], T], discard: Callable[[T], None]) -> T:
-        """See `DiskThread`."""
-        del discard  # no result comes too late
-        await asyncio.sleep(SYNC)
+        """Run the call on the event loop, after the simulated delay."""
+        del discard  # a cancelled call never runs, so there is no result to discard
+        await asyncio.sleep(SYNC_SECONDS)
         return call()
 
     @property
     def is_quick(self) -> bool:
-        """See `DiskThread`."""
+        """False, so that every job goes through `perform`."""
         return False
 
     def perform(self, work: Callable[[], object], done: WhenDone) -> None:
-        """See `DiskThread`."""
+        """Schedule the job after all earlier ones."""
 
         def perform() -> None:
             result: object = None
@@ -58,18 +57,18 @@ class VirtualDiskThread(DiskThread):
                 error = failure
             done(result, error)
 
-        self._free_at = max(self._clock.time(), self._free_at) + SYNC
+        self._free_at = max(self._clock.time(), self._free_at) + SYNC_SECONDS
         self._last = self._clock.call_at(self._free_at, perform)
 
     async def close(self, patience: float) -> None:
-        """See `DiskThread`."""
-        await asyncio.sleep(max(0.0, self._free_at - self._clock.time()) + SYNC)
+        """Wait for the scheduled jobs, then close the store."""
+        await asyncio.sleep(max(0.0, self._free_at - self._clock.time()) + SYNC_SECONDS)
         self._finish()
 
 
-async def _for_a_while(coroutine: Coroutine[Any, Any, T]) -> T:
-    """Wait for a result, but not for ever: that would take all of the processor's time."""
-    limit = asyncio.timeout(LONGEST)
+async def _with_timeout(coroutine: Coroutine[Any, Any, T]) -> T:
+    """Await a result with a timeout. In virtual time, an endless wait would spin the CPU."""
+    limit = asyncio.timeout(CALL_TIMEOUT)
     try:
         async with limit:
             return await coroutine
@@ -77,20 +76,19 @@ async def _for_a_while(coroutine: Coroutine[Any, Any, T]) -> T:
         if not limit.expired():
             raise
         raise FaultError(
-            f"after {LONGEST:.0f} seconds of virtual time, this call still waits: does it wait for "
-            "something that only this test could do?"
+            f"after {CALL_TIMEOUT:.0f} seconds of virtual time, this call is still waiting: is it "
+            "waiting for something that only this test could do?"
         ) from None
 
 
 class VirtualThread(LoopThread):
-    """A thread whose event loop has virtual time.
+    """A thread whose event loop runs in virtual time.
 
-    Time stands still while no other thread waits for a call. If some wait and others work, it is
-    not skipped.
+    Time is paused while no other thread is waiting for a call. While some threads wait and others
+    are working, it advances in real time.
     """
 
     def __init__(self) -> None:
-        """Prepare the thread."""
         self._waiting: list[Thread] = []
         self._callers = set[Thread]()
         super().__init__(self._virtual_loop)
@@ -102,16 +100,16 @@ class VirtualThread(LoopThread):
 
     def _pace(self) -> Pace:
         if self._is_ending:
-            return Pace.SKIPS
+            return Pace.SKIP
         if not self._waiting:
-            return Pace.STANDS
+            return Pace.PAUSED
         others = self._callers.difference(self._waiting)
-        return Pace.RUNS if any(each.is_alive() for each in others) else Pace.SKIPS
+        return Pace.REAL_TIME if any(thread.is_alive() for thread in others) else Pace.SKIP
 
     async def _perform(self, call: ThreadCall[T]) -> T:
         self._callers.add(call.caller)
-        self._waiting.append(call.caller)  # here, since the time must not depend on other threads
+        self._waiting.append(call.caller)  # on the loop, so that thread timing has no effect
         try:
-            return await _for_a_while(call.coroutine)
+            return await _with_timeout(call.coroutine)
         finally:
             self._waiting.remove(call.caller)
