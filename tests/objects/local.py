@@ -9,7 +9,7 @@ from typing import Any
 
 from paxos.objects import ObjectCluster
 from paxos.testing import AsyncLocalCluster, run_in_virtual_time
-from runtime.event_loop import other_tasks
+from runtime.event_loop import UNTIL_TIMEOUT, other_tasks, timed_out
 
 
 def on_local_nodes(
@@ -36,7 +36,11 @@ async def programs(cluster: AsyncLocalCluster, *names: str) -> AsyncGenerator[li
         yield [await stack.enter_async_context(cluster.connect(name)) for name in names]
 
 
-async def until(fact: Callable[[], object]) -> None:
-    """Let virtual time pass until this is true."""
-    while not fact():  # noqa: ASYNC110 - a fact about a test has no event to wait for
+async def until(fact: Callable[[], object], timeout: float = UNTIL_TIMEOUT) -> None:
+    """Advance virtual time until the condition is true. Fail after `timeout` virtual seconds."""
+    now = asyncio.get_running_loop().time
+    deadline = now() + timeout
+    while not fact():
+        if now() > deadline:
+            raise timed_out(fact, timeout)
         await asyncio.sleep(0.01)

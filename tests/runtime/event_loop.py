@@ -7,6 +7,7 @@ import functools
 import gc
 import selectors
 import threading
+import time
 from collections.abc import AsyncGenerator, Callable, Coroutine
 from contextlib import asynccontextmanager
 from typing import Any, ParamSpec
@@ -17,6 +18,9 @@ __all__ = ["no_files_left_open", "open_files", "turns"]  # tests take them from 
 
 TIMEOUT = 300.0
 """Seconds until a test that waits for something gives up. Only a bug makes it matter."""
+
+UNTIL_TIMEOUT = 120.0
+"""Seconds after which `until` fails. It is below `TIMEOUT`, so that its error is the one shown."""
 
 TOO_LONG = 25.0
 """Seconds within which a stop or an answer must come. A bug takes for ever, or the 30 seconds after
@@ -92,19 +96,34 @@ async def end_of_disk_threads() -> None:
         await asyncio.to_thread(thread.join)
 
 
-async def until(fact: Callable[[], object]) -> None:
-    """Let the loop turn until this is true."""
+def timed_out(fact: Callable[[], object], timeout: float) -> AssertionError:
+    """Return the error of `until`. It is not a `TimeoutError`, which a test might catch."""
+    code = getattr(fact, "__code__", None)
+    where = repr(fact) if code is None else f"{code.co_filename}:{code.co_firstlineno}"
+    return AssertionError(f"the condition at {where} is still false after {timeout:g} seconds")
+
+
+async def until(fact: Callable[[], object], timeout: float = UNTIL_TIMEOUT) -> None:
+    """Run the loop until the condition is true. Fail after `timeout` seconds of real time."""
     loop = asyncio.get_running_loop()
     turns = getattr(loop, "_selector", None)
     if not isinstance(turns, Turns):
-        while not fact():  # noqa: ASYNC110 - a fact about the library has no event to wait for
+        deadline = time.monotonic() + timeout  # a virtual clock stops while this spins
+        while not fact():
+            if time.monotonic() > deadline:
+                raise timed_out(fact, timeout)
             await asyncio.sleep(0)
     elif not fact():
         future, own = loop.create_future(), asyncio.current_task()
         turns.awaited[future] = fact
         WAITING.add(own)
         try:
-            await future
+            async with asyncio.timeout(timeout) as limit:
+                await future
+        except TimeoutError:
+            if limit.expired():
+                raise timed_out(fact, timeout) from None
+            raise
         finally:
             WAITING.discard(own)
             del turns.awaited[future]
