@@ -60,7 +60,7 @@ def test_another_ends_with_one_and_shows_what_cannot_be_ordered(
         ["write", "'x'", "|---|"], ["read", "->", "'y'"], ["read", "->", "'x'"]
     ]  # fmt: skip
     assert "line 4: write 'y'" in out
-    assert "It ends with the value 'y'" in out
+    assert "which ends with the value 'y'" in out
 
 
 def test_programs_get_the_conflict(file: Path, capsys: Capture) -> None:

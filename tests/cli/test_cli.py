@@ -203,7 +203,7 @@ def test_a_node_without_its_memory_does_not_start(cluster: Path, capsys: Capture
     assert main(["node", str(cluster.parent / "lost"), "--cluster", str(cluster)]) == 1
     said = capsys.readouterr().err
     assert "run: paxos init --node A" in said
-    assert 'first write mode = "log" into' in said
+    assert 'first add mode = "log" to' in said
 
 
 def test_inspect_tells_a_fresh_store(cluster: Path, capsys: Capture) -> None:

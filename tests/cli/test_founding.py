@@ -78,7 +78,7 @@ def test_inspect_tells_that_no_log_has_begun(
     prepare(read_cluster_file(folder / "cluster.toml"), "A", folder / "a", state=state)
     assert main(["inspect", str(folder / "a")]) == 0
     said = capsys.readouterr().out
-    assert "no log has begun here: the disk of node A has joined nothing" in said
+    assert "has not started yet: node A has not joined a bootstrap" in said
     assert ("will start from a backup" in said) == bool(state)
 
 

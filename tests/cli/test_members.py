@@ -76,7 +76,7 @@ def test_several_changes_go_in_one_step() -> None:
         ({"move": ("D",)}, "D is not a member"),
         ({"add": ("A",)}, "give a new disk a new node ID"),
         ({"add": ("A",), "remove": ("A",)}, "give a new disk a new node ID"),
-        ({"add": ("E",)}, "no address of E"),
+        ({"add": ("E",)}, "no address for E"),
         ({"move": ("A=nowhere",)}, "is not an address"),
         ({"remove": ("A", "B", "C")}, "the last member"),
     ],

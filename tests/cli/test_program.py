@@ -163,4 +163,4 @@ def test_wrong_arguments_are_an_answer_for_programs_too(capsys: Capture) -> None
 def test_known_options_are_not_taken_for_text(capsys: Capture) -> None:
     with pytest.raises(SystemExit):
         main(["put", "tea", "--timeout=5", "--cluster", "shop.toml"])
-    assert "required: VALUE. `paxos put --help`" in capsys.readouterr().err
+    assert "required: VALUE. See `paxos put --help`" in capsys.readouterr().err

@@ -117,7 +117,7 @@ def test_a_broken_invariant_that_the_file_does_not_expect_ends_with_one(
     path = broken_scenario(tmp_path)
     assert main(["replay", str(path), "--json"]) == 1
     out, err = capsys.readouterr()
-    assert "which the file does not expect: durable-first" in err
+    assert "broken unexpectedly: durable-first" in err
     answer = json.loads(out)
     assert answer["ok"] is False
     assert [(each["invariant"], each["step"]) for each in answer["broken"]] == [

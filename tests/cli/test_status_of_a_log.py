@@ -74,7 +74,10 @@ def test_a_node_whose_peers_are_down_is_refused_by_nobody(ask: Ask, capsys: Capt
 
 def test_between_two_leaders_no_node_is_missing(ask: Ask, capsys: Capture) -> None:
     assert ask(*map(without_leader, "ABC")) == 1
-    assert "no node leads at the moment: if that lasts, the nodes' logs" in capsys.readouterr().err
+    assert (
+        "no node leads at the moment: if this persists, check the nodes' logs"
+        in capsys.readouterr().err
+    )
 
 
 def test_only_a_node_that_a_leader_does_not_hear_has_no_vote(ask: Ask, capsys: Capture) -> None:
@@ -87,7 +90,7 @@ def test_a_founder_that_waits_has_answered() -> None:
     statuses = {"A": "A (h:1): A waits for B", "B": "B (h:2) does not answer: refused"}
     assert command.problems_in(statuses, "AB", ()) == [
         "no answer from B",
-        "no status of A: its answer says why",
+        "no status from A: its reply gives the reason",
     ]
 
 

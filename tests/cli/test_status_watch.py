@@ -75,7 +75,7 @@ def test_a_node_that_has_left_may_be_silent() -> None:
 
 def test_a_certificate_is_shown_if_it_ends_soon() -> None:
     now = 100 * DAY
-    for end, words in ((12 * DAY, "ends in 12 days"), (-DAY, "certificate expired")):
+    for end, words in ((12 * DAY, "expires in 12 days"), (-DAY, "certificate expired")):
         assert words in shown(compare(sample(now, certificate_end=now + end), None))
     assert "certificate" not in shown(compare(sample(now, certificate_end=now + 31 * DAY), None))
 

@@ -165,7 +165,7 @@ def test_code_that_waits_for_its_own_lock_is_warned(caplog: pytest.LogCaptureFix
     with (
         LocalCluster() as cluster,
         cluster.lock("invoices"),
-        pytest.raises(FaultError, match="this call still waits"),
+        pytest.raises(FaultError, match="this call is still waiting"),
     ):
         cluster.lock("invoices").__enter__()
     assert caplog.messages.count(warning) == 2

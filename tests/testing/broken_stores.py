@@ -229,7 +229,7 @@ class NamesNoFaults(ReplacingStore):
 
 @fails(
     "test_after_a_save_that_failed_the_store_takes_no_more",
-    "The disk is well again, and save raised no fault",
+    "The disk works again, and save raised no fault",
 )
 class TakesMoreAfterAFailure(ReplacingStore):
     def save(self, state: bytes) -> None:
@@ -285,7 +285,9 @@ class NoChecksum(ReplacingStore):
         return data[8 : 8 + int.from_bytes(data[4:8], "big")]
 
 
-@fails("test_no_damaged_sector_goes_unnoticed", "Rot took the sector .*But open returned b''")
+@fails(
+    "test_no_damaged_sector_goes_unnoticed", "Bit rot destroyed the sector .*But open returned b''"
+)
 class TakesZerosForNothing(ReplacingStore):
     """A sector of zeros was never written, so it thinks, and the state ends there."""
 
@@ -306,7 +308,7 @@ class IgnoresTheLength(ReplacingStore):
 
 @fails(
     "test_somebody_elses_files_are_a_fault_and_left_alone",
-    "files of somebody else, and open took them",
+    "unrelated files, and open accepted them",
 )
 class TakesAnEmptyFileForANewStore(ReplacingStore):
     def decoded(self, data: bytes) -> bytes:
@@ -409,7 +411,7 @@ def takes_whatever_slot_is_whole(patch: pytest.MonkeyPatch) -> None:
 
 @breaks_durable(
     "test_damage_after_a_write_that_was_cut_off_brings_back_nothing_older",
-    "A save was cut off, and rot changed byte",
+    "A save was interrupted, and bit rot changed byte",
 )
 def takes_a_slot_though_neither_is_whole(patch: pytest.MonkeyPatch) -> None:
     """A write was cut off in one, and rot is in the other: it makes the best of that."""

@@ -28,7 +28,7 @@ def fails(test: str, says: str) -> Callable[[type[PlainTransport]], type[PlainTr
 # Who hears what.
 
 
-@fails("test_what_arrives_is_what_was_sent", "B heard what .* never sent")
+@fails("test_what_arrives_is_what_was_sent", "B received what .* never sent")
 class StripsValues(PlainTransport):
     """As a transport does that reads lines."""
 
@@ -39,14 +39,14 @@ class StripsValues(PlainTransport):
         super().heard(replace(envelope, message=message))
 
 
-@fails("test_what_arrives_is_what_was_sent", "B never heard it")
+@fails("test_what_arrives_is_what_was_sent", "B never received it")
 class CarriesNoMoreThanADatagram(PlainTransport):
     def send(self, envelope: Envelope[Any], /) -> None:
         if len(encode_envelope(envelope)) < 1400:
             super().send(envelope)
 
 
-@fails("test_every_node_reaches_every_other", "never heard it")
+@fails("test_every_node_reaches_every_other", "never received it")
 class ConnectsOneWayOnly(PlainTransport):
     """The lower node connects, and the other one never answers on that connection."""
 
@@ -55,7 +55,7 @@ class ConnectsOneWayOnly(PlainTransport):
             await super().use(peer)
 
 
-@fails("test_only_the_recipient_hears_it", "B heard what was for [CZ]")
+@fails("test_only_the_recipient_hears_it", "B received an envelope for [CZ]")
 class TellsEverybody(PlainTransport):
     def send(self, envelope: Envelope[Any], /) -> None:
         for waiting in self.waiting.values():
@@ -96,7 +96,7 @@ class HearsStrangers(PlainTransport):
         return cluster == self.identity.cluster
 
 
-@fails("test_what_is_too_large_harms_nobody", "B never heard it")
+@fails("test_what_is_too_large_harms_nobody", "B never received it")
 class DiesOfALargeEnvelope(PlainTransport):
     def send(self, envelope: Envelope[Any], /) -> None:
         if len(encode_envelope(envelope)) > 10_000:
@@ -107,7 +107,7 @@ class DiesOfALargeEnvelope(PlainTransport):
 # What peers may do.
 
 
-@fails("test_sending_never_waits_and_what_waits_is_bounded", "bytes wait for peers")
+@fails("test_sending_never_waits_and_what_waits_is_bounded", "bytes are buffered for peers")
 class KeepsAllThatWaits(PlainTransport):
     def queue(self) -> deque[bytes]:
         return deque()
@@ -122,7 +122,7 @@ class RaisesWhenAPeerIsNotThere(PlainTransport):
         super().send(envelope)
 
 
-@fails("test_a_peer_that_never_reads_does_not_hold_up_another", "B never heard it")
+@fails("test_a_peer_that_never_reads_does_not_hold_up_another", "B never received it")
 class HasOneQueueForAll(PlainTransport):
     """One lock for all writing, held by whoever waits for a peer that does not read."""
 
@@ -135,7 +135,7 @@ class HasOneQueueForAll(PlainTransport):
             await super().say_all(writer, peer)
 
 
-@fails("test_a_peer_that_comes_back_is_reached_again", "B never heard it")
+@fails("test_a_peer_that_comes_back_is_reached_again", "B never received it")
 class ConnectsOnce(PlainTransport):
     async def reach(self, peer: str) -> None:
         while True:
@@ -147,7 +147,7 @@ class ConnectsOnce(PlainTransport):
                 return
 
 
-@fails("test_a_peer_may_be_up_long_before_another", "B never heard it")
+@fails("test_a_peer_may_be_up_long_before_another", "B never received it")
 class GivesUpSoon(PlainTransport):
     async def reach(self, peer: str) -> None:
         for _ in range(3):
@@ -157,7 +157,7 @@ class GivesUpSoon(PlainTransport):
                 await asyncio.sleep(0)
 
 
-@fails("test_a_peer_that_comes_back_is_reached_again", "A never heard it")
+@fails("test_a_peer_that_comes_back_is_reached_again", "A never received it")
 class RemembersIncarnations(PlainTransport):
     """That is for the node to judge: it alone knows what it has heard of whom."""
 
@@ -170,7 +170,7 @@ class RemembersIncarnations(PlainTransport):
         return super().believes(sender, greeting) and first == sender.incarnation
 
 
-@fails("test_noise_disturbs_nobody", "B never heard it")
+@fails("test_noise_disturbs_nobody", "B never received it")
 class DiesOfNoise(PlainTransport):
     """One connection that talks nonsense ends them all."""
 
@@ -185,7 +185,7 @@ class DiesOfNoise(PlainTransport):
             writer.transport.abort()
 
 
-@fails("test_noise_disturbs_nobody", "errors that nobody saw")
+@fails("test_noise_disturbs_nobody", "unhandled errors")
 class LetsErrorsThrough(PlainTransport):
     """It goes on; only that nobody sees what goes wrong."""
 
@@ -217,7 +217,7 @@ class LeavesASocket(PlainTransport):
         self.left.append(socket.socketpair())
 
 
-@fails("test_nothing_is_heard_after_the_end", "something was heard there")
+@fails("test_nothing_is_heard_after_the_end", "received an envelope after it had stopped")
 class HearsAfterItsEnd(PlainTransport):
     """A connection that it forgot goes on as before."""
 
@@ -228,7 +228,7 @@ class HearsAfterItsEnd(PlainTransport):
                 task.cancel()
 
 
-@fails("test_it_ends_though_much_still_waits", "did not end")
+@fails("test_it_ends_though_much_still_waits", "did not finish")
 class SendsAllBeforeItEnds(PlainTransport):
     async def end(self, server: asyncio.Server) -> None:
         while any(self.waiting[peer] for peer in self.addresses):  # noqa: ASYNC110 - it is wrong

@@ -109,14 +109,14 @@ def test_a_number_instead_of_names_is_refused() -> None:
 
 def test_misuse_is_named(paxos_cluster: LocalCluster) -> None:
     paxos_cluster.stop("A")
-    with pytest.raises(MisuseError, match="A does not run, only B, C"):
+    with pytest.raises(MisuseError, match=r"A is not running \(running: B, C\)"):
         paxos_cluster.stop("A")
-    with pytest.raises(MisuseError, match="B runs already"):
+    with pytest.raises(MisuseError, match="B is already running"):
         paxos_cluster.start("B")
-    with pytest.raises(MisuseError, match="nobody is called D, only A, B, C, test"):
+    with pytest.raises(MisuseError, match="there is no node or client D, only A, B, C, test"):
         paxos_cluster.cut("D")
     paxos_cluster.stop("B", "C")
-    with pytest.raises(FaultError, match="nobody leads, and nobody runs"):
+    with pytest.raises(FaultError, match=r"no leader was elected \(running: none\)"):
         _ = paxos_cluster.leader
 
 
@@ -268,7 +268,7 @@ def test_a_seed_repeats_everything_in_other_processes() -> None:
 def test_an_error_names_the_seed() -> None:
     with pytest.raises(KeyError) as caught, LocalCluster(seed=7):
         raise KeyError
-    assert caught.value.__notes__ == ["To repeat this run, give the cluster the seed 7"]
+    assert caught.value.__notes__ == ["To reproduce this run, give the cluster the seed 7"]
 
 
 @pytest.mark.long

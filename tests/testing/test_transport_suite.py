@@ -50,7 +50,7 @@ def test_a_broken_transport_fails_the_test_made_for_it(
     kind: type[PlainTransport], test: str, says: str
 ) -> None:
     # Only what waits in vain needs to lose its patience soon; the rest must not be hurried.
-    patience = 1.0 if says.endswith(("never heard it", "did not end")) else 30.0
+    patience = 1.0 if says.endswith(("never received it", "did not finish")) else 30.0
     suite = type(f"Of{kind.__name__}", (OfPlainTransport,), {"kind": kind, "patience": patience})()
     with warnings.catch_warnings():
         warnings.simplefilter("ignore", ResourceWarning)  # some leave their sockets open

@@ -103,5 +103,5 @@ def test_the_suite_notices_whatever_happens_to_an_earlier_batch(wrong: str) -> N
             log = super().open_log(disk)
             return Wrong(log.log, log.found) if len(log.found) > 2 else log
 
-    with pytest.raises(ContractError, match=r"batch \d is not what followed there"):
+    with pytest.raises(ContractError, match=r"batch \d does not follow the batch"):
         OfWrong().test_many_saves_in_one_life_end_with_the_last()

@@ -154,7 +154,7 @@ class VirtualLoop(SelectorEventLoop):
     ) -> Any:
         """Create a connection, which is in-memory if `sock` was connected to a virtual address."""
         sock = options.get("sock")
-        if sock in self.network.dialled:
+        if sock in self.network.dialed:
             return self.network.connect(sock, protocol_factory)
         return await super().create_connection(protocol_factory, *arguments, **options)
 
