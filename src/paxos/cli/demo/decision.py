@@ -141,7 +141,7 @@ class DecisionDemo(Demo[protocol.Status]):
         values = {answer.value for answer in answers}
         replies = f"{len(answers)} of {len(self.nodes)} nodes answer {', '.join(map(text, values))}"
         proposed = f"the proposed values are {' and '.join(map(text, self.values))}"
-        disks = {name: inspect_store(node.directory).state for name, node in self.nodes.items()}
+        disks = {name: inspect_store(node.data_dir).state for name, node in self.nodes.items()}
         returned = ", ".join(recovery.node_id for recovery in self.recoveries)
         return [
             DemoCheck("agreement", len(values) == 1 and len(answers) == len(self.nodes), replies),
