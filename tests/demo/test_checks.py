@@ -122,7 +122,7 @@ def test_a_node_that_does_not_start_is_named_as_itself(
 ) -> None:
     """And not as a group of groups: the command line prints one sentence."""
     monkeypatch.setattr("sys.executable", "/bin/false")
-    with pytest.raises(FaultError, match=r"[ABC] ended while starting: see .*\.log"):
+    with pytest.raises(FaultError, match=r"[ABC] exited during startup: see .*\.log"):
         asyncio.run(story.play())
 
 
