@@ -29,8 +29,8 @@ def names(thing: Any) -> set[str]:
     return {*dir(thing), *getattr(thing, "__annotations__", ())}
 
 
-def test_what_earlier_libraries_call_otherwise_has_these_names_here() -> None:
-    rows = tables("earlier-libraries.md")["What is called what"]
+def test_the_names_in_the_migration_table_exist() -> None:
+    rows = tables("earlier-libraries.md")["Equivalent names"]
     for code in (code for row in rows for code in code_in(row[1])):
         owner, _, member = code.partition("(")[0].partition(".")
         assert owner in names(paxos) | names(durable), code
