@@ -150,7 +150,8 @@ def test_a_large_dict_keeps_its_order_when_a_removal_is_undone(read):
 
     machine, expected = Stock(), {number: number for number in range(1500)}
     machine.items.update(expected)
-    machine.run_undone(lambda: machine.items.pop(5))
+    with pytest.raises(KeyError):
+        machine.run_kept(lambda: [machine.items.pop(5), machine.items.pop(5)])
     assert read(machine.items) == read(expected)
 
 

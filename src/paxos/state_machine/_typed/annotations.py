@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any, TypeAlias, get_args, get_origin
+from types import UnionType
+from typing import Annotated, Any, Final, TypeAlias, Union, get_args, get_origin
 
 from msgspec import inspect
 
@@ -25,8 +26,16 @@ def origin_of(annotation: Annotation) -> Annotation:
 
 
 def plain_type(annotation: Annotation) -> Annotation:
-    """Return the underlying type of an `Annotated`, a `NewType` or a type alias."""
-    if origin_of(annotation) is Annotated:
+    """Return the underlying type of an `Annotated`, a `Final`, a `NewType` or a type alias."""
+    if origin_of(annotation) in {Annotated, Final}:
         return plain_type(get_args(annotation)[0])
     named = getattr(annotation, "__supertype__", None) or getattr(annotation, "__value__", None)
     return annotation if named is None else plain_type(named)
+
+
+def members_of(annotation: Annotation) -> list[Annotation]:
+    """Return the members of a union, with nested unions flattened. Other types have one member."""
+    plain = plain_type(annotation)
+    if origin_of(plain) not in {Union, UnionType}:
+        return [annotation]
+    return [member for inner in get_args(plain) for member in members_of(inner)]

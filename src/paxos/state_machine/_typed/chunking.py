@@ -152,10 +152,12 @@ def _growing(shape: RecordShape) -> dict[str, CollectionShape]:
     return {name: field for name, field in found if isinstance(field, CollectionShape)}
 
 
-def _fields_to_split(shape: RecordShape, value: object, view: View) -> dict[str, CollectionShape]:
+def _fields_to_split(shape: RecordShape, value: Any, view: View) -> dict[str, CollectionShape]:
     """Return the dicts and lists of a struct that is too large for one part, if it can be split."""
     growing, contents = _growing(shape), shape.contents(value, view)
-    if shape.post_init is not None or any(map(_has_minimum, growing.values())):
+    if not growing or shape.post_init is not None or any(map(_has_minimum, growing.values())):
+        return {}
+    if [*growing] != _collections_of(value.__class__):  # `join_parts` would join an optional one too
         return {}
     is_large = _weight(shape, [value], view) > NESTED_ITEMS_A_PART + 1 or (
         _size([field.copy(contents[name], view) for name, field in growing.items()]) > PART_BYTES

@@ -12,16 +12,23 @@ from functools import partial
 from inspect import Parameter, isfunction, signature
 from itertools import repeat
 from math import isnan
+from operator import is_
 from typing import Any, ClassVar, Final, TypeAlias, Union, get_args, get_type_hints
 
 import msgspec
-from msgspec import Struct, inspect
+from msgspec import UNSET, Struct, UnsetType, inspect
 from msgspec.structs import fields as fields_of
 from msgspec.structs import force_setattr
 
 from paxos.errors import MisuseError
 from paxos.heartbeat import NEVER
-from paxos.state_machine._typed.annotations import Annotation, kind_of, origin_of, plain_type
+from paxos.state_machine._typed.annotations import (
+    Annotation,
+    kind_of,
+    members_of,
+    origin_of,
+    plain_type,
+)
 from paxos.state_machine._typed.shapes import (
     CollectionShape,
     RecordShape,
@@ -47,6 +54,7 @@ _WITHOUT_SCHEMA = (
 _LENIENT = (inspect.DataclassType, inspect.TypedDictType)
 _RECORDS = (inspect.StructType, inspect.DataclassType)
 _COLLECTIONS = (inspect.ListType, inspect.DictType)
+_SEQUENCES = (inspect.ListType, inspect.TupleType, inspect.VarTupleType, inspect.NamedTupleType)
 _UNTRACKED = (inspect.TypedDictType, inspect.ByteArrayType)
 _MUTABLE = _COLLECTIONS + _UNTRACKED
 
@@ -138,7 +146,10 @@ def _attribute(cls: type, name: str, annotation: Annotation) -> Shape:
 def _shape(name: str, annotation: Annotation, **more: Any) -> Shape:
     """Describe a type of the state."""
     plain = plain_type(annotation)
-    kind, inside, found = kind_of(plain), get_args(plain), inspect.type_info(plain)
+    members, inside, found = members_of(plain), get_args(plain), inspect.type_info(plain)
+    kind = None if members[1:] else kind_of(plain)
+    fits = _FITS.get(annotation) if isinstance(annotation, type) else None
+    more["fits"] = partial(is_, UNSET) if UnsetType in members else fits
     more |= {"name": name, "codec": VersionedCodec(plain if kind else without_since(annotation))}
     if kind:
         is_nested = any(_holds(child, _can_change) for child in _children(found))
@@ -150,12 +161,12 @@ def _shape(name: str, annotation: Annotation, **more: Any) -> Shape:
             **more,
         )
     if not _holds(found, _can_change):
-        return Shape(fits=_FITS.get(annotation) if isinstance(annotation, type) else None, **more)
+        return Shape(**more)
     if _is_opaque(found):
         return Shape(is_opaque=True, **more)
-    if isinstance(found, inspect.UnionType):
-        members = {_class_of(member): _shape(name, member) for member in inside}
-        return UnionShape(members=members, other=Shape(**more), **more)
+    if members[1:]:
+        shapes = {_class_of(it): _shape(name, it) for it in members if it is not UnsetType}
+        return UnionShape(members=shapes, other=Shape(**more), **more)
     if origin_of(plain) is tuple:
         items = [_shape(name, item) for item in inside if item is not Ellipsis]
         return TupleShape(
@@ -310,15 +321,19 @@ def _is_opaque(found: Found) -> bool:
     """Whether such a value holds something untrackable, outside of its dicts and lists."""
     if isinstance(found, _MUTABLE):
         return isinstance(found, _UNTRACKED)
-    if get_args(getattr(found, "cls", None)):  # a generic record
+    record = getattr(found, "cls", None)
+    is_derived = isinstance(found, inspect.DataclassType) and hasattr(record, "__orig_bases__")
+    if get_args(record) or is_derived:  # a generic record: its annotations lack the actual types
         return _holds(found, _can_change)
     return any(map(_is_opaque, _children(found)))
 
 
 def _is_sortable(found: Found) -> bool:
-    """Whether such values are tuples, or records that define `<`."""
+    """Whether such values can be lists, tuples, or records that define `<`."""
+    if isinstance(found, inspect.UnionType | inspect.Metadata):
+        return any(map(_is_sortable, _children(found)))
     if isinstance(found, inspect.StructType) and origin_of(found.cls).__struct_config__.order:
         return True
     if isinstance(found, _RECORDS):
         return isfunction(origin_of(found.cls).__lt__)
-    return isinstance(found, inspect.TupleType | inspect.VarTupleType | inspect.NamedTupleType)
+    return isinstance(found, _SEQUENCES)

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from copy import copy as shallow_copy
+from copy import deepcopy
 from dataclasses import dataclass
 from itertools import compress, repeat
 from operator import is_not
@@ -95,7 +97,10 @@ class Shape:
         return self.hold(self.check(value, journal), journal)
 
     def hold(self, value: Any, journal: Journal) -> Any:
-        """Return this private copy, with dicts and lists that log their changes."""
+        """Return a tracked copy of a decoded value.
+
+        The value may contain objects that others hold, such as the default of a field.
+        """
         return value
 
     def visit(self, value: Any, journal: Journal, parent: object, place: object) -> None:
@@ -184,6 +189,7 @@ class CollectionShape(Shape):
     def hold(self, value: Any, journal: Journal) -> Any:
         if self.inside is None:
             return (StateDict if self.is_dict else StateList)(value, journal, self)
+        value = dict(value) if self.is_dict else list(value)
         for place in value if self.is_dict else range(len(value)):
             value[place] = self.inside.hold(value[place], journal)
         return (NestedDict if self.is_dict else NestedList)(value, journal, self)
@@ -204,6 +210,7 @@ class CollectionShape(Shape):
                 values = list[Any].copy(value) if issubclass(value.__class__, list) else [*value]
             if self.may_be_heap and self.inside:
                 values = [self.inside.copy(item, view) for item in values]
+                values = deepcopy(values) if self.inside.is_opaque else values
             if id(value) not in view:  # unless a command on another thread has reached it since
                 return keys, values
         saved: tuple[list[Any], list[Any]] = view[id(value)][1]
@@ -239,9 +246,12 @@ class RecordShape(Shape):
     """Sets a field as decoding does: without the class's `__setattr__`, even if it is frozen."""
 
     def hold(self, value: Any, journal: Journal) -> Any:
+        own = value.__copy__() if self.is_struct else shallow_copy(value)
+        if self.has_dict:
+            vars(own).update(vars(value))
         for name, shape in self.mutable.items():
-            self.set(value, name, shape.hold(getattr(value, name), journal))
-        return value
+            self.set(own, name, shape.hold(getattr(value, name), journal))
+        return own
 
     def visit(self, value: Any, journal: Journal, parent: object, place: object) -> None:
         before, attributes = self._values(value), value.__dict__.copy() if self.has_dict else None

@@ -10,7 +10,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from itertools import chain, repeat
+from math import inf
 from operator import is_
+from traceback import clear_frames
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
 from paxos.errors import MisuseError
@@ -139,20 +141,21 @@ class Changes:
             return run(*args, **kwargs)
         self._failed = []
         self._begin(state)
+        is_settled = False
         try:
             journal.version = state["active_version"]
             try:
                 answer = run(*args, **kwargs)
             except CommandError:  # a normal answer: earlier changes stay
                 self.settle(state)
+                is_settled = True
                 raise
             self.settle(state)
             return answer
-        except CommandError:
-            raise
         except BaseException:
-            self._failed = journal.records
-            self._undo_all(state)
+            if not is_settled:  # also after a `CommandError` from `__post_init__`
+                self._failed = journal.records
+                self._undo_all(state, SMALL_DICT)
             raise
         finally:
             journal.close()
@@ -164,8 +167,11 @@ class Changes:
         self._begin(state)
         try:
             return run(*args)
+        except BaseException as error:
+            clear_frames(error.__traceback__)  # closes its generators while undo still applies
+            raise
         finally:
-            self._undo_all(state)
+            self._undo_all(state, inf)  # even the raw order of dicts must match other replicas
             self.journal.close()
 
     def clean_up(self, state: State, run: Callable[[], object]) -> None:
@@ -190,7 +196,7 @@ class Changes:
                 else:
                     shape.visit(state[shape.name], journal, state, shape.name)
         except BaseException:
-            self._undo_all(state)
+            self._undo_all(state, inf)
             journal.close()
             raise
 
@@ -235,7 +241,7 @@ class Changes:
         """Accept the state without checks, because it comes from a snapshot."""
         self._settled = state.copy()
 
-    def _undo_all(self, state: State) -> None:
+    def _undo_all(self, state: State, max_reordered: float) -> None:
         journal = self.journal
         journal.unsettled.clear()
         try:
@@ -244,7 +250,7 @@ class Changes:
             for shape, record, before, attributes in reversed(journal.records):
                 shape.restore(record, before, attributes)
             if journal.reduced:
-                journal.restore_order(SMALL_DICT)
+                journal.restore_order(max_reordered)
             state.update(self._settled)
             while len(state) > len(self._settled):
                 del state[min(state.keys() - self._settled.keys())]
