@@ -1,13 +1,13 @@
 """Three processes agree on an order over HTTP, in JSON. Each node is named by its port.
 
-    python init.py 7001 7002 7003         # once: makes their folders
-    python http_json.py 7001 7002 7003    # a node, and the others
+    python init.py 7001 7002 7003         # once: creates the data directories
+    python http_json.py 7001 7002 7003    # this node, then its peers
     python http_json.py 7002 7001 7003
     python http_json.py 7003 7001 7002
     curl -d '{"drink": "tea"}' http://127.0.0.1:7001/order
 
-The answer is the order that was chosen, this one or another. This program believes every sender. On
-a network that others can reach, check TLS certificates.
+The response is the order that was chosen, which may be a different one. This example does not
+authenticate senders: on an untrusted network, use mutual TLS.
 """
 
 import json
@@ -39,7 +39,7 @@ from paxos.service import Save, World, perform
 
 
 class Handler(BaseHTTPRequestHandler):
-    """Handles requests of nodes and clients, each in its own thread."""
+    """Handles requests from nodes and clients, each in its own thread."""
 
     def do_POST(self) -> None:
         """Pass the request to the machine's thread. A client waits for the decision."""
@@ -57,7 +57,7 @@ class Handler(BaseHTTPRequestHandler):
             else:
                 self.answer(404)
         except TimeoutError:
-            self.answer(503, b'"no quorum answers: this order may still be chosen"')
+            self.answer(503, b'"no quorum is reachable: this order may still be chosen"')
         except (ValueError, FaultError) as error:
             self.answer(400, json.dumps(str(error)).encode())
 
@@ -69,11 +69,11 @@ class Handler(BaseHTTPRequestHandler):
         self.wfile.write(body)
 
     def log_request(self, code: object = "-", size: object = "-") -> None:
-        """Log nothing: nodes post many times a second."""
+        """Suppress the access log: nodes post many times per second."""
 
 
 def read_envelope(body: bytes) -> Envelope[Message[bytes]]:
-    """Decode an envelope. Its value was base64 on the way."""
+    """Decode an envelope. In JSON, its value is base64-encoded."""
     envelope = codec.envelope_from_json(body, value_bytes=value_bytes)
     if envelope.sender.node_id not in others:
         raise ValueError(f"{envelope.sender.node_id} is not another node of this cluster")
@@ -81,7 +81,7 @@ def read_envelope(body: bytes) -> Envelope[Message[bytes]]:
 
 
 def read_order(body: bytes) -> bytes:
-    """Turn an order into text, because a dict has no hash. Equal orders have equal texts."""
+    """Convert an order to canonical JSON, because values must be hashable and dicts are not."""
     order = json.dumps(json.loads(body), sort_keys=True).encode()
     if len(order) > value_bytes:
         raise ValueError(f"an order of {len(order)} bytes: at most {value_bytes} are allowed")
@@ -89,7 +89,7 @@ def read_order(body: bytes) -> bytes:
 
 
 def post(name: str) -> None:
-    """Post the envelopes for one node. Failed ones are lost: a machine repeats what matters."""
+    """Post the envelopes for one peer. Failed posts are dropped: the machine retries as needed."""
     while True:
         body = outboxes[name].get()
         with (
@@ -101,25 +101,25 @@ def post(name: str) -> None:
 
 
 class Computer(World[DurableState[bytes]]):
-    """The clock, the network and the disk of this computer, and those who wait for the decision."""
+    """Gives the machine a clock, a network and a disk, and reports the decision."""
 
     def now(self) -> float:
-        """Return the time (seconds, monotonic)."""
+        """Return the monotonic time in seconds."""
         return monotonic()
 
     def send(self, envelopes: Sequence[Envelope[Message[bytes]]]) -> None:
-        """Send envelopes to other nodes, and wait for nobody."""
+        """Queue envelopes for other nodes, without blocking."""
         for envelope in envelopes:
             with suppress(Full):
                 outboxes[envelope.recipient].put_nowait(codec.envelope_to_json(envelope))
 
     def save(self, save: Save[DurableState[bytes]]) -> bool:
-        """Save the state. Return True, since it is on disk then."""
+        """Save the state. Return True, because it is now on disk."""
         store.save(codec.encode_state(save.state))
         return True
 
     def tell(self, event: Event[bytes]) -> None:
-        """Print an event, and answer those who wait for the decision."""
+        """Print an event, and wake the threads that are waiting for the decision."""
         print(own, event, flush=True)
         if isinstance(event, ValueChosen):
             chosen.set_result(event.proposal.value)

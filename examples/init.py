@@ -1,9 +1,9 @@
-"""Create a folder for each new node, under its name.
+"""Create a data directory for each new node, named after the node.
 
     python init.py 7001 7002 7003
 
-Do this once in a node's life. A node whose folder is lost has forgotten its promises, and must not
-come back under its old name.
+Do this only once per node. A node that has lost its data directory has forgotten its promises, and
+must not rejoin under its old name.
 """
 
 import sys

@@ -1,7 +1,7 @@
-"""A dict that three programs share. It survives the loss of any one of them.
+"""A dict that three processes share. It survives the loss of any one of them.
 
-Write a cluster.toml, as the README shows. Then start its three nodes, each in a terminal or on
-a machine of its own:
+Write a cluster.toml, as the README shows. Then start its three nodes, each in its own terminal or
+on its own host:
 
     python objects.py A
 """

@@ -1,12 +1,12 @@
-"""A node in a program with threads: one drives the machine, and any other may call `decide`.
+"""A node in a threaded application: one thread drives the machine, and any other can call `decide`.
 
-    python init.py 7001 7002 7003            # once: makes their folders
-    python threads.py 7001 7002 7003 tea     # a node, the others, and what it proposes
+    python init.py 7001 7002 7003            # once: creates the data directories
+    python threads.py 7001 7002 7003 tea     # this node, its peers, and the value to propose
     python threads.py 7002 7001 7003 coffee
     python threads.py 7003 7001 7002 milk
 
-A second thread listens to the network, and a third one saves. So the machine goes on answering
-while the disk is busy. All threads reach it through one queue.
+A second thread reads from the network and a third writes to disk, so the machine keeps responding
+while the disk is busy. All threads talk to it through one queue.
 """
 
 import sys
@@ -58,12 +58,12 @@ def decide(value: bytes) -> bytes:
 
 
 def work() -> None:
-    """Do the work of this program, which needs a decision."""
-    print(own, "was told", decide(value.encode()), flush=True)
+    """The application's own work, which needs a decision."""
+    print(own, "got the decision", decide(value.encode()), flush=True)
 
 
 def listen() -> None:
-    """Queue each datagram that comes from the node that it names."""
+    """Queue each datagram whose source address matches its sender."""
     while True:
         data, address = network.recvfrom(store.capacity)
         with suppress(codec.MalformedError):
@@ -73,26 +73,26 @@ def listen() -> None:
 
 
 class Computer(World[DurableState[bytes]]):
-    """The clock, the network and the disk of this computer. Only the machine's thread uses it."""
+    """Gives the machine a clock, a network and a disk. Only the machine's thread uses it."""
 
     def now(self) -> float:
-        """Return the time (seconds, monotonic)."""
+        """Return the monotonic time in seconds."""
         return monotonic()
 
     def send(self, envelopes: Sequence[Envelope[Message[bytes]]]) -> None:
         """Send envelopes to other nodes."""
         for envelope in envelopes:
-            with suppress(OSError):  # then it is lost, as any datagram may be
+            with suppress(OSError):  # Paxos tolerates lost messages
                 network.sendto(codec.encode_envelope(envelope), peers[envelope.recipient])
 
     def save(self, save: Save[DurableState[bytes]]) -> bool:
-        """Let the disk's thread save the state. Return False, since it is not on disk yet."""
+        """Start saving on the disk thread. Return False, because it is not on disk yet."""
         saving = disk.submit(store.save, codec.encode_state(save.state))
         saving.add_done_callback(lambda saved: inputs.put((save, saved)))
         return False
 
     def tell(self, event: Event[bytes]) -> None:
-        """Print an event, and answer those who wait for the decision."""
+        """Print an event, and wake the threads that are waiting for the decision."""
         print(own, event, flush=True)
         if isinstance(event, ValueChosen):
             chosen.set_result(event.proposal.value)
@@ -105,7 +105,7 @@ while True:
     with suppress(Empty):
         match inputs.get(timeout=machine.timeout(monotonic())):
             case save, saved:
-                saved.result()  # raises if the disk failed, and so ends the process
+                saved.result()  # raises if the disk failed, which stops the process
                 perform(machine, Computer(), save)
             case message:
                 machine.receive(message, monotonic())

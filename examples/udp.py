@@ -1,11 +1,11 @@
 """Three processes agree on a value over UDP. Each node is named by its port.
 
-    python init.py 7001 7002 7003         # once: makes their folders
-    python udp.py 7001 7002 7003 tea      # a node, the others, and what it proposes
+    python init.py 7001 7002 7003         # once: creates the data directories
+    python udp.py 7001 7002 7003 tea      # this node, its peers, and the value to propose
     python udp.py 7002 7001 7003 coffee
     python udp.py 7003 7001 7002 milk
 
-Kill any of them, and start it again: it keeps its promises.
+Kill and restart any of them: it keeps its promises.
 """
 
 import sys
@@ -42,7 +42,7 @@ machine = codec.recover_machine(store, Quorums.majority([own, *others]), now=mon
 
 
 def receive() -> None:
-    """Pass one datagram to the machine, if it comes from the node that it names."""
+    """Pass one datagram to the machine, if its source address matches its sender."""
     data, address = network.recvfrom(store.capacity)
     with suppress(codec.MalformedError):
         envelope = codec.decode_envelope(data)
@@ -51,20 +51,20 @@ def receive() -> None:
 
 
 class Computer(World[DurableState[bytes]]):
-    """The clock, the network and the disk of this computer, and the terminal."""
+    """Gives the machine a clock, a network, a disk and the terminal."""
 
     def now(self) -> float:
-        """Return the time (seconds, monotonic)."""
+        """Return the monotonic time in seconds."""
         return monotonic()
 
     def send(self, envelopes: Sequence[Envelope[Message[bytes]]]) -> None:
         """Send envelopes to other nodes."""
         for envelope in envelopes:
-            with suppress(OSError):  # then it is lost, as any datagram may be
+            with suppress(OSError):  # Paxos tolerates lost messages
                 network.sendto(codec.encode_envelope(envelope), peers[envelope.recipient])
 
     def save(self, save: Save[DurableState[bytes]]) -> bool:
-        """Save the state. Return True, since it is on disk then."""
+        """Save the state. Return True, because it is now on disk."""
         store.save(codec.encode_state(save.state))
         return True
 

@@ -1,7 +1,7 @@
-"""A web service whose data is shared by three nodes, with FastAPI.
+"""A FastAPI service whose data is replicated across three nodes.
 
-Write a cluster.toml, as the README shows. Then start its three nodes, each in a terminal or on
-a machine of its own:
+Write a cluster.toml, as the README shows. Then start its three nodes, each in its own terminal or
+on its own host:
 
     pip install fastapi uvicorn
     NODE=A uvicorn web:app --port 8001
@@ -20,14 +20,14 @@ from paxos.objects import join
 
 @asynccontextmanager
 async def running_node(app: FastAPI) -> AsyncGenerator[None]:
-    """Run the node as long as the service."""
+    """Run the node for the lifetime of the service."""
     try:
         async with join(os.environ.get("CLUSTER", "cluster.toml"), os.environ["NODE"]) as cluster:
             app.state.node = cluster.server
             app.state.stock = cluster.dict[str, int]("stock")
             yield
     except PaxosError:
-        signal.raise_signal(signal.SIGTERM)  # otherwise the service would go on without its node
+        signal.raise_signal(signal.SIGTERM)  # do not keep serving without the node
         raise
 
 
@@ -36,20 +36,20 @@ app = FastAPI(lifespan=running_node)
 
 @app.put("/stock/{item}")
 async def put(item: str, count: int) -> None:
-    """Set how many there are. Most of the nodes have saved it when this returns."""
+    """Set an item's count. When this returns, a majority of the nodes has saved it."""
     await app.state.stock.set(item, count)
 
 
 @app.get("/stock/{item}")
 async def get(item: str) -> int:
-    """Tell how many there are. It reflects every earlier answer of any node."""
+    """Return an item's count. The read reflects every write acknowledged by any node."""
     count: int = await app.state.stock.get(item, 0)
     return count
 
 
 @app.get("/readyz")
 async def ready() -> str:
-    """Tell a load balancer whether to send requests here."""
+    """Readiness check for a load balancer."""
     not_ready_reason = app.state.node.not_ready_reason()
     if not_ready_reason:
         raise HTTPException(503, not_ready_reason)
