@@ -1,5 +1,5 @@
-# Three nodes on one machine, to try a cluster: docker compose up --build --detach
-# Use one machine for each node in earnest. docs/deploy-containers.md shows all steps.
+# Three nodes on one host, for trying out a cluster: docker compose up --build --detach
+# In production, use one host per node. See docs/deploy-containers.md.
 name: paxos
 
 x-node: &node
@@ -22,7 +22,7 @@ x-node: &node
         print(response.read().decode(), end="")
         sys.exit(response.status != 200)
     interval: 5s
-    start_period: 60s # a node is not ready before the others run
+    start_period: 60s # a node is not ready until its peers are up
 
 services:
   a:
@@ -38,7 +38,7 @@ services:
     command: [C]
     volumes: ["data-c:/data", "./cluster.toml:/etc/paxos/cluster.toml:ro"]
 
-volumes: # Compose takes a name of one letter for a drive of Windows
+volumes: # Compose would mistake a one-letter name for a Windows drive
   data-a:
   data-b:
   data-c:

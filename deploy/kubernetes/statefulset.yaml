@@ -1,5 +1,5 @@
-# Three nodes of a log: kubectl apply -f statefulset.yaml
-# docs/deploy-kubernetes.md shows all steps.
+# A three-node cluster in log mode: kubectl apply -f statefulset.yaml
+# See docs/deploy-kubernetes.md.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -11,7 +11,7 @@ data:
 
     [nodes.A]
     address = "paxos-0.paxos:7000"
-    bind = "[::]:7000" # IPv6 and IPv4, whichever there is
+    bind = "[::]:7000" # both IPv6 and IPv4, where available
 
     [nodes.B]
     address = "paxos-1.paxos:7000"
@@ -22,8 +22,8 @@ data:
     bind = "[::]:7000"
 
     [http]
-    host = "::" # Kubernetes asks from outside the pod
-  # The node that runs in each pod. A pod with a new disk gets a new node.
+    host = "::" # probes come from outside the pod
+  # The node ID of each pod. A pod with a new disk needs a new node ID.
   paxos-0: A
   paxos-1: B
   paxos-2: C
@@ -35,7 +35,7 @@ metadata:
   labels: {app: paxos}
 spec:
   clusterIP: None
-  publishNotReadyAddresses: true # nodes find each other before they are ready
+  publishNotReadyAddresses: true # nodes must reach each other before they are ready
   selector: {app: paxos}
   ports:
     - {name: paxos, port: 7000}
@@ -57,7 +57,7 @@ metadata:
 spec:
   serviceName: paxos
   replicas: 3
-  podManagementPolicy: Parallel # no node is ready before the others run
+  podManagementPolicy: Parallel # a node is not ready until its peers are up
   # With Parallel, a RollingUpdate can delete a pod while another is down, and so lose the quorum.
   updateStrategy: {type: OnDelete}
   selector:

@@ -1,4 +1,4 @@
-# Alerts for nodes that Prometheus scrapes as one job for each cluster: see docs/monitoring.md.
+# These alerts assume one Prometheus job per cluster. See docs/monitoring.md.
 groups:
   - name: paxos
     rules:
@@ -14,7 +14,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "the node at {{ $labels.instance }} does not answer"
+          summary: "the node at {{ $labels.instance }} is not responding"
 
       # Service discovery drops the target of a deleted pod, and `up` with it.
       - alert: PaxosMemberUnreachable
@@ -36,58 +36,58 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "the node at {{ $labels.instance }} is not ready: /readyz says why"
+          summary: "the node at {{ $labels.instance }} is not ready: see /readyz for the reason"
 
       - alert: PaxosDiskHangs
         expr: paxos_disk_hangs == 1
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "the disk of {{ $labels.instance }} hangs"
+          summary: "disk I/O is stalled on {{ $labels.instance }}"
 
       - alert: PaxosManyLeaders
         expr: max by (job) (increase(paxos_leader_changes_total[15m])) >= 4
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }} has changed its leader {{ $value | humanize }} times in 15 minutes"
+          summary: "{{ $labels.job }} has changed leaders {{ $value | humanize }} times in 15 minutes"
 
       - alert: PaxosSlowDisk
         expr: histogram_quantile(0.99, rate(paxos_disk_sync_duration_seconds_bucket[5m])) > 0.5
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "of 100 saves at {{ $labels.instance }}, the slowest takes {{ $value | humanizeDuration }}"
+          summary: "p99 disk sync latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}"
 
       - alert: PaxosSlowCommits
         expr: histogram_quantile(0.99, rate(paxos_commit_duration_seconds_bucket[5m])) > 0.25
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "of 100 commits at {{ $labels.instance }}, the slowest takes {{ $value | humanizeDuration }}"
+          summary: "p99 commit latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}"
 
       - alert: PaxosSlowHeartbeats
         expr: histogram_quantile(0.99, rate(paxos_heartbeat_duration_seconds_bucket[5m])) > 0.15
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "of 100 heartbeats of {{ $labels.instance }}, the slowest takes {{ $value | humanizeDuration }}"
+          summary: "p99 heartbeat latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}"
 
       - alert: PaxosOverloaded
         expr: rate(paxos_refused_calls_total{reason="overloaded"}[5m]) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} refuses calls, because too many wait"
+          summary: "{{ $labels.instance }} is rejecting calls because too many are pending"
 
       - alert: PaxosDiskNearlyFull
         expr: paxos_disk_free_bytes / paxos_disk_size_bytes < 0.1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the disk of {{ $labels.instance }} are free"
+          summary: "only {{ $value | humanizePercentage }} of the disk space on {{ $labels.instance }} is free"
 
       - alert: PaxosCertificateEnds
         expr: paxos_certificate_end_timestamp_seconds - time() < 14 * 86400
         labels: {severity: warning}
         annotations:
-          summary: "a certificate of {{ $labels.instance }} ends within 14 days, or has ended"
+          summary: "a certificate of {{ $labels.instance }} expires within 14 days, or has expired"
