@@ -1,11 +1,11 @@
-"""Check what the linters do not: sizes, and that nothing is silenced without a reason.
+"""Check what the linters do not: size limits, and that every suppression gives a reason.
 
-Run as `python tools/check_source.py FOLDER ...`; prints `file:line: what is wrong` and ends with
-status 1 if there is any.
+Run as `python tools/check_source.py DIRECTORY ...`. It prints each problem as
+`file:line: message`, and exits with status 1 if there are any.
 
-- A function is 70 lines at most, its docstring included, and a module 600: both fit in a head.
+- A function has at most 70 lines, including its docstring, and a module at most 600.
   `LONG_MODULES` lists the exceptions.
-- No two modules of `src` define a class with an exported name, except in `paxos.blocking`.
+- No two modules in `src` define a class with the same exported name, except in `paxos.blocking`.
 - A comment that silences a tool (`type: ignore`, `pragma: no cover`, `noqa`, ...) is followed by
   its reason, on the same line.
 """
@@ -19,11 +19,11 @@ import tokenize
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-LONGEST_FUNCTION = 70
-LONGEST_MODULE = 600
+MAX_FUNCTION_LINES = 70
+MAX_MODULE_LINES = 600
 
 LONG_MODULES: dict[str, str] = {}
-"""The modules that may be longer, each with the reason why it has no seam to split along."""
+"""The modules that may be longer, each with the reason why it is not split."""
 
 PUBLIC_API = Path(__file__).parents[1] / "tests/docs/public-api.json"
 
@@ -39,21 +39,21 @@ def long_functions(source: str) -> Iterator[tuple[int, str]]:
     for node in ast.walk(ast.parse(source)):
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
             length = (node.end_lineno or node.lineno) - node.lineno + 1
-            if length > LONGEST_FUNCTION:
-                yield node.lineno, f"{node.name} has {length} lines, more than {LONGEST_FUNCTION}"
+            if length > MAX_FUNCTION_LINES:
+                yield node.lineno, f"{node.name} has {length} lines, more than {MAX_FUNCTION_LINES}"
 
 
 def long_module(source: str) -> Iterator[tuple[int, str]]:
     """Yield line and complaint if the module is too long."""
     length = len(source.splitlines())
-    if length > LONGEST_MODULE:
-        yield LONGEST_MODULE + 1, f"the module has {length} lines, more than {LONGEST_MODULE}"
+    if length > MAX_MODULE_LINES:
+        yield MAX_MODULE_LINES + 1, f"the module has {length} lines, more than {MAX_MODULE_LINES}"
 
 
 def silenced_without_reason(source: str) -> Iterator[tuple[int, str]]:
     """Yield line and complaint for each comment that silences a tool and does not say why."""
     if not SILENCER.search(source):
-        return  # most files: to split them into tokens takes longer than all else here
+        return  # true of most files, and tokenizing is the slowest step
     for token in tokenize.generate_tokens(io.StringIO(source).readline):
         if token.type != tokenize.COMMENT:
             continue
@@ -63,7 +63,7 @@ def silenced_without_reason(source: str) -> Iterator[tuple[int, str]]:
 
 
 def complaints(path: Path) -> Iterator[str]:
-    """Yield all complaints about one file, in the order of its lines."""
+    """Yield all complaints about one file, in line order."""
     source = path.read_text(encoding="utf-8")
     found = [*long_functions(source), *silenced_without_reason(source)]
     if path.as_posix() not in LONG_MODULES:
@@ -73,7 +73,7 @@ def complaints(path: Path) -> Iterator[str]:
 
 
 def shared_names(paths: Iterable[Path]) -> Iterator[str]:
-    """Yield a complaint for each exported class whose name another module has, too."""
+    """Yield a complaint for each exported class whose name is also defined in another module."""
     exported = {name for names in json.loads(PUBLIC_API.read_bytes()).values() for name in names}
     first: dict[str, Path] = {}
     for path in paths:
@@ -87,9 +87,9 @@ def shared_names(paths: Iterable[Path]) -> Iterator[str]:
                 first.setdefault(node.name, path)
 
 
-def main(folders: list[str]) -> int:
-    """Check every Python file in the folders; return the exit status."""
-    files = [path for folder in folders for path in sorted(Path(folder).rglob("*.py"))]
+def main(directories: list[str]) -> int:
+    """Check every Python file in these directories, and return the exit status."""
+    files = [path for directory in directories for path in sorted(Path(directory).rglob("*.py"))]
     found = [complaint for path in files for complaint in complaints(path)]
     found += shared_names(path for path in files if "src" in path.parts)
     for complaint in found:

@@ -1,10 +1,10 @@
-"""Write docs/evidence.md: what is claimed, the command that shows it, and what that command said.
+"""Write docs/evidence.md: each claim, the command that checks it, and the command's result.
 
-    python tools/evidence.py            run everything (the better part of an hour on two cores)
-    python tools/evidence.py rules      run one chapter, and take the others from the last run
+    python tools/evidence.py            run everything (most of an hour on two cores)
+    python tools/evidence.py rules      run one chapter, and reuse the last results of the others
+    python tools/evidence.py render     run nothing, and rebuild the page from the last results
 
-Each row of the page is one command of `paxos`, run with `--json` as anybody can run it. What they
-said is kept in .evidence/, so that the page can be made again without running anything: `render`.
+Each row of the page is a `paxos` command, run with `--json`. Results are cached in .evidence/.
 """
 
 from __future__ import annotations
@@ -24,21 +24,18 @@ from paxos.proof.rules.table import RULES
 from paxos.proof.verify.rollback import RollbackBounds, explore_rollback
 
 ROOT = Path(__file__).resolve().parent.parent
-KEPT = ROOT / ".evidence"
+CACHE = ROOT / ".evidence"
 PAGE = ROOT / "docs" / "evidence.md"
 
 MEMORY = "--memory 12"
-"""Gibibytes: what a machine of 16 has left."""
-
-
-SIZES = ("acceptors", "values", "ballots")
+"""In GiB: what is free on a host with 16 GiB."""
 
 
 class Run(NamedTuple):
-    """A command, and the object that it printed."""
+    """A command and its JSON result."""
 
     command: str
-    said: dict[str, Any]
+    result: dict[str, Any]
 
 
 SPECIFICATION = tuple(
@@ -111,12 +108,8 @@ SIMULATIONS = (
 )
 
 
-TLC = {"2 1 2": 81, "2 2 2": 145, "3 1 2": 1681, "3 2 2": 3921}
-"""Distinct states that Lamport's model checker counts: acceptors, values, ballots."""
-
-
 def _of_rule(rule: Rule) -> str | None:
-    """The command that finds a rule's mutant."""
+    """Return the command that detects a rule's mutant."""
     match rule.found_by:
         case FoundBy.EXPLORER | FoundBy.EXACT_COUNT:
             return f"explore --break {rule.id}"
@@ -133,7 +126,7 @@ OF_A_LOG = [rule for rule in RULES if rule.is_of_a_log]
 
 
 def _commands_of_logs() -> list[str]:
-    """Those that find mutants of logs: of what a log adds, and of what it inherits."""
+    """Return the commands that detect log mutants, for the log's own and its inherited rules."""
     inherited = [rule.shown_in_a_log_by for rule in OF_ONE_DECISION]
     own = [_of_rule(rule) for rule in OF_A_LOG]
     return [command for command in own + inherited if command is not None]
@@ -182,181 +175,183 @@ def _run(command: str) -> Run:
 
 def _run_tests(file: str) -> Run:
     print(f"pytest {file}", file=sys.stderr, flush=True)
-    began = time.perf_counter()
+    started = time.perf_counter()
     done = subprocess.run(  # noqa: S603 - our own tests
         [sys.executable, "-m", "pytest", "-q", file], capture_output=True, text=True, check=False
     )
-    seconds = round(time.perf_counter() - began, 1)
+    seconds = round(time.perf_counter() - started, 1)
     verdict = (done.stdout.strip().splitlines() or ["nothing"])[-1]
     return Run(file, {"ok": done.returncode == 0, "verdict": verdict, "seconds": seconds})
 
 
-def _keep(chapter: str, runs: Iterable[Run]) -> None:
-    KEPT.mkdir(exist_ok=True)
+def _save_results(chapter: str, runs: Iterable[Run]) -> None:
+    CACHE.mkdir(exist_ok=True)
     text = json.dumps([run._asdict() for run in runs], indent=1)
-    (KEPT / f"{chapter}.json").write_text(text + "\n")
+    (CACHE / f"{chapter}.json").write_text(text + "\n")
 
 
-def _kept(chapter: str) -> list[Run]:
+def _load_results(chapter: str) -> list[Run]:
     try:
-        return [Run(**run) for run in json.loads((KEPT / f"{chapter}.json").read_text())]
+        return [Run(*run.values()) for run in json.loads((CACHE / f"{chapter}.json").read_text())]
     except FileNotFoundError:
         return []
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Run what is asked for, and write the page."""
-    wanted = [*CHAPTERS] if not arguments else [each for each in arguments if each != "render"]
+    """Run the requested chapters, and write the page."""
+    wanted = [*CHAPTERS] if not arguments else [name for name in arguments if name != "render"]
     for chapter in wanted:
         if chapter not in CHAPTERS:
-            raise SystemExit(f"{chapter!r} is none of {', '.join(CHAPTERS)}, render")
+            raise SystemExit(f"{chapter!r} is not one of {', '.join(CHAPTERS)}, render")
         runs: list[Run] = []
         for command in CHAPTERS[chapter]():
             runs.append(_run(command))
-            _keep(chapter, runs)
-    kept = {chapter: _kept(chapter) for chapter in CHAPTERS}
-    PAGE.write_text(_page(kept, PAGE.read_text() if PAGE.exists() else ""))
+            _save_results(chapter, runs)
+    results = {chapter: _load_results(chapter) for chapter in CHAPTERS}
+    PAGE.write_text(_page(results, PAGE.read_text() if PAGE.exists() else ""))
     return (
         0
-        if all(run.said["ok"] or _is_bounded(run) for runs in kept.values() for run in runs)
+        if all(run.result["ok"] or _is_bounded(run) for runs in results.values() for run in runs)
         else 1
     )
 
 
 def _is_bounded(run: Run) -> bool:
-    """Whether a run came to its bound, which is no failure, and no proof."""
-    return run.said.get("stopped") is not None
+    """Whether a run stopped at a limit, which is neither a failure nor a proof."""
+    return run.result.get("stopped") is not None
 
 
 TOP = """\
 # Evidence
 
 Each row is a command and its result. `make verify` runs them all and writes this page. Measured on
-{machine}. [Exploration](exploration.md) says how to read the results."""
+{machine}. [Exploration](exploration.md) explains the results."""
 
 SPECIFICATION_TEXT = """\
 ## Lamport's specification
 
-Driven with separate roles, our classes reach exactly the states of his TLA+ specification that TLC
-counts: 81, 145, 1,681 and 3,921 in the first four rows."""
+With separate roles, our classes reach exactly as many states as TLC counts for his TLA+
+specification: 81, 145, 1,681 and 3,921 in the first four rows."""
 
 EXPLORATIONS_TEXT = """\
-## Everything within bounds
+## Model checking: a single decision
 
-"Exhausted" means that every state was seen. Anything else is not a proof: the row says how far the
-search got."""
+"Exhausted" means that every state was visited. Anything else is not a proof: the row shows how far
+the search got."""
 
 RULES_TEXT = """\
-## Every rule has its mutant
+## Mutants: a single decision
 
-A mutant is the real code without one rule. "Steps" counts what happens until something is wrong:
-on a shortest path (explorer), in a run that was shrunk (simulator), or in the rule's scenario."""
+A mutant is the real code with one rule removed. "Steps" counts the events up to the violation:
+on a shortest path (explorer), in a shrunk run (simulator), or in the rule's scenario."""
 
 UNMUTATED_TEXT = "The unmutated code, within the bounds in which the mutants are found:"
 
-SIMULATIONS_TEXT = "## Seeds by the thousand"
+SIMULATIONS_TEXT = "## Simulation: a single decision"
 
 LOGS_TEXT = """\
-## A log, within bounds
+## Model checking: the log
 
 As above, only "exhausted" is a proof."""
 
 RULES_OF_LOGS_TEXT = """\
-## Every rule of a log has its mutant
+## Mutants: the log
 
-"Steps" counts the commands of the scenario to which a failing run was shrunk; where something shows
-only in time, the faults that are left. The last column has the
-length of the shortest path that the explorer found: `paxos rules RULE` prints it."""
+"Steps" counts the commands of the shrunk scenario or, for a failure that depends on timing, the
+faults that remain after shrinking. The last column has the length
+of the shortest path that the explorer found: `paxos rules RULE` prints it."""
 
-SEEDS_OF_LOGS_TEXT = "## Logs by the thousand"
+SEEDS_OF_LOGS_TEXT = "## Simulation: the log"
 
 REFINEMENT_TEXT = """\
-## Each slot is Paxos for one decision
+## Each slot is single-decree Paxos
 
-In random runs of logs, a witness that knows Paxos for one decision, and nothing about logs, checks
-each slot."""
+In random runs of a log, a checker that knows only single-decree Paxos verifies each slot."""
 
 ROLLBACKS_TEXT = """\
 ## Stale data directories
 
-Each row is a call of `explore_rollback` for three nodes, with these bounds on all of them together.
+Each row is a call of `explore_rollback` for three nodes, with bounds on the total of all nodes.
 `make verify CHAPTER=rollbacks` runs them."""
 
 EXPLORED = ("command", "states", "transitions", "depth", "seconds", "verdict")
 
 
-def _page(kept: dict[str, list[Run]], before: str) -> str:
-    """The page. A chapter that was not run here stays as it was before."""
+def _page(results: dict[str, list[Run]], before: str) -> str:
+    """Render the page. A chapter without cached results keeps its previous text."""
     machine = f"{os.cpu_count()} cores, {platform.system()}, Python {platform.python_version()}"
     sections = [
-        text if kept[chapter] else _section(before, text.partition("\n")[0])
-        for chapter, text in _sections(kept).items()
+        text if results[chapter] else _section(before, text.partition("\n")[0])
+        for chapter, text in _sections(results).items()
     ]
-    parts = [TOP.format(machine=machine), _missing(kept), *sections]
+    parts = [TOP.format(machine=machine), _missing(results), *sections]
     return "\n\n".join(part for part in parts if part) + "\n"
 
 
-def _sections(kept: dict[str, list[Run]]) -> dict[str, str]:
-    """What each chapter says, in the order of the page."""
-    simulated = ("command", "runs", "effects", "effects a second", "seconds", "failures")
-    unmutated = [run for run in kept["rules"] if "--like" in run.command]
+def _sections(results: dict[str, list[Run]]) -> dict[str, str]:
+    """Render each chapter, in page order."""
+    simulated = ("command", "runs", "effects", "effects per second", "seconds", "failures")
+    unmutated = [run for run in results["rules"] if "--like" in run.command]
     tables = {
         "specification": (
             SPECIFICATION_TEXT,
             _table(
                 ("command", "distinct", "depth", "our states", "seconds"),
-                map(_specification, kept["specification"]),
+                map(_specification, results["specification"]),
             ),
         ),
         "explorations": (
             EXPLORATIONS_TEXT,
-            _table(EXPLORED, map(_exploration, kept["explorations"])),
+            _table(EXPLORED, map(_exploration, results["explorations"])),
         ),
         "rules": (
             RULES_TEXT,
             _table(
                 ("rule", "command", "violated", "steps", "states or seeds", "seconds"),
-                _rules(kept["rules"]),
+                _rules(results["rules"]),
             ),
             UNMUTATED_TEXT,
             _table(EXPLORED, map(_exploration, unmutated)),
         ),
-        "simulations": (SIMULATIONS_TEXT, _table(simulated, map(_simulation, kept["simulations"]))),
+        "simulations": (
+            SIMULATIONS_TEXT,
+            _table(simulated, map(_simulation, results["simulations"])),
+        ),
         "explorations-of-logs": (
             LOGS_TEXT,
-            _table(EXPLORED, map(_exploration, kept["explorations-of-logs"])),
+            _table(EXPLORED, map(_exploration, results["explorations-of-logs"])),
         ),
         "rules-of-logs": (
             RULES_OF_LOGS_TEXT,
             _table(
                 ("rule", "command", "violated", "steps", "seeds", "seconds", "explorer: steps"),
-                _rules_of_logs(kept["rules-of-logs"]),
+                _rules_of_logs(results["rules-of-logs"]),
             ),
         ),
         "simulations-of-logs": (
             SEEDS_OF_LOGS_TEXT,
-            _table(simulated, map(_simulation, kept["simulations-of-logs"])),
+            _table(simulated, map(_simulation, results["simulations-of-logs"])),
         ),
         "refinement": (
             REFINEMENT_TEXT,
-            _table(("command", "verdict", "seconds"), map(_refinement, kept["refinement"])),
+            _table(("command", "verdict", "seconds"), map(_refinement, results["refinement"])),
         ),
         "rollbacks": (
             ROLLBACKS_TEXT,
-            _table(("bounds", "states", "verdict"), map(_rollback, kept["rollbacks"])),
+            _table(("bounds", "states", "verdict"), map(_rollback, results["rollbacks"])),
         ),
     }
     return {chapter: "\n\n".join(parts) for chapter, parts in tables.items()}
 
 
 def _section(page: str, heading: str) -> str:
-    """The section of a page that begins with this heading, or an empty text."""
+    """Return the section of a page with this heading, or an empty string."""
     _, found, rest = page.partition(f"\n{heading}\n")
     return f"{heading}\n{rest.partition(chr(10) + '## ')[0]}".strip() if found else ""
 
 
-def _table(heads: Sequence[str], rows: Iterable[Sequence[object]]) -> str:
-    lines = ["| " + " | ".join(heads) + " |", "|" + " --- |" * len(heads)]
+def _table(headers: Sequence[str], rows: Iterable[Sequence[object]]) -> str:
+    lines = ["| " + " | ".join(headers) + " |", "|" + " --- |" * len(headers)]
     lines += ["| " + " | ".join(_cell(cell) for cell in row) + " |" for row in rows]
     return "\n".join(lines)
 
@@ -372,31 +367,37 @@ def _command(run: Run) -> str:
 
 
 def _specification(run: Run) -> Sequence[object]:
-    said = run.said
-    return _command(run), said["distinct"], said["depth"], said["states"], float(said["seconds"])
+    result = run.result
+    return (
+        _command(run),
+        result["distinct"],
+        result["depth"],
+        result["states"],
+        float(result["seconds"]),
+    )
 
 
 def _exploration(run: Run) -> Sequence[object]:
-    said = run.said
-    if said.get("violated"):
-        verdict = f"**BROKEN: {said['violated']}**"
+    result = run.result
+    if result.get("violated"):
+        verdict = f"**BROKEN: {result['violated']}**"
     else:
-        verdict = "exhausted" if said["exhausted"] else f"not exhausted: {said['stopped']}"
+        verdict = "exhausted" if result["exhausted"] else f"not exhausted: {result['stopped']}"
     return (
         _command(run),
-        said["states"],
-        said["transitions"],
-        said["depth"],
-        float(said["seconds"]),
+        result["states"],
+        result["transitions"],
+        result["depth"],
+        float(result["seconds"]),
         verdict,
     )
 
 
 def _rules(runs: list[Run]) -> Iterable[Sequence[object]]:
-    said_of = {run.command: run for run in runs}
+    by_command = {run.command: run for run in runs}
     for rule in OF_ONE_DECISION:
         command = _of_rule(rule)
-        run = said_of.get(command or "")
+        run = by_command.get(command or "")
         if run is None:
             yield rule.id, f"`pytest {rule.test}`", rule.breaks, "", "", ""
         else:
@@ -404,69 +405,73 @@ def _rules(runs: list[Run]) -> Iterable[Sequence[object]]:
 
 
 def _rules_of_logs(runs: list[Run]) -> Iterable[Sequence[object]]:
-    said_of = {run.command: run for run in runs}
+    by_command = {run.command: run for run in runs}
     for rule in OF_A_LOG:
-        run = said_of.get(_of_rule(rule) or "")
+        run = by_command.get(_of_rule(rule) or "")
         steps = "" if rule.way is None else len(rule.way.steps)
         if rule.found_by is FoundBy.TEST:
             yield rule.id, f"`pytest {rule.test}`", rule.breaks, "", "", "", steps
         elif run is not None:
             yield rule.id, _command(run), *_seed_of(run), steps
     for inherited in OF_ONE_DECISION:
-        run = said_of.get(inherited.shown_in_a_log_by or "")
+        run = by_command.get(inherited.shown_in_a_log_by or "")
         if run is not None:
             yield inherited.id, _command(run), *_seed_of(run), ""
 
 
 def _seed_of(run: Run) -> Sequence[object]:
-    failures, seconds = run.said["failures"], float(run.said["seconds"])
+    failures, seconds = run.result["failures"], float(run.result["seconds"])
     if not failures:
-        return "**nothing**", "", run.said["runs"], seconds
-    first = min(failures, key=lambda each: int(each["seed"]))
-    steps = [each["steps"] for each in failures if each["steps"] is not None]
+        return "**nothing**", "", run.result["runs"], seconds
+    first = min(failures, key=lambda failure: int(failure["seed"]))
+    steps = [failure["steps"] for failure in failures if failure["steps"] is not None]
     return first["invariant"], min(steps, default=""), f"seed {first['seed']}", seconds
 
 
 def _refinement(run: Run) -> Sequence[object]:
-    return f"`pytest {run.command}`", run.said["verdict"], float(run.said["seconds"])
+    return f"`pytest {run.command}`", run.result["verdict"], float(run.result["seconds"])
 
 
 def _rollback(run: Run) -> Sequence[object]:
-    way = run.said["way"]
-    return f"`{run.command}`", run.said["states"], f"**BROKEN: {way[-1]}**" if way else "exhausted"
+    way = run.result["way"]
+    return (
+        f"`{run.command}`",
+        run.result["states"],
+        f"**BROKEN: {way[-1]}**" if way else "exhausted",
+    )
 
 
-def _missing(kept: dict[str, list[Run]]) -> str:
-    """Which chapters have not been run to their end."""
-    missing = [name for name in CHAPTERS if 0 < len(kept[name]) < len(CHAPTERS[name]())]
+def _missing(results: dict[str, list[Run]]) -> str:
+    """Return a note about the chapters whose results are incomplete."""
+    missing = [name for name in CHAPTERS if 0 < len(results[name]) < len(CHAPTERS[name]())]
     return f"Not measured in full yet: {', '.join(missing)}." if missing else ""
 
 
 def _finding(rule: Rule, run: Run) -> Sequence[object]:
-    said = run.said
+    result = run.result
     match rule.found_by:
         case FoundBy.EXPLORER:
-            found = said.get("violated") or "**nothing**"
-            return found, said.get("steps") or "", said["states"], float(said["seconds"])
+            found = result.get("violated") or "**nothing**"
+            return found, result.get("steps") or "", result["states"], float(result["seconds"])
         case FoundBy.EXACT_COUNT:
-            return said["sentence"], "", said["distinct"], ""
+            return result["sentence"], "", result["distinct"], ""
         case FoundBy.SIMULATOR:
-            seconds, failures = float(said["seconds"]), said["failures"]
+            seconds, failures = float(result["seconds"]), result["failures"]
             if not failures:
-                return "**nothing**", "", said["runs"], seconds
-            steps = min(each["steps"] for each in failures if each["steps"] is not None)
-            broken = ", ".join(sorted({each["invariant"] for each in failures}))
-            return broken, steps, f"found after {said['runs']:,} seeds", seconds
+                return "**nothing**", "", result["runs"], seconds
+            steps = min(failure["steps"] for failure in failures if failure["steps"] is not None)
+            broken = ", ".join(sorted({failure["invariant"] for failure in failures}))
+            return broken, steps, f"found after {result['runs']:,} seeds", seconds
         case _:
-            broken = ", ".join(sorted({each["invariant"] for each in said["broken"]}))
-            return broken or rule.breaks, said["steps"], f"`{rule.test}`", ""
+            broken = ", ".join(sorted({entry["invariant"] for entry in result["broken"]}))
+            return broken or rule.breaks, result["steps"], f"`{rule.test}`", ""
 
 
 def _simulation(run: Run) -> Sequence[object]:
-    said = run.said
-    seconds = float(said["seconds"])
-    rate = round(said["effects"] / seconds)
-    return _command(run), said["runs"], said["effects"], rate, seconds, len(said["failures"])
+    result = run.result
+    seconds = float(result["seconds"])
+    rate = round(result["effects"] / seconds)
+    return _command(run), result["runs"], result["effects"], rate, seconds, len(result["failures"])
 
 
 if __name__ == "__main__":

@@ -1,7 +1,8 @@
-"""Compare the mutants that no test noticed with those that need not be noticed.
+"""Compare the surviving mutants with the list of expected survivors.
 
-Run as `python tools/mutants.py SURVIVORS`, after `mutmut run`. SURVIVORS is a TOML file, which
-explains its format. Prints every other survivor as a diff; the exit status is 1 if there is one.
+Run as `python tools/mutants.py SURVIVORS` after `mutmut run`. SURVIVORS is a TOML file that
+documents its own format. Each unexpected survivor is printed as a diff, and makes the exit status
+1.
 """
 
 import re
@@ -16,45 +17,45 @@ from mutmut.mutation.diff_apply import get_diff_for_mutant
 from mutmut.stats import status_by_exit_code
 from mutmut.utils.file_utils import walk_mutatable_files
 
-NOTICED = {"killed", "timeout", "segfault", "caught by type check", "not checked"}
+DETECTED = {"killed", "timeout", "segfault", "caught by type check", "not checked"}
 
 
 class Mutant(NamedTuple):
-    """A change of one function."""
+    """A mutation of one function."""
 
     name: str
     diff: str
 
     @property
     def function(self) -> str:
-        """The full name. Mutmut has `module.xǁClassǁmethod__mutmut_1` or `module.x_name__...`."""
+        """The function's qualified name, parsed from `module.xǁClassǁmethod__mutmut_1`."""
         module, _, function = self.name.rpartition("__mutmut_")[0].rpartition(".")
         return f"{module}.{function[2:].replace('ǁ', '.')}"
 
     @property
     def line(self) -> str:
-        """What the mutant has in place of our code."""
+        """The mutated code."""
         added = [line[1:].strip() for line in self.diff.splitlines()[2:] if line.startswith("+")]
         return " ".join(added)
 
 
 def survivors() -> Iterator[Mutant]:
-    """Yield the mutants that were tried and not noticed."""
+    """Yield the mutants that no test detected."""
     for path in walk_mutatable_files():
         data = SourceFileMutationData(path=path)
         data.load()
         for name, code in data.exit_code_by_key.items():
-            if status_by_exit_code[code] not in NOTICED:
+            if status_by_exit_code[code] not in DETECTED:
                 yield Mutant(name, get_diff_for_mutant(name, path=path))
 
 
 def pattern(text: str) -> re.Pattern[str]:
-    """Compile a text in which `*` stands for any other."""
+    """Compile a pattern in which `*` matches any text."""
     return re.compile(".*".join(map(re.escape, text.split("*"))))
 
 
 def main(file: Path) -> int:
-    """Print the survivors that the file does not name; return the exit status."""
+    """Print the survivors that the file does not list, and return the exit status."""
     groups = tomllib.loads(file.read_text(encoding="utf-8"))["survivor"]
     expected = [tuple(map(pattern, pair)) for group in groups for pair in group["mutants"]]
     found = [*survivors()]
@@ -68,8 +69,8 @@ def main(file: Path) -> int:
     ]
     for mutant in new:
         print(f"{mutant.name}\n{mutant.diff}\n")
-    news = f"new: test them, or give the reason in {file}" if new else "no new survivor"
-    print(f"{len(found)} mutants survived, {len(found) - len(new)} as expected; {news}")
+    verdict = f"new: test them, or give the reason in {file}" if new else "no new survivor"
+    print(f"{len(found)} mutants survived, {len(found) - len(new)} as expected; {verdict}")
     return 1 if new else 0
 
 
