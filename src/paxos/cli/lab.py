@@ -21,27 +21,27 @@ from paxos.lab.state import FRESH, pack, unpack
 from paxos.proof.rules.own_code import with_own_code
 
 PORT = 8023
-"""Where the page is if nothing else is there, so that its links stay valid."""
+"""The default port. A fixed port keeps links to the lab valid."""
 
 
 def lab(options: argparse.Namespace, out: Output) -> Answer:
-    """Serve the page until somebody presses Ctrl-C, or write it as a web site."""
+    """Serve the lab until Ctrl-C, or export it as a static website."""
     if options.site is not None:
         write_site(options.site, out.print)
         out.print(f"The site is in {options.site}. Any web server can serve it.")
         return OK, {"site": str(options.site)}
-    place, at, text = "", "0", None
+    fragment, step, text = "", "0", None
     if re.fullmatch(r"lesson-\d+|lecture", options.scenario or "") and options.own is None:
-        place = f"#{options.scenario}"
+        fragment = f"#{options.scenario}"
     elif options.scenario is not None:
-        at, text = _find(options.scenario)
+        step, text = _find(options.scenario)
     if options.own is not None:
         text = with_own_code(text or FRESH, options.own)
     if text is not None:
         run = played(text)
-        place = f"#{at}.{pack(run.text_until(run.last))}"
+        fragment = f"#{step}.{pack(run.text_until(run.last))}"
     with _listen(options.port) as server:
-        address = f"{server.origin}/{place}"
+        address = f"{server.origin}/{fragment}"
         out.print(f"The lab is open: {address}\nPress Ctrl-C to close it.")
         if not options.no_browser and _has_screen():
             webbrowser.open(address)
@@ -51,7 +51,7 @@ def lab(options: argparse.Namespace, out: Output) -> Answer:
 
 
 def _find(scenario: str) -> tuple[str, str]:
-    """Return a step and a run: of a file, a shipped scenario, or an exercise copied in the lab."""
+    """Return the step and text of a file, a bundled scenario, or a copied exercise."""
     link = re.fullmatch(r"(\d+)\.([\w-]+)", scenario)
     if link is None or Path(scenario).exists():
         return "0", find_scenario(scenario)[1]
@@ -62,7 +62,7 @@ def _find(scenario: str) -> tuple[str, str]:
 
 
 def _listen(port: int | None) -> LabServer:
-    """Listen at the given port; without one, at the usual port or any other."""
+    """Listen on the given port. Without one, use `PORT`, or any free port if that is taken."""
     try:
         return LabServer(PORT if port is None else port)
     except OSError as error:
@@ -72,5 +72,5 @@ def _listen(port: int | None) -> LabServer:
 
 
 def _has_screen() -> bool:
-    """Whether a browser can open a window. Otherwise one in the terminal might take it over."""
+    """Whether a graphical browser can open. A text-mode browser would take over the terminal."""
     return sys.platform != "linux" or bool({"DISPLAY", "WAYLAND_DISPLAY"} & os.environ.keys())
