@@ -13,6 +13,7 @@ import shutil
 import subprocess
 import sys
 import tarfile
+import zlib
 from collections.abc import Callable, Sequence
 from hashlib import sha256
 from html import unescape
@@ -69,7 +70,7 @@ def write_site(folder: Path, tell: Callable[[str], object]) -> None:
         shutil.copyfile(_msgspec(Path(work)), there / "packages/msgspec.zip")
         tell("answering the first clicks ...")
         _write_page(there)
-        (there / "first.json").write_text(first_answers(), encoding="utf-8")
+        (there / "first.bin").write_bytes(zlib.compress(first_answers().encode()))
         shutil.copytree(there, folder, dirs_exist_ok=True)
 
 

@@ -3,7 +3,8 @@
 const worker = new Worker("worker.js", { type: "module" });
 const waiting = new Map(); // the questions that Python has not answered yet, by number
 let questions = 0;
-let first = fetch("first.json").then((file) => (file.ok ? file.json() : null));
+const inflated = (file) => new Response(file.body.pipeThrough(new DecompressionStream("deflate")));
+let first = fetch("first.bin").then((file) => (file.ok ? inflated(file).json() : null));
 document.documentElement.dataset.python = "starts";
 
 worker.onmessage = ({ data: { number, answer, trouble } }) => {
