@@ -43,16 +43,21 @@ class Axis:
 
 def svg(rows: Sequence[Mapping[str, Any]]) -> str:
     """Draw a line for each system, with a point for each number of clients."""
-    across = Axis([row["a second"] for row in rows], LEFT, RIGHT)
-    up = Axis([row["p50, ms"] for row in rows], BOTTOM, TOP)
+    across = Axis([row["Ops/s"] for row in rows], LEFT, RIGHT)
+    up = Axis([row["p50 (ms)"] for row in rows], BOTTOM, TOP)
     size = f'width="{WIDTH}" height="{HEIGHT}"'
     box = f'viewBox="0 0 {WIDTH} {HEIGHT}"'
     parts = (
         f'<svg xmlns="http://www.w3.org/2000/svg" class="load" {box} {size}>',
-        "<title>Commits a second, and how long one takes</title>",
+        "<title>Commit throughput and latency</title>",
         f'<style>{STYLE}</style><rect class="ground" {size}/>',
-        _text(LEFT, 24, "heading", "Median time of a commit, ms"),
-        _text(RIGHT, HEIGHT - 14, "axis end", "commits a second; at each point, the clients"),
+        _text(LEFT, 24, "heading", "Median commit latency (ms)"),
+        _text(
+            RIGHT,
+            HEIGHT - 14,
+            "axis end",
+            "commits per second; points are labeled with the number of clients",
+        ),
         *(_across(across.at(tick), f"{tick:,.0f}") for tick in across.ticks),
         *(_up(up.at(tick), f"{tick:g}") for tick in up.ticks),
         *_lines(rows, across, up),
@@ -78,8 +83,8 @@ def _up(y: float, text: str) -> str:
 def _lines(rows: Iterable[Mapping[str, Any]], across: Axis, up: Axis) -> Iterator[str]:
     systems: dict[str, list[tuple[float, float, int]]] = {}
     for row in rows:
-        point = across.at(row["a second"]), up.at(row["p50, ms"]), row["clients"]
-        systems.setdefault(row["of"], []).append(point)
+        point = across.at(row["Ops/s"]), up.at(row["p50 (ms)"]), row["Clients"]
+        systems.setdefault(row["System"], []).append(point)
     for place, (name, points) in enumerate(systems.items()):
         line = " ".join(f"{x},{y}" for x, y, _ in points)
         yield f'<polyline class="{name}" points="{line}"/>'

@@ -282,15 +282,17 @@ def measure(
         wanted = WANTED.get((job, target.kind), {}).get(clients)
         rows.append(
             {
-                "clients": clients,
-                "of": target.kind,
-                "a second": median(reached.rates),
-                "p50, ms": p50,
-                "p99, ms": against(p99, 4 * p50 if is_held else None, "≤"),
-                "leader, µs": cpu[-1],
-                "follower, µs": sum(cpu[:-1]) / 2,
-                "client, µs": reached.busy / len(times) * 1e6,
-                "log / this": "" if target is targets[0] else against(median(ratios), wanted),
+                "Clients": clients,
+                "System": target.kind,
+                "Ops/s": median(reached.rates),
+                "p50 (ms)": p50,
+                "p99 (ms)": against(p99, 4 * p50 if is_held else None, "≤"),
+                "Leader CPU (µs)": cpu[-1],
+                "Follower CPU (µs)": sum(cpu[:-1]) / 2,
+                "Client CPU (µs)": reached.busy / len(times) * 1e6,
+                "Rate of log / this": ""
+                if target is targets[0]
+                else against(median(ratios), wanted),
             }
         )
     return rows

@@ -1,14 +1,15 @@
-"""Print what the benchmarks measured as tables, and write them into a page.
+"""Print the benchmark results as tables, and write them into a page.
 
     python benchmarks/report.py FILE [PAGE]
 
-FILE was written by pytest --benchmark-json. In PAGE, each table stands between two comments: one
-with its name, and `end`. A chart of the commits is written beside the page.
+FILE is the output of pytest --benchmark-json. In PAGE, each table goes between two comments: one
+with its name, and `end`. A chart of the commits is written next to the page.
 
-A benchmark brings rows for the table of its group (`rows`), or gets one in the table of all parts:
-its rate by the median run, its ratio to the baseline of its group, and what they should be
-(`wanted`, `wanted_rate`). If each run does many things, it says how many (`count`). Ends with
-status 1 if a goal is missed.
+A benchmark either supplies `rows` for the table of its group, or gets one row among the components:
+its rate in the median run, and its ratio to the baseline of its group. `count` is the number of
+operations per run. `wanted` and `wanted_rate` are goals for the ratio and the rate.
+
+Goals appear only in the terminal, never in the page. The exit status is 1 if one is missed.
 """
 
 from __future__ import annotations
@@ -25,6 +26,8 @@ from typing import Any, TypeAlias
 
 import chart
 
+import paxos
+
 Row: TypeAlias = dict[str, float | str]
 
 
@@ -34,6 +37,11 @@ def against(figure: float, goal: float | None, sign: str = "≥") -> str:
         return _text(figure)
     reached = figure >= goal if sign == "≥" else figure <= goal
     return f"{_text(figure)} ({sign} {_text(goal)}{'' if reached else ': missed'})"
+
+
+def without_goals(row: Row) -> Row:
+    """Remove the goals that `against` added."""
+    return {head: re.sub(r" \([≥≤].*\)$", "", _text(cell)) for head, cell in row.items()}
 
 
 def table(rows: Sequence[Row]) -> str:
@@ -53,19 +61,19 @@ def _text(cell: float | str) -> str:
 
 
 def _part(benchmark: dict[str, Any], base: dict[str, Any] | None) -> Row:
-    told, rate = benchmark["extra_info"], _rate(benchmark)
+    extra, rate = benchmark["extra_info"], _rate(benchmark)
     name = benchmark["name"].removeprefix("test_").replace("_", " ")
-    ratio = "" if base is None else against(rate / _rate(base), told.get("wanted"))
+    ratio = "" if base is None else against(rate / _rate(base), extra.get("wanted"))
     return {
-        "measured": benchmark["group"],
-        "": re.sub(r"\[(.*)]", r", \1", name),
-        "a second": against(rate, told.get("wanted_rate")),
-        "ratio": ratio,
+        "Measurement": benchmark["group"],
+        "Variant": re.sub(r"\[(.*)]", r", \1", name),
+        "Per second": against(rate, extra.get("wanted_rate")),
+        "Ratio": ratio,
     }
 
 
 def _rate(benchmark: dict[str, Any]) -> float:
-    """How often a second, by the median run."""
+    """Operations per second, in the median run."""
     count: int = benchmark["extra_info"].get("count", 1)
     median: float = benchmark["stats"]["median"]
     return count / median
@@ -74,12 +82,12 @@ def _rate(benchmark: dict[str, Any]) -> float:
 def _etcd() -> str:
     if not (program := shutil.which("etcd")):
         return ""
-    told = subprocess.run([program, "--version"], capture_output=True, text=True, check=True).stdout
-    return f", etcd {told.split()[2]}"
+    done = subprocess.run([program, "--version"], capture_output=True, text=True, check=True)
+    return f", etcd {done.stdout.split()[2]}"
 
 
 def tables(benchmarks: Sequence[dict[str, Any]]) -> dict[str, list[Row]]:
-    """Sort what was measured into tables, by their names."""
+    """Group the results into tables, by table name."""
     found: dict[str, list[Row]] = defaultdict(list)
     bases = {b["group"]: b for b in benchmarks if b["extra_info"].get("is_baseline")}
     for benchmark in benchmarks:
@@ -91,7 +99,7 @@ def tables(benchmarks: Sequence[dict[str, Any]]) -> dict[str, list[Row]]:
 
 
 def filled(page: str, texts: dict[str, str]) -> str:
-    """Put each text where its name stands in the page."""
+    """Insert each text at the comment that has its name."""
     for name, text in texts.items():
         before, mark, rest = page.partition(f"<!-- {name} -->\n")
         if mark:
@@ -106,18 +114,21 @@ def main(results: Path, page: Path | None = None) -> int:
     cpu = machine["cpu"]
     texts = {name: table(rows) for name, rows in found.items()}
     texts["machine"] = (
-        f"Measured on {cpu['count']} cores ({cpu.get('brand_raw', machine['machine'])}), "
+        f"Measured with Plain Paxos {paxos.__version__} "
+        f"on {cpu['count']} cores ({cpu.get('brand_raw', machine['machine'])}), "
         f"{machine['system']}, Python {machine['python_version']}{_etcd()}."
     )
     for name, text in texts.items():
         sys.stdout.write(f"\n{name}\n\n{text}\n")
+    is_missed = ": missed)" in "".join(texts.values())
     if page is not None:
+        texts |= {name: table([*map(without_goals, rows)]) for name, rows in found.items()}
         if "commits" in found:
             picture = page.with_suffix(".svg")
             picture.write_text(chart.svg(found["commits"]))
             texts["commits"] += f"\n\n![Throughput and latency of commits]({picture.name})"
         page.write_text(filled(page.read_text(), texts))
-    return int(": missed)" in "".join(texts.values()))
+    return int(is_missed)
 
 
 if __name__ == "__main__":

@@ -57,8 +57,14 @@ def test_recovery(benchmark: Any, tmp_path: Path) -> None:
     found = benchmark.pedantic(reopen, rounds=3)
     assert len(found.replica.machine.values) >= 0.9 * count
     benchmark.extra_info["rows"] = [
-        {"": f"memory of a node after {count:,} writes, MiB", "figure": against(memory, 70, "≤")},
-        {"": f"recovery of {count:,} writes, s", "figure": against(median(seconds), 1, "≤")},
+        {
+            "Measurement": f"memory per node after {count:,} writes (MiB)",
+            "Result": against(memory, 70, "≤"),
+        },
+        {
+            "Measurement": f"recovery of {count:,} writes (s)",
+            "Result": against(median(seconds), 1, "≤"),
+        },
     ]
 
 
@@ -70,10 +76,12 @@ def test_failover(benchmark: Any, tmp_path: Path) -> None:
         gaps = benchmark.pedantic(
             lambda: asyncio.run(kill_leaders(target.processes, cluster, tmp_path / "log", kills))
         )
-    what = "longest wait of 3 clients after `kill -9` of the leader, s:"
     benchmark.extra_info["rows"] = [
-        {"": f"{what} median of {kills}", "figure": against(median(gaps), 0.4, "≤")},
-        {"": f"{what} worst", "figure": against(max(gaps), 0.8, "≤")},
+        {
+            "Measurement": f"failover, median of {kills} (s)",
+            "Result": against(median(gaps), 0.4, "≤"),
+        },
+        {"Measurement": f"failover, worst of {kills} (s)", "Result": against(max(gaps), 0.8, "≤")},
     ]
 
 

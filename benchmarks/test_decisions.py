@@ -27,7 +27,7 @@ from paxos import (
 QUORUMS = Quorums.majority("ABC")
 IDENTITIES = {name: Identity("benchmark", name, "first") for name in "ABC"}
 
-pytestmark = pytest.mark.benchmark(group="decisions by direct calls", min_rounds=30)
+pytestmark = pytest.mark.benchmark(group="decisions", min_rounds=30)
 
 
 def decide_by_roles() -> object:

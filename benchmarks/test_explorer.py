@@ -21,7 +21,7 @@ STATES = 100_000
 SEPARATE_ROLES = separate_roles(3, 2, 3)
 NODES = Bounds(ClusterModel(("A", "B", "C")), (("A", "x"), ("B", "y")), ballots=2, crashes=1)
 
-pytestmark = pytest.mark.benchmark(group="explored states", min_rounds=3)
+pytestmark = pytest.mark.benchmark(group="states explored", min_rounds=3)
 
 
 def enough(progress: Progress) -> str | None:
@@ -44,7 +44,7 @@ def test_separate_roles(benchmark: Any) -> None:
 
 
 @pytest.mark.long
-def test_separate_roles_under_any_names(benchmark: Any) -> None:
+def test_separate_roles_with_symmetry(benchmark: Any) -> None:
     """Each state stands for up to six: three acceptors can be renamed."""
     states = benchmark(lambda: explore(SEPARATE_ROLES, Plan(watch=enough)).progress.states)
     benchmark.extra_info["count"] = states

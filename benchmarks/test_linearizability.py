@@ -16,7 +16,7 @@ from paxos.proof.verify import Hint, KeyValue, Register, check_history
 OPERATIONS = 100_000
 SEED = 1
 
-pytestmark = [pytest.mark.benchmark(group="checked operations", min_rounds=2), pytest.mark.long]
+pytestmark = [pytest.mark.benchmark(group="operations checked", min_rounds=2), pytest.mark.long]
 
 
 class RegisterWithoutHints(Register):
@@ -41,7 +41,7 @@ def test_plain_search(benchmark: Any) -> None:
     measure(benchmark, history, RegisterWithoutHints())
 
 
-@pytest.mark.parametrize("processes", [16, 64])
+@pytest.mark.parametrize("processes", [16, 64], ids="{} clients".format)
 def test_a_hundred_keys(benchmark: Any, processes: int) -> None:
     history = clients(
         random.Random(SEED), "kv", OPERATIONS, processes, values=10**9, keys=100, unknown=0.001
@@ -49,7 +49,7 @@ def test_a_hundred_keys(benchmark: Any, processes: int) -> None:
     measure(benchmark, history, KeyValue())
 
 
-@pytest.mark.parametrize("processes", [16, 64])
+@pytest.mark.parametrize("processes", [16, 64], ids="{} clients".format)
 def test_one_register(benchmark: Any, processes: int) -> None:
     history = clients(
         random.Random(SEED), "register", OPERATIONS, processes, values=10**9, unknown=0.01

@@ -30,7 +30,7 @@ IDENTITIES = {name: Identity("benchmark", name, "first") for name in "ABC"}
 MEMBERS = Configuration.of(Member(name, "first") for name in "ABC")
 BATCHES = 100
 
-pytestmark = pytest.mark.benchmark(group="a log's leader, by commands", min_rounds=10)
+pytestmark = pytest.mark.benchmark(group="commands through a leader", min_rounds=10)
 
 
 class Leader:
@@ -93,7 +93,7 @@ def test_in_batches_of_64(benchmark: Any) -> None:
     run(benchmark, [Append(commands(64))] * BATCHES, count=64 * BATCHES)
 
 
-def test_in_batches_of_64_that_come_16_at_once(benchmark: Any) -> None:
+def test_in_16_concurrent_batches_of_64(benchmark: Any) -> None:
     """The leader cuts them into batches of its own, and keeps several slots open."""
     benchmark.extra_info.update(wanted=20, wanted_rate=100_000)
     leader = Leader()
@@ -103,15 +103,15 @@ def test_in_batches_of_64_that_come_16_at_once(benchmark: Any) -> None:
     assert leader.machine.node.log.proposer.queue == ()
 
 
-@pytest.mark.benchmark(group="a log's leader, by reads", min_rounds=10)
+@pytest.mark.benchmark(group="reads through a leader", min_rounds=10)
 def test_reads_confirmed_one_by_one(benchmark: Any) -> None:
     benchmark.extra_info["is_baseline"] = True
     leader, numbers = Leader(), iter(range(1 << 40))
     benchmark(lambda: leader.give(Read(next(numbers))))
 
 
-@pytest.mark.benchmark(group="a log's leader, by reads", min_rounds=10)
-def test_reads_confirmed_64_at_once(benchmark: Any) -> None:
+@pytest.mark.benchmark(group="reads through a leader", min_rounds=10)
+def test_reads_confirmed_in_batches_of_64(benchmark: Any) -> None:
     benchmark.extra_info.update(count=64, wanted=4)
     leader, numbers = Leader(), iter(range(1 << 40))
     benchmark(lambda: leader.give(*(Read(next(numbers)) for _ in range(64))))
@@ -126,10 +126,10 @@ def run(benchmark: Any, appends: list[Append[bytes]], *, count: int, slot: int =
     assert log.proposer.queue == ()
 
 
-@pytest.mark.benchmark(group="a log's leader, by the slots that are behind it", min_rounds=10)
-@pytest.mark.parametrize("slot", [1_000, 1_000_000])
-def test_a_log_that_is(benchmark: Any, slot: int) -> None:
-    """What is chosen costs nothing any more, however much it is."""
+@pytest.mark.benchmark(group="commands by log length", min_rounds=10)
+@pytest.mark.parametrize("slot", [1_000, 1_000_000], ids="after {:,} slots".format)
+def test_append(benchmark: Any, slot: int) -> None:
+    """The cost of an append does not depend on the length of the log."""
     benchmark.extra_info.update({"is_baseline": True} if slot == 1_000 else {"wanted": 0.8})
     run(benchmark, [Append(commands(1))] * BATCHES, count=BATCHES, slot=slot)
 

@@ -61,8 +61,8 @@ def test_writes(benchmark: Any, file: Path) -> None:
             for _ in range(rounds):
                 own = await seconds(count, lambda: cluster.call(plain))
                 ratios.append(await seconds(count, lambda: stock.set("bolt", "x" * 80)) / own)
-        text = "time of a write through a dict, beside a command of your own"
-        return [{"": text, "figure": against(median(ratios), 1.5, "≤")}]
+        text = "time of a dict write, relative to a plain command"
+        return [{"Measurement": text, "Result": against(median(ratios), 1.5, "≤")}]
 
     measure(benchmark, run)
 
@@ -85,8 +85,14 @@ def test_idle_holders(benchmark: Any, file: Path) -> None:
 
     async def run() -> list[Row]:
         return [
-            {"": "entries a second for one idle holder of a lock", "figure": await entries(1)},
-            {"": "the same for a hundred programs", "figure": await entries(100)},
+            {
+                "Measurement": "log entries per second with 1 idle lock holder",
+                "Result": await entries(1),
+            },
+            {
+                "Measurement": "log entries per second with 100 idle lock holders",
+                "Result": await entries(100),
+            },
         ]
 
     async def entries(programs: int) -> str:
@@ -120,14 +126,14 @@ def test_watchers(benchmark: Any, log: commits.Target, file: Path) -> None:
                 await asyncio.sleep(5)
                 idle = (sum(log.cpu()) - before) / 5
                 _, heard_by_all, busy = await changed(cluster, log, changes, many)
-        all_of_them = f"{PROGRAMS * WATCHED:,} watchers in {PROGRAMS} programs"
+        watchers = f"{PROGRAMS * WATCHED:,} watchers"
         figures = {
-            "time until a watcher hears of a write, beside its answer": heard / answered,
-            f"the same for the last of {all_of_them}": heard_by_all / answered,
-            f"processor time of a write with {all_of_them}, beside none": busy / without,
-            f"part of a processor that {all_of_them} take of all nodes while idle": idle,
+            "watch latency with 1 watcher, relative to write latency": heard / answered,
+            f"watch latency with {watchers}, relative to write latency": heard_by_all / answered,
+            f"CPU time of a write with {watchers}, relative to none": busy / without,
+            f"CPU cores used by all nodes while {watchers} are idle": idle,
         }
-        return [{"": text, "figure": figure} for text, figure in figures.items()]
+        return [{"Measurement": text, "Result": figure} for text, figure in figures.items()]
 
     measure(benchmark, run)
 

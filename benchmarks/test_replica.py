@@ -26,7 +26,7 @@ SLOTS = 300
 ITEMS = 200_000
 
 applied = pytest.mark.benchmark(group="commands applied", min_rounds=5)
-snapshots = pytest.mark.benchmark(group="bytes of snapshots", min_rounds=3)
+snapshots = pytest.mark.benchmark(group="snapshot bytes", min_rounds=3)
 
 
 class Counter(StateMachine):
@@ -143,9 +143,9 @@ def test_restore(benchmark: Any) -> None:
 
 
 @pytest.mark.long
-@snapshots
-def test_longest_wait_for_a_chunk(benchmark: Any) -> None:
-    """How long a node is busy with one chunk: rate of chunks of 256 KiB."""
+@pytest.mark.benchmark(group="snapshot chunks", min_rounds=3)
+def test_encode_one_chunk(benchmark: Any) -> None:
+    """Encoding one chunk is how long a snapshot occupies a node at a time."""
     replica = full()
     taking = replica.snapshot()
 

@@ -14,6 +14,8 @@ sys.path.insert(0, str(Path(__file__).parent))
 
 import report
 
+import paxos
+
 PAGE = Path(__file__).parent.parent / "docs" / "performance.md"
 MACHINE = {
     "cpu": {"count": 2, "brand_raw": "Some processor"},
@@ -23,8 +25,8 @@ MACHINE = {
 }
 
 
-def benchmark(group: str, median: float = 1.0, **told: Any) -> dict[str, Any]:
-    return {"group": group, "name": "test_it", "stats": {"median": median}, "extra_info": told}
+def benchmark(group: str, median: float = 1.0, **extra: Any) -> dict[str, Any]:
+    return {"group": group, "name": "test_it", "stats": {"median": median}, "extra_info": extra}
 
 
 def reported(tmp_path: Path, *benchmarks: dict[str, Any]) -> tuple[int, str]:
@@ -37,11 +39,13 @@ def reported(tmp_path: Path, *benchmarks: dict[str, Any]) -> tuple[int, str]:
 
 @pytest.mark.parametrize("group", ["commits", "reads", "faults"])
 def test_the_page_has_a_place_for_each_table(tmp_path: Path, group: str) -> None:
-    row = {"clients": 16, "of": "log", "a second": 4321.0, "p50, ms": 2.0}
+    row = {"Clients": 16, "System": "log", "Ops/s": 4321.0, "p50 (ms)": 2.0}
     _, page = reported(tmp_path, benchmark(group, rows=[row]), benchmark("saves", 0.001))
-    assert "|      16 | log |    4,321 |       2 |" in page
-    assert "| saves    | it |    1,000 |       |" in page
-    assert "Measured on 2 cores (Some processor), Linux, Python 3.11.7" in page
+    assert "|      16 | log    | 4,321 |        2 |" in page
+    assert "| saves       | it      |      1,000 |       |" in page
+    assert (
+        f"Plain Paxos {paxos.__version__} on 2 cores (Some processor), Linux, Python 3.11" in page
+    )
 
 
 def test_what_was_not_measured_stays_as_it_was(tmp_path: Path) -> None:
@@ -50,18 +54,20 @@ def test_what_was_not_measured_stays_as_it_was(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("wanted", "status"), [(0.5, 0), (0.6, 1)])
-def test_a_missed_goal_is_marked_and_ends_with_status_1(
-    tmp_path: Path, wanted: float, status: int
+def test_a_missed_goal_is_printed_and_exits_with_status_1(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], wanted: float, status: int
 ) -> None:
     base, other = benchmark("saves", 1.0, is_baseline=True), benchmark("saves", 2.0, wanted=wanted)
     reached, page = reported(tmp_path, base, other)
     assert reached == status
-    assert ("0.5 (≥ 0.6: missed)" in page) == bool(status)
+    assert ("0.5 (≥ 0.6: missed)" in capsys.readouterr().out) == bool(status)
+    assert "|   0.5 |" in page
+    assert "≥" not in page
 
 
 def test_the_chart_has_a_line_for_each_system_and_a_point_for_each_row(tmp_path: Path) -> None:
     rows = [
-        {"clients": clients, "of": system, "a second": 100.0 * clients, "p50, ms": clients / 2}
+        {"Clients": clients, "System": system, "Ops/s": 100.0 * clients, "p50 (ms)": clients / 2}
         for clients in (1, 16, 64)
         for system in ("log", "bare")
     ]

@@ -16,7 +16,7 @@ SLOT_BYTES = 4096
 SAVES = {"rounds": 3000, "warmup_rounds": 300}
 
 pytestmark = [
-    pytest.mark.benchmark(group="saves to disk"),
+    pytest.mark.benchmark(group="state file saves"),
     pytest.mark.skipif(sys.platform != "linux", reason="compares with fdatasync"),
 ]
 

@@ -27,7 +27,7 @@ pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="compares with f
 
 def saves(count: int) -> pytest.MarkDecorator:
     """The group of saves of so many commands."""
-    return pytest.mark.benchmark(group=f"saves of {count} commands of 100 bytes")
+    return pytest.mark.benchmark(group=f"log saves, batch size {count}")
 
 
 SAVES = {"rounds": 3000, "warmup_rounds": 300}
@@ -109,9 +109,9 @@ def test_save_of_64_commands(benchmark: Any, tmp_path: Path) -> None:
         benchmark.pedantic(saver(store, 64), **SAVES)
 
 
-@pytest.mark.benchmark(group="saves without a sync, by the length of the log")
-@pytest.mark.parametrize("slots", [1_000, 100_000])
-def test_save_to_a_long_log(benchmark: Any, tmp_path: Path, slots: int) -> None:
+@pytest.mark.benchmark(group="unsynced log saves")
+@pytest.mark.parametrize("slots", [1_000, 100_000], ids="after {:,} slots".format)
+def test_save(benchmark: Any, tmp_path: Path, slots: int) -> None:
     benchmark.extra_info["is_baseline" if slots == 1_000 else "wanted"] = 0.8
     with made(tmp_path / "log", synced=False) as store:
         save = saver(store, 1)
@@ -120,8 +120,8 @@ def test_save_to_a_long_log(benchmark: Any, tmp_path: Path, slots: int) -> None:
         benchmark.pedantic(save, **SAVES)
 
 
-@pytest.mark.benchmark(group="opening a log of 100,000 entries", min_rounds=5, warmup=True)
-def test_entries_recovered(benchmark: Any, tmp_path: Path) -> None:
+@pytest.mark.benchmark(group="entries recovered", min_rounds=5, warmup=True)
+def test_open_a_log_of_100k_entries(benchmark: Any, tmp_path: Path) -> None:
     count = 100_000 if benchmark.enabled else 100
     benchmark.extra_info["count"] = count
     benchmark.extra_info["wanted_rate"] = 100_000
