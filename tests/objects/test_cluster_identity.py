@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import shutil
 from contextlib import AsyncExitStack
 from dataclasses import replace
@@ -15,15 +16,32 @@ from paxos.log.entries import Commands, Member
 from paxos.objects import connect, join, with_objects
 from paxos.objects.combined import MARK
 from paxos.objects.machine import Objects
-from paxos.runtime import ClusterMismatchError, RefusedError, create_store, log_server
+from paxos.runtime import (
+    ClusterMismatchError,
+    RefusedError,
+    create_backup,
+    create_backup_from_dir,
+    create_store,
+    log_server,
+    read_cluster_file,
+    restore,
+    serve_log,
+    write_cluster_file,
+)
 from paxos.runtime._net import log_protocol as wire
 from paxos.state_machine import TypedStateMachine, UnknownCommandError, command
 from paxos.state_machine._typed.versions import BOOTSTRAP, knows, requested, version_of
 from paxos.state_machine.replica import OutdatedError, Replica, adapted
-from paxos.state_machine.sessions import ActivateVersion, OpenSession, Origin, encode_request
+from paxos.state_machine.sessions import (
+    MAX_POSITION,
+    ActivateVersion,
+    OpenSession,
+    Origin,
+    encode_request,
+)
 from paxos.testing import LocalCluster
 from runtime.event_loop import in_event_loop, until
-from runtime.log_loopback import Ledger, log_loopback
+from runtime.log_loopback import Ledger, change_members, log_loopback
 from state_machine.machines import apply_next, plain, restarted
 
 FAST = Timing(interval=0.01, window=0.1, backoff=0.01)
@@ -65,10 +83,10 @@ def three(tmp_path):
 
 def test_the_formats_of_the_origin_never_change():
     replica = Replica(Ledger)
-    first = entry(ActivateVersion(BOOTSTRAP + 7, 5))
+    first = entry(ActivateVersion(BOOTSTRAP + 3 * MAX_POSITION + 7, 5))
     apply_next(replica, first)
-    assert first.commands == (b"\x01\x93\xa8activate\xcf\x7f\xf0\0\0\0\0\0\x07\x05",)
-    assert b"".join(replica.snapshot()).startswith(b"\x01\0\0\0\x04\xc1\x92\x05\x07")
+    assert first.commands == (b"\x01\x93\xa8activate\xcf\x7f\xf3\0\0\0\0\0\x07\x05",)
+    assert b"".join(replica.snapshot()).startswith(b"\x01\0\0\0\x05\xc1\x93\x05\x07\x03")
     assert wire.encode_part(KNOWS_ORIGINS).endswith(b"\x94\xa5offer\0\0\xc4\0")
     assert IDENTIFY == b"\0identify"
     assert lost_disk("A") == "A has lost its disk, or runs twice: replace it"
@@ -120,6 +138,56 @@ def test_objects_are_active_although_a_node_crashes_before_their_first_use():
         assert cluster.counter("starts").add() == 1
 
 
+@pytest.mark.parametrize("way", ["restart", "backup", "backup-data-dir"])
+@in_event_loop
+async def test_a_machine_runs_alone_in_a_cluster_of_join_that_never_wrote_an_object(one, way):
+    cluster, data_dir, backup = one.cluster, one.folder("A"), one.root / "shop.backup"
+    async with join(cluster, "A", data_dir=data_dir, machine=Ledger) as program:
+        await program.call(ADD)
+        assert await program.dict[str, int]("stock").copy() == {}
+        await create_backup(cluster, backup)  # the data directory has a snapshot now
+        await program.call(ADD)
+    if way == "backup-data-dir":
+        create_backup_from_dir(data_dir, backup, Ledger)
+    if way != "restart":
+        cluster, data_dir = replace(cluster, name="shop-2"), one.folder("restored")
+        restore(backup, cluster, "A", data_dir)
+    async with serve_log(cluster, data_dir, Ledger) as server, server.client() as client:
+        assert await client.call(ADD) == (2 if way == "backup" else 3)
+        assert server.status().active_version == 1
+
+
+@in_event_loop
+async def test_the_first_write_to_an_object_is_refused_while_a_node_runs_without_objects(three):
+    def start(node):
+        return join(three.cluster, node, data_dir=three.folder(node), machine=Ledger)
+
+    async with start("A") as program, start("B"):
+        await program.call(ADD)
+        async with three.serve("C") as plain_node:
+            await until(lambda: plain_node.cluster_id)
+            program.timeout = 0.3
+            with pytest.raises(RefusedError, match=r"C knows version 1$"):
+                await program.counter("starts").add()
+            assert plain_node.replica.machine.counts == {"tea": 1}
+        program.timeout = 10
+        assert await program.counter("starts").add() == 1  # all founders had objects
+
+
+@in_event_loop
+async def test_a_watch_that_begins_before_the_first_write_misses_no_change(one):
+    async with join(one.cluster, "A", data_dir=one.folder("A"), machine=Ledger) as program:
+        stock = program.dict[str, int]("stock")
+        changes = aiter(stock.watch())
+        first = asyncio.ensure_future(anext(changes))
+        await program.call(ADD)
+        await program.call(ADD)
+        await stock.set("bolt", 1)
+        await stock.set("bolt", 2)
+        assert [(await first).value, (await anext(changes)).value] == [1, 2]
+        await changes.aclose()
+
+
 def test_a_local_client_that_returns_gets_a_new_session():
     with LocalCluster(seed=1) as cluster:
         with cluster.connect("worker") as worker:
@@ -161,12 +229,31 @@ async def test_every_kind_of_call_fails_in_another_cluster(one):
             assert await new.dict[str, int]("stock").copy() == {}
 
 
+@pytest.mark.parametrize("node_id", ["A", None])
+@pytest.mark.parametrize("has_file", [True, False])
 @in_event_loop
-async def test_a_node_that_would_bootstrap_alone_adds_no_member(one):
-    members = [Member("A", "", str(one.cluster.addresses["A"])), Member("B", "", "127.0.0.1:1")]
-    async with one.serving("A"), one.client() as client:
-        with pytest.raises(RefusedError, match="would bootstrap a second cluster"):
-            await client.change_members(members)
+async def test_only_a_node_whose_file_would_bootstrap_it_alone_refuses_to_grow(
+    tmp_path, caplog, has_file, node_id
+):
+    with log_loopback(tmp_path, "A", joining="B") as log:
+        both, file = replace(log.cluster, timing=FAST), tmp_path / "cluster.toml"
+        alone = replace(both, addresses={"A": both.addresses["A"]}, joining=frozenset())
+        members = [Member(node, "", str(address)) for node, address in both.addresses.items()]
+        write_cluster_file(file, alone)
+        first = read_cluster_file(file) if has_file else alone
+        async with (
+            serve_log(first, log.folder("A"), Ledger, node_id=node_id) as server,
+            serve_log(both, log.folder("B"), Ledger, node_id="B"),
+            server.client() as client,
+        ):
+            await until(lambda: server._service.is_connected("B"))
+            if has_file and node_id:
+                with pytest.raises(RefusedError, match="would bootstrap a second cluster"):
+                    await client.change_members(members)
+                write_cluster_file(file, both)
+            await change_members(client, members)
+            assert len(server.status().members) == 2
+    assert ("would bootstrap" in caplog.text) == bool(node_id and not has_file)
 
 
 @in_event_loop

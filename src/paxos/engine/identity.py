@@ -19,9 +19,9 @@ from msgspec import Struct
 from paxos.engine.rpc import Ask, Offer
 from paxos.log.events import Append
 from paxos.log.log_node import LogMachine
-from paxos.state_machine._typed.versions import BOOTSTRAP, parts_of, version_of
+from paxos.state_machine._typed.versions import BOOTSTRAP, knows, parts_of, version_of
 from paxos.state_machine.replica import Replica
-from paxos.state_machine.sessions import ActivateVersion, Origin, encode_request
+from paxos.state_machine.sessions import MAX_POSITION, ActivateVersion, Origin, encode_request
 
 SLOTS_A_SECOND: Final = 1 << 15
 """More slots and fencing tokens than a cluster uses in a second. So a cluster that starts counting
@@ -62,24 +62,29 @@ def cluster_id_of(replica: Replica[Any], name: str) -> str:
     return "" if replica.is_blank else f"{_hash(name):016x}"
 
 
+def founding_version(replica: Replica[Any]) -> int:
+    """Return the version with the origin's objects, or 1. Activating it needs no absent node."""
+    version = version_of(replica.origin.objects if replica.origin else 0, 1)
+    return version if knows(replica.machine.version, version) else 1
+
+
 def _hash(text: str) -> int:
     return int.from_bytes(blake2b(text.encode(), digest_size=8).digest()) >> 2
 
 
 def new_origin(incarnation: str, now: float) -> Origin:
     """Make an origin from a node's random incarnation and the Unix time."""
-    return Origin(_hash(f"{incarnation} {now}"), int(now * SLOTS_A_SECOND))
+    return Origin(_hash(f"{incarnation} {now}"), int(now * SLOTS_A_SECOND) % MAX_POSITION)
 
 
 def why_not_grow(in_file: Collection[str]) -> str:
-    """Return why a leader whose cluster file has these nodes must not add members, or ""."""
+    """Return why a lone member whose cluster file has these nodes must not add others, or ""."""
     own, *others = in_file
     if others:
         return ""
     return (
         f"the cluster file of {own} names no other node, so {own} would bootstrap a second cluster "
-        f"if it lost its data directory. Add the new nodes to that file, with joins = true. If "
-        f"{own} gets its Cluster in another way, restart it with the new nodes first"
+        "if it lost its data directory. Add the new nodes to that file, with joins = true"
     )
 
 
@@ -143,9 +148,11 @@ class FirstEntry:
         # An earlier leader may have left commands behind. Then it is too late for an origin.
         is_idle = node.log.proposer.next_slot == replica.applied_below
         if is_due and is_idle and node.log.may_change_members:
-            requests = [ActivateVersion(BOOTSTRAP + origin.position, origin.cluster_id)]
             versions = [replica.machine.version, *connected.values()]
-            if objects := min(parts_of(version)[0] for version in versions):
+            objects = min(15, *(parts_of(version)[0] for version in versions))
+            packed = BOOTSTRAP + objects * MAX_POSITION + origin.position
+            requests = [ActivateVersion(packed, origin.cluster_id)]
+            if objects and parts_of(replica.machine.active_version)[0]:  # the state has them
                 requests.append(ActivateVersion(version_of(objects, 1), 0))
             self._machine.receive(Append(tuple(map(encode_request, requests))), now)
         return True

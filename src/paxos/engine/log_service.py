@@ -27,7 +27,7 @@ from paxos.engine.events import (
     Stop,
     StoreView,
 )
-from paxos.engine.identity import KNOWS_ORIGINS, FirstEntry
+from paxos.engine.identity import KNOWS_ORIGINS, FirstEntry, founding_version
 from paxos.engine.leader_transfer import LeaderTransfer
 from paxos.engine.long_poll import Query
 from paxos.engine.membership import MemberChanges, why_not_activate
@@ -71,7 +71,7 @@ from paxos.log.messages import AcceptedIn, Confirmed, LogMessage
 from paxos.log.slots import LogState
 from paxos.machine import Ready, Tick
 from paxos.messages import NO_PROPOSAL, Envelope, LeaderChanged, LeadershipLost, Stopped
-from paxos.state_machine._typed.schemas import requested
+from paxos.state_machine._typed.versions import joined, knows, parts_of, requested
 from paxos.state_machine.application import StateMachine
 from paxos.state_machine.replica import Replica
 from paxos.state_machine.sessions import (
@@ -268,7 +268,7 @@ class LogService(Generic[M]):
             replica.digest,
             self._store.sync_count,
             replica.machine.version,
-            replica.machine.active_version,
+            joined(replica.machine.active_version, founding_version(replica)),
         )
 
     # The methods that a world calls, as for a machine.
@@ -467,9 +467,12 @@ class LogService(Generic[M]):
 
     def _activate(self, client: Client, number: int, version: int) -> None:
         """Activate a version if all nodes know it, because a node with older code would stop."""
-        own = self.replica.machine.version
-        version, known = requested(version, own), {**self._connected, self.node.node_id: own}
-        if reason := why_not_activate(version, self.node.log.voters, known):
+        own, founding = self.replica.machine.version, founding_version(self.replica)
+        version, members = requested(version, own), self.node.log.voters
+        if parts_of(version)[0] and knows(founding, version):
+            version, members = founding, ()
+        known = {**self._connected, self.node.node_id: own}
+        if reason := why_not_activate(version, members, known):
             self._reply(client, Declined(number, reason))
         else:
             self._put(client, number, encode_request(ActivateVersion(version, number)))

@@ -11,9 +11,11 @@ in the block.
 from __future__ import annotations
 
 import asyncio
+import logging
 import time
 from collections.abc import AsyncGenerator, Callable, Iterable
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 from pathlib import Path
 from random import Random
 from time import perf_counter
@@ -75,6 +77,8 @@ from paxos.state_machine.sessions import DEFAULT_LIMITS, Outcome, SessionLimits,
 from paxos.state_machine.snapshots import APPLIED_BELOW
 from paxos.store.jobs import CloseStore, KeepNote
 
+log = logging.getLogger("paxos.runtime")
+
 
 class StoppedLogStatus(LogStatus, tag="stopped log state", frozen=True):
     """The status of a node after it has stopped."""
@@ -113,7 +117,7 @@ async def serve_log(
     asyncio and uvloop.
     """
     cluster.require_log()
-    data_dir = Path(data_dir)
+    data_dir, may_bootstrap = Path(data_dir), node_id is not None
     if node_id is None:
         card = await worker.run_blocking(lambda: founder_in(data_dir, disk), lambda _: None)
         node_id = None if card is None else card.node_id
@@ -133,9 +137,8 @@ async def serve_log(
             lambda late: late.archive.close(),
         )
         works = worker(found.archive.close, data_dir)
-        async with running(
-            works, lambda tasks: LogServer(cluster, found, works, tasks, tls, jitter, clock)
-        ) as server:
+        start = partial(LogServer, cluster, found, works, clock=clock, may_bootstrap=may_bootstrap)
+        async with running(works, lambda tasks: start(tasks, tls, jitter)) as server:
             health.serves(server, data_dir)
             async with server.client(pinned=True) as reader:
                 server._reader = reader  # pyright: ignore[reportPrivateUsage] - its own factory
@@ -155,6 +158,7 @@ class LogServer:
         tls: TLS | None,
         jitter: Callable[[], float],
         clock: Callable[[], float] = time.time,
+        may_bootstrap: bool = False,
     ) -> None:
         """Put the parts together."""
         self.cluster = cluster
@@ -191,6 +195,7 @@ class LogServer:
         self._removed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._applied = AppliedCallbacks(lambda: self.replica.applied_below)
         self._reader: LogClient | None = None
+        self._may_bootstrap = may_bootstrap
         self.world = AsyncioWorld(
             cluster, self.identity, self._service, self._kind(found), disk, tasks, tls, jitter
         )
@@ -465,13 +470,18 @@ class LogServer:
 
     def _flaw_in(self, call: calls.AskForMembers) -> str:
         """Return why this change of the members is refused, or an empty string."""
-        flaw, file = _flaw_in_addresses(call), self.cluster
-        if flaw or not self.leads or len(call.members) <= len(self.node.log.voters):
+        flaw, cluster = _flaw_in_addresses(call), self.cluster
+        grows = self.leads and len(self.node.log.voters) == 1 < len(call.members)
+        if flaw or not grows or not self._may_bootstrap:
             return flaw
-        if file.source is not None and file.source.is_file():  # the next start reads it again
+        if cluster.source is not None and cluster.source.is_file():  # as the next start will
             with suppress(MisuseError):
-                file = read_cluster_file(file.source)
-        return why_not_grow([*file.addresses])
+                cluster = read_cluster_file(cluster.source)
+        risk = why_not_grow(cluster.addresses)
+        if risk and cluster.source is None:  # built in code: the next start may get the new nodes
+            log.warning("%s", risk)
+            return ""
+        return risk
 
     def _figures(self) -> dict[str, float]:
         """Answer `NODE_FIGURES`."""

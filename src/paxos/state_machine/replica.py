@@ -44,6 +44,7 @@ from paxos.state_machine.errors import (
 )
 from paxos.state_machine.sessions import (
     DEFAULT_LIMITS,
+    MAX_POSITION,
     ActivateVersion,
     ClientRequest,
     CloseSession,
@@ -353,7 +354,8 @@ class Replica(Generic[M]):
             case CloseSession(session):
                 return self._sessions.close(session)
             case ActivateVersion(version, number) if version >= BOOTSTRAP:
-                self._sessions.origin = self.origin or Origin(number, version - BOOTSTRAP)
+                objects, position = divmod(version - BOOTSTRAP, MAX_POSITION)
+                self._sessions.origin = self.origin or Origin(number, position, objects)
                 return Outcome(None, number, Verdict.ACTIVATED)
             case _:
                 return self._activate(here, request)

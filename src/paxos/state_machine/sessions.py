@@ -49,6 +49,9 @@ SESSIONS_A_PART: Final = 64
 ORIGIN_MARK: Final = b"\xc1"
 """The first byte of the snapshot part that holds the `Origin`. msgpack never uses it."""
 
+MAX_POSITION: Final = 1 << 48
+"""In the request that records an `Origin`, the four bits above this hold its version of objects."""
+
 
 class SessionID(NamedTuple):
     """The place in the log where a session was opened. So it is unique."""
@@ -65,7 +68,11 @@ class Origin(NamedTuple):
     """A random number below 2**62."""
 
     position: Number
-    """Derived from the creation time. Fencing tokens start here."""
+    """Derived from the creation time, and below `MAX_POSITION`. Fencing tokens start here."""
+
+    objects: Number = 0
+    """The version of objects that all nodes knew, if any. It counts as active, but becomes part of
+    the state only with the first write. Until then, a program without objects can run the log."""
 
 
 class ClientRequest(Wire, tag="request", frozen=True):
