@@ -62,6 +62,18 @@ def test_nested_blocks_of_one_take_acknowledge_their_own_items() -> None:
         assert jobs.copy() == [failed] == [2]
 
 
+@pytest.mark.parametrize("interrupt", [KeyboardInterrupt, SystemExit, GeneratorExit])
+def test_a_lost_lock_does_not_replace_an_interrupt(interrupt: type[BaseException]) -> None:
+    def work() -> None:
+        with local.lock("invoices"):
+            local.force_release(*local.contenders("invoices"))
+            local.sleep(4)
+            raise interrupt
+
+    with LocalCluster(nodes="A") as local, pytest.raises(interrupt):
+        work()
+
+
 def test_a_thread_that_fails_at_startup_raises_in_the_caller() -> None:
     def new_loop() -> asyncio.AbstractEventLoop:
         raise OSError("no file descriptors")

@@ -83,9 +83,12 @@ class Portal:
         try:
             return self._thread.run(leave())
         except Exception as raised:
-            if error is None or not (raised is told or isinstance(raised, ClosedError)):
-                raise
-            return False
+            is_interrupt = not isinstance(error, Exception)  # `LockLostError` must not replace it
+            if error is not None and (
+                is_interrupt or raised is told or isinstance(raised, ClosedError)
+            ):
+                return False
+            raise
         finally:
             if error is not None:
                 error.__traceback__ = traceback  # without the way through the other thread
