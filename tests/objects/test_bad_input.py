@@ -14,8 +14,6 @@ from objects.local import on_local_nodes
 from paxos import FaultError, MisuseError
 from paxos.cli.key_values import KeyValues
 from paxos.objects import Counter, Dict, Election, Queue, connect, join, with_objects
-from paxos.objects.client import Calling
-from paxos.objects.machine import Objects
 from paxos.testing import AsyncLocalCluster, LocalCluster, run_in_virtual_time
 from runtime.event_loop import in_event_loop
 
@@ -87,11 +85,11 @@ async def test_a_counter_takes_whole_numbers_only() -> None:
         await Counter(NOWHERE, "hits").add(half)
 
 
-@in_event_loop
-async def test_a_lock_that_was_not_entered_guards_nothing() -> None:
+@on_local_nodes
+async def test_a_lock_that_was_not_entered_guards_nothing(local: AsyncLocalCluster) -> None:
     lock: Any = "invoices"
     with pytest.raises(MisuseError, match="`holding` takes"):
-        await Calling(NOWHERE, NOWHERE).change(Objects.open_lease.call(1, 1), lock)
+        await local.counter("hits").add(holding=lock)
 
 
 def test_a_forgotten_async_with_is_named() -> None:

@@ -361,11 +361,11 @@ async def test_a_removed_key_does_not_come_back_because_it_was_being_set_again(
     async with programs(local, "a") as (a,):
         alive, change, begun = a.dict[str, int]("alive"), a.change, asyncio.Event()
 
-        async def slow(call: Call[Any], *holding: Any) -> Any:
+        async def slow(call: Call[Any], *holding: Any, **options: Any) -> Any:
             if call.name == "put_under" and not begun.is_set():
                 begun.set()
                 await asyncio.sleep(1)
-            return await change(call, *holding)
+            return await change(call, *holding, **options)
 
         for is_replaced in (False, True):
             await alive.set("a", 1, ephemeral=True)

@@ -28,7 +28,7 @@ class Direct(ObjectCluster):
         self.state = Objects()
         self.has_views = True
 
-    async def change(self, call: Call[Any], holding: None = None) -> Any:
+    async def change(self, call: Call[Any], holding: None = None, **_: object) -> Any:
         return call.decode(self.state.apply(call.payload))
 
     async def read(self, call: Call[Any], *, stale: bool = False) -> Any:

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections import OrderedDict, defaultdict
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from dataclasses import dataclass, field, make_dataclass, replace
 from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum, IntEnum, StrEnum
 from functools import reduce
-from itertools import permutations
+from itertools import pairwise, permutations
 from math import isnan, nan
 from typing import Any, Literal, NamedTuple, TypedDict
 from uuid import UUID
@@ -318,6 +318,23 @@ async def test_compare_and_set_takes_two_large_values(local: AsyncLocalCluster) 
     assert await rules.get("a") == "b" * 2900
 
 
+@on_local_nodes
+async def test_compare_and_set_has_the_size_limit_of_set(local: AsyncLocalCluster) -> None:
+    rules = local.dict[str, str]("rules")
+    async with local.lock("rules") as held:
+        for holding in (None, held):
+            for size in range(3000, 0, -1):
+                with suppress(MisuseError):
+                    await rules.set("a", "a" * size, holding=holding)
+                    break
+            values = ["a" * size, "b" * size, None, "c" * size, "d", "e" * size]
+            for old, new in pairwise(values):
+                with pytest.raises(MisuseError, match="value_bytes"):
+                    await rules.compare_and_set("a", old, "x" * (size + 1), holding=holding)
+                assert await rules.compare_and_set("a", old, new, holding=holding)
+                assert await rules.get("a") == new
+
+
 def refuse(_: object) -> None:
     raise KeyError("unknown")
 
@@ -346,7 +363,7 @@ def test_take_skips_and_logs_unreadable_items(caplog: pytest.LogCaptureFixture) 
     async def main() -> None:
         async with AsyncLocalCluster(nodes="A", seed=1) as local:
             new, old = Queue[NewJob](local, "jobs"), Queue[OldJob](local, "jobs")
-            for by in ("sms", "sms", "mail"):
+            for by in ("sms", "mms/sms", "mail"):
                 await new.put(NewJob(by))
             async with old.take(timeout=0) as job:
                 assert job == OldJob("mail")
@@ -355,7 +372,7 @@ def test_take_skips_and_logs_unreadable_items(caplog: pytest.LogCaptureFixture) 
             with pytest.raises(TimeoutError):
                 await old.take(timeout=3).__aenter__()
             assert 3 <= local.now - began < 4
-            assert await new.copy() == [NewJob("sms")] * 2
+            assert await new.copy() == [NewJob("sms"), NewJob("mms/sms")]
 
     run_in_virtual_time(main())
 
@@ -373,6 +390,20 @@ async def test_a_worker_that_skips_items_gets_a_later_one(local: AsyncLocalClust
     await asyncio.sleep(2.5)
     await new.put(NewJob("mail"))
     assert await worker == OldJob("mail")
+
+
+def test_a_waiting_worker_logs_each_unreadable_item_once(caplog: pytest.LogCaptureFixture) -> None:
+    async def main() -> None:
+        async with AsyncLocalCluster(nodes="A", seed=1) as local:
+            worker = asyncio.create_task(Queue[OldJob](local, "jobs").take(timeout=8).__aenter__())
+            for by in ("sms", "fax"):
+                await Queue[NewJob](local, "jobs").put(NewJob(by))
+                await asyncio.sleep(3)
+            with pytest.raises(TimeoutError):
+                await worker
+
+    run_in_virtual_time(main())
+    assert [sum(by in line for line in caplog.messages) for by in ("sms", "fax")] == [1, 1]
 
 
 @pytest.mark.parametrize("size", [4000, 260_000])

@@ -82,6 +82,7 @@ class Shared:
         key: bytes | None = None,
         *,
         removes: bool = False,
+        sized_as: Call[Any] | None = None,
     ) -> R:
         """Change a key, or the whole object, that this program may keep as long as it lives.
 
@@ -90,7 +91,7 @@ class Shared:
         locks = self._cluster.locks
         kept, is_same = await locks.forget(self.name, key), True
         try:
-            answer = await self._cluster.change(call, holding)
+            answer = await self._cluster.change(call, holding, sized_as=sized_as)
             known: object = answer
             is_same = key is not None and known is False
         except (asyncio.CancelledError, UnknownOutcomeError, RequestError):
@@ -114,16 +115,6 @@ class Shared:
 
     async def _get(self, place: bytes, *, stale: bool = False) -> bytes | None:
         return await self._cluster.read(Objects.get.call(self.name, self.kind, place), stale=stale)
-
-    def _fits(self, call: Call[Any], holding: HeldLock | None = None) -> bool:
-        """Whether this command is within the cluster's size limit."""
-        if isinstance(holding, HeldLock):
-            call = Objects.guarded.call(holding.lock, holding.fencing_token, call.payload)
-        try:
-            self._cluster.marked(call)
-        except MisuseError:
-            return False
-        return True
 
     async def _read(self, *, stale: bool = False) -> Entries:
         """Return all entries as they were at one moment."""

@@ -6,7 +6,7 @@ import asyncio
 import logging
 from collections.abc import AsyncGenerator
 from dataclasses import replace
-from functools import cached_property
+from functools import partial
 from typing import Any, Final, TypeVar, cast
 
 from msgspec.msgpack import encode
@@ -67,6 +67,8 @@ class Calling:
         self.timeout = DEFAULT_TIMEOUT if timeout is None else timeout
         self._awaits_leader = server is not None and timeout is None
         self._awaiting = asyncio.Lock()
+        self.locks = Locks(self)
+        self.news = News(self._changes_of)
 
     async def call(self, call: Call[R], *, timeout: float | None = None) -> R:
         """Have your own state machine carry out a command. See `LogClient.call`.
@@ -106,27 +108,26 @@ class Calling:
         """
         return self.client.watch(call)
 
-    async def change(self, call: Call[R], holding: HeldLock | None = None) -> R:
+    async def change(
+        self, call: Call[R], holding: HeldLock | None = None, *, sized_as: Call[Any] | None = None
+    ) -> R:
         """Have the objects carry out a command, but only while this lock is held, if given.
 
-        The first command activates objects.
+        The size limit applies to `sized_as`, if given. The first command activates objects.
         """
-        sent: Call[Any] = call
-        if holding is not None:
-            try:
-                sent = Objects.guarded.call(holding.lock, holding.fencing_token, call.payload)
-            except AttributeError:
-                raise MisuseError(
-                    "`holding` takes what `async with cluster.lock(name) as held` returns, not "
-                    f"{holding!r:.100}"
-                ) from None
-        marked = self.marked(sent)
+        sent = _guarded(call, holding)
+        self.marked(sent if sized_as is None else _guarded(sized_as, holding))
+        submit = partial(self.client.submit, MARK + sent.payload)
         try:
-            answer = await self.client.call(marked, timeout=await self._patience())
+            result = sent.decode(await submit(await self._patience()))
         except UnknownCommandError:
             await self._activate_objects(max(getattr(Objects, call.name).newest, 2))
-            answer = await self.client.call(marked, timeout=self.timeout)
-        return cast("R", answer) if holding is None else call.decode(answer)
+            result = sent.decode(await submit(self.timeout))
+        return cast("R", result) if holding is None else call.decode(result)
+
+    def fits(self, call: Call[Any], holding: HeldLock | None) -> bool:
+        """Whether this command is within the cluster's size limit."""
+        return len(MARK + _guarded(call, holding).payload) <= self._settings.value_bytes
 
     async def read(self, call: Call[R], *, stale: bool = False) -> R:
         """Return the objects' answer to a query. A stale one comes from this program's own node."""
@@ -157,22 +158,6 @@ class Calling:
         await asyncio.sleep(RETRY_DELAY)
         return None
 
-    @cached_property
-    def locks(self) -> Locks:
-        """The locks of this program, and all else that ends with it."""
-        return Locks(self)
-
-    @cached_property
-    def news(self) -> News:
-        """The changes that this program's watchers wait for."""
-
-        async def ask(watched: list[Watched]) -> dict[int, list[RawChange] | None]:
-            call = Objects.news.call(watched)
-            answer = await self.read_when_changed(call, NO_NEWS)
-            return {} if answer is None else call.decode(answer)
-
-        return News(ask)
-
     def marked(self, call: Call[R]) -> Call[R]:
         """Return the call as it is sent. Raises `MisuseError` if it is too long."""
         size, most = len(call.payload) + len(MARK), self._settings.value_bytes
@@ -182,6 +167,11 @@ class Calling:
                 "raise value_bytes in the cluster.toml of all nodes and clients"
             )
         return replace(call, payload=MARK + call.payload)
+
+    async def _changes_of(self, watched: list[Watched]) -> dict[int, list[RawChange] | None]:
+        call = Objects.news.call(watched)
+        result = await self.read_when_changed(call, NO_NEWS)
+        return {} if result is None else call.decode(result)
 
     async def _patience(self) -> float:
         """Return how many seconds a call may take.
@@ -242,3 +232,16 @@ class Calling:
                     reason = str(error).replace(str(version), version_text(version))
                     raise RefusedError(reason) from error
             await asyncio.sleep(RETRY_DELAY)
+
+
+def _guarded(call: Call[Any], holding: HeldLock | None) -> Call[Any]:
+    """Wrap a command so that it applies only while the lock is held, if one is given."""
+    if holding is None:
+        return call
+    try:
+        return Objects.guarded.call(holding.lock, holding.fencing_token, call.payload)
+    except AttributeError:
+        raise MisuseError(
+            "`holding` takes what `async with cluster.lock(name) as held` returns, not "
+            f"{holding!r:.100}"
+        ) from None

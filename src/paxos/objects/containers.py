@@ -97,7 +97,7 @@ class Dict(Shared, Generic[K, V]):
             if before is None or self._value.is_exact:
                 return False
             found = await self._get(place)  # an equal value may have other bytes
-            if found is None or found == before or not self._equals(found, old):
+            if found is None or not self._equals(found, old):
                 return False
             before = found
         return True
@@ -112,11 +112,12 @@ class Dict(Shared, Generic[K, V]):
         self, place: bytes, before: bytes | None, after: bytes | None, holding: HeldLock | None
     ) -> bool:
         call = Objects.replace.call(self.name, self.kind, place, before, after)
-        if before is not None and not self._fits(call, holding):  # older nodes lack `swap`
+        if before is not None and not self._cluster.fits(call, holding):  # older nodes lack `swap`
             call = Objects.swap.call(self.name, self.kind, place, digest_of(before), after)
+        put = Objects.put.call(self.name, self.kind, place, after or b"")  # the limit of `set`
         if before == after:
-            return await self._cluster.change(call, holding)
-        return await self._change_own(call, holding, place, removes=after is None)
+            return await self._cluster.change(call, holding, sized_as=put)
+        return await self._change_own(call, holding, place, removes=after is None, sized_as=put)
 
     @overload
     async def pop(
@@ -137,10 +138,7 @@ class Dict(Shared, Generic[K, V]):
             return self._value.decode(found)
         except MisuseError:  # put it back
             back = Objects.replace.call(self.name, self.kind, place, None, found)
-            shorter = Objects.put.call(self.name, self.kind, place, found)
-            await (
-                self._cluster.change(back) if self._fits(back) else self._cluster.change(shorter)
-            )
+            await self._cluster.change(back, sized_as=call)
             raise
 
     async def copy(self, *, stale: bool = False) -> dict[K, V]:
@@ -274,13 +272,14 @@ class Queue(Shared, Generic[V]):
         check_seconds(timeout)
         now = asyncio.get_running_loop().time
         deadline = NEVER if timeout is None else now() + timeout
-        skipped, is_first_pass = 0, True
+        skipped, logged = 0, set[int]()
         while True:
             async with self._cluster.locks.take(self.name, self.kind, timeout) as data:
                 try:
                     item = self._item.decode(data)
                 except MisuseError as error:
-                    await self._requeue(data, error if is_first_pass else None)
+                    await self._requeue(data, None if hash(data) in logged else error)
+                    logged.add(hash(data))
                 else:
                     yield item
                     return
@@ -288,7 +287,7 @@ class Queue(Shared, Generic[V]):
             if skipped >= await self.size():
                 if now() >= deadline:
                     raise TimeoutError(f"the queue {self.name!r} has no item that can be decoded")
-                skipped, is_first_pass = 0, False
+                skipped = 0
                 await asyncio.sleep(min(UNREADABLE_DELAY, deadline - now()))
             timeout = None if timeout is None else max(0.0, deadline - now())
 

@@ -235,6 +235,13 @@ class LogClient:
         `MisuseError` for a command that this cluster does not allow.
         """
         self._cluster.require_value(command)
+        return await self.submit(command, timeout)
+
+    async def submit(self, command: bytes, timeout: float) -> bytes:
+        """Like `command`, but leave the size check to the node, which allows a few more bytes.
+
+        :meta private:
+        """
         operation = PendingOperation(calls.Submit(0, b""), command)
         return _outcome(await self._done(operation, timeout)).value()
 
