@@ -19,6 +19,7 @@ from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
+import paxos
 from paxos.proof.rules.rule import FoundBy, Rule
 from paxos.proof.rules.table import RULES
 from paxos.proof.verify.rollback import RollbackBounds, explore_rollback
@@ -32,10 +33,14 @@ MEMORY = "--memory 12"
 
 
 class Run(NamedTuple):
-    """A command and its JSON result."""
+    """A command, its JSON result, and where it ran."""
 
     command: str
     result: dict[str, Any]
+    environment: str = (
+        f"Plain Paxos {paxos.__version__} on {os.cpu_count()} cores, {platform.system()}, "
+        f"Python {platform.python_version()}"
+    )
 
 
 SPECIFICATION = tuple(
@@ -117,6 +122,8 @@ def _of_rule(rule: Rule) -> str | None:
             return rule.shown_by
         case FoundBy.SIMULATOR:
             return f"sim --break {rule.id} --seeds 2000 --until-failure"
+        case _ if rule.is_of_a_log:
+            return None
         case _:
             return f"replay break-{rule.id}" if rule.scenario else None
 
@@ -224,14 +231,23 @@ def _is_bounded(run: Run) -> bool:
 TOP = """\
 # Evidence
 
-Each row is a command and its result. `make verify` runs them all and writes this page. Measured on
-{machine}. [Exploration](exploration.md) explains the results."""
+This page records the results of model checking and simulation runs that are too long for the test
+suite. Each row is a command and its result, and each section names the release that it was measured
+with. `make verify` repeats the runs and rewrites this page. [Model checking](exploration.md)
+explains how to read the results."""
+
+COVERAGE_TEXT = """\
+## Rules without a measured run
+
+The library has {total} [rules](rules.md), and the tables above show a run for {measured} of them.
+The others are listed here. Every rule, including these, has a mutant and a test that fails with it.
+`make test-long` checks that, and `paxos rules RULE` names the test."""
 
 SPECIFICATION_TEXT = """\
 ## Lamport's specification
 
-With separate roles, our classes reach exactly as many states as TLC counts for his TLA+
-specification: 81, 145, 1,681 and 3,921 in the first four rows."""
+With separate proposers and acceptors, the library reaches exactly as many distinct states as TLC
+counts for Lamport's TLA+ specification: 81, 145, 1,681 and 3,921 in the first four rows."""
 
 EXPLORATIONS_TEXT = """\
 ## Model checking: a single decision
@@ -279,13 +295,26 @@ EXPLORED = ("command", "states", "transitions", "depth", "seconds", "verdict")
 
 def _page(results: dict[str, list[Run]], before: str) -> str:
     """Render the page. A chapter without cached results keeps its previous text."""
-    machine = f"{os.cpu_count()} cores, {platform.system()}, Python {platform.python_version()}"
     sections = [
-        text if results[chapter] else _section(before, text.partition("\n")[0])
+        f"{text}\n\nMeasured with {results[chapter][0].environment}."
+        if results[chapter]
+        else _section(before, text.partition("\n")[0])
         for chapter, text in _sections(results).items()
     ]
-    parts = [TOP.format(machine=machine), _missing(results), *sections]
+    parts = [TOP, _missing(results), *sections, _coverage("\n".join(sections))]
     return "\n\n".join(part for part in parts if part) + "\n"
+
+
+def _coverage(tables: str) -> str:
+    """Render the section that lists the rules without a row in these tables."""
+    absent = [rule for rule in RULES if f"\n| {rule.id} |" not in tables]
+    reasons = {
+        "no search or simulation catches the mutant, only a test": [r.id for r in absent if _of_rule(r) is None],
+        "`make verify` has not been run for it yet": [r.id for r in absent if _of_rule(r)],
+    }
+    rows = [(reason, ", ".join(ids)) for reason, ids in reasons.items() if ids]
+    text = COVERAGE_TEXT.format(total=len(RULES), measured=len(RULES) - len(absent))
+    return f"{text}\n\n{_table(('reason', 'rules'), rows)}"
 
 
 def _sections(results: dict[str, list[Run]]) -> dict[str, str]:
@@ -296,7 +325,7 @@ def _sections(results: dict[str, list[Run]]) -> dict[str, str]:
         "specification": (
             SPECIFICATION_TEXT,
             _table(
-                ("command", "distinct", "depth", "our states", "seconds"),
+                ("command", "distinct", "depth", "stored states", "seconds"),
                 map(_specification, results["specification"]),
             ),
         ),
@@ -396,11 +425,8 @@ def _exploration(run: Run) -> Sequence[object]:
 def _rules(runs: list[Run]) -> Iterable[Sequence[object]]:
     by_command = {run.command: run for run in runs}
     for rule in OF_ONE_DECISION:
-        command = _of_rule(rule)
-        run = by_command.get(command or "")
-        if run is None:
-            yield rule.id, f"`pytest {rule.test}`", rule.breaks, "", "", ""
-        else:
+        run = by_command.get(_of_rule(rule) or "")
+        if run is not None:
             yield rule.id, _command(run), *_finding(rule, run)
 
 
@@ -409,9 +435,7 @@ def _rules_of_logs(runs: list[Run]) -> Iterable[Sequence[object]]:
     for rule in OF_A_LOG:
         run = by_command.get(_of_rule(rule) or "")
         steps = "" if rule.way is None else len(rule.way.steps)
-        if rule.found_by is FoundBy.TEST:
-            yield rule.id, f"`pytest {rule.test}`", rule.breaks, "", "", "", steps
-        elif run is not None:
+        if run is not None:
             yield rule.id, _command(run), *_seed_of(run), steps
     for inherited in OF_ONE_DECISION:
         run = by_command.get(inherited.shown_in_a_log_by or "")
@@ -464,7 +488,7 @@ def _finding(rule: Rule, run: Run) -> Sequence[object]:
             return broken, steps, f"found after {result['runs']:,} seeds", seconds
         case _:
             broken = ", ".join(sorted({entry["invariant"] for entry in result["broken"]}))
-            return broken or rule.breaks, result["steps"], f"`{rule.test}`", ""
+            return broken or rule.breaks, result["steps"], "", ""
 
 
 def _simulation(run: Run) -> Sequence[object]:
