@@ -78,6 +78,8 @@ def extend_page(_: Sphinx, name: str, source: list[str]) -> None:
     elif name == "docs/rules":
         chapters = dict.fromkeys(re.findall(r"\]\((\.\./src/[\w/]+)\.md", text))
         text += toctree(["", *chapters])
+    elif name == "ARCHITECTURE":
+        text += toctree(["", "docs/life-of-a-write"])
     elif name == "docs/cli":
         text += command_reference()
     elif name == "docs/lab":

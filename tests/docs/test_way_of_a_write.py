@@ -1,4 +1,4 @@
-"""ARCHITECTURE.md lists the files through which one write goes. Here one goes."""
+"""docs/life-of-a-write.md lists exactly the files that a real write passes through."""
 
 from __future__ import annotations
 
@@ -103,8 +103,8 @@ async def files_of_each_write(log: LogLoopback, recorder: Recorder) -> list[set[
 @pytest.mark.long
 def test_the_page_lists_every_file_on_the_way(tmp_path: Path) -> None:
     """Those of all writes; a write may need more, as when a heartbeat is due."""
-    chapter = re.split(r"^## ", (ROOT / "ARCHITECTURE.md").read_text(), flags=re.MULTILINE)
-    (way,) = [each for each in chapter if each.startswith("The way of one write")]
+    sections = re.split(r"^## ", (ROOT / "docs/life-of-a-write.md").read_text(), flags=re.MULTILINE)
+    (way,) = [section for section in sections if section.startswith("One write")]
     listed = re.findall(r"`([a-z_/]+\.py)`", way)
     recorder, found = Recorder(), list[set[str]]()
 
