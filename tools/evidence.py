@@ -309,7 +309,7 @@ def _coverage(tables: str) -> str:
     """Render the section that lists the rules without a row in these tables."""
     absent = [rule for rule in RULES if f"\n| {rule.id} |" not in tables]
     reasons = {
-        "no search or simulation catches the mutant, only a test": [r.id for r in absent if _of_rule(r) is None],
+        "only a test catches the mutant": [r.id for r in absent if _of_rule(r) is None],
         "`make verify` has not been run for it yet": [r.id for r in absent if _of_rule(r)],
     }
     rows = [(reason, ", ".join(ids)) for reason, ids in reasons.items() if ids]
