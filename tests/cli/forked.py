@@ -31,7 +31,9 @@ def _run(words: list[str], cwd: Path, stdin: Path | str) -> None:
     os.dup2(os.open("out", os.O_WRONLY), 1)
     os.dup2(os.open("err", os.O_WRONLY), 2)
     sys.stdin = os.fdopen(0, closefd=False)
-    if os.geteuid() == 0:  # give up all capabilities, so that a read-only directory is one
+    if (
+        os.geteuid() == 0
+    ):  # drop all capabilities, so that root cannot write to a read-only directory
         header = (ctypes.c_uint32 * 2)(0x20080522, 0)
         assert ctypes.CDLL(None).capset(header, (ctypes.c_uint32 * 6)()) == 0
     sys.exit(main(words))

@@ -1,4 +1,4 @@
-"""`paxos activate`: a new version of the commands, if all nodes know it."""
+"""`paxos activate` enables a new version of the commands once all nodes support it."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from runtime.event_loop import in_event_loop
 
 
 @in_event_loop
-async def test_a_version_is_activated_if_the_code_of_all_nodes_knows_it(
+async def test_a_version_is_activated_if_all_nodes_support_it(
     tmp_path: Path, capsys: Capture
 ) -> None:
     cluster = log_of(tmp_path, "A")

@@ -1,4 +1,4 @@
-"""`paxos check`: a history is judged, and the operations to blame are shown."""
+"""`paxos check` checks a history, and shows the conflicting operations."""
 
 from __future__ import annotations
 
@@ -42,13 +42,13 @@ def told(capture: Capture) -> dict[str, Any]:
     return answer
 
 
-def test_a_linearizable_history_ends_with_zero(file: Path, capsys: Capture) -> None:
+def test_a_linearizable_history_exits_with_zero(file: Path, capsys: Capture) -> None:
     file.write_text(FINE)
     assert main(["check", str(file), "--model", "register"]) == 0
     assert capsys.readouterr().out.startswith("linearizable: 3 operations in 1 partition")
 
 
-def test_another_ends_with_one_and_shows_what_cannot_be_ordered(
+def test_a_nonlinearizable_history_exits_with_one_and_shows_the_conflict(
     file: Path, capsys: Capture
 ) -> None:
     file.write_text(STALE)
@@ -63,7 +63,7 @@ def test_another_ends_with_one_and_shows_what_cannot_be_ordered(
     assert "which ends with the value 'y'" in out
 
 
-def test_programs_get_the_conflict(file: Path, capsys: Capture) -> None:
+def test_json_output_includes_the_conflict(file: Path, capsys: Capture) -> None:
     file.write_text(STALE)
     assert main(["check", str(file), "--model", "register", "--json"]) == 1
     answer = told(capsys)
@@ -74,7 +74,7 @@ def test_programs_get_the_conflict(file: Path, capsys: Capture) -> None:
     assert answer["conflict"]["minimal"] is True
 
 
-def test_a_search_cut_short_ends_with_three(file: Path, capsys: Capture) -> None:
+def test_reaching_the_state_limit_exits_with_three(file: Path, capsys: Capture) -> None:
     lines = [
         {"process": i, "type": kind, "f": "append", "key": "k", "value": f"{i}"}
         for kind in ("invoke", "ok")
@@ -90,7 +90,7 @@ def test_a_search_cut_short_ends_with_three(file: Path, capsys: Capture) -> None
     assert main(["check", str(file), "--model", "kv", "--json"]) == 0
 
 
-def test_time_that_is_over_ends_with_three(
+def test_reaching_the_time_limit_exits_with_three(
     file: Path, capsys: Capture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     times = iter(range(0, 1000, 10))
@@ -110,7 +110,7 @@ def test_time_that_is_over_ends_with_three(
         ),
     ],
 )
-def test_what_is_no_history_is_no_verdict(
+def test_a_malformed_history_is_a_usage_error(
     file: Path, content: str, complaint: str, capsys: Capture
 ) -> None:
     file.write_text(content)
@@ -119,7 +119,9 @@ def test_what_is_no_history_is_no_verdict(
 
 
 @pytest.mark.parametrize("lines", [0, 1, 2, 4])
-def test_a_history_without_an_answer_is_no_verdict(lines: int, file: Path, capsys: Capture) -> None:
+def test_a_history_without_results_is_a_usage_error(
+    lines: int, file: Path, capsys: Capture
+) -> None:
     """A job whose recorder failed must not pass."""
     unanswered = FINE.replace('"type": "ok"', '"type": "info"')
     file.write_text("".join(unanswered.splitlines(keepends=True)[:lines]))
@@ -127,7 +129,7 @@ def test_a_history_without_an_answer_is_no_verdict(lines: int, file: Path, capsy
     assert "nothing to check" in capsys.readouterr().err
 
 
-def test_a_file_that_is_not_there_is_named(file: Path, capsys: Capture) -> None:
+def test_a_missing_file_is_named(file: Path, capsys: Capture) -> None:
     assert main(["check", str(file), "--model", "register"]) == 2
     assert f"{file}: cannot be read" in capsys.readouterr().err
 

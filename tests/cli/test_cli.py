@@ -1,4 +1,4 @@
-"""The command line by hand: init, node, decide, status, inspect, as the README has it."""
+"""The single-decision commands: init, node, decide, status and inspect."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def told(capture: Capture) -> dict[str, Any]:
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Path:
-    """A cluster of three whose stores are made."""
+    """A three-node cluster whose data directories exist."""
     path = write_cluster(tmp_path, "ABC")
     for name in "ABC":
         assert main(["init", str(tmp_path / name), "--node", name, "--cluster", str(path)]) == 0
@@ -50,7 +50,7 @@ def cluster(tmp_path: Path) -> Path:
 
 @asynccontextmanager
 async def serving(cluster: Path, names: str) -> AsyncGenerator[Run]:
-    """Run these nodes in this loop. Gives a function that runs a command line beside them."""
+    """Run these nodes on this loop. Yields a function that runs a command line against them."""
     read = read_cluster_file(cluster)
     async with AsyncExitStack() as nodes:
         for folder in (cluster.parent / name for name in names):
@@ -72,7 +72,7 @@ async def test_a_node_started_by_hand_decides_with_others(cluster: Path, capsys:
             capsys.readouterr()
             assert await paxos("decide", "tea", "--node", "B", "--timeout", "300", "--json") == 0
             chosen = told(capsys)
-            id = chosen.pop("id")  # of whoever came to lead first
+            id = chosen.pop("id")  # it depends on which node led first
             assert chosen == {"ok": True, "chosen": "tea", "yours": True}
             assert await paxos("decide", "coffee", "--node", "B", "--json") == 0
             assert told(capsys)["yours"] is False
@@ -114,7 +114,7 @@ def told_error(capture: Capture) -> str:
 
 
 @in_event_loop
-async def test_status_claims_that_all_answer(cluster: Path, capsys: Capture) -> None:
+async def test_status_fails_unless_all_nodes_reply(cluster: Path, capsys: Capture) -> None:
     async with serving(cluster, "A") as paxos:
         assert await paxos("status", "--node", "A") == 0
         assert await paxos("status") == 1
@@ -125,7 +125,7 @@ async def test_status_claims_that_all_answer(cluster: Path, capsys: Capture) -> 
             assert await paxos("status") == 0
 
 
-def test_init_refuses_a_folder_that_holds_a_store(cluster: Path, capsys: Capture) -> None:
+def test_init_refuses_a_directory_that_holds_a_store(cluster: Path, capsys: Capture) -> None:
     again = ["init", str(cluster.parent / "A"), "--node", "A", "--cluster", str(cluster)]
     assert main(again) == 1
     assert "holds a store" in capsys.readouterr().err
@@ -138,19 +138,19 @@ def test_init_refuses_a_node_that_the_cluster_does_not_have(cluster: Path, capsy
     assert not (cluster.parent / "X").exists()
 
 
-def test_init_below_a_missing_folder_names_it(cluster: Path, capsys: Capture) -> None:
+def test_init_names_a_missing_parent_directory(cluster: Path, capsys: Capture) -> None:
     missing = cluster.parent / "missing"
     assert main(["init", str(missing / "A"), "--node", "A", "--cluster", str(cluster)]) == 1
     assert f"there is no directory {missing}" in capsys.readouterr().err
 
 
-def test_init_tells_the_reason_of_the_operating_system(cluster: Path, capsys: Capture) -> None:
+def test_init_reports_the_operating_system_error(cluster: Path, capsys: Capture) -> None:
     for folder, reason in ((cluster / "A", "Not a directory"), ("x" * 300, "File name too long")):
         assert main(["init", str(folder), "--node", "A", "--cluster", str(cluster)]) == 1
         assert capsys.readouterr().err == f"paxos: cannot create {folder}: {reason}\n"
 
 
-def test_a_folder_without_a_name_is_nonsense(capsys: Capture) -> None:
+def test_an_empty_path_is_a_usage_error(capsys: Capture) -> None:
     with pytest.raises(SystemExit) as ended:
         main(["init", "", "--node", "A"])
     assert ended.value.code == 2
@@ -158,7 +158,7 @@ def test_a_folder_without_a_name_is_nonsense(capsys: Capture) -> None:
 
 
 @pytest.mark.parametrize("json", [(), ("--json",)])
-def test_a_folder_whose_name_is_not_utf_8_can_be_used(
+def test_a_directory_name_need_not_be_utf_8(
     cluster: Path, capsys: Capture, json: tuple[str, ...]
 ) -> None:
     folder = str(cluster.parent / os.fsdecode(b"donn\xe9es"))
@@ -175,7 +175,7 @@ def unread_pipe() -> int:
 
 @pytest.mark.long
 @pytest.mark.parametrize("output", [unread_pipe, lambda: os.open("/dev/full", os.O_WRONLY)])
-def test_a_node_runs_on_although_nobody_takes_its_output(
+def test_a_node_keeps_running_when_its_output_fails(
     output: Callable[[], int], cluster: Path
 ) -> None:
     folder = str(cluster.parent / "A")
@@ -199,21 +199,21 @@ async def test_a_node_of_another_cluster_says_why_it_refuses(
     assert "this is cluster test" in capsys.readouterr().out
 
 
-def test_a_node_without_its_memory_does_not_start(cluster: Path, capsys: Capture) -> None:
+def test_a_node_without_its_data_directory_does_not_start(cluster: Path, capsys: Capture) -> None:
     assert main(["node", str(cluster.parent / "lost"), "--cluster", str(cluster)]) == 1
     said = capsys.readouterr().err
     assert "run: paxos init --node A" in said
     assert 'first add mode = "log" to' in said
 
 
-def test_inspect_tells_a_fresh_store(cluster: Path, capsys: Capture) -> None:
+def test_inspect_reports_a_fresh_store(cluster: Path, capsys: Capture) -> None:
     capsys.readouterr()
     assert main(["inspect", str(cluster.parent / "A"), "--json"]) == 0
     found = told(capsys)
     assert (found["answer"], found["promised"], found["accepted"]) == ("fresh", "none", None)
 
 
-def test_inspect_tells_damage_and_where(cluster: Path, capsys: Capture) -> None:
+def test_inspect_reports_damage_and_its_location(cluster: Path, capsys: Capture) -> None:
     state = cluster.parent / "A" / "state"
     image = bytearray(state.read_bytes())
     image[-100] ^= 1  # in the slot that was written last
@@ -222,7 +222,7 @@ def test_inspect_tells_damage_and_where(cluster: Path, capsys: Capture) -> None:
     assert "damaged at byte" in told_error(capsys)
 
 
-def test_inspect_tells_a_missing_folder(tmp_path: Path, capsys: Capture) -> None:
+def test_inspect_reports_a_missing_directory(tmp_path: Path, capsys: Capture) -> None:
     assert main(["inspect", str(tmp_path / "none"), "--json"]) == 1
     assert json.loads(capsys.readouterr().out)["answer"] == "lost"
 
@@ -236,14 +236,14 @@ def test_a_missing_cluster_file_is_named(tmp_path: Path, capsys: Capture) -> Non
     "command",
     ["demo", "init", "node", "decide", "status", "inspect", "rules", "replay", "sim", "explore"],
 )
-def test_every_command_explains_itself_with_an_example(command: str, capsys: Capture) -> None:
+def test_every_command_has_help_with_an_example(command: str, capsys: Capture) -> None:
     with pytest.raises(SystemExit) as ended:
         main([command, "--help"])
     assert ended.value.code == 0
     assert f"example: paxos {command}" in " ".join(capsys.readouterr().out.split())
 
 
-def test_nonsense_ends_with_two(capsys: Capture) -> None:
+def test_invalid_arguments_exit_with_two(capsys: Capture) -> None:
     with pytest.raises(SystemExit) as ended:
         main(["decree"])
     assert ended.value.code == 2
@@ -251,10 +251,8 @@ def test_nonsense_ends_with_two(capsys: Capture) -> None:
 
 
 @in_event_loop
-async def test_a_value_that_is_no_text_is_a_value_all_the_same(
-    cluster: Path, capsys: Capture
-) -> None:
-    """A shell passes any bytes; Python hands them on as surrogates."""
+async def test_a_binary_value_can_be_proposed(cluster: Path, capsys: Capture) -> None:
+    """A shell can pass any bytes, which Python decodes to surrogates."""
     async with serving(cluster, "AB") as paxos:
         capsys.readouterr()
         assert await paxos("decide", os.fsdecode(b"\xff"), "--json") == 0
@@ -262,7 +260,7 @@ async def test_a_value_that_is_no_text_is_a_value_all_the_same(
 
 
 @pytest.mark.parametrize("seconds", ["nan", "-1", "0", "inf", "soon"])
-def test_a_timeout_that_is_none_is_nonsense(seconds: str, capsys: Capture) -> None:
+def test_an_invalid_timeout_is_a_usage_error(seconds: str, capsys: Capture) -> None:
     with pytest.raises(SystemExit) as ended:
         main(["decide", "tea", f"--timeout={seconds}"])
     assert ended.value.code == 2
@@ -276,7 +274,7 @@ def test_a_timeout_that_is_none_is_nonsense(seconds: str, capsys: Capture) -> No
         (["status"], "interrupted"),
     ],
 )
-def test_an_interruption_takes_nothing_back(
+def test_an_interrupted_request_has_an_unknown_outcome(
     cluster: Path,
     capsys: Capture,
     monkeypatch: pytest.MonkeyPatch,

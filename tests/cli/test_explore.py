@@ -1,4 +1,4 @@
-"""`paxos explore`: what it is asked becomes bounds, what it finds becomes words and exit codes."""
+"""`paxos explore`: how options become bounds, and results become text and exit codes."""
 
 from __future__ import annotations
 
@@ -40,10 +40,10 @@ def bounds_of(*arguments: str) -> Bounds:
     return decision_bounds(options, None if options.breaks is None else rule_of(options.breaks))
 
 
-# What comes of it.
+# Results.
 
 
-def test_an_exhausted_exploration_ends_with_zero_and_says_so(capsys: Capture) -> None:
+def test_an_exhausted_exploration_exits_with_zero(capsys: Capture) -> None:
     assert main(QUICK) == 0
     said = capsys.readouterr()
     assert "exhausted: all states within these bounds were seen" in said.out
@@ -54,7 +54,7 @@ def test_an_exhausted_exploration_ends_with_zero_and_says_so(capsys: Capture) ->
     assert said.err == ""
 
 
-def test_one_that_is_not_exhausted_ends_with_three_and_proves_nothing(capsys: Capture) -> None:
+def test_an_incomplete_exploration_exits_with_three(capsys: Capture) -> None:
     assert main([*QUICK, "--max-states", "1"]) == 3
     said = capsys.readouterr()
     assert "NOT exhausted" in said.out
@@ -63,7 +63,7 @@ def test_one_that_is_not_exhausted_ends_with_three_and_proves_nothing(capsys: Ca
     assert "holds" not in said.out
 
 
-def test_programs_get_exact_counts_and_each_verdict(capsys: Capture) -> None:
+def test_json_output_has_exact_counts_and_each_verdict(capsys: Capture) -> None:
     assert main([*QUICK, "--json"]) == 0
     answer = told(capsys)
     assert (answer["ok"], answer["exhausted"], answer["stopped"]) == (True, True, None)
@@ -77,7 +77,7 @@ def test_programs_get_exact_counts_and_each_verdict(capsys: Capture) -> None:
 
 
 @pytest.mark.long
-def test_states_that_differ_by_names_alone_are_seen_once_unless_all_are_wanted(
+def test_symmetric_states_are_visited_once_by_default(
     capsys: Capture,
 ) -> None:
     three = ["explore", "--kind", "roles", "--no-hints", "--values", "1"]
@@ -99,7 +99,7 @@ def test_lamports_specification_has_as_many_states_as_tlc_counts(capsys: Capture
     assert "81 states of the specification" in capsys.readouterr().out
 
 
-def test_a_count_that_is_cut_short_is_no_count(capsys: Capture) -> None:
+def test_a_count_that_reaches_a_limit_is_incomplete(capsys: Capture) -> None:
     assert main(["explore", "--spec", "lamport", "--max-states", "1"]) == 3
     said = capsys.readouterr()
     assert "NOT exhausted" in said.out
@@ -124,7 +124,7 @@ def test_without_a_rule_the_count_is_compared_with_that_of_the_specification(
 
 
 @pytest.mark.parametrize("limit", ["--seconds 0", "--memory nan", "--seconds soon"])
-def test_a_limit_that_is_none_is_told_what_one_is(limit: str, capsys: Capture) -> None:
+def test_an_invalid_limit_is_explained(limit: str, capsys: Capture) -> None:
     with pytest.raises(SystemExit):
         main(["explore", *limit.split()])
     assert "is not a number above 0, such as 0.5 or 60" in capsys.readouterr().err
@@ -163,8 +163,8 @@ def test_a_rule_may_be_left_out_within_other_bounds(capsys: Capture) -> None:
     assert told(capsys)["violated"] == "learns-what-is-chosen"
 
 
-def test_a_mutant_that_survives_ends_with_one(capsys: Capture) -> None:
-    """One ballot needs no memory of another."""
+def test_a_surviving_mutant_exits_with_one(capsys: Capture) -> None:
+    """With a single ballot, there is no earlier one to remember."""
     assert main([*QUICK, "--break", "adopts-the-highest"]) == 1
     assert "nothing goes wrong within these bounds" in capsys.readouterr().err
 
@@ -177,12 +177,12 @@ def test_a_mutant_that_no_invariant_shows_is_found_by_the_count(capsys: Capture)
     assert answer["distinct"] != answer["specification"] == 81
 
 
-def test_a_rule_that_no_exploration_shows_is_told_with_what_does(capsys: Capture) -> None:
+def test_a_rule_that_cannot_be_explored_names_the_alternative(capsys: Capture) -> None:
     assert main(["explore", "--break", "failed-sync-is-final"]) == 1
     assert "no exploration shows failed-sync-is-final" in capsys.readouterr().err
 
 
-def test_a_rule_that_nobody_knows_is_refused(capsys: Capture) -> None:
+def test_an_unknown_rule_is_refused(capsys: Capture) -> None:
     assert main(["explore", "--break", "promise-nothing"]) == 1
     assert "`paxos rules` lists them" in capsys.readouterr().err
 
@@ -193,8 +193,8 @@ def test_the_unbroken_code_survives_the_bounds_of_a_rule(capsys: Capture) -> Non
     assert (answer["exhausted"], answer["violated"]) == (True, None)
 
 
-def test_what_only_the_explorer_sees_is_marked_at_the_end_of_the_run() -> None:
-    """A player judges what happens, not what does not."""
+def test_a_violation_that_only_the_explorer_detects_ends_the_transcript() -> None:
+    """A replay checks only what happens, not what fails to happen."""
     result = verify.explore(verify.bounds_of(rule_of("quorums-meet")))
     assert result.counterexample is not None
     quiet = Violation("decides-when-quiet", "nobody knows of a decision")
@@ -204,17 +204,17 @@ def test_what_only_the_explorer_sees_is_marked_at_the_end_of_the_run() -> None:
     assert found.title == f"decides-when-quiet breaks in {wrong.steps} steps"
 
 
-def test_to_break_a_rule_and_to_keep_it_is_nonsense(capsys: Capture) -> None:
+def test_break_and_like_are_mutually_exclusive(capsys: Capture) -> None:
     with pytest.raises(SystemExit) as ended:
         main(["explore", "--like", "quorums-meet", "--break", "quorums-meet"])
     assert ended.value.code == 2
     assert "not allowed with" in capsys.readouterr().err
 
 
-# What is asked.
+# Options.
 
 
-def test_two_of_three_nodes_propose_unless_more_is_said() -> None:
+def test_two_of_three_nodes_propose_by_default() -> None:
     bounds = bounds_of()
     assert bounds.cluster.members == ("A", "B", "C")
     assert bounds.cluster.kind is Kind.NODE
@@ -222,7 +222,7 @@ def test_two_of_three_nodes_propose_unless_more_is_said() -> None:
     assert (bounds.ballots, bounds.crashes, bounds.timeouts) == (2, 0, 0)
 
 
-def test_each_bound_is_taken_over() -> None:
+def test_each_option_sets_its_bound() -> None:
     size = ["--nodes", "5", "--ballots", "3", "--crashes", "1", "--timeouts", "4"]
     bounds = bounds_of("--kind", "heartbeat", *size)
     assert bounds.cluster.members == ("A", "B", "C", "D", "E")
@@ -238,13 +238,13 @@ def test_each_bound_is_taken_over() -> None:
         ("2", "1", (("A", "a"), ("B", "a"))),
     ],
 )
-def test_values_are_shared_out(
+def test_values_are_assigned_to_proposers(
     proposers: str, values: str, proposals: tuple[tuple[str, str], ...]
 ) -> None:
     assert bounds_of("--proposers", proposers, "--values", values).proposals == proposals
 
 
-def test_where_roles_stand_apart_each_ballot_has_a_proposer_that_may_want_any_value() -> None:
+def test_with_separate_roles_each_ballot_has_a_proposer_of_any_value() -> None:
     bounds = bounds_of("--acceptors", "5", "--values", "2", "--ballots", "3")
     assert bounds.cluster.members == ("A1", "A2", "A3", "A4", "A5")
     assert bounds.cluster.proposers == ("P1", "P2", "P3")
@@ -258,20 +258,20 @@ def test_quorums_of_each_phase_have_their_size() -> None:
     assert not quorums.has_phase1(["A", "B"])
 
 
-def test_hints_are_left_out_only_where_that_was_asked_for() -> None:
+def test_hints_are_disabled_only_on_request() -> None:
     assert bounds_of().hints is True
     assert bounds_of("--no-hints").hints is False
     assert bounds_of("--break", "promise-survives").hints is False
     assert bounds_of("--break", "promise-survives", "--hints").hints is True
 
 
-def test_fewer_proposers_than_ballots_may_begin_again() -> None:
+def test_proposers_may_retry_if_there_are_more_ballots_than_proposers() -> None:
     bounds = bounds_of("--kind", "roles", "--proposers", "1", "--ballots", "3")
     assert bounds.cluster.proposers == ("P1",)
     assert (bounds.ballots, bounds.number) == (3, None)
 
 
-def test_a_rule_brings_its_own_bounds_and_what_is_given_goes_first() -> None:
+def test_options_override_the_bounds_of_a_rule() -> None:
     rule = rule_of("promise-survives")
     bounds = bounds_of("--break", rule.id, "--ballots", "4")
     assert bounds.cluster.breaks == rule.id
@@ -290,7 +290,7 @@ def test_a_rule_brings_its_own_bounds_and_what_is_given_goes_first() -> None:
         ("--values 27", "at most 26 values"),
     ],
 )
-def test_what_does_not_go_together_is_told_with_what_does(arguments: str, advice: str) -> None:
+def test_conflicting_options_are_explained(arguments: str, advice: str) -> None:
     with pytest.raises(MisuseError, match=advice):
         bounds_of(*arguments.split())
 
@@ -315,7 +315,7 @@ def test_the_specification_knows_only_acceptors_values_and_ballots(
 
 @pytest.mark.parametrize("option", ["--nodes", "--ballots", "--max-states"])
 @pytest.mark.parametrize("number", ["0", "-1", "x", "1.5"])
-def test_what_is_no_count_is_nonsense(option: str, number: str, capsys: Capture) -> None:
+def test_an_invalid_count_is_a_usage_error(option: str, number: str, capsys: Capture) -> None:
     with pytest.raises(SystemExit) as ended:
         main(["explore", f"{option}={number}"])
     assert ended.value.code == 2
@@ -367,7 +367,7 @@ def test_memory_has_a_limit_even_if_none_is_given(monkeypatch: pytest.MonkeyPatc
     assert "1.5 GiB" in str(watching())
 
 
-def test_a_search_shows_its_figures() -> None:
+def test_a_search_shows_its_progress() -> None:
     out, now = StringIO(), 0.0
     line = ProgressLine(Console(file=out, width=200), lambda: now)
     watch = watch_search(program().parse_args(["explore", "--memory", "9"]), line)

@@ -1,4 +1,4 @@
-"""`paxos explore --kind log`: what it is asked becomes bounds, what it finds becomes words."""
+"""`paxos explore --kind log`: how options become bounds, and results become text."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def test_nodes_have_all_roles_in_one() -> None:
     assert (bounds.slots, bounds.crashes, bounds.number) == (2, 1, None)
 
 
-def test_beside_acceptors_proposers_stand_apart_with_one_ballot_each() -> None:
+def test_separate_proposers_have_one_ballot_each() -> None:
     bounds = bounds_of("--acceptors", "3", "--change", "A+B+D", "--asked", "P")
     assert (bounds.proposers, bounds.number) == (("P", "Q"), 1)
     assert (bounds.changes, bounds.asked) == ((("A", "B", "D"),), ("P",))
@@ -40,7 +40,7 @@ def test_each_proposer_may_be_held_to_one_ballot() -> None:
     assert [bounds_of(*given).once for given in ([], ["--once"])] == [False, True]
 
 
-def test_without_an_end_nothing_is_proved() -> None:
+def test_an_incomplete_search_proves_nothing() -> None:
     assert main([*SMALL, "--max-states", "1"]) == 3
 
 
@@ -55,5 +55,5 @@ def test_without_an_end_nothing_is_proved() -> None:
     ],
     ids=["no log", "values", "nodes and acceptors", "no names", "too many"],
 )
-def test_what_does_not_go_together_is_refused(arguments: list[str]) -> None:
+def test_conflicting_options_are_refused(arguments: list[str]) -> None:
     assert main(arguments) == 1

@@ -1,4 +1,4 @@
-"""`paxos inspect` names the file system of a folder, since that says what a full disk means."""
+"""`paxos inspect` names the file system, which determines what happens when the disk is full."""
 
 from __future__ import annotations
 
@@ -25,5 +25,5 @@ def test_the_innermost_and_newest_mount_counts(tmp_path: Path, folder: str, kind
     assert file_system_of(Path(folder), tmp_path / "mounts") == kind
 
 
-def test_a_system_that_does_not_tell_is_no_error(tmp_path: Path) -> None:
+def test_an_unknown_file_system_is_not_an_error(tmp_path: Path) -> None:
     assert not file_system_of(tmp_path, tmp_path / "missing")

@@ -1,4 +1,4 @@
-"""`paxos inspect` on the folder of a node of a log: it reads, and changes nothing."""
+"""`paxos inspect` reads the data directory of a log node, and changes nothing."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def contents(folder: Path) -> dict[str, bytes]:
 
 
 def segments(folder: Path) -> list[Path]:
-    """Those in use: the last one of all is the spare."""
+    """The segments in use. The last file is the spare."""
     return sorted(folder.glob("segment-*"))[:-1]
 
 
@@ -57,7 +57,7 @@ def test_a_sound_log_is_described(folder: Path, capsys: Capture) -> None:
     assert "a mark, chosen below 20, at byte" in found["last_record"]
 
 
-def test_a_folder_that_the_other_nodes_refuse_is_told(folder: Path, capsys: Capture) -> None:
+def test_a_data_directory_that_peers_refuse_is_reported(folder: Path, capsys: Capture) -> None:
     disks = PeerDisks(own=(OWNER.node_id, OWNER.incarnation))
     saved = disks.refused(f"the folder of A {ACCUSATION}")
     assert saved is not None
@@ -69,7 +69,7 @@ def test_a_folder_that_the_other_nodes_refuse_is_told(folder: Path, capsys: Capt
     assert "its node runs from an older copy of its folder" in found["error"]
 
 
-def test_people_read_the_same(folder: Path, capsys: Capture) -> None:
+def test_the_text_output_describes_a_sound_log(folder: Path, capsys: Capture) -> None:
     assert main(["inspect", str(folder)]) == 0
     said = capsys.readouterr().out
     for part in (
@@ -87,7 +87,7 @@ def test_a_new_log_is_fresh(tmp_path: Path, capsys: Capture) -> None:
     assert (found["answer"], found["records"], found["chosen_below"]) == ("fresh", 0, 0)
 
 
-def test_rot_is_named_with_its_file_and_byte_and_the_last_record_before(
+def test_corruption_is_reported_with_its_file_offset_and_last_good_record(
     folder: Path, capsys: Capture
 ) -> None:
     first = segments(folder)[0]
@@ -98,12 +98,12 @@ def test_rot_is_named_with_its_file_and_byte_and_the_last_record_before(
     assert f"{first}: damaged at byte" in found["error"]
     assert f"of {first.name}" in found["last_record"]
     assert found["records"] > 0
-    assert found["first_kept"] > 0  # what stands elsewhere is told all the same
+    assert found["first_kept"] > 0  # the undamaged parts are still reported
 
 
-def test_the_secret_of_a_log_is_not_told(folder: Path, capsys: Capture) -> None:
-    """Who knows it can make damage look harmless: see `write_ahead_log.init`."""
-    for at in (0, 512 * 8, 4):  # sound, a batch that has rotted, a header that has
+def test_the_secret_of_a_log_is_not_printed(folder: Path, capsys: Capture) -> None:
+    """Anyone who knows it can make damage look harmless: see `write_ahead_log.init`."""
+    for at in (0, 512 * 8, 4):  # intact, a corrupt batch, a corrupt header
         if at:
             damage(segments(folder)[0], at)
         for options in ((), ("--json",)):
@@ -114,15 +114,15 @@ def test_the_secret_of_a_log_is_not_told(folder: Path, capsys: Capture) -> None:
                 assert way not in said.out + said.err
 
 
-def test_rot_in_a_snapshot_is_named(folder: Path, capsys: Capture) -> None:
+def test_corruption_in_a_snapshot_is_reported(folder: Path, capsys: Capture) -> None:
     (snapshot,) = folder.glob("snapshot-*")
     damage(snapshot, snapshot.stat().st_size - 1)
     assert main(["inspect", str(folder), "--json"]) == 1
     assert f"{snapshot}: damaged at byte" in told(capsys)["error"]
 
 
-def test_a_torn_write_is_told_and_does_no_harm(tmp_path: Path, capsys: Capture) -> None:
-    """Of a write of several sectors the last one never came to the disk."""
+def test_a_torn_write_is_reported_and_harmless(tmp_path: Path, capsys: Capture) -> None:
+    """The last sector of a multi-sector write never reached the disk."""
     folder = tmp_path / "A"
     create_log_store(folder, OWNER, INITIAL, window=4, secret=SECRET, segment_bytes=SEGMENT_BYTES)
     with open_log_store(folder) as store:
@@ -146,7 +146,7 @@ def test_nothing_is_changed(folder: Path) -> None:
     assert contents(folder) == before
 
 
-def test_a_log_in_use_is_read_all_the_same(folder: Path, capsys: Capture) -> None:
+def test_a_log_in_use_can_be_inspected(folder: Path, capsys: Capture) -> None:
     with open_log_store(folder) as store:
         assert main(["inspect", str(folder), "--json"]) == 0
         assert store.state.chosen_below == 20

@@ -1,4 +1,4 @@
-"""`paxos put`, `get` and `watch`, on a log of keys and values and on another one."""
+"""`paxos put`, `get` and `watch`, with the key-value state machine and with another one."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ async def test_get_prints_exactly_what_was_put(shop: LogLoopback, capsys: Captur
 async def test_get_without_a_key_lists_all_keys(
     shop: LogLoopback, capsys: Capture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """However many fit into one answer."""
+    """This holds for any page size."""
     async with serve_log(shop.cluster, shop.folder("A"), KeyValues):
         assert await paxos(shop, "get", json=False) == 0
         assert not capsys.readouterr().out
@@ -73,7 +73,11 @@ async def test_without_a_quorum_a_stale_value_can_be_read(tmp_path: Path, capsys
             serve_log(shop.cluster, shop.folder("A"), KeyValues),
             serve_log(shop.cluster, shop.folder("B"), KeyValues),
         ):
-            for key in ("tea", "milk", "sugar"):  # A votes for each, and so hears of those before
+            for key in (
+                "tea",
+                "milk",
+                "sugar",
+            ):  # each vote tells A that the earlier ones are chosen
                 assert await paxos(shop, "put", key, "hot") == 0
         async with serve_log(shop.cluster, shop.folder("A"), KeyValues):
             assert await paxos(shop, "get", "tea", "--timeout", "0.1") == 1
@@ -89,9 +93,7 @@ def test_a_value_that_is_not_utf_8_is_refused(shop: LogLoopback, capsys: Capture
 
 
 @in_event_loop
-async def test_a_key_that_is_not_there_is_told_from_every_value(
-    shop: LogLoopback, capsys: Capture
-) -> None:
+async def test_a_missing_key_differs_from_every_value(shop: LogLoopback, capsys: Capture) -> None:
     async with serve_log(shop.cluster, shop.folder("A"), KeyValues):
         assert await paxos(shop, "put", "tea", "nothing") == 0
         capsys.readouterr()
@@ -114,7 +116,7 @@ async def test_a_log_of_another_machine_has_no_keys_and_values(
 
 
 @pytest.mark.parametrize("removed", ["0", "4", "9"])
-def test_a_key_that_is_removed_meanwhile_hides_no_other(
+def test_removing_a_key_during_a_listing_hides_no_other_key(
     monkeypatch: pytest.MonkeyPatch, removed: str
 ) -> None:
     monkeypatch.setattr(key_values, "PAGE_KEYS", 3)
@@ -166,7 +168,7 @@ async def test_watch_prints_each_new_value(shop: LogLoopback) -> None:
 
 @pytest.mark.long
 @in_event_loop
-async def test_watch_tells_programs_when_a_key_is_removed(shop: LogLoopback) -> None:
+async def test_watch_reports_a_removed_key_in_json(shop: LogLoopback) -> None:
     async with serve_log(shop.cluster, shop.folder("A"), KeyValues), shop.client() as client:
         await client.call(KeyValues.put.call("tea", "cold"))
         async with watching(shop, "--json") as process:

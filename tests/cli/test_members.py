@@ -1,4 +1,4 @@
-"""`paxos members`: which change of the members a command line stands for."""
+"""`paxos members`: how a command line becomes a membership change."""
 
 from __future__ import annotations
 
@@ -53,15 +53,15 @@ def test_without_a_change_the_members_stay() -> None:
     assert wanted() == PRESENT
 
 
-def test_a_newcomer_is_where_the_cluster_file_says() -> None:
+def test_a_new_member_takes_its_address_from_the_cluster_file() -> None:
     assert wanted(add=("D",)) == (*PRESENT, Member("D", "", "10.0.0.1:7003"))
 
 
-def test_a_newcomer_may_be_in_no_file() -> None:
+def test_a_new_member_need_not_be_in_the_cluster_file() -> None:
     assert wanted(add=("E=10.0.0.9:1",)) == (*PRESENT, Member("E", "", "10.0.0.9:1"))
 
 
-def test_who_moves_keeps_its_disk() -> None:
+def test_a_moved_member_keeps_its_incarnation() -> None:
     assert wanted(move=("B=10.0.0.9:1",)) == (A, Member("B", "of B", "10.0.0.9:1"), C)
 
 
@@ -81,13 +81,13 @@ def test_several_changes_go_in_one_step() -> None:
         ({"remove": ("A", "B", "C")}, "the last member"),
     ],
 )
-def test_what_makes_no_sense_is_refused(change: dict[str, tuple[str, ...]], why: str) -> None:
+def test_an_invalid_change_is_refused(change: dict[str, tuple[str, ...]], why: str) -> None:
     with pytest.raises(MisuseError, match=why):
         wanted(**change)
 
 
 @in_event_loop
-async def test_a_change_whose_first_answer_is_lost_is_asked_for_again() -> None:
+async def test_a_change_is_retried_if_its_reply_is_lost() -> None:
     """The next leader refuses it until the newcomer has caught up."""
     asked = 0
 
@@ -110,14 +110,14 @@ def test_one_decision_has_no_members_to_change(tmp_path: Path, capsys: Capture) 
     assert "not a log" in told_error(capsys)
 
 
-def test_without_a_node_that_answers_nothing_is_claimed(tmp_path: Path, capsys: Capture) -> None:
+def test_members_fails_if_no_node_replies(tmp_path: Path, capsys: Capture) -> None:
     cluster = log_of(tmp_path, "A")
     assert main(["members", "--cluster", str(cluster), "--json"]) == 1
     assert "no node answers" in told_error(capsys)
 
 
 def log_of(folder: Path, names: str, joining: str = "") -> Path:
-    """A cluster file of a log, and a memory for each of its nodes."""
+    """A log's cluster file, and a data directory for each of its nodes."""
     addresses = dict(zip(names, free_addresses(len(names)), strict=True))
     founders = [name for name in names if name not in joining]
     path = folder / "cluster.toml"
@@ -128,7 +128,7 @@ def log_of(folder: Path, names: str, joining: str = "") -> Path:
     return path
 
 
-def test_a_node_that_no_file_knows_is_told_how_to_join(tmp_path: Path, capsys: Capture) -> None:
+def test_init_explains_how_to_add_an_unlisted_node(tmp_path: Path, capsys: Capture) -> None:
     cluster = log_of(tmp_path, "A")
     assert main(["init", str(tmp_path / "D"), "--node", "D", "--cluster", str(cluster)]) == 1
     said = capsys.readouterr().err
@@ -143,7 +143,7 @@ def replace_joining(cluster: Cluster, joining: str) -> Cluster:
 
 @contextmanager
 def processes(cluster: Path, names: str) -> Generator[dict[str, subprocess.Popen[str]]]:
-    """A process for each of these nodes, once each has said where it listens."""
+    """Start a process for each of these nodes, and wait until all are listening."""
     nodes = {
         name: subprocess.Popen(
             [
@@ -168,7 +168,7 @@ def processes(cluster: Path, names: str) -> Generator[dict[str, subprocess.Popen
 
 
 @pytest.mark.long
-def test_a_member_is_replaced_by_one_command_and_ends_with_a_clear_word(
+def test_a_member_is_replaced_by_one_command_and_exits_cleanly(
     tmp_path: Path, capsys: Capture
 ) -> None:
     cluster = log_of(tmp_path, "ABCD", joining="D")
@@ -194,8 +194,8 @@ def test_a_member_is_replaced_by_one_command_and_ends_with_a_clear_word(
 
 
 @in_event_loop
-async def test_a_change_that_was_carried_out_may_be_asked_for_again(tmp_path: Path) -> None:
-    """Its first answer was lost: the operator interrupted the command, for example."""
+async def test_a_completed_change_is_idempotent(tmp_path: Path) -> None:
+    """The first reply was lost, for example because the operator interrupted the command."""
     with log_loopback(tmp_path, "ABC") as log:
         async with log.serving("ABC") as servers:
             await change_members(log.cluster, 60, add=[], remove=["C"])
@@ -203,7 +203,7 @@ async def test_a_change_that_was_carried_out_may_be_asked_for_again(tmp_path: Pa
             await until(lambda: [each[1] for each in status().members] == ["of A", "of B"])
             again = await change_members(log.cluster, 60, add=["A", "B"], remove=["C"])
             assert [each.node_id for each in again] == ["A", "B"]
-            with pytest.raises(MisuseError, match="C is not a member"):  # perhaps a slip
+            with pytest.raises(MisuseError, match="C is not a member"):  # may be a typo
                 await change_members(log.cluster, 60, add=[], remove=["C"])
 
 

@@ -19,7 +19,7 @@ def node(cluster: Path, folder: str) -> list[str]:
     return [*command, "--cluster", str(cluster), "--log-format", "json"]
 
 
-def test_what_a_node_writes_is_json_from_start_to_end(tmp_path: Path) -> None:
+def test_every_line_that_a_node_writes_is_json(tmp_path: Path) -> None:
     (address,) = free_addresses(1)
     cluster = tmp_path / "cluster.toml"
     write_cluster_file(cluster, Cluster("test", {"A": address}, Quorums.majority("A")))

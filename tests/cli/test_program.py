@@ -1,4 +1,4 @@
-"""The program `paxos` itself: it starts quickly, and says what it can do."""
+"""The `paxos` entry point: startup time, help, and usage errors."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ COMMANDS = (
 WORLDS = ("paxos.runtime", "paxos.proof.sim", "paxos.proof.verify", "paxos.cli.demo", "asyncio")
 
 
-def test_it_tells_its_version(capsys: Capture) -> None:
+def test_it_prints_its_version(capsys: Capture) -> None:
     with pytest.raises(SystemExit) as ended:
         main(["--version"])
     assert (ended.value.code, capsys.readouterr().out) == (0, f"paxos {paxos.__version__}\n")
@@ -47,14 +47,14 @@ def test_output_that_a_full_disk_refuses_is_an_error_in_one_line(
 
 @pytest.fixture
 def signals() -> Generator[None]:
-    """Restore what SIGTERM does."""
+    """Restore the SIGTERM handler."""
     before = signal.getsignal(signal.SIGTERM)
     yield
     signal.signal(signal.SIGTERM, before)
 
 
 @pytest.mark.usefixtures("signals")
-def test_sigterm_ends_a_node_that_is_still_loading(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sigterm_stops_a_node_that_is_still_loading(monkeypatch: pytest.MonkeyPatch) -> None:
     """The first process of a container ignores signals without a handler."""
     monkeypatch.setattr(cli, "import_module", lambda _: signal.raise_signal(signal.SIGTERM))
     with pytest.raises(SystemExit) as ended:
@@ -63,7 +63,7 @@ def test_sigterm_ends_a_node_that_is_still_loading(monkeypatch: pytest.MonkeyPat
 
 
 @pytest.mark.usefixtures("signals")
-def test_sigterm_ends_a_node_that_takes_long_to_open_its_folder(
+def test_sigterm_stops_a_node_that_is_slow_to_open_its_data_directory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster, has_ended = tmp_path / "cluster.toml", threading.Event()
@@ -91,8 +91,8 @@ def test_help_names_every_command(word: str, capsys: Capture) -> None:
         assert f"\n    {name} " in said
 
 
-def test_import_loads_no_program_and_help_no_world() -> None:
-    """Each command imports the world that it needs, so that help comes at once."""
+def test_import_and_help_load_no_heavy_modules() -> None:
+    """Each command imports what it needs, so that `--help` is fast."""
     program = (
         "import sys, paxos\n"
         "print([name for name in ('paxos.cli', 'rich') if name in sys.modules])\n"
@@ -112,13 +112,13 @@ def test_windows_can_import_all_but_the_disk_of_macos() -> None:
     assert needing == ["disk_macos.py"]
 
 
-def test_help_tells_the_bounds_that_the_demo_has(capsys: Capture) -> None:
+def test_help_states_the_limits_of_the_demo(capsys: Capture) -> None:
     with pytest.raises(SystemExit):
         main(["demo", "--help"])
     assert f"{decision.MIN_NODES} to {decision.MAX_NODES} (default: 5)" in capsys.readouterr().out
 
 
-def test_without_a_command_it_lists_them_and_ends_with_two(capsys: Capture) -> None:
+def test_without_a_command_it_lists_them_and_exits_with_two(capsys: Capture) -> None:
     with pytest.raises(SystemExit) as ended:
         main([])
     assert ended.value.code == 2
@@ -140,7 +140,7 @@ def test_without_a_command_it_lists_them_and_ends_with_two(capsys: Capture) -> N
         ("sim --save pyproject.toml/runs", "is not a directory"),
     ],
 )
-def test_a_wrong_argument_ends_with_its_reason_in_one_line(
+def test_an_invalid_argument_is_explained_in_one_line(
     words: str, reason: str, capsys: Capture
 ) -> None:
     with pytest.raises(SystemExit) as ended:
@@ -150,7 +150,7 @@ def test_a_wrong_argument_ends_with_its_reason_in_one_line(
     assert reason in said
 
 
-def test_wrong_arguments_are_an_answer_for_programs_too(capsys: Capture) -> None:
+def test_usage_errors_are_printed_as_json_on_request(capsys: Capture) -> None:
     with pytest.raises(SystemExit) as ended:
         main(["put", "tea", "--json"])
     assert ended.value.code == 2

@@ -1,4 +1,4 @@
-"""A long command shows how far it is: on a terminal always, else from time to time."""
+"""Long commands show progress: continuously on a terminal, otherwise periodically."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from paxos.cli.progress import SECONDS_A_LINE, ProgressLine
 
 
 def shown(*, terminal: bool, quiet: bool = False) -> str:
-    """What is shown of six lines, each half of the interval after the other."""
+    """Return the output of six updates that are half an interval apart."""
     out, now = StringIO(), 0.0
     console = Console(file=out, force_terminal=terminal, quiet=quiet)
     with ProgressLine(console, lambda: now) as line:

@@ -1,4 +1,4 @@
-"""`paxos replay`: a scenario file is played, and what comes of it is compared with the file."""
+"""`paxos replay` plays a scenario, and compares its output with the file."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def paxos(*arguments: str) -> subprocess.CompletedProcess[str]:
 
 
 @pytest.mark.long
-def test_a_scenario_that_comes_with_paxos_is_played_by_its_name() -> None:
+def test_a_bundled_scenario_is_played_by_name() -> None:
     name = next(iter(shipped()))
     ran = paxos("replay", name)
     assert (ran.returncode, ran.stderr) == (0, "")
@@ -56,9 +56,7 @@ def test_a_scenario_that_comes_with_paxos_is_played_by_its_name() -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("name", shipped())
-def test_every_scenario_that_comes_with_paxos_is_as_its_file_says(
-    name: str, capsys: Capture
-) -> None:
+def test_every_bundled_scenario_matches_its_file(name: str, capsys: Capture) -> None:
     assert main(["replay", name, "--json"]) == 0, capsys.readouterr().err
 
 
@@ -69,7 +67,7 @@ def test_a_scenario_is_played_by_its_number(number: str, capsys: Capture) -> Non
 
 
 @pytest.mark.long
-def test_another_output_than_the_files_ends_with_one(file: Path) -> None:
+def test_output_that_differs_from_the_file_exits_with_one(file: Path) -> None:
     assert main(["replay", str(file), "--rewrite"]) == 0
     file.write_text(file.read_text().replace(OUTPUT, "A saves: prepared 7"))
     ran = paxos("replay", str(file))
@@ -111,9 +109,7 @@ def broken_scenario(folder: Path) -> Path:
     return path
 
 
-def test_a_broken_invariant_that_the_file_does_not_expect_ends_with_one(
-    tmp_path: Path, capsys: Capture
-) -> None:
+def test_an_unexpected_violation_exits_with_one(tmp_path: Path, capsys: Capture) -> None:
     path = broken_scenario(tmp_path)
     assert main(["replay", str(path), "--json"]) == 1
     out, err = capsys.readouterr()
@@ -125,9 +121,9 @@ def test_a_broken_invariant_that_the_file_does_not_expect_ends_with_one(
     ]
 
 
-def test_one_that_the_file_expects_is_what_the_file_says(tmp_path: Path, capsys: Capture) -> None:
+def test_a_violation_that_the_file_expects_passes(tmp_path: Path, capsys: Capture) -> None:
     path = broken_scenario(tmp_path)
-    assert main(["replay", str(path), "--rewrite"]) == 1  # it is news to the file
+    assert main(["replay", str(path), "--rewrite"]) == 1  # the file does not expect it yet
     assert "BROKEN durable-first" in path.read_text()
     assert main(["replay", str(path)]) == 0
     assert "the output matches the file" in capsys.readouterr().out
@@ -142,7 +138,7 @@ def test_the_run_is_drawn(file: Path, capsys: Capture) -> None:
     assert text.read_text().startswith("sequenceDiagram\n")
 
 
-def test_a_mistake_shows_what_happened_above_it_and_what_may_come_next(
+def test_an_invalid_line_shows_the_run_so_far_and_the_possible_steps(
     file: Path, capsys: Capture
 ) -> None:
     file.write_text("cluster node A B\n\npropose A x\n\ndeliver A>B\n")
@@ -155,7 +151,7 @@ def test_a_mistake_shows_what_happened_above_it_and_what_may_come_next(
     assert "line 5" in err
 
 
-def test_alone_it_lists_what_comes_with_paxos(capsys: Capture) -> None:
+def test_without_arguments_it_lists_the_bundled_scenarios(capsys: Capture) -> None:
     assert main(["replay"]) == 0
     lines = capsys.readouterr().out.splitlines()
     assert [line.split()[0] for line in lines if line[0] != " "] == list(shipped())
@@ -165,12 +161,12 @@ def test_alone_it_lists_what_comes_with_paxos(capsys: Capture) -> None:
     assert all(each["about"] for each in listed)
 
 
-def test_a_diagram_of_no_scenario_is_refused(tmp_path: Path, capsys: Capture) -> None:
+def test_a_diagram_needs_a_scenario(tmp_path: Path, capsys: Capture) -> None:
     assert main(["replay", "--svg", str(tmp_path / "x.svg")]) == 1
     assert "name a scenario" in capsys.readouterr().err
 
 
-def test_a_name_that_nobody_knows_is_told_with_the_nearest(capsys: Capture) -> None:
+def test_an_unknown_name_suggests_the_closest(capsys: Capture) -> None:
     name = next(iter(shipped()))
     assert main(["replay", f"{name}x"]) == 1
     assert f"Did you mean {name}?" in capsys.readouterr().err
@@ -179,12 +175,12 @@ def test_a_name_that_nobody_knows_is_told_with_the_nearest(capsys: Capture) -> N
 
 
 @pytest.mark.parametrize("name", ["1", "01", "Three nodes agree", "01_three_nodes"])
-def test_a_scenario_has_the_name_that_one_remembers(name: str, capsys: Capture) -> None:
+def test_a_scenario_name_is_matched_loosely(name: str, capsys: Capture) -> None:
     assert main(["replay", name]) == 0
     assert capsys.readouterr().out.startswith("# Three computers agree on a drink")
 
 
-def test_what_cannot_be_played_is_told_with_its_line(file: Path, capsys: Capture) -> None:
+def test_an_unplayable_step_is_reported_with_its_line(file: Path, capsys: Capture) -> None:
     file.write_text(STORY + "deliver A>A prepare 9.A\n")
     assert main(["replay", str(file)]) == 1
     assert "line 7" in capsys.readouterr().err
@@ -193,7 +189,7 @@ def test_what_cannot_be_played_is_told_with_its_line(file: Path, capsys: Capture
 @pytest.mark.parametrize(
     ("content", "complaint"), [(b"\xff", "not UTF-8"), (b"#" * (5 << 20), "more than")]
 )
-def test_what_is_no_scenario_is_told(
+def test_a_file_that_is_not_a_scenario_is_refused(
     tmp_path: Path, content: bytes, complaint: str, capsys: Capture
 ) -> None:
     path = tmp_path / "x"

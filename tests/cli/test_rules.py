@@ -51,7 +51,7 @@ def test_the_list_fits_the_screen(
     assert (terminal or 80) - 20 < max(widths) <= (terminal or 80)
 
 
-def test_programs_get_all_faces_of_each_rule(capsys: Capture) -> None:
+def test_json_output_has_all_fields_of_each_rule(capsys: Capture) -> None:
     assert main(["rules", "--json"]) == 0
     rules = told(capsys)
     assert [each["id"] for each in rules] == [rule.id for rule in RULES]
@@ -94,7 +94,7 @@ def test_on_a_terminal_it_waits_for_an_answer(typed: str, verdict: str) -> None:
             shown += os.read(ours, 65536)
         assert RULE.lesson.why.split()[-1] not in shown.decode()
         os.write(ours, typed.encode() + b"\n")
-        with suppress(OSError):  # how Linux tells the end
+        with suppress(OSError):  # how Linux signals EOF on a pty
             while chunk := os.read(ours, 65536):
                 shown += chunk
         assert rules.wait() == 0
@@ -109,7 +109,7 @@ def test_every_rule_can_be_explained(rule_id: str, capsys: Capture) -> None:
     assert [each["id"] for each in told(capsys)] == [rule_id]
 
 
-def test_a_rule_of_a_log_comes_with_its_command_and_with_the_shortest_way(capsys: Capture) -> None:
+def test_a_log_rule_comes_with_its_command_and_shortest_counterexample(capsys: Capture) -> None:
     assert main(["rules", "stays-in-its-window"]) == 0
     said = " ".join(capsys.readouterr().out.split())
     assert "paxos sim --kind log --break stays-in-its-window --seeds 2000 --until-failure" in said
@@ -123,7 +123,7 @@ def test_a_rule_that_a_log_inherits_comes_with_the_command_for_a_log(capsys: Cap
     assert "paxos sim --kind log --break disk-before-vote" in said
 
 
-def test_a_rule_that_nobody_knows_is_told_with_the_nearest(capsys: Capture) -> None:
+def test_an_unknown_rule_suggests_the_closest(capsys: Capture) -> None:
     for command in (["rules"], ["explore", "--break"], ["sim", "--break"]):
         assert main([*command, f"{RULE.id}x"]) == 1
         assert f"Did you mean {RULE.id}?" in capsys.readouterr().err
@@ -135,7 +135,7 @@ def test_part_of_several_names_suggests_them_all(capsys: Capture) -> None:
     assert suggested == [rule.id for rule in RULES if "adopts" in rule.id]
 
 
-def test_a_mistake_in_the_text_of_a_rule_is_told_in_one_line(
+def test_an_error_in_a_rule_file_is_reported_in_one_line(
     capsys: Capture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delitem(sys.modules, "paxos.cli.rules")

@@ -1,4 +1,4 @@
-"""`paxos status` on a log: what it makes of the answers of nodes."""
+"""`paxos status` on a log: how it interprets the nodes' replies."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def ask(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Ask:
 def status(
     node_id: str, members: str = "ABC", below: int = 7, digest: bytes = b"same"
 ) -> LogStatus:
-    """How this node says it is."""
+    """Return a status of this node."""
     listed = tuple((each, f"of {each}", "h:1") for each in members)
     return LogStatus(
         *(1, node_id, f"of {node_id}", False, "A", "1.A", below, below, 0, 0),
@@ -57,7 +57,7 @@ def status(
     )
 
 
-def test_a_member_that_does_not_answer_is_missed(ask: Ask, capsys: Capture) -> None:
+def test_an_unreachable_member_is_reported(ask: Ask, capsys: Capture) -> None:
     assert ask(status("A"), status("B")) == 1
     assert "no answer from C" in capsys.readouterr().err
 
@@ -66,7 +66,7 @@ def without_leader(node_id: str) -> LogStatus:
     return msgspec.structs.replace(status(node_id), leader="")
 
 
-def test_a_node_whose_peers_are_down_is_refused_by_nobody(ask: Ask, capsys: Capture) -> None:
+def test_a_node_whose_peers_are_down_is_not_reported_as_refused(ask: Ask, capsys: Capture) -> None:
     assert ask(without_leader("A")) == 1
     error = capsys.readouterr().err
     assert "no answer from B, C; no node leads at the moment: start the missing nodes" in error
@@ -80,13 +80,15 @@ def test_between_two_leaders_no_node_is_missing(ask: Ask, capsys: Capture) -> No
     )
 
 
-def test_only_a_node_that_a_leader_does_not_hear_has_no_vote(ask: Ask, capsys: Capture) -> None:
+def test_only_a_node_that_the_leader_ignores_is_reported_without_a_vote(
+    ask: Ask, capsys: Capture
+) -> None:
     leader = msgspec.structs.replace(status("A"), leads=True)
     assert ask(leader, status("B"), without_leader("C")) == 1
     assert "no leader for C: its vote does not count" in capsys.readouterr().err
 
 
-def test_a_founder_that_waits_has_answered() -> None:
+def test_a_bootstrapping_node_is_not_reported_as_unreachable() -> None:
     statuses = {"A": "A (h:1): A waits for B", "B": "B (h:2) does not answer: refused"}
     assert command.problems_in(statuses, "AB", ()) == [
         "no answer from B",
@@ -94,28 +96,30 @@ def test_a_founder_that_waits_has_answered() -> None:
     ]
 
 
-def test_a_member_that_is_in_no_file_is_missed_too(ask: Ask, capsys: Capture) -> None:
+def test_an_unreachable_member_outside_the_cluster_file_is_reported(
+    ask: Ask, capsys: Capture
+) -> None:
     assert ask(status("A", "ABCD"), status("B", "ABCD"), status("C", "ABCD")) == 1
     assert "no answer from D" in capsys.readouterr().err
 
 
-def test_who_was_removed_is_not_missed(ask: Ask, capsys: Capture) -> None:
-    """As the node says that knows most: B has not heard of it yet."""
+def test_a_removed_node_is_not_reported_as_missing(ask: Ask, capsys: Capture) -> None:
+    """The most advanced node decides: B has not learned of the removal yet."""
     assert ask(status("A", members="AB", below=8), status("B")) == 0
     assert "C  is not a member, and does not answer" in capsys.readouterr().out
 
 
-def test_copies_that_differ_after_the_same_slots_are_named(ask: Ask, capsys: Capture) -> None:
+def test_replicas_that_differ_after_the_same_slots_are_named(ask: Ask, capsys: Capture) -> None:
     assert ask(status("A"), status("B"), status("C", digest=b"other")) == 1
     assert "the copies of A and C, B and C differ: " in capsys.readouterr().err
 
 
-def test_copies_of_other_slots_may_differ(ask: Ask) -> None:
+def test_replicas_at_different_slots_may_differ(ask: Ask) -> None:
     assert ask(status("A"), status("B"), status("C", below=6, digest=b"other")) == 0
 
 
 @in_event_loop
-async def test_states_that_differ_although_all_answers_were_alike_are_named(
+async def test_diverged_states_are_named_even_if_all_results_matched(
     tmp_path: Path, capsys: Capture
 ) -> None:
     with log_loopback(tmp_path, "AB") as log:

@@ -1,4 +1,4 @@
-"""`paxos status --watch`: what it makes of two looks at the nodes, and how it goes on and ends."""
+"""`paxos status --watch`: how it compares two samples, refreshes, and exits."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ DAY = 86400.0
 
 
 def sample(at: float, commands: float = 0, day: float = 0, **figures: float) -> Sample:
-    """A look at A, B and C, of which C is silent, and B lags. The wall clock may be set."""
+    """A sample in which C is unreachable and B lags. `day` shifts the wall clock."""
     statuses = {"A": status("A"), "B": status("B", below=4), "C": "C (h:3) does not answer"}
     seen = {"A": {"commands": commands, **figures}, "B": {}, "C": {}}
     return Sample(at + day * DAY, statuses, seen, at)
@@ -40,7 +40,7 @@ def shown(comparison: Comparison) -> str:
     return captured.get()
 
 
-def test_writes_are_those_since_the_last_look() -> None:
+def test_the_write_rate_covers_the_time_since_the_last_sample() -> None:
     assert compare(sample(10, commands=100), None).writes_per_second is None
     assert compare(sample(12, commands=150), sample(10, commands=100)).writes_per_second == 25
 
@@ -50,11 +50,11 @@ def test_a_clock_that_is_set_back_does_not_change_the_writes() -> None:
     assert seen.writes_per_second == 25
 
 
-def test_a_node_that_was_started_anew_counts_from_0() -> None:
+def test_the_counters_of_a_restarted_node_start_at_0() -> None:
     assert compare(sample(12, commands=50), sample(10, commands=100)).writes_per_second == 25
 
 
-def test_a_save_lasts_as_long_as_those_since_the_last_look() -> None:
+def test_the_save_time_is_the_mean_since_the_last_sample() -> None:
     before = sample(10, saves=1000, save_seconds=50.0)
     now = compare(sample(12, saves=1010, save_seconds=50.1), before)
     assert now.rows["A"].save_seconds == pytest.approx(0.01)
@@ -73,7 +73,7 @@ def test_a_node_that_has_left_may_be_silent() -> None:
     assert "not a member" in shown(compare(seen, None))
 
 
-def test_a_certificate_is_shown_if_it_ends_soon() -> None:
+def test_a_certificate_is_shown_if_it_expires_soon() -> None:
     now = 100 * DAY
     for end, words in ((12 * DAY, "expires in 12 days"), (-DAY, "certificate expired")):
         assert words in shown(compare(sample(now, certificate_end=now + end), None))
@@ -81,7 +81,7 @@ def test_a_certificate_is_shown_if_it_ends_soon() -> None:
 
 
 @in_event_loop
-async def test_each_look_is_a_line_until_somebody_interrupts(
+async def test_each_sample_is_one_line_until_interrupted(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: Capture
 ) -> None:
     pauses = iter(range(2))
@@ -130,7 +130,7 @@ def test_the_cursor_is_back_after_a_signal(tmp_path: Path, number: signal.Signal
             shown += os.read(ours, 4096)
         assert b"\x1b[?25l" in shown  # it hides the cursor
         run.send_signal(number)
-        with suppress(OSError):  # the end of a terminal
+        with suppress(OSError):  # EOF on a pty
             while more := os.read(ours, 4096):
                 shown += more
     os.close(ours)

@@ -1,4 +1,4 @@
-"""The demo's checks can fail: each is shown a story in which its claim is false."""
+"""Each of the demo's checks fails on a final state that violates it."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def broken(story: DecisionDemo) -> list[str]:
     return [each.name for each in story.checks() if not each.holds]
 
 
-def test_a_good_end_passes(story: DecisionDemo) -> None:
+def test_a_correct_final_state_passes(story: DecisionDemo) -> None:
     assert broken(story) == []
 
 
@@ -72,18 +72,18 @@ def test_a_node_that_does_not_answer_breaks_agreement(story: DecisionDemo) -> No
     assert "agreement" in broken(story)
 
 
-def test_a_value_that_nobody_proposed_breaks_validity(story: DecisionDemo) -> None:
+def test_a_value_that_was_never_proposed_breaks_validity(story: DecisionDemo) -> None:
     story.values = [b"milk", b"coffee"]
     assert broken(story) == ["validity"]
 
 
-def test_a_promise_taken_back_breaks_recovery(story: DecisionDemo) -> None:
+def test_a_lost_promise_breaks_recovery(story: DecisionDemo) -> None:
     before = replace(ACCEPTED, promised=ProposalID(9, "C"))
     story.recoveries = [replace(story.recoveries[0], disk=before)]
     assert broken(story) == ["recovery"]
 
 
-def test_a_vote_taken_back_breaks_recovery(story: DecisionDemo) -> None:
+def test_a_lost_vote_breaks_recovery(story: DecisionDemo) -> None:
     vote = Proposal(ProposalID(1, "B"), b"tea")
     story.recoveries = [replace(story.recoveries[0], disk=replace(ACCEPTED, accepted=vote))]
     assert broken(story) == ["recovery"]
@@ -99,7 +99,7 @@ def test_another_incarnation_breaks_recovery(story: DecisionDemo) -> None:
     assert broken(story) == ["recovery"]
 
 
-def test_nobody_coming_back_breaks_recovery(story: DecisionDemo) -> None:
+def test_a_run_without_a_restart_breaks_recovery(story: DecisionDemo) -> None:
     story.recoveries = []
     assert broken(story) == ["recovery"]
 
@@ -112,21 +112,21 @@ def test_a_value_on_a_minority_of_disks_is_not_chosen(story: DecisionDemo) -> No
     assert on_disk.detail == "accepted on the disks of A: no quorum"
 
 
-def test_a_bad_exit_code_is_no_clean_stop(story: DecisionDemo) -> None:
+def test_a_nonzero_exit_code_is_not_a_clean_stop(story: DecisionDemo) -> None:
     story.exit_codes["A"] = -9
     assert broken(story) == ["clean stop"]
 
 
-def test_a_node_that_does_not_start_is_named_as_itself(
+def test_a_node_that_fails_to_start_raises_a_plain_error(
     story: DecisionDemo, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """And not as a group of groups: the command line prints one sentence."""
+    """It is not wrapped in exception groups, so the command line prints one sentence."""
     monkeypatch.setattr("sys.executable", "/bin/false")
     with pytest.raises(FaultError, match=r"[ABC] exited during startup: see .*\.log"):
         asyncio.run(story.play())
 
 
-def test_a_node_that_was_never_stopped_is_no_clean_stop(story: DecisionDemo) -> None:
+def test_a_node_that_was_never_stopped_is_not_a_clean_stop(story: DecisionDemo) -> None:
     del story.exit_codes["A"]
     assert broken(story) == ["clean stop"]
 

@@ -23,7 +23,7 @@ def run_demo(*arguments: str) -> subprocess.CompletedProcess[str]:
 
 @pytest.fixture(scope="module", params=first_quick(["3", "5"]))
 def told(request: pytest.FixtureRequest) -> dict[str, Any]:
-    """What the demo says, and the processor time that it and its nodes took (seconds)."""
+    """The demo's output, and the CPU time in seconds that it and its nodes used."""
     before = processor_seconds()
     ran = run_demo("--nodes", request.param, "--seed", "7", "--json")
     assert ran.returncode == 0, ran.stdout + ran.stderr
@@ -33,7 +33,7 @@ def told(request: pytest.FixtureRequest) -> dict[str, Any]:
 
 
 def processor_seconds() -> float:
-    """Of all processes that this one has started and that have ended."""
+    """Return the CPU time of all child processes that have exited."""
     used = resource.getrusage(resource.RUSAGE_CHILDREN)
     return used.ru_utime + used.ru_stime
 
@@ -58,8 +58,8 @@ def test_a_node_and_the_leader_are_killed_and_come_back(told: dict[str, Any]) ->
     assert sum("; its disk" in what for what in said) == 2
 
 
-def test_the_demo_takes_less_than_fifteen_seconds_of_processor_time(told: dict[str, Any]) -> None:
-    """How long it takes by the clock depends on what else the machine does."""
+def test_the_demo_takes_less_than_fifteen_seconds_of_cpu_time(told: dict[str, Any]) -> None:
+    """Wall-clock time would depend on the load of the host."""
     assert told["processor_seconds"] < 15
 
 
@@ -73,7 +73,7 @@ def test_without_a_terminal_it_prints_plain_lines_and_the_seed() -> None:
 
 
 @pytest.mark.long
-def test_on_a_terminal_it_tells_the_same_in_colours() -> None:
+def test_on_a_terminal_it_prints_in_color() -> None:
     ours, theirs = pty.openpty()
     command = [sys.executable, "-m", "paxos", "demo", "--nodes", "3", "--seed", "5"]
     environment = os.environ | {"TERM": "xterm-256color", "COLUMNS": "120", "LINES": "50"}
@@ -84,19 +84,19 @@ def test_on_a_terminal_it_tells_the_same_in_colours() -> None:
             shown += chunk
         assert demo.wait() == 0, shown.decode()
     os.close(ours)
-    assert b"\x1b[31m" in shown  # somebody was killed
+    assert b"\x1b[31m" in shown  # a node was killed
     assert b"all nodes know the decision" in shown
 
 
 def read_terminal(terminal: int) -> bytes:
     try:
         return os.read(terminal, 65536)
-    except OSError:  # how Linux says that nobody writes there any more
+    except OSError:  # how Linux signals EOF on a pty
         return b""
 
 
 @pytest.mark.long
-def test_kept_folders_hold_what_was_decided(tmp_path: Path) -> None:
+def test_kept_data_directories_hold_the_decision(tmp_path: Path) -> None:
     kept = tmp_path / "kept"
     ran = run_demo("--nodes", "3", "--seed", "6", "--json", "--keep", str(kept))
     assert ran.returncode == 0, ran.stdout + ran.stderr
@@ -107,7 +107,7 @@ def test_kept_folders_hold_what_was_decided(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_an_existing_folder_is_not_used_for_keeping(tmp_path: Path) -> None:
+def test_keep_refuses_an_existing_directory(tmp_path: Path) -> None:
     ran = run_demo("--keep", str(tmp_path))
     assert ran.returncode == 1
     assert "Choose another directory" in ran.stderr

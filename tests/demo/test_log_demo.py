@@ -53,7 +53,7 @@ def test_it_says_what_was_measured(told: dict[str, Any]) -> None:
     assert all(count > 0 for count in told["syncs"].values())
 
 
-def test_the_story_is_told(told: dict[str, Any]) -> None:
+def test_the_timeline_has_the_main_events(told: dict[str, Any]) -> None:
     said = " / ".join(entry["what"] for entry in told["timeline"] if entry["who"] == "demo")
     for part in ("has killed the leader", "from its disk", "to replace", "on its own"):
         assert part in said
@@ -84,7 +84,7 @@ def node(tmp_path: Path) -> Generator[Path]:
         assert process.wait() == 0
 
 
-def test_what_is_put_into_a_log_is_got_from_it(node: Path) -> None:
+def test_get_returns_the_value_of_put(node: Path) -> None:
     put = paxos("put", "tea", "hot", "--cluster", str(node), "--timeout", "300")
     assert put.returncode == 0, put.stderr
     got = paxos("get", "tea", "--cluster", str(node), "--json")

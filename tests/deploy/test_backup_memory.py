@@ -1,4 +1,4 @@
-"""Backups are read and written piece by piece, and a restored node holds its state once."""
+"""Backups are streamed, and a restored node holds only one copy of its state."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ try:
 finally:
     print(*re.findall("VmHWM.*", Path("/proc/self/status").read_text()), file=sys.stderr)
 """
-"""Runs the command `paxos`, and says how much memory it took at most."""
+"""Runs `paxos`, and prints its peak memory usage."""
 
 
 ONE_ARENA = {"MALLOC_ARENA_MAX": "1"}
@@ -45,7 +45,7 @@ ONE_ARENA = {"MALLOC_ARENA_MAX": "1"}
 
 
 def peak_of(folder: Path, *words: str, meanwhile: Callable[[], object] | None = None) -> int:
-    """The most bytes that a command takes. A node ends when it has led, and `meanwhile` is done."""
+    """Return a command's peak memory in bytes. A node is stopped after `meanwhile` has run."""
     log = folder / "command.log"
     with log.open("wb") as written:
         command = [sys.executable, "-c", MEASURED, *words]

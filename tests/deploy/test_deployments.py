@@ -1,6 +1,6 @@
-"""The files in deploy/ are in order, and the commands in them start a cluster.
+"""The files in deploy/ are valid, and their commands start a cluster.
 
-No engine is needed: the commands run here, with other addresses and folders.
+No container engine is needed: the commands run locally, with other addresses and directories.
 """
 
 from __future__ import annotations
@@ -90,7 +90,7 @@ def start(
     root: Path,
     stdin: int | IO[bytes] = DEVNULL,
 ) -> subprocess.Popen[bytes]:
-    """Run a command as on the machine of this node, which has a folder of its own."""
+    """Run a command as if on this node's host, which has its own directory."""
     machine = root / name
     machine.mkdir(exist_ok=True)
     places = {
@@ -164,7 +164,7 @@ def installed(deployment: Deployment, root: Path) -> Generator[Callable[..., str
 @pytest.mark.long
 @pytest.mark.parametrize("read", [of_systemd, of_compose, of_kubernetes])
 def test_three_nodes_start_from_the_files(tmp_path: Path, read: Callable[[], Deployment]) -> None:
-    """All at once, without `paxos init`; and again from the folders that they made."""
+    """They start together, without `paxos init`, and restart from their data directories."""
     deployment = read()
     with installed(deployment, tmp_path) as paxos:
         for value in ("hot", "cold"):
@@ -264,7 +264,7 @@ async def test_the_health_check_of_compose_reports_readiness_and_ignores_proxies
                 assert await check() == 0
 
 
-def test_nothing_in_the_files_founds_a_log_again() -> None:
+def test_no_deployment_file_bootstraps_a_cluster_again() -> None:
     for path in DEPLOY.rglob("*"):
         assert path.is_dir() or "paxos init" not in path.read_text(), path
 
@@ -289,7 +289,7 @@ def test_systemd_reads_the_unit(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_compose_keeps_the_folder_of_each_node_in_a_volume() -> None:
+def test_compose_keeps_each_data_directory_in_a_volume() -> None:
     compose = tool("docker-compose", "it from conda-forge")
     if subprocess.check_output([compose, "version", "--short"]).startswith(b"1."):
         pytest.skip("docker-compose is of version 1, which knows no `name`: install a newer one")

@@ -1,4 +1,4 @@
-"""The alerts and the dashboard ask for figures that a node has."""
+"""The alerts and the dashboard query only metrics that a node exports."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def queries() -> list[str]:
 
 
 @in_event_loop
-async def test_alerts_and_dashboard_ask_for_what_a_node_exports(tmp_path: Path) -> None:
+async def test_alerts_and_dashboard_query_only_exported_metrics(tmp_path: Path) -> None:
     with log_loopback(tmp_path, "AB") as log:
         made = log.with_cluster(http=BESIDE)
         async with made.serve("A"):

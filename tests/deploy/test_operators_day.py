@@ -1,4 +1,4 @@
-"""A day of somebody who operates a cluster, with the commands that the pages name.
+"""An operator's day, using the commands from the documentation.
 
 Three nodes start. One disk is lost and replaced, certificates are renewed, a new version is rolled
 out, and a backup is restored elsewhere. Meanwhile, a client writes without a pause.
@@ -41,7 +41,7 @@ RELEASE = "af12cf7"
 old_source = test_rolling_upgrade.old_source  # a fixture
 
 LONGEST_WAIT = 2.0
-"""How many seconds a write takes at most, whatever the operator does."""
+"""The maximum latency of a write in seconds, whatever the operator does."""
 
 
 @dataclass
@@ -210,6 +210,6 @@ async def test_a_day_of_an_operator(tmp_path: Path, old_source: Path) -> None:
         await asyncio.to_thread(elsewhere.wait, *"XYZ")
         assert before
         assert await missing(elsewhere.cluster, before) == []
-    # A machine with much else to do proves nothing about time.
+    # Timing is meaningless on a busy host.
     is_busy = os.getloadavg()[0] > 2 * (os.cpu_count() or 1)
     assert writer.longest < LONGEST_WAIT or is_busy

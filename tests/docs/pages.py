@@ -26,5 +26,5 @@ def tables(page: str) -> dict[str, list[list[str]]]:
 
 
 def code_in(cell: str) -> list[str]:
-    """What stands between backticks in a cell."""
+    """Return the code spans in a cell."""
     return re.findall(r"`([^`]+)`", cell)

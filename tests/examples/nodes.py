@@ -1,4 +1,4 @@
-"""Runs the examples as their users do: each node is a process of its own on this machine."""
+"""Runs the examples as their users do: each node is a local process."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ from random import sample
 ROOT = Path(__file__).parents[2]
 HOST = "127.0.0.1"
 PORTS = range(20_000, 32_000)
-"""Below those that systems give away by themselves: what is free stays free during a restart."""
+"""Below the ephemeral range, so that a free port stays free during a restart."""
 
 
 def is_free(port: int) -> bool:
-    """Whether nobody uses this port, over TCP or UDP."""
+    """Whether this port is free for both TCP and UDP."""
     for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM):
         with socket.socket(type=kind) as tried:
             try:
@@ -32,7 +32,7 @@ def is_free(port: int) -> bool:
 
 
 def free_ports(count: int) -> list[str]:
-    """Names for so many nodes: ports that nobody uses."""
+    """Return unused ports, which serve as node names."""
     return [str(port) for port in sample(PORTS, 100) if is_free(port)][:count]
 
 
@@ -44,7 +44,7 @@ class Node:
     process: subprocess.Popen[str]
     said: list[str] = field(default_factory=list[str])
     promised: str = field(init=False)
-    """What it had promised before it started, as it says."""
+    """The promise that it reported at startup."""
 
     def __post_init__(self) -> None:
         self.promised = self.says("has promised (.*)")
@@ -63,14 +63,14 @@ class Node:
         return self.says("knows that b'(.*)' is chosen")
 
     def kill(self) -> None:
-        """End it by SIGKILL, for which no program can prepare."""
+        """Kill it with SIGKILL."""
         self.process.kill()
         self.process.wait()
 
 
 @dataclass
 class Example:
-    """One of the example programs, and the folder in which its nodes live."""
+    """One of the example programs, and the directory in which its nodes run."""
 
     program: str
     folder: Path
@@ -100,7 +100,7 @@ class Example:
         return connection
 
     def init(self) -> None:
-        """Make the folders of all nodes."""
+        """Create the data directories of all nodes."""
         with self._run("init.py", *self.names) as process:
             output, _ = process.communicate()
         assert process.returncode == 0, output
@@ -117,7 +117,7 @@ class Example:
 
 @contextmanager
 def example(program: str, folder: Path, nodes: int) -> Generator[Example]:
-    """Make folders for so many nodes of an example. All that still run at the end are killed."""
+    """Prepare this many nodes of an example. Any that still run at the end are killed."""
     with ExitStack() as running:
         made = Example(program, folder, free_ports(nodes), running)
         made.init()

@@ -21,7 +21,7 @@ class Life:
 
     chosen: list[str]
     promised: list[str]
-    """What stood on the disks of the two when they were dead."""
+    """The contents of the two nodes' disks while they were down."""
 
     chosen_later: list[str]
     promised_later: list[str]
@@ -57,7 +57,7 @@ def test_three_processes_agree_on_a_proposed_value(life: Life) -> None:
     assert value.strip('"') in PROPOSED
 
 
-def test_killed_nodes_know_what_they_promised(life: Life) -> None:
+def test_killed_nodes_keep_their_promises(life: Life) -> None:
     assert life.promised_later == life.promised
     assert set(life.promised) != {"none"}  # one may have learned the decision from the others
 

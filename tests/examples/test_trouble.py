@@ -1,4 +1,4 @@
-"""Noise does not end a node, strangers get no promise, and a failing disk ends it."""
+"""A node survives garbage, makes no promises to non-members, and exits if its disk fails."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def test_only_a_member_gets_a_promise_over_udp(program: str, tmp_path: Path) -> 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="elsewhere a test cannot make writes fail")
 @pytest.mark.parametrize("program", first_quick(["udp.py", "threads.py"]))
-def test_a_node_whose_disk_fails_ends_and_promises_nothing(program: str, tmp_path: Path) -> None:
+def test_a_node_whose_disk_fails_exits_without_promising(program: str, tmp_path: Path) -> None:
     with example(program, tmp_path, nodes=2) as cluster, socket(type=SOCK_DGRAM) as member:
         name, other = cluster.names
         member.bind((HOST, int(other)))
@@ -68,7 +68,7 @@ def http(tmp_path_factory: pytest.TempPathFactory):
         yield cluster
 
 
-def test_a_client_is_told_the_decision_whatever_it_orders(http) -> None:
+def test_a_client_gets_the_decision_whatever_it_orders(http) -> None:
     answer = http.post(http.names[0], "/order", '{"drink": "coffee"}').getresponse()
     assert (answer.status, json.load(answer)) == (200, "tea")
 
@@ -86,7 +86,7 @@ def test_a_client_is_told_the_decision_whatever_it_orders(http) -> None:
         ),
     ],
 )
-def test_what_cannot_be_used_is_refused(http, path: str, body: str, reason: str) -> None:
+def test_an_invalid_request_is_refused(http, path: str, body: str, reason: str) -> None:
     answer = http.post(http.names[0], path, body).getresponse()
     assert answer.status == 400
     assert reason in json.load(answer)
@@ -110,9 +110,7 @@ def test_a_body_of_impossible_size_is_not_waited_for(http, size: str) -> None:
         pytest.param("http_json.py {used}", "Address already in use", marks=pytest.mark.long),
     ],
 )
-def test_a_mistake_at_the_start_ends_with_a_sentence(
-    command: str, reason: str, tmp_path: Path
-) -> None:
+def test_a_startup_error_exits_with_a_message(command: str, reason: str, tmp_path: Path) -> None:
     with socket() as listener:
         listener.bind((HOST, 0))
         listener.listen()

@@ -91,7 +91,7 @@ def test_the_service_keeps_its_data_and_stops_cleanly(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_a_service_ends_with_its_node(tmp_path: Path) -> None:
+def test_a_service_exits_when_its_node_fails(tmp_path: Path) -> None:
     (port,) = free_ports(1)
     with serving(tmp_path, "-c", FAILING, port, str(PROGRAM.parent)) as service:
         (tmp_path / "the disk fails").touch()

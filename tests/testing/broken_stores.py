@@ -1,4 +1,4 @@
-"""Stores that each leave out one thing, and the test of the suite that notices it."""
+"""Stores with one bug each, and the suite test that detects it."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def fails(test: str, says: str) -> Callable[[type[ReplacingStore]], type[Replaci
     return note
 
 
-# What never reaches the disk.
+# Data that never reaches the disk.
 
 
 @fails(
@@ -84,7 +84,7 @@ class SyncsTheWrongFile(ReplacingStore):
             super().sync(file)
 
 
-# What a crash finds half done.
+# Operations that a crash interrupts.
 
 
 @fails(
@@ -132,7 +132,7 @@ class InitIsNotAtomic(ReplacingStore):
     "create was called again. It raised .*somebody is writing",
 )
 class StumblesOverAnUnfinishedFile(ReplacingStore):
-    """It makes its new file as O_EXCL does: what a crash has left there stops it for ever."""
+    """It creates its new file like O_EXCL, so a file left by a crash blocks it forever."""
 
     def write_first(self, state: bytes) -> None:
         with suppress(FileNotFoundError):
@@ -164,7 +164,7 @@ class OnlySyncsOnOpen(ReplacingStore):
     "lost: the name /store/state",
 )
 class NoFolderSyncOnOpen(ReplacingStore):
-    """The content is written anew, and the name is believed."""
+    """It rewrites the content, but assumes that the name is durable."""
 
     def settle(self) -> None:
         file = self.disk.open_file(self.folder / NAME, writable=True)
@@ -196,7 +196,7 @@ class SkipsEveryFifthSync(ReplacingStore):
             self.disk.sync(file)
 
 
-# What fails.
+# Failing disk calls.
 
 
 @fails("test_a_failed_sync_is_final", "sync /store/state.new, failed .* save raised no fault")
@@ -276,7 +276,7 @@ class LeavesFilesOpenWhenCreatingFails(ReplacingStore):
             raise
 
 
-# What is damaged.
+# Damaged data.
 
 
 @fails("test_no_damaged_byte_goes_unnoticed", "differs from that at byte")
@@ -326,7 +326,7 @@ class StartsAnewWithoutItsFolder(ReplacingStore):
             return super().open(disk, folder)
 
 
-# What is wrong although the disk is well.
+# Bugs that need no disk fault.
 
 
 @fails("test_a_new_store_holds_the_initial_state", "the initial one. But open returned b''")

@@ -1,4 +1,4 @@
-"""Transports that each get one thing wrong, and the test of the suite that notices it."""
+"""Transports with one bug each, and the suite test that detects it."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def fails(test: str, says: str) -> Callable[[type[PlainTransport]], type[PlainTr
     return note
 
 
-# Who hears what.
+# Delivery.
 
 
 @fails("test_what_arrives_is_what_was_sent", "B received what .* never sent")
@@ -76,7 +76,7 @@ class BelievesEveryIncarnation(PlainTransport):
 
 @fails("test_nobody_speaks_for_another", "cluster='bakery'.* never sent")
 class BelievesEveryNameOfACluster(PlainTransport):
-    """It has asked whom it talks to, and does not look again."""
+    """It checks the sender in the handshake, and never again."""
 
     def believes(self, sender: Identity, greeting: tuple[str, str, str]) -> bool:
         return (sender.node_id, sender.incarnation) == greeting[1:]
@@ -104,7 +104,7 @@ class DiesOfALargeEnvelope(PlainTransport):
         super().send(envelope)
 
 
-# What peers may do.
+# Misbehaving peers.
 
 
 @fails("test_sending_never_waits_and_what_waits_is_bounded", "bytes are buffered for peers")
@@ -124,7 +124,7 @@ class RaisesWhenAPeerIsNotThere(PlainTransport):
 
 @fails("test_a_peer_that_never_reads_does_not_hold_up_another", "B never received it")
 class HasOneQueueForAll(PlainTransport):
-    """One lock for all writing, held by whoever waits for a peer that does not read."""
+    """All writes share one lock, which is held while waiting for a peer that does not read."""
 
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
@@ -159,7 +159,7 @@ class GivesUpSoon(PlainTransport):
 
 @fails("test_a_peer_that_comes_back_is_reached_again", "A never received it")
 class RemembersIncarnations(PlainTransport):
-    """That is for the node to judge: it alone knows what it has heard of whom."""
+    """Only the node may reject an incarnation, since only it knows the earlier ones."""
 
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
@@ -172,7 +172,7 @@ class RemembersIncarnations(PlainTransport):
 
 @fails("test_noise_disturbs_nobody", "B never received it")
 class DiesOfNoise(PlainTransport):
-    """One connection that talks nonsense ends them all."""
+    """Garbage on one connection closes them all."""
 
     async def attend(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
@@ -187,7 +187,7 @@ class DiesOfNoise(PlainTransport):
 
 @fails("test_noise_disturbs_nobody", "unhandled errors")
 class LetsErrorsThrough(PlainTransport):
-    """It goes on; only that nobody sees what goes wrong."""
+    """It keeps running, but leaves its errors unhandled."""
 
     async def attend(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
@@ -196,7 +196,7 @@ class LetsErrorsThrough(PlainTransport):
             writer.transport.abort()
 
 
-# How it ends.
+# Shutdown.
 
 
 @fails("test_it_ends_with_everything_that_it_opened", "left running")
@@ -208,7 +208,7 @@ class LeavesATask(PlainTransport):
 
 @fails("test_it_ends_with_everything_that_it_opened", "left open")
 class LeavesASocket(PlainTransport):
-    """With which it wakes itself."""
+    """It leaks its wakeup sockets."""
 
     left: ClassVar[list[object]] = []
 
@@ -238,7 +238,7 @@ class SendsAllBeforeItEnds(PlainTransport):
 
 @fails("test_it_may_be_cancelled_while_it_starts", "left running")
 class CannotBeCancelled(PlainTransport):
-    """What it has begun before it was cancelled is never ended."""
+    """It never stops the tasks that it started before it was cancelled."""
 
     async def listen(self) -> asyncio.Server:
         self.connect()

@@ -1,6 +1,6 @@
-"""A small transport of its own make: TCP, a line of JSON to greet, then envelopes with lengths.
+"""A small independent transport: TCP, a one-line JSON handshake, then length-prefixed envelopes.
 
-It is right; the classes that derive from it in `broken_transports` are not.
+It is correct; its subclasses in `broken_transports` are not.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ LARGEST = 10_000
 
 
 class PlainTransport:
-    """One task sends to each peer, and one hears each connection."""
+    """One task sends to each peer, and one reads from each connection."""
 
     def __init__(self, identity: Identity, addresses: Mapping[str, Address], hear: Hear) -> None:
         self.identity = identity
@@ -110,7 +110,7 @@ class PlainTransport:
         try:
             await self.hear_all(reader)
         except (OSError, EOFError, ValueError, MalformedError):
-            pass  # it broke, or talks nonsense: hang up
+            pass  # the connection broke or sent garbage: close it
         finally:
             self.writers.discard(writer)
             writer.transport.abort()

@@ -1,7 +1,7 @@
-"""A small store of another design than `paxos.durable`: each save replaces the file.
+"""A small store with a different design from `paxos.durable`: each save replaces the file.
 
-It is right; the classes that derive from it in `broken_stores` are not. It raises errors of its
-own, as anybody's store may.
+It is correct; its subclasses in `broken_stores` are not. It raises its own exception classes, as
+any third-party store may.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ class StoreFaultError(Exception):
 
 
 class StoreMisuseError(Exception):
-    """The caller is."""
+    """The caller is at fault."""
 
 
 @contextmanager

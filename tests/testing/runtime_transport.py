@@ -1,4 +1,4 @@
-"""The transport of `paxos.runtime`, without a node: what it hears is only noted."""
+"""The transport of `paxos.runtime` without a node: received envelopes are only recorded."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from paxos.runtime._driver.loop import running
 
 
 class Ear(DecisionService):
-    """Stands where a node's service stands, and passes on what comes."""
+    """A stand-in for a node's service, which passes on what it receives."""
 
     deadline = None
     hear: Callable[[Envelope[Any]], object]

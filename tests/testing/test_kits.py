@@ -1,4 +1,4 @@
-"""The kits as their users meet them: from pytest, without it, and before they are filled in."""
+"""The conformance suites as users meet them: under pytest, without it, and with methods missing."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def test_a_suite_says_which_methods_it_needs() -> None:
     "test",
     ["test_a_new_store_holds_the_initial_state", "test_open_never_creates"],
 )
-def test_an_error_of_no_family_breaks_the_contract(test: str) -> None:
+def test_an_undeclared_exception_breaks_the_contract(test: str) -> None:
     class Surprising(OfDurable):
         def open(self, disk: object) -> None:  # type: ignore[override] - it never returns
             raise ZeroDivisionError
@@ -87,7 +87,7 @@ def test_a_refusal_of_another_kind_breaks_the_contract() -> None:
         Strict().test_create_leaves_a_store_alone()
 
 
-def test_an_opening_that_fails_is_told_with_how_it_came_to_that() -> None:
+def test_a_failed_open_is_reported_with_the_events_before_it() -> None:
     class Refusing(OfDurable):
         refuses = False
 
@@ -100,7 +100,7 @@ def test_an_opening_that_fails_is_told_with_how_it_came_to_that() -> None:
         Refusing().test_opening_ends_with_a_write()
 
 
-def test_what_was_lost_is_said_in_few_words() -> None:
+def test_lost_data_is_described_briefly() -> None:
     disk = SimulatedDisk()
     file = disk.create_file(Path("/file"))
     disk.write_at(file, 0, bytes(2000))

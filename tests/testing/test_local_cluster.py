@@ -37,7 +37,7 @@ def test_a_test_may_bring_its_own_machine_and_nodes(paxos_cluster: LocalCluster)
     assert paxos_cluster.call(Ledger.add.call("tea")) == 1
 
 
-def test_what_was_answered_survives_a_power_cut_of_all_nodes(paxos_cluster: LocalCluster) -> None:
+def test_acknowledged_writes_survive_a_power_cut_of_all_nodes(paxos_cluster: LocalCluster) -> None:
     hits = paxos_cluster.counter("hits")
     for number in range(1, 4):
         assert hits.add() == number
@@ -68,13 +68,13 @@ def test_a_leader_that_is_cut_off_is_replaced(paxos_cluster: LocalCluster) -> No
     assert paxos_cluster.counter("hits").get() == 1
 
 
-def test_two_nodes_of_three_without_their_link_go_on(paxos_cluster: LocalCluster) -> None:
+def test_the_cluster_survives_a_cut_link_between_two_nodes(paxos_cluster: LocalCluster) -> None:
     paxos_cluster.cut("A", "B")
     assert paxos_cluster.counter("hits").add() == 1
 
 
 @pytest.mark.long
-def test_a_program_that_is_cut_off_loses_its_lock_to_another(paxos_cluster: LocalCluster) -> None:
+def test_a_client_that_is_cut_off_loses_its_lock_to_another(paxos_cluster: LocalCluster) -> None:
     other = paxos_cluster.connect("other")
 
     def hold() -> None:
@@ -121,7 +121,7 @@ def test_misuse_is_named(paxos_cluster: LocalCluster) -> None:
 
 
 @pytest.mark.long
-def test_a_test_that_waits_for_itself_is_told(
+def test_a_test_that_deadlocks_gets_an_error(
     paxos_cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(virtual_threads, "LONGEST", 2.0)
@@ -136,7 +136,7 @@ def test_a_test_that_waits_for_itself_is_told(
 # Time.
 
 
-def test_time_stands_still_while_the_test_works(paxos_cluster: LocalCluster) -> None:
+def test_time_is_paused_while_the_test_works(paxos_cluster: LocalCluster) -> None:
     paxos_cluster.counter("hits").add()
     before = paxos_cluster.now
     time.sleep(0.01)
@@ -252,7 +252,7 @@ def test_a_seed_repeats_everything() -> None:
 
 @pytest.mark.long
 def test_a_seed_repeats_everything_in_other_processes() -> None:
-    """Where texts have other hashes."""
+    """Other processes have different string hashes."""
     code = "from testing.test_local_cluster import story; print(story(7, 2))"
     for seed in "12":
         done = subprocess.run(
@@ -272,6 +272,6 @@ def test_an_error_names_the_seed() -> None:
 
 
 @pytest.mark.long
-def test_the_fixture_costs_others_nothing() -> None:
+def test_the_plugin_costs_nothing_unless_the_fixture_is_used() -> None:
     code = "import pytest_paxos, sys; sys.exit('paxos' in sys.modules)"
     subprocess.run([sys.executable, "-c", code], check=True)

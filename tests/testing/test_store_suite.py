@@ -1,4 +1,4 @@
-"""The store's suite passes what is right, and each broken store fails the test made for it."""
+"""`StoreSuite` passes correct stores, and each broken store fails the intended test."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class OfReplacingStore(StoreSuite):
 
 
 class TestReplacingStore(OfReplacingStore):
-    """A design of its own, with errors of its own: the suite asks for neither."""
+    """The suite requires neither our design nor our exception classes."""
 
     power_cuts_at_most = 8
 

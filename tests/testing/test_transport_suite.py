@@ -1,4 +1,4 @@
-"""The transport's suite passes what is right, and each broken one fails the test made for it."""
+"""`TransportSuite` passes correct transports, and each broken one fails the intended test."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ class OfPlainTransport(TransportSuite):
 
 @pytest.mark.long
 class TestPlainTransport(OfPlainTransport):
-    """A transport of another make: the suite asks for no protocol of ours."""
+    """The suite does not depend on our wire protocol."""
 
 
 @pytest.mark.long
@@ -49,7 +49,7 @@ class TestPlainTransport(OfPlainTransport):
 def test_a_broken_transport_fails_the_test_made_for_it(
     kind: type[PlainTransport], test: str, says: str
 ) -> None:
-    # Only what waits in vain needs to lose its patience soon; the rest must not be hurried.
+    # Use a short timeout only where the test is expected to time out.
     patience = 1.0 if says.endswith(("never received it", "did not finish")) else 30.0
     suite = type(f"Of{kind.__name__}", (OfPlainTransport,), {"kind": kind, "patience": patience})()
     with warnings.catch_warnings():

@@ -1,4 +1,4 @@
-"""Run single tests of a suite, and say how they ended."""
+"""Runs single tests of a suite, and reports their outcomes."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from typing import Any
 
 
 def verdict(suite: object, name: str) -> Exception | None:
-    """Run one test of a suite in all its runs; return how the first of them failed, or None."""
+    """Run a test with each of its parameters. Return the first exception, or None."""
     test = getattr(suite, name)
     for arguments in _arguments_of(test):
         try:
             test(**arguments)
-        except Exception as error:  # noqa: BLE001 - it is judged by who asked
+        except Exception as error:  # noqa: BLE001 - the caller checks it
             return error
     return None
 
