@@ -99,9 +99,9 @@ class StoreSuite(StoreBench):
 
     def test_open_never_creates(self) -> None:
         """A lost store must not be mistaken for a new one."""
-        empty, folder_only = SimulatedDisk(), SimulatedDisk()
-        folder_only.make_folder(self.folder)
-        for disk in (empty, folder_only):
+        empty, empty_directory = SimulatedDisk(), SimulatedDisk()
+        empty_directory.make_folder(self.folder)
+        for disk in (empty, empty_directory):
             before = disk.state
             self.require_fault("open, where there is no store,", partial(self.open, disk))
             check(disk.state == before, "open found no store, and changed the disk")
