@@ -54,7 +54,7 @@ def test_without_pytest_a_suite_says_what_to_install() -> None:
         text=True,
         check=False,
     )
-    assert "ImportError: StoreSuite runs under pytest: install it by pip" in done.stderr
+    assert "ImportError: StoreSuite needs pytest: pip install" in done.stderr
 
 
 def test_a_suite_says_which_methods_it_needs() -> None:

@@ -124,7 +124,7 @@ def test_misuse_is_named(paxos_cluster: LocalCluster) -> None:
 def test_a_test_that_deadlocks_gets_an_error(
     paxos_cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(virtual_threads, "LONGEST", 2.0)
+    monkeypatch.setattr(virtual_threads, "CALL_TIMEOUT", 2.0)
     with (
         paxos_cluster.lock("invoices"),
         pytest.raises(FaultError, match="after 2 seconds"),
