@@ -15,7 +15,7 @@ import pytest
 from rich.console import Console
 
 from cli.test_cli import Capture
-from cli.test_status_of_a_log import status
+from cli.test_status import status
 from paxos.cli import main, status_watch
 from paxos.cli.demo.processes import free_addresses
 from paxos.cli.status_watch import Comparison, Sample, compare, table_of
