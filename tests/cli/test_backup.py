@@ -64,7 +64,7 @@ async def test_a_folder_needs_the_class_of_its_state_machine(
     [
         (["--data-dir", ".", "--node", "A"], "a data directory belongs to a single node"),
         (["--with", "own.py:Own"], "a running node already has its state machine class"),
-        (["--data-dir", "."], "is not the folder of a node of a log"),
+        (["--data-dir", "."], "is not the data directory of a log node"),
     ],
 )
 def test_wrong_arguments_of_backup_are_refused(

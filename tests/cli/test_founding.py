@@ -163,7 +163,7 @@ def test_nothing_begins_anew_when_two_folders_of_three_are_lost(folder: Path) ->
     for name in "AB":
         shutil.rmtree(folder / f"shop-{name}")
     with running(folder, "C") as kept:
-        read_until(kept, "C does not reach")
+        read_until(kept, "C cannot reach")
         for name in "AB":
             again = paxos(folder, "init", "--node", name, f"shop-{name}")
             assert again.returncode == 1

@@ -31,9 +31,10 @@ FEWEST_WORDS = 3
 
 FOR_PROGRAMS = (
     "this node runs in another event loop",
-    "the node has ended: …",
+    "the node has failed: …",
     "the node was stopped, so it has no more events",
-    "the node stopped before it knew",
+    "the node stopped before",
+    "it is starting",
 )
 """Errors that go to the program that runs a node, or to its health checks."""
 

@@ -258,7 +258,7 @@ async def test_a_program_that_joins_twice_is_told_so(one: LogLoopback) -> None:
         with pytest.raises(LockedError) as caught:
             async with join(one.cluster, "A", folder=one.folder("A")):
                 pass
-    assert "If this program has started the node before" in caught.value.__notes__[0]
+    assert "If this process already started the node" in caught.value.__notes__[0]
 
 
 @in_event_loop

@@ -72,6 +72,6 @@ async def test_without_a_quorum_the_folders_are_still_there(
     log_of_three: LogLoopback, tmp_path: Path
 ) -> None:
     async with log_of_three.serve("A"):
-        with pytest.raises(UnreachableError, match="back up each folder that is left"):
+        with pytest.raises(UnreachableError, match="back up each remaining data directory"):
             await create_backup(log_of_three.cluster, tmp_path / "backup", timeout=0.5)
     assert not (tmp_path / "backup").exists()

@@ -130,9 +130,9 @@ def test_a_backup_replaces_an_earlier_one_or_an_empty_file(file: Path) -> None:
 def test_a_backup_replaces_no_other_file(tmp_path: Path) -> None:
     file = tmp_path / "cluster.toml"
     file.write_text('cluster = "shop"')
-    with pytest.raises(MisuseError, match="exists, and is no backup"):
+    with pytest.raises(MisuseError, match="exists and is not a backup"):
         write_backup(file, ABOUT, [b"one"])
-    with pytest.raises(MisuseError, match="is a folder"):
+    with pytest.raises(MisuseError, match="is a directory"):
         write_backup(tmp_path, ABOUT, [b"one"])
     assert file.read_text() == 'cluster = "shop"'
 

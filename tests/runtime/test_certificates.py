@@ -202,8 +202,8 @@ async def test_a_node_with_a_certificate_for_another_host_is_named_with_the_reme
         await until(lambda: seen_by_a in caplog.text)
         for start in (seen_by_a, "B: its own certificate is not valid"):
             line = next(line for line in caplog.messages if start in line)
-            assert "make one for the host that cluster.toml names" in line
-        await demand_reason("make one for the host", pair_of_log.cluster, "B")
+            assert "issue one for the host in cluster.toml" in line
+        await demand_reason("issue one for the host", pair_of_log.cluster, "B")
 
 
 @in_event_loop
@@ -215,7 +215,7 @@ async def test_whoever_is_not_trusted_is_named_in_the_log_with_the_remedy(
     async with pair_of_log.serve("A"):
         await demand_reason("its log may", pair_of_log.cluster, "A")
         assert "A refuses a connection: certificate verify failed" in caplog.text
-        assert "let one authority sign all of them" in caplog.text
+        assert "sign all certificates with one CA" in caplog.text
 
 
 def with_pass_phrase(key: Path) -> bytes:
@@ -263,7 +263,7 @@ UNUSABLE: dict[str, tuple[str, Callable[[Path], object], str]] = {
     "encrypted": (
         "client.pem.key",
         lambda path: path.write_bytes(with_pass_phrase(path)),
-        "pass phrase. Put that into the environment variable PAXOS_PASS_PHRASE",
+        "pass phrase. Set the environment variable PAXOS_PASS_PHRASE",
     ),
 }
 
@@ -286,7 +286,7 @@ def test_the_environment_holds_the_pass_phrase_of_a_key(
     monkeypatch.setenv("PAXOS_PASS_PHRASE", "sesame")
     assert pair_of_log.cluster.load_client_tls() is not None
     monkeypatch.setenv("PAXOS_PASS_PHRASE", "basil")
-    with pytest.raises(MisuseError, match="its pass phrase is not that in PAXOS_PASS_PHRASE"):
+    with pytest.raises(MisuseError, match="its pass phrase does not match PAXOS_PASS_PHRASE"):
         pair_of_log.cluster.load_client_tls()
 
 
@@ -298,7 +298,7 @@ def test_a_renewal_without_the_key_is_logged_and_changes_nothing(
     before = loaded.certificates()
     shutil.copy(files.named("B").certificate, files.named("A").certificate)
     assert loaded.certificates() == before
-    assert "former certificates stay in use: cannot use" in caplog.text
+    assert "keeping the previous certificates: cannot use" in caplog.text
 
 
 def make_intermediate(files: TLSFiles) -> None:
@@ -357,7 +357,7 @@ def test_a_warning_names_the_certificate_that_ends_soon(
     contexts, now = pair.cluster.tls.load("A").of_node("A", HOST), time.time()
     assert warning_of_end(contexts, now + 80 * 86400) == ("", False)
     warning, has_ended = warning_of_end(contexts, now + 95 * 86400)
-    assert warning.startswith(f"the certificate of {name} ends on ")
+    assert warning.startswith(f"the certificate of {name} expires on ")
     assert not has_ended
 
 
@@ -377,7 +377,7 @@ async def test_a_node_hears_when_its_certificate_has_ended(
     assert not heard.is_set()
     renew(pair, "A", timedelta(hours=-1), monkeypatch)
     await heard.wait()
-    assert "A: its certificate has ended" in caplog.text
+    assert "A: its certificate or its CA has expired" in caplog.text
     watching.cancel()
     await asyncio.wait([watching])
 
@@ -474,4 +474,4 @@ def test_a_certificate_for_servers_alone_needs_another_one() -> None:
     """Many authorities of companies make such certificates."""
     error = ssl.SSLCertVerificationError()
     error.verify_code, error.verify_message = 26, "unsuitable certificate purpose"
-    assert problem_of(error).endswith("let its authority allow it for clients and for servers")
+    assert problem_of(error).endswith("issue it for both client and server authentication")

@@ -78,10 +78,10 @@ async def test_a_node_that_misbehaves_gets_its_client_a_clear_error(what: str) -
 @in_event_loop
 async def test_an_answer_to_another_question_is_none() -> None:
     async with answering(protocol.encode(ChosenOutcome(1, "A", b"")) * 2) as cluster:
-        with pytest.raises(FaultError, match="A answers with ChosenOutcome"):
+        with pytest.raises(FaultError, match="A sent an unexpected ChosenOutcome"):
             await client.status(cluster, "A")
     async with answering(protocol.encode(FRESH)) as cluster:
-        with pytest.raises(FaultError, match="A answers with Status"):
+        with pytest.raises(FaultError, match="A sent an unexpected Status"):
             await client.decide(cluster, "A", b"a value")
 
 

@@ -86,7 +86,7 @@ def test_an_address_at_which_nobody_is_reached_is_warned_of(
     nodes = f'[nodes.A]\naddress = "{host}:7000"\n[nodes.B]\naddress = "10.0.0.2:7000"'
     read(path, f'cluster = "shop"\n{nodes}')
     assert (
-        f'cannot reach A at {host}:7000: put the address of its machine there, and bind = "{host}'
+        f'cannot reach A at {host}:7000: use the address of its host, and set bind = "{host}'
         in caplog.text
     )
 
@@ -423,8 +423,8 @@ def test_a_node_that_does_not_exist_is_refused_with_those_that_do(path: Path) ->
 @pytest.mark.parametrize(
     ("is_log", "size", "remedy", "no_remedy"),
     [
-        (True, 3001, "or raise value_bytes in [limits] of the cluster.toml", "shorter"),
-        (True, cluster_file.LARGEST_COMMAND_BYTES + 1, "Send less at once", "raise"),
+        (True, 3001, "or raise value_bytes under [limits] in the cluster.toml", "shorter"),
+        (True, cluster_file.LARGEST_COMMAND_BYTES + 1, "Send a smaller command", "raise"),
         (False, 3001, "Propose a shorter one", "raise"),
     ],
 )

@@ -36,8 +36,8 @@ def test_a_busy_machine_is_named_once_it_has_held_up_the_node_three_times(
     for late in (0.2, 0.2):
         warnings.woke(late, now=100.0)
     (only,) = caplog.messages
-    assert "the machine is so busy" in only
-    assert "blocks its event loop" in only
+    assert "the host is overloaded" in only
+    assert "blocks the event loop" in only
 
 
 def test_a_standstill_that_may_cost_the_lead_is_noted_each_time(
@@ -48,7 +48,7 @@ def test_a_standstill_that_may_cost_the_lead_is_noted_each_time(
     warnings = EarlyWarnings("A", window=0.3)
     for now in (0.0, 1000.0):
         warnings.woke(12.5, now)
-    assert caplog.messages == ["A: this node stood still for 12.5 s"] * 2
+    assert caplog.messages == ["A: this node stalled for 12.5 s"] * 2
 
 
 def test_a_node_that_works_itself_blames_no_machine(
@@ -88,7 +88,7 @@ async def test_a_warning_that_cannot_be_logged_leaves_a_node_at_work(
     for name in ("woke", "saved_slowly"):
         monkeypatch.setattr(EarlyWarnings, name, fail)
     async with log_of_one.serving("A") as servers, log_of_one.client() as client:
-        servers["A"].world._early.window = 0.0  # each save is too slow
+        servers["A"].world._alarms.window = 0.0  # each save is too slow
         assert [await client.call(Ledger.add.call("tea")) for _ in range(3)] == [1, 2, 3]
         ticks = len(seen)
         await until(lambda: len(seen) > ticks + 3)

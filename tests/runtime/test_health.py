@@ -157,8 +157,8 @@ async def test_a_node_that_has_ended_says_why(
 async def test_before_its_folder_is_read_a_node_lives_and_is_not_ready(one: LogLoopback) -> None:
     async with health.answering(one.cluster, "A"):
         assert await get(one, "/livez") == (200, "ok\n")
-        assert await get(one, "/readyz") == (503, "it starts\n")
-        assert await get(one, "/metrics") == (503, "it starts\n")
+        assert await get(one, "/readyz") == (503, "it is starting\n")
+        assert await get(one, "/metrics") == (503, "it is starting\n")
 
 
 @in_event_loop
@@ -177,7 +177,7 @@ async def test_a_founder_that_waits_for_the_others_lives_and_is_not_ready(
         with suppress(ConnectionRefusedError):  # it does not listen yet
             status, _ = await get(three, "/livez")
     assert status == 200
-    assert await get(three, "/readyz") == (503, "it starts\n")
+    assert await get(three, "/readyz") == (503, "it is starting\n")
     waiting.cancel()
     with suppress(asyncio.CancelledError):
         await waiting
@@ -338,6 +338,6 @@ async def test_without_the_library_the_error_says_what_to_install(
 @in_event_loop
 async def test_a_taken_port_is_named(one: LogLoopback) -> None:
     async with health.answering(one.cluster, "A"):
-        with pytest.raises(AddressTakenError, match="answer HTTP: A runs already, or another"):
+        with pytest.raises(AddressTakenError, match="serve HTTP: A is already running, or another"):
             async with one.serve("A"):
                 pass

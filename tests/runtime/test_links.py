@@ -275,7 +275,7 @@ async def test_a_node_says_once_whom_it_does_not_reach(
             await turns(50)
             looking.cancel()
     (line,) = caplog.messages
-    assert line.startswith(f"A does not reach B at {where}: Connection refused. If ")
+    assert line.startswith(f"A cannot reach B at {where}: Connection refused. If ")
 
 
 @in_event_loop
@@ -293,7 +293,7 @@ async def test_a_link_rests_longer_each_time_a_peer_hangs_up_on_it(
         writer.write(protocol.encode(Refused("no")))
         writer.close()
 
-    monkeypatch.setattr(Link, "_rest", rest)
+    monkeypatch.setattr(Link, "_back_off", rest)
     async with listening(peer) as address, running(link_to(address)):
         await until(lambda: len(rests) >= 8)
     assert rests[:7] == sorted(rests[:7])
@@ -310,7 +310,7 @@ async def test_a_link_rests_longer_each_time_that_nobody_answers(
         rests.append(seconds)
         await asyncio.sleep(0)
 
-    monkeypatch.setattr(Link, "_rest", rest)
+    monkeypatch.setattr(Link, "_back_off", rest)
     with socket.socket() as nobody:
         nobody.bind((HOST, 0))  # and does not listen
         async with running(link_to(Address(HOST, nobody.getsockname()[1]))):
@@ -330,7 +330,7 @@ async def test_news_of_a_peer_cuts_the_rest_short() -> None:
 
     async with listening(peer) as address:
         link = link_to(address)
-        resting = asyncio.create_task(link._rest(1000.0))
+        resting = asyncio.create_task(link._back_off(1000.0))
         await asyncio.sleep(0)
         link.wake()
         await resting

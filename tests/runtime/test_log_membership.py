@@ -462,4 +462,4 @@ async def test_a_node_whose_file_contradicts_the_log_is_warned(
     with free_addresses(1) as (elsewhere,):
         async with at_another_address(log_of_three, "C", elsewhere).serve("C"):
             pass
-    assert "the log has another address of C" in caplog.text
+    assert "the address of C is" in caplog.text

@@ -168,7 +168,7 @@ async def test_a_mistake_in_a_watcher_is_logged_and_ends_no_node(
     async with log_of_one.serving("A") as servers, log_of_one.client() as client:
         servers["A"].watch(lambda event: {}[event])
         assert await client.call(Ledger.add.call("tea")) == 1
-    assert "A: a function that watches failed: KeyError" in caplog.text
+    assert "A: a watch callback failed: KeyError" in caplog.text
     assert "test_log_serving.py, line" in caplog.text
 
 

@@ -93,7 +93,7 @@ async def test_an_address_at_which_nobody_is_reached_is_warned_of_without_a_file
 ) -> None:
     everywhere = replace(log_of_one.cluster.addresses["A"], host="0.0.0.0")  # noqa: S104 - to see it
     async with log_of_one.with_cluster(addresses={"A": everywhere}).serve("A"):
-        assert f"others cannot reach A at {everywhere}" in caplog.text
+        assert f"other hosts cannot reach A at {everywhere}" in caplog.text
 
 
 @in_event_loop
@@ -145,7 +145,7 @@ async def test_answers_that_a_client_does_not_read_do_not_pile_up(
         async with log_of_one.speaking("A", CLIENT, *asked) as speaker:
             opened = server.world._connections._open
             await until(lambda: any(each._is_slow for each in opened))
-            (transport,) = (each.transport for each in opened)
+            (transport,) = (each.transport for each in opened if each._is_slow)
             assert transport is not None
             assert transport.get_write_buffer_size() < connections.MAX_UNREAD_BYTES + 100_000
             replies = [await speaker.hear() for _ in asked]

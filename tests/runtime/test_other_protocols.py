@@ -45,7 +45,7 @@ async def test_a_browser_at_the_port_of_a_node_hears_where_the_pages_are(
 @in_event_loop
 async def test_without_pages_a_browser_hears_how_to_get_them(log_of_one: LogLoopback) -> None:
     async with log_of_one.serve("A"):
-        assert b"put [http] into cluster.toml" in await answer_to(BROWSER, log_of_one)
+        assert b"add [http] to cluster.toml" in await answer_to(BROWSER, log_of_one)
 
 
 @in_event_loop
@@ -61,7 +61,7 @@ async def test_a_founder_that_waits_answers_a_browser_too(log_of_three: LogLoopb
     while not answer:
         with suppress(ConnectionRefusedError):  # it does not listen yet
             answer = await answer_to(BROWSER, log_of_three)
-    assert b"put [http] into cluster.toml" in answer
+    assert b"add [http] to cluster.toml" in answer
     waiting.cancel()
     with suppress(asyncio.CancelledError):
         await waiting
@@ -70,7 +70,7 @@ async def test_a_founder_that_waits_answers_a_browser_too(log_of_three: LogLoopb
 @in_event_loop
 async def test_a_browser_at_a_node_of_one_decision_hears_how_to_ask(alone: Loopback) -> None:
     async with alone.serve("A"):
-        assert b"ask with `paxos status`" in await answer_to(BROWSER, alone)
+        assert b"use `paxos status`" in await answer_to(BROWSER, alone)
 
 
 @in_event_loop

@@ -179,7 +179,7 @@ async def test_who_waits_while_the_node_stops_is_told_so(pair: Loopback) -> None
     async with pair.serve("A") as (a,):
         waiting = asyncio.create_task(a.chosen())
         await asyncio.sleep(0)
-    with pytest.raises(server.StoppedError, match="before it knew"):
+    with pytest.raises(server.StoppedError, match="before the outcome was known"):
         await waiting
 
 

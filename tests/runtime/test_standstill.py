@@ -25,7 +25,7 @@ async def test_a_command_that_does_not_end_is_named_while_it_runs(
         pass
     await disk.close(TIMEOUT)
     said = caplog.messages[0]
-    assert said.startswith("the node in /disk/A has stood still for")
+    assert said.startswith("event loop of /disk/A blocked for")
     assert f" in test_a_command_that_does_not_end_is_named_while_it_runs ({__file__}, line " in said
 
 

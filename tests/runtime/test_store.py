@@ -42,7 +42,7 @@ def test_the_memory_of_a_log_is_not_taken_for_one_of_a_decision(
 ) -> None:
     """As it is when the line was forgotten in one of the files."""
     cluster = log_of_one.with_cluster(is_log=False).cluster
-    with pytest.raises(MisuseError, match=r'write mode = "log" in the cluster.toml'):
+    with pytest.raises(MisuseError, match=r'write mode = "log" in cluster.toml'):
         open_store(log_of_one.folder("A"), cluster)
 
 

@@ -1,6 +1,7 @@
-"""Runs machines in the real world, with asyncio, sockets and disks.
+"""Servers and clients that run Paxos over asyncio, TCP and files.
 
-`serve` runs a node; `decide`, `status` and `watch` talk to one; `create_store` creates its folder.
+For a replicated log, `serve_log` runs a node and `LogClient` talks to the cluster. For a single
+decision, `serve` runs a node, and `decide`, `status` and `watch` talk to it.
 """
 
 from paxos._compat import old_exports

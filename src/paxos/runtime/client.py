@@ -1,4 +1,4 @@
-"""Client calls to a node that makes one decision: decide, status, watch.
+"""The client of a single-decision cluster: `decide`, `status` and `watch`.
 
 Each call opens its own connection.
 """
@@ -18,22 +18,28 @@ from paxos.runtime.tls import client_certificate_hint
 
 
 class UnreachableError(FaultError):
-    """No node could be reached to do this. Nothing was done."""
+    """No node could be reached. The operation had no effect."""
 
 
 class RefusedError(MisuseError):
-    """The node refused the call. Nothing was done."""
+    """The node refused the request. It had no effect."""
 
 
 async def decide(
     cluster: Cluster, node_id: str, value: bytes, *, tls: ssl.SSLContext | None = None
 ) -> protocol.ChosenOutcome:
-    """Have a node propose this value; return the chosen one, which may be another.
+    """Ask a node to propose a value, and wait until a value is chosen.
 
-    Waits without a limit: set one with `asyncio.timeout`. Raises `MisuseError` for a value that
-    this cluster does not allow, and `UnreachableError` or `RefusedError` if nothing was proposed.
-    After any other error, a timeout or a cancellation, the outcome is unknown: the value may be
-    chosen, now or later.
+    There is no timeout: use `asyncio.timeout` to set one. After a timeout, a cancellation or any
+    error not listed below, the outcome is unknown, and the value may still be chosen.
+
+    Returns:
+        The chosen value, which may differ from the proposed one.
+
+    Raises:
+        MisuseError: The value is not bytes, or is too large.
+        UnreachableError: The node cannot be reached. Nothing was proposed.
+        RefusedError: The node refused the request. Nothing was proposed.
     """
     cluster.require_value(value)
     async with _call(cluster, node_id, protocol.Decide(value), tls) as reader:

@@ -41,23 +41,22 @@ from paxos.state_machine.sessions import REQUEST_OVERHEAD
 MAX_FILE_BYTES = 1 << 20
 
 MAX_DOTS = 1000
-"""The most dots in a line. The parser needs quadratic time and memory for a dotted key."""
+"""The maximum number of dots per line. Parsing a dotted key takes quadratic time and memory."""
 
 DEFAULT_VALUE_BYTES = 3000
-"""With this limit, a durable state fits the smallest slot of a store, so a save writes one block.
-"""
+"""At this size, the durable state fits the smallest store slot, so a save writes one block."""
 
 LARGEST_VALUE_BYTES = capacity(MAX_SLOT_BYTES) - STATE_OVERHEAD
 """The largest value that fits the largest slot of a store."""
 
 LARGEST_COMMAND_BYTES = 256 << 10
-"""In a log, a vote is written and sent in one piece, and a heartbeat waits behind it."""
+"""A vote is written and sent in one piece, so a larger command would delay heartbeats."""
 
 DEFAULT_SNAPSHOT_ENTRIES = 10_000
-"""A start applies at most about this many entries, which takes a fraction of a second."""
+"""A restart replays at most about this many entries, which takes a fraction of a second."""
 
 DEFAULT_CONNECTIONS = 512
-"""Each connection costs memory and a file handle. Many systems allow 1024 for a process."""
+"""Each connection costs memory and a file descriptor. Many systems allow 1024 per process."""
 
 log = logging.getLogger("paxos.runtime")
 
@@ -88,41 +87,43 @@ class Address:
 
     @property
     def is_loopback(self) -> bool:
-        """Whether only this computer can reach it."""
+        """Whether the address is reachable only from this host."""
         is_local = self.host.lower() in {"localhost", "localhost."}
         return is_local if self.ip is None else self.ip.is_loopback
 
     @classmethod
     def parse(cls, text: str) -> Address:
-        """Parse `host:port`, with an IPv6 host in brackets.
+        """Parse `host:port`. An IPv6 host must be in brackets.
 
-        A name may end with a dot: then the system adds no domain. Raises `MisuseError` for anything
-        else.
+        A host name may end with a dot, which stops the resolver from appending a search domain.
+
+        Raises:
+            MisuseError: The text is not a valid address.
         """
         host, _, port = text.rpartition(":")
         form = _HOST
         if host.startswith("[") and host.endswith("]"):
             host, form = host[1:-1], _IPV6
         if not form.fullmatch(host) or not _PORT.fullmatch(port) or not 0 < int(port) < 65536:
-            raise _no_address(text)
+            raise _invalid_address(text)
         return cls(host, int(port))
 
     @classmethod
     def written(cls, text: str) -> Address:
-        """Parse an address that a person has just written, and refuse 10.0.0.256, too.
+        """Parse user input like `parse`, but also reject invalid IPv4 hosts such as 10.0.0.256.
 
-        Logs may hold such addresses, because earlier versions allowed them.
+        `parse` must accept those, because earlier versions may have written them to the log.
         """
         address = cls.parse(text)
         try:
             if _LIKE_IPV4.fullmatch(address.host):
                 socket.inet_aton(address.host)
         except OSError:
-            raise _no_address(text) from None
+            raise _invalid_address(text) from None
         return address
 
 
-def _no_address(text: str) -> MisuseError:
+def _invalid_address(text: str) -> MisuseError:
     return MisuseError(
         f"{text!r} is not an address: write host:port, such as 127.0.0.1:7000 or [::1]:7000"
     )
@@ -130,24 +131,24 @@ def _no_address(text: str) -> MisuseError:
 
 @dataclass(frozen=True, slots=True)
 class HTTP:
-    """Where nodes answer `/livez`, `/readyz` and `/metrics`."""
+    """Where nodes serve `/livez`, `/readyz` and `/metrics`."""
 
     host: str = "127.0.0.1"
     """The host at which each node listens."""
 
     port_offset: int = 1000
-    """How far the port is above the one for nodes and clients. So nodes on one machine differ."""
+    """Added to a node's Paxos port, so that nodes on the same host get different HTTP ports."""
 
     def at(self, listening: Address) -> Address:
-        """Return the address for a node that listens here for nodes and clients."""
+        """Return the HTTP address of a node whose Paxos port is at `listening`."""
         port = listening.port + self.port_offset
         host = f"[{self.host}]" if ":" in self.host else self.host
         try:
             return Address.written(f"{host}:{port}")
         except MisuseError as error:
             raise MisuseError(
-                f"in [http], host {self.host!r} and port_offset {self.port_offset} make no address "
-                f"beside {listening}: the port would be {port}"
+                f"in [http], host {self.host!r} and port_offset {self.port_offset} give an "
+                f"invalid address for {listening}: the port would be {port}"
             ) from error
 
 
@@ -165,45 +166,45 @@ class Cluster:
 
     timing: Timing = Timing()
     value_bytes: int = DEFAULT_VALUE_BYTES
-    """The largest value that may be proposed."""
+    """The maximum size of a proposed value or command, in bytes."""
 
     is_log: bool = False
     """Whether the cluster decides a log of values instead of one value."""
 
     joining: frozenset[str] = frozenset()
-    """In a log: nodes without a vote in its first slots."""
+    """The nodes that join later instead of being initial members. Log mode only."""
 
     snapshot_entries: int = DEFAULT_SNAPSHOT_ENTRIES
-    """In a log: how many entries may follow a snapshot before the next one is taken."""
+    """The number of entries after which the next snapshot is taken. Log mode only."""
 
     lease: Lease | None = None
-    """In a log: the leases for reads, if there are any."""
+    """The settings of read leases, or None to disable them. Log mode only."""
 
     tls: TLSFiles | None = None
     """The certificates, if links use TLS."""
 
     connections: int = DEFAULT_CONNECTIONS
-    """How many connections of nodes and clients may be open to a node at once."""
+    """The maximum number of incoming connections per node, from peers and clients."""
 
     http: HTTP | None = None
-    """In a log: where nodes answer HTTP, if they do."""
+    """Where nodes serve health checks and metrics, or None. Log mode only."""
 
     source: Path | None = field(default=None, compare=False, repr=False)
-    """The file from which `read_cluster_file` has read this."""
+    """The file that this configuration was read from, if any."""
 
     def __post_init__(self) -> None:
-        for places in (self.addresses, self.binds):
-            for node_id, place in places.items():
-                if not isinstance(place, Address):  # pyright: ignore[reportUnnecessaryIsInstance] - callers err
+        for addresses in (self.addresses, self.binds):
+            for node_id, address in addresses.items():
+                if not isinstance(address, Address):  # pyright: ignore[reportUnnecessaryIsInstance] - callers err
                     raise MisuseError(
-                        f"{place!r} of {node_id} is not an Address: use Address.parse"
+                        f"{address!r} of {node_id} is not an Address: use Address.parse"
                     )
 
     @property
     def founding(self) -> Configuration:
-        """In a log: the members that decide from its first slot on.
+        """The initial members of the log.
 
-        Their incarnations are still unknown. A node learns them from their messages.
+        Their incarnations are left empty. A node learns them from their messages.
         """
         return Configuration(
             tuple(
@@ -217,19 +218,24 @@ class Cluster:
 
     @property
     def log_limits(self) -> Limits[bytes]:
-        """In a log: its limits. The window must never change."""
+        """The limits of the log. Its pipeline window must never change."""
         largest = max(256 << 10, self.value_bytes + REQUEST_OVERHEAD)
         return Limits(batch_weight=min(largest, MAX_ENTRY_BYTES))
 
     def load_tls(self, name: str) -> TLS | None:
-        """Load this node's certificates for TLS.
+        """Load a node's TLS contexts, or return None without `[tls]`.
 
-        Raises `MisuseError` if its files cannot be used.
+        Raises:
+            MisuseError: A certificate or key file cannot be used.
         """
         return None if self.tls is None else self.tls.load(name)
 
     def load_client_tls(self) -> ssl.SSLContext | None:
-        """Load a client's certificate for TLS. Raises `MisuseError` if its files cannot be used."""
+        """Load a client's TLS context, or return None without `[tls]`.
+
+        Raises:
+            MisuseError: A certificate or key file cannot be used.
+        """
         return None if self.tls is None else self.tls.load_client()
 
     def bind(self, node_id: str) -> Address:
@@ -238,7 +244,7 @@ class Cluster:
 
     @property
     def slot_bytes(self) -> int:
-        """The size of a store's slots, so that they can hold any state of this cluster."""
+        """The slot size that a store needs to hold any state of this cluster."""
         needed, slot = self.value_bytes + STATE_OVERHEAD, BLOCK_BYTES
         while capacity(slot) < needed:
             slot += BLOCK_BYTES
@@ -249,27 +255,25 @@ class Cluster:
         if type(value) is not bytes:
             raise MisuseError(f"a value is bytes, not {type(value).__name__}: encode it first")
         if len(value) > self.value_bytes:
-            what, remedy = "value", "Propose a shorter one"  # its nodes can never allow more
+            what, remedy = "value", "Propose a shorter one"  # the limit cannot be raised
             if self.is_log:
-                what, remedy = "command", "Send less at once"
+                what, remedy = "command", "Send a smaller command"
                 if len(value) <= LARGEST_COMMAND_BYTES:
                     remedy += (
-                        ", or raise value_bytes in [limits] of the cluster.toml of all nodes and "
-                        "clients, and restart the nodes"
+                        ", or raise value_bytes under [limits] in the cluster.toml of all nodes "
+                        "and clients, and restart the nodes"
                     )
             raise MisuseError(
                 f"a {what} of {len(value)} bytes: this cluster allows {self.value_bytes}. {remedy}"
             )
 
     def require_log(self) -> None:
-        """Raise `MisuseError` if this cluster makes one decision."""
+        """Raise `MisuseError` unless this cluster runs a replicated log."""
         if not self.is_log:
-            raise MisuseError(
-                'this cluster makes one decision: write mode = "log" in the cluster.toml'
-            )
+            raise MisuseError('this cluster makes one decision: write mode = "log" in cluster.toml')
 
     def require(self, node_id: str) -> str:
-        """Return the node ID if this cluster has it. Raises `MisuseError` otherwise."""
+        """Return `node_id`, or raise `MisuseError` if it is not in the cluster file."""
         if node_id not in self.addresses:
             raise MisuseError(
                 f"{node_id!r} is not a node of this cluster: {', '.join(self.addresses)}"
@@ -336,25 +340,29 @@ class _File(_Section):
 
 
 def warn_of_unreachable(addresses: Mapping[str, Address]) -> None:
-    """Warn of addresses at which a node is reached from its own machine alone."""
+    """Warn about addresses that other hosts cannot reach."""
     is_local = all(address.is_loopback for address in addresses.values())
     for node_id, address in addresses.items():
         is_anywhere = address.ip is not None and address.ip.is_unspecified
         if is_anywhere or (address.is_loopback and not is_local):
             log.warning(
-                "others cannot reach %s at %s: put the address of its machine there, and "
-                'bind = "%s" into its cluster.toml', node_id, address, address
+                "other hosts cannot reach %s at %s: use the address of its host, and set bind = "
+'"%s" in its cluster.toml', node_id, address, address
             )  # fmt: skip
 
 
 def read_cluster_file(path: Path | str) -> Cluster:
-    """Read `cluster.toml`. Raises `MisuseError`, which says how to correct the file."""
+    """Read a `cluster.toml` file.
+
+    Raises:
+        MisuseError: The file is unreadable or invalid. The message says how to correct it.
+    """
     try:
         with Path(path).open("rb") as file:
             data = file.read(MAX_FILE_BYTES + 1)
     except OSError as error:
         raise MisuseError(
-            f"cannot read {path}: {error.strerror}. Name your cluster.toml"
+            f"cannot read {path}: {error.strerror}. Give the path of your cluster.toml"
         ) from error
     if len(data) > MAX_FILE_BYTES:
         raise MisuseError(f"{path} is larger than {MAX_FILE_BYTES} bytes: is it a cluster.toml?")
@@ -366,15 +374,16 @@ def read_cluster_file(path: Path | str) -> Cluster:
 
 
 def write_cluster_file(path: Path | str, cluster: Cluster) -> None:
-    """Write a `cluster.toml` that reads as this cluster.
+    """Write a cluster's configuration to a `cluster.toml` file.
 
-    Raises `MisuseError`, and writes nothing, if the file cannot express all of it.
+    Raises:
+        MisuseError: The file format cannot express this configuration. Nothing was written.
     """
     weights, named = dict(cluster.quorums.weights), cluster.addresses.keys()
     if weights.keys() | cluster.joining != named or not cluster.binds.keys() <= named:
         raise MisuseError(
-            "`addresses` must name the nodes in `quorums` and `joining` and no others, and `binds` "
-            "only some of them"
+            "`addresses` must list exactly the nodes in `quorums` and `joining`, and `binds` "
+            "must be a subset of them"
         )
     quorums, timing, lease = cluster.quorums, cluster.timing, cluster.lease
     file = _File(
@@ -402,11 +411,11 @@ def write_cluster_file(path: Path | str, cluster: Cluster) -> None:
     Path(path).write_bytes(data)
 
 
-def _parse(data: bytes, folder: Path) -> Cluster:
+def _parse(data: bytes, directory: Path) -> Cluster:
     if any(line.count(b".") > MAX_DOTS for line in data.split(b"\n")):
         raise MisuseError("it is nested too deeply")
     try:
-        return _cluster(msgspec.toml.decode(data, type=_File), folder.absolute())
+        return _cluster(msgspec.toml.decode(data, type=_File), directory.absolute())
     except RecursionError as error:
         raise MisuseError("it is nested too deeply") from error
     except UnicodeDecodeError as error:
@@ -422,25 +431,25 @@ def _parse(data: bytes, folder: Path) -> Cluster:
 
 
 def _explained(error: Exception, section: type[_Section]) -> str:
-    """Return the text of an error in this section, or one inside it, with what may stand there."""
+    """Return the message of a validation error, with a hint about what the section allows."""
     text = str(error)
     if "`object`, got" in text and (section is _Node or text.endswith("`$.nodes`")):
         return f'{text}. Write each node as [nodes.A] with address = "127.0.0.1:7000" below'
     if "unknown field" in text:
-        inside = {f"`$.{name}`": each for name, each in get_type_hints(section).items()}
-        place = next((each for name, each in inside.items() if text.endswith(name)), section)
-        kind = next((each for each in get_args(place) if each is not NoneType), place)
+        inside = {f"`$.{name}`": hint for name, hint in get_type_hints(section).items()}
+        place = next((hint for name, hint in inside.items() if text.endswith(name)), section)
+        kind = next((hint for hint in get_args(place) if hint is not NoneType), place)
         text += f". Known fields: {', '.join(kind.__struct_fields__)}"
     if "enum value" in text:
         text += '. Write "log" or "decision"'
     return text
 
 
-def _cluster(file: _File, folder: Path) -> Cluster:
+def _cluster(file: _File, directory: Path) -> Cluster:
     for name in (file.cluster, *file.nodes):
         if not _NAME.fullmatch(name):
             raise MisuseError(
-                f"{name!r} is not a valid name: use 1 to 64 of the letters A-Z a-z 0-9 _ . -"
+                f"{name!r} is not a valid name: use 1 to 64 of the characters A-Z a-z 0-9 _ . -"
             )
     if not file.nodes:
         raise MisuseError("there are no nodes: add [nodes.A] with an address")
@@ -481,14 +490,14 @@ def _cluster(file: _File, folder: Path) -> Cluster:
         frozenset(addresses.keys() - weights.keys()),
         file.limits.snapshot_entries,
         lease,
-        None if file.tls is None else TLSFiles(*(folder / path for path in astuple(file.tls))),
+        None if file.tls is None else TLSFiles(*(directory / path for path in astuple(file.tls))),
         file.limits.connections,
         None if file.http is None else _http(file.http, (addresses | binds).values()),
     )
 
 
 def _http(section: _HTTP, listening: Iterable[Address]) -> HTTP:
-    """Read [http]. Raises `MisuseError` if a node would have no address there."""
+    """Read `[http]`. Raises `MisuseError` if any node's HTTP address would be invalid."""
     http = HTTP(*astuple(section))
     for address in listening:
         http.at(address)
@@ -496,7 +505,7 @@ def _http(section: _HTTP, listening: Iterable[Address]) -> HTTP:
 
 
 def _check_quoted(node_id: str, section: object) -> None:
-    """Explain `[nodes.a.example.com]`, which TOML reads as tables inside each other."""
+    """Explain `[nodes.a.example.com]`, which TOML reads as nested tables."""
     parts = [node_id]
     while isinstance(section, dict) and "address" not in section:
         key, section = next(iter(cast("dict[str, object]", section).items()), ("", None))
@@ -514,7 +523,9 @@ def _check_node(node: _Node, mode: str) -> None:
 
 def _check_log(file: _File, weights: Mapping[str, int]) -> None:
     if file.tls is not None and CLIENT in file.nodes:
-        raise MisuseError(f"with [tls], {CLIENT!r} stands for clients: rename the node")
+        raise MisuseError(
+            f"with [tls], the name {CLIENT!r} is reserved for clients: rename the node"
+        )
     if file.mode != "log":
         if file.lease is not None:
             raise MisuseError(
@@ -524,8 +535,8 @@ def _check_log(file: _File, weights: Mapping[str, int]) -> None:
             raise MisuseError('only a log has [http]: remove it, or write mode = "log"')
     elif not weights:
         raise MisuseError(
-            "at least one node must lack joins. If all founders were replaced, remove joins from a "
-            "present member: `paxos members` lists them"
+            "at least one node must not have joins = true. If all initial members were replaced, "
+            "remove joins from a current member: `paxos members` lists them"
         )
     elif len(weights) > MAX_MEMBERS:
         raise MisuseError(f"a log has at most {MAX_MEMBERS} members: 3 or 5 are usual")

@@ -1,12 +1,12 @@
-"""The protocol of a connection: its frames, and their order.
+"""The wire protocol: framing, handshakes, and the messages of a single-decision cluster.
 
-A frame is its length (4 bytes, big-endian), a version byte, and a body of at most the length that
-the reader allows. The first frame of a connection is a greeting. After `PeerGreeting`, every
-further frame is an envelope, in one direction only: each node sends over connections that it opened
-itself. After `ClientGreeting` comes one call, and one reply, or many for `Watch`.
+A frame consists of a length (4 bytes, big-endian), a version byte, and a body whose size the reader
+limits. The first frame of a connection is a handshake. After `PeerGreeting`, every frame is an
+envelope, and frames flow in one direction only: a node sends over the connections that it opened.
+After `ClientGreeting`, the client sends one request and receives one reply, or many for `Watch`.
 
-The protocol authenticates nobody: a greeting is believed. If others can reach the port, use TLS
-that checks both sides (`[tls]` in the cluster file).
+The handshake is not authenticated. If untrusted hosts can reach the port, use mutual TLS (`[tls]`
+in the cluster file).
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from msgspec import Meta, Struct
 from msgspec.msgpack import Decoder, Encoder
 
 from paxos.codec.decision import ENVELOPE_OVERHEAD, UNREADABLE, MalformedError, Name, Wire
-from paxos.engine import decision_service as decision
+from paxos.engine import decision_service
 from paxos.errors import FaultError
 
 PROTOCOL_VERSION = 1
@@ -29,7 +29,7 @@ PROTOCOL_VERSION = 1
 FRAME = struct.Struct(">IB")
 
 GREETING_BYTES: Final = 2048
-"""The largest greeting in bytes: five names and an address."""
+"""The maximum size of a handshake in bytes: five names and an address."""
 
 Text = Annotated[str, Meta(max_length=1000)]
 
@@ -39,10 +39,9 @@ class ConnectionClosedError(FaultError):
 
 
 class OtherProtocolError(MalformedError):
-    """The other side speaks a protocol that is known, and not ours."""
+    """The other side speaks another recognized protocol, such as HTTP or TLS."""
 
     def __init__(self, name: str) -> None:
-        """`name` is that of the protocol."""
         super().__init__(f"the other side speaks {name}, not Paxos: compare it with cluster.toml")
         self.name = name
 
@@ -54,11 +53,11 @@ FIRST_BYTES: Final = {
     ),
     "TLS": (b"\x16\x03", b"\x15\x03"),
 }
-"""How other protocols begin. Operators try a node's port with curl, or forget [tls] somewhere."""
+"""Prefixes of other protocols. Operators may try curl on a node's port, or forget `[tls]`."""
 
 
 class PeerGreeting(Wire, tag="peer", frozen=True):
-    """A node introduces itself, and will send envelopes."""
+    """The handshake of a node that will send envelopes."""
 
     cluster: Name
     node_id: Name
@@ -66,32 +65,32 @@ class PeerGreeting(Wire, tag="peer", frozen=True):
 
 
 class ClientGreeting(Wire, tag="client", frozen=True):
-    """A client of this cluster introduces itself, and will make one call."""
+    """The handshake of a client that will send one request."""
 
     cluster: Name
 
 
 class Refused(Wire, tag="refused", frozen=True):
-    """The call was refused, and nothing was done."""
+    """The request was refused and had no effect."""
 
     reason: Text
 
 
-Decide = decision.Decide
-AskStatus = decision.AskStatus
-Watch = decision.Watch
-ChosenOutcome = decision.ChosenOutcome
-Status = decision.Status
-Happened = decision.Happened
+Decide = decision_service.Decide
+AskStatus = decision_service.AskStatus
+Watch = decision_service.Watch
+ChosenOutcome = decision_service.ChosenOutcome
+Status = decision_service.Status
+Happened = decision_service.Happened
 Outcome = ChosenOutcome
 """The former name."""
 
 Greeting: TypeAlias = PeerGreeting | ClientGreeting
-Call: TypeAlias = decision.Call
-Reply: TypeAlias = decision.Reply | Refused
+Call: TypeAlias = decision_service.Call
+Reply: TypeAlias = decision_service.Reply | Refused
 
 _encode = Encoder().encode
-_greetings: Decoder[Greeting] = Decoder(Greeting)
+_handshakes: Decoder[Greeting] = Decoder(Greeting)
 _calls: Decoder[Call] = Decoder(Call)
 _replies: Decoder[Reply] = Decoder(Reply)
 
@@ -99,7 +98,7 @@ T = TypeVar("T")
 
 
 def text(value: bytes) -> str:
-    """Show a value to people: in quotes if it is text, otherwise in hexadecimal."""
+    """Format a value for display: quoted if it is UTF-8, otherwise in hexadecimal."""
     try:
         return repr(value.decode())
     except UnicodeDecodeError:
@@ -112,7 +111,7 @@ def frame(body: bytes) -> bytes:
 
 
 def encode(struct: Struct) -> bytes:
-    """Encode a greeting, call or reply as a frame."""
+    """Encode a handshake, request or reply as a frame."""
     return frame(_encode(struct))
 
 
@@ -125,25 +124,25 @@ def decoded(decoder: Decoder[T], body: bytes) -> T:
 
 
 # Each decodes the body of a frame, and raises only `MalformedError`.
-decode_greeting: Callable[[bytes], Greeting] = partial(decoded, _greetings)
+decode_greeting: Callable[[bytes], Greeting] = partial(decoded, _handshakes)
 decode_call: Callable[[bytes], Call] = partial(decoded, _calls)
 decode_reply: Callable[[bytes], Reply] = partial(decoded, _replies)
 
 
 def expected(kind: type[T], reply: object, node: str = "a node") -> T:
-    """Return a reply of this kind. Raises `FaultError` for any other."""
+    """Return `reply`, or raise `FaultError` if it is not of the expected type."""
     if isinstance(reply, kind):
         return reply
-    raise FaultError(f"{node} answers with {type(reply).__name__}")
+    raise FaultError(f"{node} sent an unexpected {type(reply).__name__}")
 
 
 def largest_frame(value_bytes: int) -> int:
-    """Return the largest body that a cluster with this limit on values needs."""
+    """Return the maximum frame body size for a cluster with this value limit."""
     return value_bytes + 2 * ENVELOPE_OVERHEAD
 
 
 def length_of(data: bytes, max_bytes: int, at: int = 0) -> int:
-    """Return the length of the body whose frame begins here.
+    """Return the body length of the frame that starts at offset `at`.
 
     Raises `MalformedError` for another version or a body larger than `max_bytes`, and
     `OtherProtocolError` for another protocol.
@@ -151,8 +150,8 @@ def length_of(data: bytes, max_bytes: int, at: int = 0) -> int:
     length: int
     length, version = FRAME.unpack_from(data, at)
     if version != PROTOCOL_VERSION:
-        for name, beginnings in FIRST_BYTES.items():
-            if data.startswith(beginnings, at):
+        for name, prefixes in FIRST_BYTES.items():
+            if data.startswith(prefixes, at):
                 raise OtherProtocolError(name)
         raise MalformedError(f"protocol version {version}; this side speaks {PROTOCOL_VERSION}")
     if length > max_bytes:
@@ -161,10 +160,10 @@ def length_of(data: bytes, max_bytes: int, at: int = 0) -> int:
 
 
 class Frames:
-    """Cuts received data into the bodies of frames."""
+    """Splits a byte stream into frame bodies."""
 
     def __init__(self, max_bytes: int) -> None:
-        """Expect frames of at most `max_bytes`. That may be changed between two frames."""
+        """Accept frames of at most `max_bytes`. The limit may be changed between frames."""
         self.max_bytes = max_bytes
         self._rest: bytes = b""
         self._pieces: list[bytes] = []

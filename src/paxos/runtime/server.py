@@ -1,10 +1,10 @@
-"""A node of a cluster that decides once, served over TCP by asyncio.
+"""A node of a single-decision cluster, served over TCP with asyncio.
 
-    async with serve(cluster, folder) as server:
+    async with serve(cluster, data_dir) as server:
         proposal = await server.decide(b"a value")
 
-Leaving the block stops everything that it started, and returns when all has stopped. An error that
-ends the node early (a failing disk, a proof of damage, a bug) is raised in the block.
+Exiting the block stops the node and waits for all of its tasks. A fatal error (a failing disk,
+detected corruption, a bug) is raised from the block.
 """
 
 from __future__ import annotations
@@ -29,10 +29,10 @@ from paxos.messages import NO_PROPOSAL, Event, Identity, Proposal, ValueChosen
 from paxos.node import DurableState
 from paxos.runtime import protocol
 from paxos.runtime._data_dir.create import open_store
-from paxos.runtime._driver import loop as runtime_world
+from paxos.runtime._driver import loop
 from paxos.runtime._driver.disk_thread import DiskThread, off_the_loop
 from paxos.runtime._driver.loop import AsyncioWorld, running
-from paxos.runtime._net import listen as listening
+from paxos.runtime._net import listen
 from paxos.runtime._net.hooks import PeerGreeting, ServerHooks
 from paxos.runtime._net.inbound import Connection, require_own
 from paxos.runtime._net.outbound import JITTER
@@ -40,13 +40,12 @@ from paxos.runtime.cluster_file import Cluster
 from paxos.runtime.tls import TLS
 
 MAX_UNSEEN_EVENTS = 1024
-"""How many events are kept for one watcher: those of hours. If it does not read them, it misses the
-oldest."""
+"""The number of events buffered per watcher. A watcher that falls behind misses the oldest."""
 
-AddressTakenError = listening.AddressTakenError
-"""The place of this name in version 0.1.0."""
+AddressTakenError = listen.AddressTakenError
+"""An alias that keeps the import path of version 0.1.0 working."""
 
-StoppedError = runtime_world.StoppedError
+StoppedError = loop.StoppedError
 
 
 class StoppedStatus(Status, tag="stopped state", frozen=True):
@@ -62,13 +61,23 @@ async def serve(
     tls: TLS | None = None,
     jitter: Callable[[], float] = JITTER,
 ) -> AsyncGenerator[NodeServer]:
-    """Run the node whose store is in `data_dir`, as long as the block lasts.
+    """Run a node of a single-decision cluster for the duration of the block.
 
-    Before the block, it raises the errors of `durable.open`; `MisuseError` if the store does not
-    belong to a node of this cluster, or has no room for its values; `MalformedError` if it does not
-    hold a node's state; and `AddressTakenError` if its port is taken. In the block, or when it is
-    left, it raises the error that ended the node, or an `ExceptionGroup` if there are several; and
-    `SyncHungError` if its disk still hangs. Runs on the event loops of asyncio and uvloop.
+    A fatal error is raised from the block, or an `ExceptionGroup` if there are several. Both
+    asyncio and uvloop event loops are supported.
+
+    Args:
+        cluster: The cluster's configuration.
+        data_dir: The node's data directory, created by `create_store`.
+        tls: Contexts that override `[tls]` in the cluster file.
+        jitter: Returns a random number from 0 to 1, for retry delays.
+
+    Raises:
+        StorageError: The data directory cannot be opened.
+        MisuseError: The directory belongs to another cluster, or cannot hold this cluster's values.
+        MalformedError: The directory does not hold a node's state.
+        AddressTakenError: The node's port is in use.
+        SyncHungError: The disk still hangs when the block exits.
     """
     data_dir = Path(data_dir)
     store = await off_the_loop(lambda: open_store(data_dir, cluster), durable.Store.close)
@@ -90,7 +99,7 @@ async def serve(
 
 
 class NodeServer:
-    """A running node. `serve` makes it."""
+    """A running node of a single-decision cluster, as yielded by `serve`."""
 
     def __init__(
         self,
@@ -102,7 +111,7 @@ class NodeServer:
         tls: TLS | None,
         jitter: Callable[[], float],
     ) -> None:
-        """Put the parts together."""
+        """Use `serve` instead of calling this directly."""
         self.cluster = cluster
         self.identity: Identity = machine.node.node.identity
         self._service = DecisionService(machine)
@@ -118,20 +127,20 @@ class NodeServer:
             decode_greeting=protocol.decode_greeting,
             hint='this node makes one decision: does its cluster.toml say mode = "log"?',
             admit=self._admit,
-            hear=self._hear,
-            hear_call=self._hear_call,
+            hear=self._on_frames,
+            hear_call=self._on_call,
             lost=self._lost,
             call_bytes=largest,
             peer_bytes=largest,
             members=lambda: members,
-            told=self._told,
+            told=self._on_event,
             finish=lambda: None,  # everything that matters is on the disk
         )
         self.world = AsyncioWorld(
             cluster, self.identity, self._service, kind, disk, tasks, tls, jitter
         )
 
-    # Methods for the program that runs the node.
+    # The interface for the application.
 
     @property
     def node(self) -> HeartbeatNode[bytes]:
@@ -139,10 +148,13 @@ class NodeServer:
         return self._service.node
 
     async def decide(self, value: bytes) -> Proposal[bytes]:
-        """Propose a value, and return the chosen one, which may be another.
+        """Propose a value, and return the chosen proposal, which may have another value.
 
-        Raises `MisuseError`, and does nothing, for a value that this cluster does not allow.
-        Cancelling the wait does not cancel the proposal: its outcome is unknown.
+        Cancelling the call does not withdraw the proposal, so its outcome is then unknown.
+
+        Raises:
+            MisuseError: The value is not bytes, or is too large. Nothing was proposed.
+            StoppedError: The node stopped before it learned the chosen value.
         """
         self.cluster.require_value(value)
         self.world.check_loop()
@@ -152,15 +164,19 @@ class NodeServer:
     async def chosen(self) -> Proposal[bytes]:
         """Wait for the chosen proposal.
 
-        Raises `StoppedError` if the node stops before it knows one.
+        Raises:
+            StoppedError: The node stopped before it learned the chosen value.
         """
         return await self.world.outcome(self._chosen)
 
     @contextmanager
     def watch(self) -> Generator[asyncio.Queue[Event[bytes]]]:
-        """Return a queue of all events from now on. A slow reader misses the oldest.
+        """Yield a queue of all future events. A slow reader misses the oldest.
 
-        Raises the error that ended the node, if any, and `StoppedError` if it was stopped.
+        If the node has failed, this raises its error.
+
+        Raises:
+            StoppedError: The node was stopped.
         """
         queue: asyncio.Queue[Event[bytes]] = asyncio.Queue(MAX_UNSEEN_EVENTS)
 
@@ -176,9 +192,9 @@ class NodeServer:
             unwatch()
 
     def status(self) -> Status:
-        """Return this node's status. Raises the error that ended it, if any.
+        """Return this node's status. If the node has failed, raise its error.
 
-        After a clean stop, this is a `StoppedStatus`: the node no longer leads or follows.
+        After a clean stop, the result is a `StoppedStatus`, which has no leader.
         """
         self.world.raise_what_ended_it()
         status = self._service.status(self.world.now())
@@ -186,20 +202,20 @@ class NodeServer:
             return StoppedStatus(*astuple(replace(status, leads=False, leader=str(NO_PROPOSAL))))
         return status
 
-    # The functions of a `ServerHooks`.
+    # Server hooks.
 
     def _admit(self, peer: PeerGreeting) -> None:
         if peer.node_id not in self.cluster.addresses or peer.node_id == self.identity.node_id:
             raise MalformedError(f"{peer.node_id} is not another node of this cluster")
         self.world.peers.meet(peer.node_id)
 
-    def _hear(self, peer: PeerGreeting, bodies: Iterable[bytes]) -> None:
+    def _on_frames(self, peer: PeerGreeting, bodies: Iterable[bytes]) -> None:
         for body in bodies:
             envelope = decode_envelope(body, value_bytes=self.cluster.value_bytes)
             require_own(peer, envelope)
             self.world.feed(envelope)
 
-    def _hear_call(self, client: Connection, body: bytes) -> None:
+    def _on_call(self, client: Connection, body: bytes) -> None:
         call = protocol.decode_call(body)
         if isinstance(call, Decide):
             self.cluster.require_value(call.value)
@@ -210,6 +226,6 @@ class NodeServer:
         if connection.peer is None:
             self.world.feed(ClientLost(connection))
 
-    def _told(self, event: Event[bytes]) -> None:
+    def _on_event(self, event: Event[bytes]) -> None:
         if isinstance(event, ValueChosen) and not self._chosen.done():
             self._chosen.set_result(event.proposal)

@@ -1,4 +1,4 @@
-"""TLS: both ends of a connection need a certificate of one authority; a node's must name it."""
+"""Mutual TLS: both ends need a certificate from the same CA, and a node's must name the node."""
 
 from __future__ import annotations
 
@@ -21,24 +21,23 @@ CLIENT = "client"
 """The value of `{node}` in the paths of a client's files."""
 
 WARN_BEFORE = 30 * 86400.0
-"""How many seconds before its end a certificate is reported, unless it was made for a short time.
-"""
+"""Seconds before expiry at which to warn. Short-lived certificates warn later."""
 
 LOOK_EVERY = 5.0
-"""Seconds between two looks at a node's own certificates."""
+"""Seconds between checks of a node's own certificates."""
 
 PHRASE_VARIABLE = "PAXOS_PASS_PHRASE"
-"""The environment variable with the pass phrase of the key, if that has one."""
+"""The environment variable that holds the passphrase of an encrypted key."""
 
 X509_V_ERR_CERT_HAS_EXPIRED = 10
 REMEDIES = {
-    9: "its time has not come, so check the clocks",  # X509_V_ERR_CERT_NOT_YET_VALID
+    9: "it is not valid yet, so check the clocks",  # X509_V_ERR_CERT_NOT_YET_VALID
     X509_V_ERR_CERT_HAS_EXPIRED: "renew it",
-    26: "let its authority allow it for clients and for servers",  # X509_V_ERR_INVALID_PURPOSE
-    62: "make one for the host that cluster.toml names",  # X509_V_ERR_HOSTNAME_MISMATCH
-    64: "make one for the host that cluster.toml names",  # X509_V_ERR_IP_ADDRESS_MISMATCH
+    26: "issue it for both client and server authentication",  # X509_V_ERR_INVALID_PURPOSE
+    62: "issue one for the host in cluster.toml",  # X509_V_ERR_HOSTNAME_MISMATCH
+    64: "issue one for the host in cluster.toml",  # X509_V_ERR_IP_ADDRESS_MISMATCH
 }
-"""The remedies for refused certificates, by the code of OpenSSL."""
+"""Remedies for rejected certificates, by OpenSSL error code."""
 
 log = logging.getLogger("paxos.runtime")
 
@@ -48,22 +47,22 @@ Certificate: TypeAlias = dict[str, Any]
 
 @dataclass(frozen=True, slots=True)
 class TLS:
-    """The contexts of both ends of a link. Both must check certificates."""
+    """The SSL contexts for incoming and outgoing connections. Both must verify certificates."""
 
     listening: ssl.SSLContext
     connecting: ssl.SSLContext
     check_names: bool | None = None
-    """Whether a node's certificate must have the node's ID as common name.
+    """Whether a node's certificate must have the node's ID as its common name.
 
-    Otherwise, any certificate of the authority is enough to run any node. By default, a node checks
-    this if its own certificate names it, so that clusters whose nodes share one go on.
+    If false, any certificate from the CA can be used to run any node. By default, a node checks
+    names only if its own certificate names it, so clusters that share one certificate keep working.
     """
 
     host: str = ""
-    """This node's host, for which its certificate must be."""
+    """The host name that this node's certificate must be valid for."""
 
     def of_node(self, node_id: str, host: str) -> TLS:
-        """Return the contexts of this node at this host, with `check_names` decided."""
+        """Return a copy for this node and host, with the default of `check_names` resolved."""
         own, is_named = replace(self, host=host_in_certificate(host)), self.check_names
         if is_named is None:
             with suppress(ssl.SSLError, ValueError):
@@ -71,7 +70,7 @@ class TLS:
         return replace(own, check_names=bool(is_named))
 
     def check(self, node_id: str, transport: asyncio.BaseTransport) -> None:
-        """Raise `MalformedError` if the certificate of this connection is not that of this node."""
+        """Raise `MalformedError` if the connection's certificate does not belong to `node_id`."""
         # There is none if the context does not ask for one.
         name = _name_in(transport.get_extra_info("peercert") or {})
         if self.check_names and name != node_id:
@@ -81,10 +80,14 @@ class TLS:
             )
 
     def certificates(self) -> tuple[Certificate, Certificate]:
-        """Return the certificates that this node shows to those who connect, and to other nodes.
+        """Return this node's server certificate and client certificate.
 
-        A context shows its certificate only to the other side, so both shake hands in memory.
-        Raises `ssl.SSLError` if they do not trust each other, and `ValueError` if they never agree.
+        A context reveals its certificate only to the other side, so this runs an in-memory
+        handshake between the two contexts.
+
+        Raises:
+            ssl.SSLError: The contexts do not trust each other.
+            ValueError: The handshake does not complete.
         """
         there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
         connecting = self.connecting.wrap_bio(back, there, server_hostname=self.host)
@@ -96,7 +99,7 @@ class TLS:
 
 
 def host_in_certificate(host: str) -> str:
-    """Return a host without a last dot, and without the zone of an IPv6 address."""
+    """Strip a trailing dot or an IPv6 zone from a host."""
     return host.rstrip(".").partition("%")[0]
 
 
@@ -107,9 +110,9 @@ def _name_in(certificate: Certificate) -> str:
 
 
 def warning_of_end(tls: TLS, now: float) -> tuple[str, bool]:
-    """Return a warning about this node's certificates, and whether they are unusable already.
+    """Return a warning about this node's certificates, and whether they are already unusable.
 
-    That of its CA counts, too. `now` is in seconds since 1970.
+    The CA certificate is checked too. `now` is a Unix timestamp.
     """
     try:
         shown = tls.certificates()
@@ -117,61 +120,67 @@ def warning_of_end(tls: TLS, now: float) -> tuple[str, bool]:
         if error.verify_code != X509_V_ERR_CERT_HAS_EXPIRED:
             return f"its own certificate is not valid: {problem_of(error)}", True
         return (
-            "its certificate has ended, or that of its authority. Renew it: nobody can connect",
+            "its certificate or its CA has expired, so new connections fail. Renew it",
             True,
         )
     except (ssl.SSLError, ValueError):
         return "", False
-    for each in _with_signers(tls, shown):
-        lifetime = _end_of(each) - ssl.cert_time_to_seconds(each["notBefore"])
-        if _end_of(each) - now < min(WARN_BEFORE, lifetime / 10):
+    for certificate in _with_signers(tls, shown):
+        lifetime = _expiry_of(certificate) - ssl.cert_time_to_seconds(certificate["notBefore"])
+        if _expiry_of(certificate) - now < min(WARN_BEFORE, lifetime / 10):
             return (
-                f"the certificate of {_name_in(each)} ends on {each['notAfter']}: renew it",
+                (
+                    f"the certificate of {_name_in(certificate)} expires on "
+                    f"{certificate['notAfter']}: renew it"
+                ),
                 False,
             )
     return "", False
 
 
 def first_end(tls: TLS) -> int:
-    """Return when the first certificate of this node ends, or that of its authority.
+    """Return the earliest expiry of this node's certificates and their CA.
 
-    In seconds since 1970, or 0 if one has ended already.
+    The result is a Unix timestamp, or 0 if a certificate has already expired.
     """
     try:
-        return min(map(_end_of, _with_signers(tls, tls.certificates())), default=0)
+        return min(map(_expiry_of, _with_signers(tls, tls.certificates())), default=0)
     except (ssl.SSLError, ValueError):
         return 0
 
 
 def _with_signers(tls: TLS, shown: Iterable[Certificate]) -> Iterator[Certificate]:
-    """Yield these certificates, each with the newest one of its authority."""
+    """Yield each certificate, followed by the newest certificate of its CA."""
     trusted: list[Certificate] = tls.connecting.get_ca_certs()  # pyright: ignore[reportAssignmentType] - as documented
     for own in filter(None, shown):
         yield own
-        signers = [each for each in trusted if each["subject"] == own["issuer"]]
-        yield from sorted(signers, key=_end_of)[-1:]
+        signers = [ca for ca in trusted if ca["subject"] == own["issuer"]]
+        yield from sorted(signers, key=_expiry_of)[-1:]
 
 
-def _end_of(certificate: Certificate) -> int:
+def _expiry_of(certificate: Certificate) -> int:
     return ssl.cert_time_to_seconds(certificate["notAfter"])
 
 
-async def watch_certificates(node_id: str, tls: TLS, ended: Callable[[], Awaitable[None]]) -> None:
-    """Log when this node's certificates end soon. Never returns.
+async def watch_certificates(
+    node_id: str, tls: TLS, on_unusable: Callable[[], Awaitable[None]]
+) -> None:
+    """Warn when this node's certificates are about to expire. Never returns.
 
-    Once one has become unusable, await `ended` each time: this node has only its old connections,
-    so another one should lead. Custom contexts may trust only other nodes, and never their own.
+    While a certificate is unusable, await `on_unusable` after each check: the node cannot get new
+    connections, so it should not be the leader. This is skipped if the certificates never verified,
+    because custom contexts may trust only other nodes.
     """
-    said, was_never_usable = warning_of_end(tls, time.time())  # it was logged at the start
+    last_warning, was_never_usable = warning_of_end(tls, time.time())  # it was logged at the start
     while True:
         await asyncio.sleep(LOOK_EVERY)
         warning, is_unusable = warning_of_end(tls, time.time())
-        if warning not in {"", said}:
+        if warning not in {"", last_warning}:
             log.warning("%s: %s", node_id, warning)
-        said = warning
+        last_warning = warning
         was_never_usable &= is_unusable
         if is_unusable and not was_never_usable:
-            await ended()
+            await on_unusable()
 
 
 def client_certificate_hint(context: ssl.SSLContext | None) -> str:
@@ -179,7 +188,7 @@ def client_certificate_hint(context: ssl.SSLContext | None) -> str:
 
     A node that refuses a certificate just closes the connection, so the client must check itself.
     """
-    if not isinstance(context, _FreshContext):
+    if not isinstance(context, _ReloadingContext):
         return ""
     try:
         connecting = _read(ssl.PROTOCOL_TLS_CLIENT, context.files)
@@ -194,7 +203,10 @@ def client_certificate_hint(context: ssl.SSLContext | None) -> str:
 
 @dataclass(frozen=True, slots=True)
 class TLSFiles:
-    """`[tls]` of a cluster file. `{node}` in a path stands for a node's ID, or for `client`."""
+    """The `[tls]` section of a cluster file.
+
+    In a path, `{node}` is replaced by the node's ID, or by `client` for a client.
+    """
 
     authority: Path
     certificate: Path
@@ -210,37 +222,37 @@ class TLSFiles:
         return self.authority, self.certificate, self.key
 
     def named(self, name: str) -> TLSFiles:
-        """The files of this node, or of a client."""
+        """Return the paths with `{node}` replaced by `name`."""
         return TLSFiles(*(Path(str(path).replace("{node}", name)) for path in self.paths))
 
     def load(self, name: str) -> TLS:
-        """Read the files of this node. Raises `MisuseError`, which names the file at fault."""
+        """Load a node's files. Raises `MisuseError`, naming the file that cannot be used."""
         files = self.named(name)
-        listening = _FreshContext(ssl.PROTOCOL_TLS_SERVER, files)
-        return TLS(listening, _FreshContext(ssl.PROTOCOL_TLS_CLIENT, files), check_names=True)
+        listening = _ReloadingContext(ssl.PROTOCOL_TLS_SERVER, files)
+        return TLS(listening, _ReloadingContext(ssl.PROTOCOL_TLS_CLIENT, files), check_names=True)
 
     def load_client(self) -> ssl.SSLContext:
-        """Read the files of a client. Raises `MisuseError`, which names the file at fault."""
+        """Load a client's files. Raises `MisuseError`, naming the file that cannot be used."""
         files = self.named(CLIENT)
         if _is_pipe(files.key):  # as from a secret manager
             return _read_once(ssl.PROTOCOL_TLS_CLIENT, files)
-        return _FreshContext(ssl.PROTOCOL_TLS_CLIENT, files)
+        return _ReloadingContext(ssl.PROTOCOL_TLS_CLIENT, files)
 
 
-class _FreshContext(ssl.SSLContext):
-    """A context that reads its files again when they have changed, so renewals need no restart."""
+class _ReloadingContext(ssl.SSLContext):
+    """A context that reloads its files when they change, so that renewals need no restart."""
 
     def __init__(self, _: int, files: TLSFiles) -> None:
         self.files = files
         self._read_at: list[tuple[int, int]] = []
-        self._said = ""
-        _require_no_pipe(files.key)
+        self._last_error = ""
+        _check_not_pipe(files.key)
         self._refresh()
 
     def _refresh(self) -> None:
-        """Read the files if they have changed. Raises `MisuseError`, which names one at fault."""
+        """Reload the files if they have changed. Raises `MisuseError` for an unusable file."""
         try:
-            found = [(each.st_mtime_ns, each.st_ino) for each in map(Path.stat, self.files.paths)]
+            found = [(stat.st_mtime_ns, stat.st_ino) for stat in map(Path.stat, self.files.paths)]
         except OSError as error:
             raise _unusable(error.filename, error.strerror) from error
         if found != self._read_at:
@@ -255,13 +267,13 @@ class _FreshContext(ssl.SSLContext):
         server_hostname: str | bytes | None = None,
         session: ssl.SSLSession | None = None,
     ) -> ssl.SSLObject:
-        """Begin a connection. asyncio and uvloop call this for each one."""
+        """Start a connection. asyncio and uvloop call this once per connection."""
         try:
             self._refresh()
-        except MisuseError as error:  # perhaps they are being replaced at this moment
-            if str(error) != self._said:
-                self._said = str(error)
-                log.warning("the former certificates stay in use: %s", error)
+        except MisuseError as error:  # the files may be in the middle of an update
+            if str(error) != self._last_error:
+                self._last_error = str(error)
+                log.warning("keeping the previous certificates: %s", error)
         self._latest.sslobject_class = self.sslobject_class
         return self._latest.wrap_bio(incoming, outgoing, server_side, server_hostname, session)
 
@@ -276,24 +288,22 @@ def _is_pipe(path: Path) -> bool:
     return False
 
 
-def _require_no_pipe(*paths: Path) -> None:
+def _check_not_pipe(*paths: Path) -> None:
     for path in filter(_is_pipe, paths):
         raise _unusable(path, "it is read more than once, so it must be a regular file")
 
 
 def _read(protocol: int, files: TLSFiles) -> ssl.SSLContext:
-    """Make a context of these files. Raises `MisuseError`, which names the one at fault."""
-    _require_no_pipe(files.authority, files.certificate)
+    """Create a context from these files. Raises `MisuseError` for an unusable file."""
+    _check_not_pipe(files.authority, files.certificate)
     wrong_phrase = ""
 
     def pass_phrase() -> str:
         if PHRASE_VARIABLE not in os.environ:
-            reason = (
-                f"it has a pass phrase. Put that into the environment variable {PHRASE_VARIABLE}"
-            )
+            reason = f"it has a pass phrase. Set the environment variable {PHRASE_VARIABLE}"
             raise _unusable(files.key, reason)
         nonlocal wrong_phrase
-        wrong_phrase = f"its pass phrase is not that in {PHRASE_VARIABLE}"
+        wrong_phrase = f"its pass phrase does not match {PHRASE_VARIABLE}"
         return os.environ[PHRASE_VARIABLE]
 
     def load_key(path: Path) -> None:
@@ -301,10 +311,10 @@ def _read(protocol: int, files: TLSFiles) -> ssl.SSLContext:
 
     context = ssl.SSLContext(protocol)
     context.verify_mode = ssl.CERT_REQUIRED
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # an intermediate authority is enough
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # an intermediate CA is enough
     steps: tuple[tuple[str, Callable[[Path], None]], ...] = (
         ("certificate", context.load_verify_locations),
-        ("certificate", ssl.SSLContext(protocol).load_verify_locations),  # only to see what it is
+        ("certificate", ssl.SSLContext(protocol).load_verify_locations),  # only validates the file
         ("private key", load_key),
     )
     for path, (what, load) in zip(files.paths, steps, strict=True):
@@ -326,14 +336,16 @@ _read_once = cache(_read)
 
 
 def problem_of(error: ssl.SSLError) -> str:
-    """Describe what is wrong with the other side, and what to do."""
+    """Describe a TLS error of the remote end, with a remedy."""
     if isinstance(error, ssl.SSLCertVerificationError):
-        otherwise = "let one authority sign all of them, and name it in [tls] everywhere"
+        otherwise = (
+            "sign all certificates with one CA, and set it as authority under [tls] everywhere"
+        )
         remedy = REMEDIES.get(error.verify_code, otherwise)
         return f"certificate verify failed ({error.verify_message.rstrip('.')}): {remedy}"
     reason = error.reason or str(error)
     if reason == "PEER_DID_NOT_RETURN_A_CERTIFICATE":
-        return "it shows no certificate: give it one in [tls] of its cluster.toml"
+        return "it presented no certificate: set one under [tls] in its cluster.toml"
     if "ALERT" in reason:
-        return f"it does not take our certificate ({reason})"
+        return f"it rejected our certificate ({reason})"
     return f"it does not speak TLS ({reason}): use [tls] everywhere or nowhere"

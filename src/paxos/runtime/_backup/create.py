@@ -1,4 +1,4 @@
-"""Backups: the state of a log in a file, from a running cluster or from the folder of one node."""
+"""Creating a backup from a running cluster or from the data directory of one node."""
 
 from __future__ import annotations
 
@@ -47,10 +47,10 @@ from paxos.store.anchor import decode_anchor
 from paxos.store.archive import Archive
 
 SNAPSHOT_TIMEOUT: Final = 300.0
-"""How many seconds a node may take for a snapshot by default."""
+"""The default timeout for a node to take a snapshot, in seconds."""
 
 MAX_COPIES: Final = 10
-"""How often a folder is copied until a copy is whole."""
+"""The maximum number of attempts to get a consistent copy of a data directory."""
 
 PIECE_BYTES: Final = 64 << 10
 
@@ -58,7 +58,7 @@ M = TypeVar("M", bound=StateMachine)
 
 
 class _ReplacedError(FaultError):
-    """The node sends another snapshot than before."""
+    """The node switched to another snapshot during the transfer."""
 
 
 @compatible
@@ -70,12 +70,25 @@ async def create_backup(
     tls: ssl.SSLContext | None = None,
     timeout: float = SNAPSHOT_TIMEOUT,
 ) -> LogBackup:
-    """Write a backup of a running cluster, which goes on meanwhile.
+    """Back up a running cluster without interrupting it.
 
-    It holds the effects of all commands that were acknowledged before this call. The state comes
-    from `node_id`, or else from any node. That node takes a snapshot, which may last `timeout`
-    seconds. `file` is a path or an open binary stream. Raises the errors of `LogClient` and
-    `write_stream`.
+    The backup contains the effects of all commands that were acknowledged before this call.
+
+    Args:
+        cluster: The cluster to back up.
+        file: A path or an open binary stream. An existing backup at that path is replaced.
+        node_id: The node that takes the snapshot. By default, any node.
+        tls: A client context that overrides `[tls]` in the cluster file.
+        timeout: Seconds that the node may take to create the snapshot.
+
+    Returns:
+        The backup's metadata.
+
+    Raises:
+        UnreachableError: No quorum is available, or the node is down.
+        BackupError: The file cannot be written, or the snapshot is damaged.
+        MisuseError: The cluster does not support backups, or `file` is a terminal or an existing
+            file that is not a backup.
     """
     if not cluster.is_log:
         raise MisuseError("this cluster makes one decision: only a log has backups")
@@ -84,13 +97,13 @@ async def create_backup(
             below = await client.ask(APPLIED_BELOW, timeout=min(timeout, DEFAULT_TIMEOUT))
         except UnknownCommandError as error:
             raise MisuseError(
-                "this cluster runs an older version of the library, which gives no backups: "
-                "back up the folder of one node"
+                "this cluster runs an older version of the library without online backups: back "
+                "up the data directory of one node"
             ) from error
         except UnreachableError as error:
             raise UnreachableError(
                 f"{error}. Start the missing nodes. If too many disks are lost, back up each "
-                "folder that is left: `paxos backup --data-dir DIR FILE`"
+                "remaining data directory: `paxos backup --data-dir DIR FILE`"
             ) from error
         if node_id is None:
             return await _fetch(client, cluster, file, below, timeout)
@@ -101,7 +114,7 @@ async def create_backup(
 async def _fetch(
     client: LogClient, cluster: Cluster, file: File, below: int, timeout: float
 ) -> LogBackup:
-    """Have a node send its snapshot, and write it as it comes."""
+    """Stream a node's snapshot into a backup."""
     reader = secrets.randbits(62)
     while True:
         first = await client.snapshot_part(reader, below, 0, timeout=timeout)
@@ -122,14 +135,15 @@ async def _fetch(
         except _ReplacedError as error:  # the connection was lost, or too slow: start again
             if regular_path(file) is None:
                 raise BackupError(
-                    "the node replaced its snapshot meanwhile, so the output is incomplete. Back "
-                    "up again; if the reader of the pipe is slow, write a file instead"
+                    "the node replaced its snapshot during the backup, so the output is "
+                    "incomplete. Back up again; if the pipe's reader is slow, write to a file "
+                    "instead"
                 ) from error
 
 
 def _chunks(client: LogClient, first: SnapshotPart, reader: int, below: int) -> Iterator[bytes]:
-    """Yield a snapshot on another thread than that of the client's event loop."""
-    loop, wanted, digest = (
+    """Return an iterator over a snapshot, for use outside the client's event loop thread."""
+    loop, expected, digest = (
         asyncio.get_running_loop(),
         decode_description(first.description),
         Digest(),
@@ -140,26 +154,26 @@ def _chunks(client: LogClient, first: SnapshotPart, reader: int, below: int) -> 
         while True:
             digest.add(part.data)
             yield part.data
-            if digest.size >= wanted.size or not part.data:
+            if digest.size >= expected.size or not part.data:
                 break
-            asking = client.snapshot_part(reader, below, digest.size)
-            part = asyncio.run_coroutine_threadsafe(asking, loop).result()
+            request = client.snapshot_part(reader, below, digest.size)
+            part = asyncio.run_coroutine_threadsafe(request, loop).result()
             if part.description != first.description:
                 raise _ReplacedError("the node has a newer snapshot")
-        if (digest.size, digest.value()) != (wanted.size, wanted.state_digest):
-            raise BackupError("the node sent another state than it announced: back up again")
+        if (digest.size, digest.value()) != (expected.size, expected.state_digest):
+            raise BackupError("the node's snapshot does not match its digest: back up again")
 
     return chunks()
 
 
 def machine_in(data_dir: Path) -> str:
-    """Return the name of the state machine whose log is in this folder, or "" before it has run.
+    """Return the name of the state machine in a data directory, or "" if it has never run.
 
-    Raises `MisuseError` if it is not the folder of a node of a log.
+    Raises `MisuseError` if the directory does not belong to a log node.
     """
     state = inspect(data_dir).state
     if state is None or not is_of_a_log(state):
-        raise MisuseError(f"{data_dir} is not the folder of a node of a log: name one")
+        raise MisuseError(f"{data_dir} is not the data directory of a log node")
     return decode_anchor(data_dir, Manifest.decode(data_dir, state).label).machine
 
 
@@ -167,16 +181,28 @@ def machine_in(data_dir: Path) -> str:
 def create_backup_from_dir(
     data_dir: Path | str, file: File, make: Make[M], *, sessions: SessionLimits = DEFAULT_LIMITS
 ) -> LogBackup:
-    """Write a backup of what is in a node's folder, whether the node runs or not. Blocks.
+    """Back up a node's data directory, whether or not the node is running. This call blocks.
 
-    `make` makes the state machine, as for `serve_log`. The folder stays as it is: a copy beside
-    `file` is read, and then removed. For a stream, the copy is in the temporary directory.
+    The directory is not modified. It is copied next to `file` (for a stream, to the temporary
+    directory), and the copy is removed afterward.
 
-    The last entries for which the node has voted are included, though nobody may know whether they
-    were decided. Without them, acknowledged commands could be lost. `undecided` counts them.
-    Commands that were acknowledged by other nodes alone are missing.
+    The backup includes the last entries that the node voted for, even if they are not known to be
+    chosen, because omitting them could lose acknowledged commands. `LogBackup.undecided` counts
+    them. Commands that only other nodes accepted are missing.
 
-    Raises the errors of `open_log_store`, `Replica.apply` and `write_stream`.
+    Args:
+        data_dir: The node's data directory.
+        file: A path or an open binary stream.
+        make: Creates the state machine, as in `serve_log`.
+        sessions: The session limits, used if the directory has no snapshot that records them.
+
+    Returns:
+        The backup's metadata.
+
+    Raises:
+        BackupError: The directory is damaged, or the file cannot be written.
+        MisuseError: `data_dir` is not a data directory of this state machine, or `file` is a
+            terminal or an existing file that is not a backup.
     """
     with _copied(Path(data_dir), regular_path(file)) as store:
         make = adapted(make, store.machine)
@@ -205,7 +231,7 @@ def _limits_of(store: LogStore) -> SessionLimits | None:
 
 
 def _apply_votes(replica: Replica[M], state: LogState[bytes]) -> int:
-    """Apply the entries after the last one that is known to be decided. Return how many."""
+    """Apply the accepted entries after the last known chosen one, and return their number."""
     known_below = replica.applied_below
     while (vote := state.vote(replica.applied_below)) is not NOTHING_ACCEPTED:
         replica.apply(replica.applied_below, vote.value)
@@ -214,30 +240,30 @@ def _apply_votes(replica: Replica[M], state: LogState[bytes]) -> int:
 
 @contextmanager
 def _copied(data_dir: Path, beside: Path | None) -> Generator[LogStore]:
-    """Open a copy of a node's folder.
+    """Open a copy of a data directory.
 
-    If its node runs, it may replace its snapshot while the copy is made. Then another copy is made.
+    A running node may replace its snapshot during the copy. In that case, copy again.
     """
     from tempfile import gettempdir  # noqa: PLC0415 - it is slow to import
 
     if not (data_dir / STATE_FILE).is_file():
-        raise MisuseError(f"{data_dir} is not the folder of a node: name one")
+        raise MisuseError(f"{data_dir} is not the data directory of a node: check the path")
     for attempt in range(1, MAX_COPIES + 1):
         with ExitStack() as stack:
             try:
                 parent = Path(gettempdir()) if beside is None else beside.parent
-                place = stack.enter_context(scratch_dir(parent))
+                scratch = stack.enter_context(scratch_dir(parent))
             except OSError as error:
                 raise BackupError(
                     f"cannot copy {data_dir} beside {beside or 'TMPDIR'}: {error.strerror}"
                 ) from error
             try:
-                _copy(data_dir, place)
-                store = open_log_store(place)
+                _copy(data_dir, scratch)
+                store = open_log_store(scratch)
             except (StorageError, FileNotFoundError) as error:
                 if attempt < MAX_COPIES and isinstance(error, (CorruptError, FileNotFoundError)):
                     continue
-                reason = str(error).replace(str(place), str(data_dir))
+                reason = str(error).replace(str(scratch), str(data_dir))
                 raise BackupError(f"nothing was written, because {reason}") from error
             with store:
                 yield store
@@ -245,12 +271,12 @@ def _copied(data_dir: Path, beside: Path | None) -> Generator[LogStore]:
 
 
 def _copy(data_dir: Path, to: Path) -> None:
-    """Copy a node's folder while the node may write.
+    """Copy a data directory that its node may be writing to.
 
-    The node appends to its log. So the newest bytes are copied first: whatever the copy lacks is at
-    its end. The state file comes before all others, because it names them.
+    The log is append-only, so copying the newest bytes first ensures that only its tail can be
+    missing. The state file is copied before the others, because it lists them.
     """
-    names = sorted((each.name for each in data_dir.iterdir() if each.is_file()), reverse=True)
+    names = sorted((path.name for path in data_dir.iterdir() if path.is_file()), reverse=True)
     for name in sorted(names, key=STATE_FILE.__ne__):
         with (data_dir / name).open("rb") as old, (to / name).open("wb") as new:
             size = old.seek(0, 2)

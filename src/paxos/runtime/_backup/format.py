@@ -1,15 +1,15 @@
-"""A backup in one file: the state of a log, without the sessions of its clients.
+"""The backup file format: the replicated state without client sessions.
 
 | part | bytes |
 |---|---|
 | the name and version of the format | 16 |
-| the state: the stream of an ordinary snapshot, which holds only the machine | `LogBackup.size` |
+| the state: an ordinary snapshot stream that contains only the state machine | `LogBackup.size` |
 | a `LogBackup` in msgpack | n |
 | n, as a big-endian number | 4 |
 | the BLAKE2b digest of the first part and the last two | 32 |
 
-A backup is written under another name, and read again, before it gets its own. So a file with that
-name is whole. Both writing and reading take one pass, so a backup can go through a pipe.
+A backup is written under a temporary name, verified, and then renamed, so a file with the final
+name is always complete. Writing and reading each take one pass, so a backup can be piped.
 """
 
 from __future__ import annotations
@@ -46,43 +46,43 @@ _PART: Final = struct.Struct(">BI")
 """The kind and the length of a part, before its bytes: see `chunks_of`."""
 
 _MAX_END_BYTES: Final = 1 << 16
-"""The most that may follow the state."""
+"""The maximum size of the trailer that follows the state."""
 
 File: TypeAlias = Path | str | IO[bytes]
 """The path of a backup, or an open binary stream."""
 
 
 class BackupError(FaultError):
-    """This file is no whole backup, or this library cannot read it."""
+    """A backup cannot be written or read, or is damaged or incomplete."""
 
 
 class LogBackup(Immutable):
-    """The description in a backup."""
+    """The metadata of a backup."""
 
     cluster: Name
-    """The cluster whose state it holds."""
+    """The name of the cluster that was backed up."""
 
     node_id: str
-    """The node that gave it."""
+    """The node that provided the state."""
 
     machine: Name
     """The name of the state machine: see `StateMachine.machine_name`."""
 
     taken_at: Number
-    """When it was taken: seconds since 1970."""
+    """When the backup was taken, as a Unix timestamp."""
 
     chosen_below: Number
-    """It holds the effects of all slots below this one."""
+    """The backup contains the effects of all slots below this one."""
 
     undecided: Number
-    """How many of the last entries nobody knows to be decided. 0 in a backup of a running cluster.
+    """The number of trailing entries not known to be chosen. 0 for a backup of a running cluster.
     """
 
     active_version: Number
-    """The version of the commands that the log had activated."""
+    """The command version that was active."""
 
     limits: SessionLimits
-    """The limits of the log's sessions. They never change."""
+    """The cluster's session limits, which never change."""
 
     size: Number = 0
     """The length of the state in bytes."""
@@ -110,22 +110,22 @@ class BackupChunks:
 
 
 def without_sessions(snapshot: Iterable[bytes]) -> Iterator[bytes]:
-    """Leave the sessions out of a snapshot. They come first.
+    """Strip the leading session parts from a snapshot stream.
 
-    All that follows is passed on as it comes: a machine may have its whole state in one part.
+    The rest is passed through unbuffered, because a single part may hold the entire state.
     """
-    chunks, begun = iter(snapshot), bytearray()
+    chunks, buffer = iter(snapshot), bytearray()
     for chunk in chunks:
-        begun += chunk
-        while len(begun) >= _PART.size:
-            kind, length = _PART.unpack_from(begun)
+        buffer += chunk
+        while len(buffer) >= _PART.size:
+            kind, length = _PART.unpack_from(buffer)
             if kind != PartKind.SESSIONS.value:
-                yield bytes(begun)
+                yield bytes(buffer)
                 yield from chunks
                 return
-            if len(begun) < _PART.size + length:
+            if len(buffer) < _PART.size + length:
                 break
-            del begun[: _PART.size + length]
+            del buffer[: _PART.size + length]
 
 
 def regular_path(file: File) -> Path | None:
@@ -145,11 +145,11 @@ def write_backup(target: File, about: LogBackup, state: Iterable[bytes]) -> LogB
 
 
 def write_stream(target: File, about: LogBackup, stream: Iterable[bytes]) -> LogBackup:
-    """Write a backup, and return its description with its size and digest.
+    """Write a backup, and return its metadata with the size and digest filled in.
 
-    `stream` is a snapshot without sessions. It is written as it comes. A regular file is read
-    again before it gets its name. Raises `MisuseError` if the target is a terminal, or holds
-    anything but an earlier backup; `BackupError` if the disk fails; and the errors of a stream.
+    `stream` is a snapshot without sessions. A regular file is verified before it is renamed into
+    place. Raises `MisuseError` if the target is a terminal or an existing file that is not a
+    backup, and `BackupError` if the disk fails. Errors from a stream propagate.
     """
     if not isinstance(target, str | os.PathLike):
         return _write(target, about, stream)
@@ -163,7 +163,7 @@ def write_stream(target: File, about: LogBackup, stream: Iterable[bytes]) -> Log
 
 
 def _replace(path: Path, about: LogBackup, stream: Iterable[bytes]) -> LogBackup:
-    _require_free(path)
+    _check_replaceable(path)
     real = Path(os.path.realpath(path))  # keep a symlink, and replace the file behind it
     with scratch_dir(real.parent) as scratch:
         unfinished = scratch / real.name
@@ -171,21 +171,24 @@ def _replace(path: Path, about: LogBackup, stream: Iterable[bytes]) -> LogBackup
             written = _write(file, about, stream)
             os.fsync(file.fileno())
         if read_backup(unfinished) != written:
-            raise BackupError(f"{path} reads otherwise than it was written: check the disk")
+            raise BackupError(f"{path} failed verification after writing: check the disk")
         unfinished.replace(real)
     sync_folder(real.parent)
     return written
 
 
 def read_backup(path: File, *, copy_to: IO[bytes] | None = None) -> LogBackup:
-    """Read a whole backup, and check it.
+    """Read and verify a backup.
 
     Args:
         path: A file, a pipe, or an open binary stream.
         copy_to: A stream that receives all bytes that are read.
 
+    Returns:
+        The backup's metadata.
+
     Raises:
-        BackupError: It is damaged, unreadable, or not a backup.
+        BackupError: The file is damaged, unreadable, or not a backup.
     """
     if not isinstance(path, str | os.PathLike):
         return _read(getattr(path, "name", "the stream"), path, copy_to)
@@ -204,7 +207,9 @@ def on_disk(file: File, near: Path) -> Generator[Path]:
         yield path
         return
     try:
-        parent = next(place for place in (near, *near.absolute().parents) if place.is_dir())
+        parent = next(
+            path_above for path_above in (near, *near.absolute().parents) if path_above.is_dir()
+        )
         with scratch_dir(parent) as scratch:
             with (scratch / "backup").open("xb") as copy:
                 read_backup(file, copy_to=copy)
@@ -214,7 +219,7 @@ def on_disk(file: File, near: Path) -> Generator[Path]:
 
 
 def is_backup(path: Path) -> bool:
-    """Whether this file begins as a backup does, in any version of the format."""
+    """Return whether the file starts with the backup signature, in any format version."""
     with suppress(OSError), path.open("rb") as file:
         return file.read(len(_MAGIC)) == _MAGIC
     return False
@@ -235,25 +240,25 @@ def _write(file: IO[bytes], about: LogBackup, stream: Iterable[bytes]) -> LogBac
     written = replace(about, size=digest.size, digest=digest.value())
     data = msgspec.msgpack.encode(written)
     end = data + _LENGTH.pack(len(data))
-    _write_all(file, end + _seal(end))
+    _write_all(file, end + _checksum(end))
     file.flush()
     return written
 
 
 def _write_all(file: IO[bytes], data: bytes) -> None:
-    """Write all of it. An unbuffered stream, such as stdout under `python -u`, may take a part."""
+    """Write all data. An unbuffered stream (stdout under `python -u`) may write only a part."""
     while data:
         data = data[file.write(data) :]
 
 
-def _seal(end: bytes) -> bytes:
+def _checksum(end: bytes) -> bytes:
     return blake2b(_HEAD + end, digest_size=DIGEST_BYTES).digest()
 
 
 def _read(path: object, file: IO[bytes], copy: IO[bytes] | None) -> LogBackup:
     head = file.read(len(_HEAD))
     if not head.startswith(_MAGIC):
-        raise BackupError(f"{path} is no backup: name a file that `paxos backup` has written")
+        raise BackupError(f"{path} is not a backup: pass a file created by `paxos backup`")
     if head != _HEAD:
         version = int.from_bytes(head[len(_MAGIC) :], "big")
         raise BackupError(
@@ -269,18 +274,18 @@ def _read(path: object, file: IO[bytes], copy: IO[bytes] | None) -> LogBackup:
         end += piece
         digest.add(end[:-_MAX_END_BYTES])
         end = end[-_MAX_END_BYTES:]
-    end, seal = end[:-DIGEST_BYTES], end[-DIGEST_BYTES:]
+    end, checksum = end[:-DIGEST_BYTES], end[-DIGEST_BYTES:]
     length = int.from_bytes(end[-_LENGTH.size :], "big") + _LENGTH.size
-    if _seal(end[-length:]) != seal:
+    if _checksum(end[-length:]) != checksum:
         raise BackupError(f"{path} is damaged or incomplete: use another backup")
     try:
         about = msgspec.msgpack.decode(end[-length : -_LENGTH.size], type=LogBackup)
     except UNREADABLE as error:
-        raise BackupError(f"{path} does not fit the format: {error}") from error
+        raise BackupError(f"{path} has invalid metadata: {error}") from error
     digest.add(end[:-length])
     if (digest.size, digest.value()) != (about.size, about.digest):
         raise BackupError(
-            f"{path} is damaged: its state is not the described one. Use another backup"
+            f"{path} is damaged: its state does not match its digest. Use another backup"
         )
     return about
 
@@ -291,19 +296,19 @@ def _pieces(file: IO[bytes], size: int) -> Iterator[bytes]:
         yield piece
 
 
-def _require_free(path: Path) -> None:
-    """Refuse to overwrite anything but a backup: the file may be named by mistake."""
+def _check_replaceable(path: Path) -> None:
+    """Refuse to overwrite anything but a backup, in case the path is a mistake."""
     if path.is_dir():
-        raise MisuseError(f"{path} is a folder: name a file in it")
+        raise MisuseError(f"{path} is a directory: name a file in it")
     is_empty = path.is_file() and not path.stat().st_size
     if path.exists() and not is_empty and not is_backup(path):
-        raise MisuseError(f"{path} exists, and is no backup: name another file")
+        raise MisuseError(f"{path} exists and is not a backup: name another file")
 
 
-def sync_folder(folder: Path) -> None:
-    """Make sure that the names in this folder survive a crash."""
-    with suppress(OSError):  # Windows cannot open a folder
-        handle = os.open(folder, os.O_RDONLY)
+def sync_folder(directory: Path) -> None:
+    """Make the entries of this directory durable."""
+    with suppress(OSError):  # Windows cannot open a directory
+        handle = os.open(directory, os.O_RDONLY)
         try:
             os.fsync(handle)
         finally:

@@ -1,4 +1,4 @@
-"""Temporary directories that a killed backup or restore does not leave behind for good."""
+"""Temporary directories that are cleaned up even if a backup or restore is killed."""
 
 from __future__ import annotations
 

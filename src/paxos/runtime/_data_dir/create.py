@@ -1,4 +1,4 @@
-"""The folder of a node: a durable store that holds its state as bytes."""
+"""Creating and opening a node's data directory."""
 
 from __future__ import annotations
 
@@ -31,12 +31,25 @@ def create_store(
     draw_secret: Callable[[], bytes] = lambda: secrets.token_bytes(SECRET_BYTES),
     disk: durable.Disk | None = None,
 ) -> durable.Owner:
-    """Create the folder of a node that has never run. Nothing else ever creates one.
+    """Create the data directory of a node that has never run.
 
-    Do this once for each node. A node whose folder is lost has broken its promises, and must not
-    return under its old ID. `draw` returns its incarnation, which all nodes may know; `draw_secret`
-    a secret for the folder of a log. `disk` holds the folder, if it is not on this computer's disk.
-    Raises the errors of `durable.init`.
+    Call this once per node. A node that has lost its data directory has forgotten its promises, and
+    must not rejoin under its old ID.
+
+    Args:
+        cluster: The cluster that the node belongs to.
+        node_id: The node's ID.
+        data_dir: The directory to create.
+        draw: Returns the node's incarnation, a random ID that is shared with its peers.
+        draw_secret: Returns a random secret for the write-ahead log.
+        disk: The disk that holds the directory. By default, the local file system.
+
+    Returns:
+        The identity that was written to the directory.
+
+    Raises:
+        MisuseError: The node is not in the cluster file.
+        StorageError: The directory is already in use, or cannot be written.
     """
     data_dir = Path(data_dir)
     if cluster.is_log:
@@ -55,7 +68,6 @@ def _create_log_store(
     secret: bytes,
     disk: durable.Disk | None,
 ) -> durable.Owner:
-    """Create the folder of a node of a log."""
     owner = durable.Owner(cluster.name, cluster.require(node_id), incarnation)
     configurations = Configurations.fixed(cluster.founding)
     window = cluster.log_limits.window
@@ -65,7 +77,7 @@ def _create_log_store(
 
 @dataclass(frozen=True, slots=True)
 class Inspection:
-    """The contents of a folder: the report of its store, and its durable state."""
+    """The contents of a data directory: its store's report and its durable state."""
 
     report: durable.Report
     state: DurableState[bytes] | None
@@ -74,15 +86,15 @@ class Inspection:
 
     @property
     def is_sound(self) -> bool:
-        """Whether a node could start from this folder and keep its promises."""
+        """Whether a node could start from this directory and keep its promises."""
         return self.state is not None
 
 
 @compatible
 def inspect_store(data_dir: Path | str) -> Inspection:
-    """Inspect a node's folder without changing a byte of it.
+    """Inspect a node's data directory without modifying it.
 
-    While its node runs, the folder may change during the inspection; `report.locked` tells.
+    If the node is running (`report.locked`), the directory may change during the inspection.
     """
     report = durable.inspect(data_dir)
     if report.state is None:
@@ -104,14 +116,14 @@ def open_store(data_dir: Path, cluster: Cluster) -> durable.Store:
     try:
         if owner.cluster != cluster.name:
             raise MisuseError(
-                f"{data_dir} belongs to cluster {owner.cluster}, not {cluster.name}: name another"
+                f"{data_dir} belongs to cluster {owner.cluster}, not {cluster.name}: check the path"
             )
         cluster.require(owner.node_id)
         if is_of_a_log(store.state):
             raise MisuseError(
-                f'{data_dir} belongs to a node of a log: write mode = "log" in the cluster.toml'
+                f'{data_dir} belongs to a node of a log: write mode = "log" in cluster.toml'
             )
-        _require_room(store, data_dir, cluster)
+        _check_capacity(store, data_dir, cluster)
     except MisuseError:
         store.close()
         raise
@@ -119,16 +131,16 @@ def open_store(data_dir: Path, cluster: Cluster) -> durable.Store:
 
 
 def open_log_memory(data_dir: Path, cluster: Cluster, disk: durable.Disk | None = None) -> LogStore:
-    """Open the store of a node of a log.
+    """Open the store of a log node.
 
-    Raises the errors of `open_log_store`, and `MisuseError` for a store of another cluster, of a
-    node that this cluster does not have, or with another window.
+    Raises the errors of `open_log_store`, and `MisuseError` if the store has a different cluster or
+    pipeline window, or its node is not in the cluster file.
     """
     cluster.require_log()
     try:
         store = open_log_store(data_dir, cluster=cluster.name, disk=disk)
-    except durable.LockedError as error:  # perhaps by a notebook whose cell runs again
-        error.add_note("If this program has started the node before, first end that block")
+    except durable.LockedError as error:  # for example, a notebook cell was run twice
+        error.add_note("If this process already started the node, exit that block first")
         raise
     try:
         cluster.require(store.owner.node_id)
@@ -142,11 +154,12 @@ def open_log_memory(data_dir: Path, cluster: Cluster, disk: durable.Disk | None 
     return store
 
 
-def _require_room(store: durable.Store, data_dir: Path, cluster: Cluster) -> None:
-    """Refuse a store without room for the largest value, before such a value stops the node."""
+def _check_capacity(store: durable.Store, data_dir: Path, cluster: Cluster) -> None:
+    """Reject a store that cannot hold the largest value, before such a value stops the node."""
     if store.capacity < cluster.value_bytes + STATE_OVERHEAD:
         raise MisuseError(
-            f"{data_dir} has no room for values of {cluster.value_bytes} bytes: keep value_bytes"
+            f"{data_dir} has no room for values of {cluster.value_bytes} bytes: do not raise "
+            "value_bytes"
         )
     with suppress(MalformedError):  # the caller reads the state, and reports this error
         accepted = decode_state(store.state).accepted

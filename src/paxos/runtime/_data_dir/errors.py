@@ -1,4 +1,4 @@
-"""The error of a node's data directory, for packages that run a node but use no store."""
+"""Re-exports `StorageError` for packages that run a node but may not import the storage layer."""
 
 from paxos.durable import StorageError
 

@@ -1,4 +1,4 @@
-"""Inspects the folder of a node of a log, without changing a byte of it."""
+"""Read-only inspection of a log node's data directory."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class LogInspection:
     """The anchor on which the log is based, if it could be read."""
 
     state: LogState[bytes] | None
-    """The state with which its node would start, if it could."""
+    """The state that the node would start with, or None if it cannot start."""
 
     problem: str | None
     """Why the node could not start, with file and byte; or None."""
@@ -42,12 +42,12 @@ class LogInspection:
     """The last record that could be read, and its position."""
 
 
-class _Reading(Records):
+class _KeptRecords(Records):
     """Records that keep their batches, so that they can be read again."""
 
     def __init__(self, data_dir: Path) -> None:
         super().__init__(data_dir)
-        self.begins: list[int] = []
+        self.starts: list[int] = []
         self.batches: list[bytes] = []
         self.records = 0
         self.last = "none"
@@ -55,7 +55,7 @@ class _Reading(Records):
     def replay(self, position: int, batch: bytes) -> None:
         """Take the next batch, and count its records."""
         super().replay(position, batch)
-        self.begins.append(position)
+        self.starts.append(position)
         self.batches.append(batch)
         for kind, number, start, _ in record_headers(batch):
             self.records += 1
@@ -64,21 +64,21 @@ class _Reading(Records):
 
     def read(self, position: int, length: int) -> bytes:
         """Return a part of a batch."""
-        index = bisect_right(self.begins, position) - 1
-        start = position - self.begins[index]
+        index = bisect_right(self.starts, position) - 1
+        start = position - self.starts[index]
         return self.batches[index][start : start + length]
 
 
 def inspect_log(data_dir: Path) -> LogInspection | None:
-    """Inspect the folder of a node of a log. Returns None if it is not that of a log.
+    """Inspect a log node's data directory. Return None if it does not hold a log.
 
-    While its node runs, the folder may change during the inspection; `report.locked` tells. Raises
+    If the node is running (`report.locked`), the directory may change during the inspection. Raises
     `StorageError` if the disk fails.
     """
     found = durable.inspect(data_dir)
     if found.state is None or not is_of_a_log(found.state):
         return None
-    reading, anchor, state, problem = _Reading(data_dir), None, None, None
+    reading, anchor, state, problem = _KeptRecords(data_dir), None, None, None
     report = write_ahead_log.inspect(data_dir, replay=reading.replay)
     if report.answer not in {durable.Answer.SOUND, durable.Answer.FRESH}:
         problem = report.what

@@ -1,4 +1,4 @@
-"""Recovery of a node of a log: opens its folder, and applies what the log holds."""
+"""Recovery of a log node: opens its data directory and replays its log."""
 
 from __future__ import annotations
 
@@ -28,10 +28,9 @@ log = logging.getLogger("paxos.runtime")
 
 
 class OtherMachineError(MisuseError):
-    """A folder holds the state of another state machine."""
+    """A data directory holds the state of a different state machine."""
 
     def __init__(self, data_dir: Path, found: str, wanted: str) -> None:
-        """Name the machine that was found, and the one that was to run."""
         super().__init__(
             f"{data_dir} holds the state of {found}, not of {wanted}: run its own program"
         )
@@ -54,7 +53,7 @@ def recover(
     sessions: SessionLimits,
     disk: Disk | None = None,
 ) -> Recovered:
-    """Open a node's folder and apply what it holds. Blocks."""
+    """Open a data directory and replay its snapshot and log. This call blocks."""
     store = open_log_memory(data_dir, cluster, disk)
     archive = Archive(store)
     try:
@@ -63,7 +62,7 @@ def recover(
         replica: Replica[StateMachine] = Replica(
             make, limits=sessions, window=store.window, clock=time.monotonic
         )
-        _require_own(store, data_dir, name_of(replica.machine))
+        _check_machine(store, data_dir, name_of(replica.machine))
         if isinstance(replica.machine, TypedStateMachine):
             for warning in warnings_of(type(replica.machine)):
                 log.warning(warning)
@@ -80,11 +79,10 @@ def recover(
     return Recovered(archive, replica, peer_disks)
 
 
-def _require_own(store: LogStore, data_dir: Path, machine: str) -> None:
-    """Make sure that the log's commands are for this machine, which could misread others.
+def _check_machine(store: LogStore, data_dir: Path, machine: str) -> None:
+    """Check that the log belongs to this state machine, which could misread foreign commands.
 
-    As long as it has no commands, a node that was started with the wrong program may be started
-    with the right one.
+    While the log has no commands, a node that was started with the wrong machine can switch.
     """
     if store.machine == machine:
         return

@@ -1,6 +1,7 @@
-"""Warnings of what will soon hurt a node: each is logged once, with the remedy.
+"""Early warnings about slow disks, stalls and low disk space, each logged once with a remedy.
 
-`tls.watch_certificates` warns of certificates, and a replica of slow commands.
+Certificate warnings come from `tls.watch_certificates`, and slow commands are reported by the
+replica.
 """
 
 from __future__ import annotations
@@ -18,38 +19,38 @@ from typing import Never
 from paxos.runtime._driver.disk_thread import DiskThread
 
 TIMES = 3
-"""How often a disk or a machine must be slow before a node warns. A single time may be chance."""
+"""How many slow saves or stalls trigger a warning. A single one may be chance."""
 
 SPAN = 300.0
-"""Within how many seconds."""
+"""The period in which they are counted, in seconds."""
 
 ROOM = 100 << 20
-"""The bytes that any node needs on its disk. One with a state needs as much again as it has."""
+"""The free bytes that every node needs, in addition to the size of its data directory."""
 
 LOOK_EVERY = 60.0
-"""Seconds between two looks at the free space."""
+"""Seconds between checks of the free disk space."""
 
 log = logging.getLogger("paxos.runtime")
 
 
 class RepeatDetector:
-    """Notices once what has happened `TIMES` times within `SPAN` seconds."""
+    """Fires once when an event occurs `TIMES` times within `SPAN` seconds."""
 
     def __init__(self) -> None:
-        self._instants = deque[float](maxlen=TIMES)
-        self._is_known = False
+        self._times = deque[float](maxlen=TIMES)
+        self._has_fired = False
 
     def is_new(self, now: float) -> bool:
-        """Count one more time. Return whether it has become frequent for the first time."""
-        self._instants.append(now)
-        if self._is_known or len(self._instants) < TIMES or now - self._instants[0] > SPAN:
+        """Record an occurrence, and return whether it reaches the threshold for the first time."""
+        self._times.append(now)
+        if self._has_fired or len(self._times) < TIMES or now - self._times[0] > SPAN:
             return False
-        self._is_known = True
+        self._has_fired = True
         return True
 
 
 def longer_window(seconds: float) -> float:
-    """Return a liveness window for disks or machines that are this slow: a round number."""
+    """Suggest an election timeout, as a round number, that tolerates delays of this length."""
     return ceil(2 * seconds) if seconds > 1 else ceil(20 * seconds) / 10
 
 
@@ -57,19 +58,19 @@ class EarlyWarnings:
     """The warnings of one node."""
 
     def __init__(self, node_id: str, window: float) -> None:
-        """`window` is the liveness window in seconds."""
+        """`window` is the election timeout in seconds."""
         self._node_id = node_id
         self.window = window
         self._slow_saves, self._late_wakes = RepeatDetector(), RepeatDetector()
-        self._worked_until = 0.0
+        self._cpu_time = 0.0
 
     def saved_slowly(self, seconds: float, now: float) -> None:
-        """Warn if saves often take longer than a liveness window, as this one did."""
+        """Record a save that exceeded the election timeout, and warn if that is frequent."""
         if self._slow_saves.is_new(now):
             log.warning(
-                "%s: its disk took %.1f s for a save, and the liveness window is %g s. So writes "
-                "are slow, and an election takes long. Use a quicker disk, or put window = %g "
-                "into [timing] of all cluster files, and restart all nodes",
+                "%s: its disk took %.1f s for a save, longer than the election timeout of %g s. "
+                "This slows down writes and elections. Use a faster disk, or set window = %g "
+                "under [timing] in all cluster files and restart all nodes",
                 self._node_id,
                 seconds,
                 self.window,
@@ -77,42 +78,44 @@ class EarlyWarnings:
             )
 
     def woke(self, late: float, now: float) -> None:
-        """Warn if this node often wakes up late (seconds) without having worked itself.
+        """Warn if timers often fire `late` (seconds) although this thread used little CPU time.
 
-        Either the machine is busy, or the program around the node blocks the event loop. A single
-        time is only noted, if another node may have taken over meanwhile.
+        Either the host is overloaded, or the application blocks the event loop. A single stall is
+        logged at INFO level if it was long enough for another node to take over.
         """
-        began, self._worked_until = self._worked_until, thread_time()
-        own_work = self._worked_until - began
-        is_held_up = late >= self.window / 2 and own_work <= late / 2
-        if not is_held_up:
+        previous, self._cpu_time = self._cpu_time, thread_time()
+        cpu_used = self._cpu_time - previous
+        is_stalled = late >= self.window / 2 and cpu_used <= late / 2
+        if not is_stalled:
             return
         if self._late_wakes.is_new(now):
             log.warning(
-                "%s: this node stood still for %.1f s. After %g s, another one takes over. If your "
-                "program blocks its event loop, as time.sleep does, move that code into a thread, "
-                "or use paxos.blocking. If the machine is so busy, give it more processor time, or "
-                "put window = %g into [timing] of all cluster files, and restart all nodes",
+                "%s: this node stalled for %.1f s, and another node takes over after %g s. If "
+                "your application blocks the event loop (with time.sleep, for example), move "
+                "that code to a thread or use paxos.blocking. If the host is overloaded, give it "
+                "more CPU, or set window = %g under [timing] in all cluster files and restart "
+                "all nodes",
                 self._node_id,
                 late,
                 self.window,
                 longer_window(max(late, self.window)),
             )
         elif late >= self.window:
-            log.info("%s: this node stood still for %.1f s", self._node_id, late)
+            log.info("%s: this node stalled for %.1f s", self._node_id, late)
 
     async def watch_space(self, disk: DiskThread) -> Never:
-        """Warn each time when the disk becomes nearly full."""
+        """Warn whenever the disk becomes nearly full."""
         is_low = False
         while True:
-            with suppress(RuntimeError):  # no thread is free at the moment: look again later
+            with suppress(RuntimeError):  # the thread limit is reached: retry later
                 free, wanted = await disk.run_blocking(
                     lambda: space_of(disk.data_dir), lambda _: None
                 )
                 if free < wanted and not is_low:
                     log.warning(
-                        "%s: its disk is nearly full: %d MB are free, and the node may need %d MB. "
-                        "Free some space, or stop the node and move its folder to a larger disk",
+                        "%s: its disk is nearly full: %d MB are free, and the node may need %d "
+                        "MB. Free some space, or stop the node and move its data directory to a "
+                        "larger disk",
                         self._node_id,
                         free >> 20,
                         wanted >> 20,
@@ -122,9 +125,9 @@ class EarlyWarnings:
 
 
 def space_of(data_dir: Path) -> tuple[int, int]:
-    """Return how many bytes are free on the disk of a node's folder, and how many it may need.
+    """Return the free and the required bytes on the disk of a data directory.
 
-    Where the system does not tell, nothing is needed.
+    Both are 0 if the OS cannot report them.
     """
     try:
         used = sum(file.stat().st_size for file in data_dir.iterdir())

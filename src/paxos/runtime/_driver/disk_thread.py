@@ -1,7 +1,7 @@
-"""Saves on a separate thread, so that a hung disk blocks neither the event loop nor the exit.
+"""Disk I/O on a separate thread, so that a hung disk blocks neither the event loop nor exit.
 
-To wake the event loop after each save takes a quarter of a node's time for a commit. So while a
-disk is quick, the event loop stands still until a save has ended, but never for long.
+Waking the event loop after each save would cost a quarter of a node's time per commit. So while the
+disk is fast, the event loop blocks until the save completes, up to a short limit.
 """
 
 from __future__ import annotations
@@ -17,33 +17,32 @@ from time import perf_counter
 from typing import Any, Generic, TypeAlias, TypeVar
 
 from paxos.errors import FaultError
-from paxos.runtime._driver import watchdog as standstill
-from paxos.runtime._driver.watchdog import Watchdog
+from paxos.runtime._driver import watchdog
 
 R = TypeVar("R")
 
 QUICK = 0.001
-"""How many seconds a piece of work takes at most on a quick disk, on average."""
+"""A disk counts as fast if its tasks take less than this many seconds on average."""
 
 SAMPLE = 100
-"""How many pieces of work show whether a disk is quick."""
+"""The number of tasks in that average."""
 
 SLOW = 0.02
-"""For how many seconds the event loop stands still at most. Then the disk is not quick any more."""
+"""The longest that the event loop blocks, in seconds. A slower task marks the disk as slow."""
 
 TIMEOUT = 3.0
-"""How many seconds a cancelled call may go on before it is left alone."""
+"""Seconds to wait for a cancelled call before abandoning it."""
 
 WhenDone: TypeAlias = Callable[[Any, BaseException | None], object]
-"""Gets the result of a piece of work, or its error."""
+"""Receives the result or the error of a task."""
 
 
 class SyncHungError(FaultError):
-    """A save was still under way when everything else had stopped: its disk hangs."""
+    """The node has stopped, but a save is still in progress because the disk hangs."""
 
 
-class _Piece:
-    """A piece of work, and its outcome."""
+class _Task:
+    """A unit of disk work and its outcome."""
 
     __slots__ = ("done", "ended", "error", "is_awaited", "result", "seconds", "work")
 
@@ -53,10 +52,10 @@ class _Piece:
         self.result: object = None
         self.error: BaseException | None = None
         self.seconds: float | None = None
-        """How long it took, once it has ended."""
+        """The duration, once the task has finished."""
 
         self.is_awaited = False
-        """Whether the event loop stands still until this has ended."""
+        """Whether the event loop is blocked on this task."""
 
         self.ended = threading.Lock()
 
@@ -65,10 +64,10 @@ class DiskThread:
     """The only thread that uses a store. Used from one event loop."""
 
     took = 0.0
-    """How many seconds the last piece of work took."""
+    """The duration of the last task, in seconds."""
 
     def __init__(self, close: Callable[[], None], data_dir: Path) -> None:
-        """Take over the open store of this folder, and the function that closes it."""
+        """Take ownership of the open store in `data_dir`, which `close` closes."""
         self._close_store = close
         self.data_dir = data_dir
         self._loop = asyncio.get_running_loop()
@@ -76,51 +75,51 @@ class DiskThread:
         self._close_error: BaseException | None = None
         self._busy_since: float | None = None
         self._ended_at = 0.0
-        self._pieces: queue.SimpleQueue[_Piece | None] = queue.SimpleQueue()
-        self._handing_over = threading.Lock()
+        self._tasks: queue.SimpleQueue[_Task | None] = queue.SimpleQueue()
+        self._handoff = threading.Lock()
         self._is_quick = False
         self._seen, self._spent = 0, 0.0
-        self._standstill = Watchdog(data_dir)
-        _on_a_thread(self._run)
+        self._watchdog = watchdog.Watchdog(data_dir)
+        _start_thread(self._run)
 
     def perform(self, work: Callable[[], object], done: WhenDone) -> None:
-        """Do this piece of work, after all earlier ones. Then call `done` in the event loop."""
+        """Run `work` after all earlier tasks, then call `done` in the event loop."""
         self._busy_since = self._busy_since or self._loop.time()
-        self._pieces.put(_Piece(work, done))
+        self._tasks.put(_Task(work, done))
 
     @property
     def is_quick(self) -> bool:
-        """Whether to use `perform_soon`: nothing is under way, and the last pieces were quick."""
+        """Whether to use `perform_soon`: the disk is idle, and recent tasks were fast."""
         return self._is_quick and self._busy_since is None
 
     def perform_soon(self, work: Callable[[], object], done: WhenDone) -> bool:
-        """Do this piece of work, and let the event loop stand still meanwhile, for `SLOW` at most.
+        """Run `work`, blocking the event loop for at most `SLOW` seconds.
 
-        Return whether it has ended well. If not, `done` will be called.
+        Return True if it succeeded in that time. Otherwise, `done` is called later.
         """
-        piece = _Piece(work, done)
-        piece.is_awaited = piece.ended.acquire()
+        task = _Task(work, done)
+        task.is_awaited = task.ended.acquire()
         self._busy_since = self._loop.time()
-        self._pieces.put(piece)
-        if not piece.ended.acquire(timeout=SLOW):
-            with self._handing_over:
-                piece.is_awaited = piece.seconds is not None
-        if not piece.is_awaited:
+        self._tasks.put(task)
+        if not task.ended.acquire(timeout=SLOW):
+            with self._handoff:
+                task.is_awaited = task.seconds is not None
+        if not task.is_awaited:
             return False
-        if piece.error is None:
-            self._note_end(piece)
+        if task.error is None:
+            self._note_end(task)
             return True
-        self._loop.call_soon(self._ended, piece)
+        self._loop.call_soon(self._ended, task)
         return False
 
-    def _ended(self, piece: _Piece) -> None:
-        self._note_end(piece)
-        piece.done(piece.result, piece.error)
+    def _ended(self, task: _Task) -> None:
+        self._note_end(task)
+        task.done(task.result, task.error)
 
-    def _note_end(self, piece: _Piece) -> None:
-        seconds = self.took = piece.seconds or 0.0
+    def _note_end(self, task: _Task) -> None:
+        seconds = self.took = task.seconds or 0.0
         self._ended_at = self._loop.time()
-        self._busy_since = None if self._pieces.empty() else self._ended_at
+        self._busy_since = None if self._tasks.empty() else self._ended_at
         self._seen += 1
         self._spent += seconds
         if seconds >= SLOW:
@@ -134,62 +133,62 @@ class DiskThread:
         """Return the result of a call that needs its own thread. See `off_the_loop`."""
         return await off_the_loop(call, discard)
 
-    async def close(self, patience: float) -> None:
+    async def close(self, timeout: float) -> None:
         """Finish all work and close the store.
 
-        Raises the error of closing, and `SyncHungError` if nothing ends within `patience`
-        (seconds). The thread is then abandoned; it does not keep the process from exiting.
+        Raises any error from closing, or `SyncHungError` if no task finishes for `timeout` seconds.
+        In that case the thread is abandoned, and does not keep the process from exiting.
         """
-        self._pieces.put(None)
-        await run_to_completion(self._until_closed(patience))
+        self._tasks.put(None)
+        await run_to_completion(self._until_closed(timeout))
 
-    async def _until_closed(self, patience: float) -> None:
-        began = self._loop.time()
+    async def _until_closed(self, timeout: float) -> None:
+        started = self._loop.time()
         while not self._closed.is_set():
             now = self._loop.time()
-            patient_until = max(began, self._ended_at) + patience  # a slow disk may have much to do
-            if now >= patient_until:
-                hung = now - (self._busy_since or began)
+            deadline = max(started, self._ended_at) + timeout  # a slow disk may have a backlog
+            if now >= deadline:
+                hung = now - (self._busy_since or started)
                 raise SyncHungError(
-                    f"saving to {self.data_dir} has hung for {hung:.1f} seconds. What was not "
-                    "acknowledged may be lost. Check the disk before you start this node again"
+                    f"saving to {self.data_dir} has hung for {hung:.1f} seconds. Unacknowledged "
+                    "writes may be lost. Check the disk before you restart this node"
                 )
             with suppress(TimeoutError):
-                async with asyncio.timeout(patient_until - now):
+                async with asyncio.timeout(deadline - now):
                     await self._closed.wait()
         if self._close_error is not None:
             raise self._close_error
 
     def _run(self) -> None:
-        while (piece := self._next()) is not None:
-            began = perf_counter()
+        while (task := self._next()) is not None:
+            started = perf_counter()
             try:
-                piece.result = piece.work()
+                task.result = task.work()
             except BaseException as failure:  # noqa: BLE001 - the event loop handles it
-                piece.error = failure
-            with self._handing_over:
-                piece.seconds = perf_counter() - began
-                is_awaited = piece.is_awaited
+                task.error = failure
+            with self._handoff:
+                task.seconds = perf_counter() - started
+                is_awaited = task.is_awaited
             if is_awaited:
-                piece.ended.release()
+                task.ended.release()
             else:
-                _tell(self._loop, self._ended, piece)
-            del piece  # keep no state alive while waiting
+                _call_in_loop(self._loop, self._ended, task)
+            del task  # keep no state alive while waiting
         try:
-            with suppress(FaultError):  # all that was acknowledged is synced; closing adds nothing
+            with suppress(FaultError):  # everything acknowledged is already synced
                 self._close_store()
         except BaseException as error:  # noqa: BLE001 - raised by `close`
             self._close_error = error
-        _tell(self._loop, self._closed.set)
+        _call_in_loop(self._loop, self._closed.set)
 
-    def _next(self) -> _Piece | None:
-        """Wait for the next piece. Meanwhile, watch the event loop, which should bring it."""
+    def _next(self) -> _Task | None:
+        """Wait for the next task, and check meanwhile that the event loop is not blocked."""
         while True:
             try:
-                return self._pieces.get(timeout=standstill.LOOK_EVERY)
+                return self._tasks.get(timeout=watchdog.LOOK_EVERY)
             except queue.Empty:
-                with suppress(Exception):  # the program's own logging may fail
-                    self._standstill.look()
+                with suppress(Exception):  # the application's log handler may raise
+                    self._watchdog.look()
 
 
 async def run_to_completion(cleanup: Awaitable[object]) -> None:
@@ -205,49 +204,50 @@ async def run_to_completion(cleanup: Awaitable[object]) -> None:
 
 
 async def off_the_loop(call: Callable[[], R], discard: Callable[[R], None]) -> R:
-    """Return the result of a call that may hang, on a thread that does not delay the exit.
+    """Run a call that may hang on a daemon thread, and return its result.
 
-    If the wait is cancelled, `discard` gets the late result, also on a thread. The cancellation
-    waits `TIMEOUT` for the end of both, so that a node can start again at once in its folder.
+    If the wait is cancelled, `discard` receives the late result, also on a thread. Cancellation
+    waits up to `TIMEOUT` for both, so that a node can restart immediately in the same data
+    directory.
     """
-    working = _Call(call, discard)
+    pending = _Call(call, discard)
     try:
-        return await working.done
+        return await pending.done
     except asyncio.CancelledError:
-        working.drop()
-        await run_to_completion(asyncio.wait([working.over], timeout=TIMEOUT))
+        pending.drop()
+        await run_to_completion(asyncio.wait([pending.over], timeout=TIMEOUT))
         raise
 
 
 class _Call(Generic[R]):
-    """A call on a thread of its own."""
+    """A call that runs on its own thread."""
 
     def __init__(self, call: Callable[[], R], discard: Callable[[R], None]) -> None:
         self._call, self._discard = call, discard
         self._loop = asyncio.get_running_loop()
         self.done: asyncio.Future[R] = self._loop.create_future()
         self.over: asyncio.Future[None] = self._loop.create_future()
-        """Done once nobody uses a result that came too late."""
+        """Completes once a late result has been discarded."""
 
-        _on_a_thread(self._run)
+        _start_thread(self._run)
 
     def drop(self) -> None:
-        """Discard the result, if it is there already."""
+        """Discard the result if it has already arrived."""
         if not self.done.cancelled() and self.done.exception() is None:
-            _on_a_thread(partial(self._drop, self.done.result()))
+            _start_thread(partial(self._drop, self.done.result()))
 
     def _run(self) -> None:
         try:
             result = self._call()
         except BaseException as error:  # noqa: BLE001 - raised where the result is awaited
-            _tell(self._loop, self._fail, error)
+            _call_in_loop(self._loop, self._fail, error)
         else:
-            if not _tell(self._loop, self._deliver, result):
+            if not _call_in_loop(self._loop, self._deliver, result):
                 self._discard(result)
 
     def _deliver(self, result: R) -> None:
         if self.done.cancelled():
-            _on_a_thread(partial(self._drop, result))
+            _start_thread(partial(self._drop, result))
         else:
             self.done.set_result(result)
 
@@ -260,21 +260,23 @@ class _Call(Generic[R]):
         try:
             self._discard(result)
         finally:
-            _tell(self._loop, self.over.set_result, None)
+            _call_in_loop(self._loop, self.over.set_result, None)
 
 
-def _tell(loop: asyncio.AbstractEventLoop, callback: Callable[..., None], *about: object) -> bool:
-    """Call this in the event loop. Return whether that is still possible."""
+def _call_in_loop(
+    loop: asyncio.AbstractEventLoop, callback: Callable[..., None], *args: object
+) -> bool:
+    """Schedule a callback in the event loop. Return False if the loop is closed."""
     try:
-        loop.call_soon_threadsafe(callback, *about)
-    except RuntimeError:  # it has been closed: nobody is waiting
+        loop.call_soon_threadsafe(callback, *args)
+    except RuntimeError:  # the loop is closed, so nothing is waiting
         return False
     return True
 
 
-def _on_a_thread(run: Callable[[], None]) -> None:
+def _start_thread(run: Callable[[], None]) -> None:
     """Start a daemon thread.
 
-    Python waits for all others at exit, and a hung sync may never return.
+    At exit, Python waits for non-daemon threads, and a hung sync may never return.
     """
     threading.Thread(target=run, name="paxos disk", daemon=True).start()

@@ -1,6 +1,6 @@
-"""The world of a node: an event loop with links, connections, a disk's thread and a timer.
+"""The asyncio `World`: it connects a service to links, connections, a disk thread and a timer.
 
-It decides nothing. `perform` tells it what to do, for a log as for one decision.
+It contains no protocol logic. `perform` drives it, both for a log and for a single decision.
 """
 
 from __future__ import annotations
@@ -36,13 +36,13 @@ from paxos.service import ENOUGH_OUTPUTS, Save, Service, World, perform
 from paxos.state_machine.errors import line_of, words
 
 DISK_TIMEOUT = 3.0
-"""How many seconds a stop waits for each save under way, which may sync more than once."""
+"""Seconds that shutdown waits for each save in progress. A save may sync more than once."""
 
 DESCRIPTOR_RETRY_DELAY = 0.05
 """Seconds between attempts to save while no file can be opened."""
 
 ROUTINE = (EntryChosen, ReadReady, ReadFailed, CommandsRefused, EntriesWanted)
-"""Events that are too frequent for the text log."""
+"""Events that are too frequent to log."""
 
 F = TypeVar("F", bound=BaseException | None)
 T = TypeVar("T")
@@ -51,15 +51,15 @@ log = logging.getLogger("paxos.runtime")
 
 
 class StoppedError(FaultError):
-    """The node stopped before it knew the outcome, which is unknown."""
+    """The node stopped before the operation finished, so its outcome is unknown."""
 
 
 class Follower(Protocol):
-    """A node that sends and hears heartbeats."""
+    """A node that exchanges heartbeats."""
 
     @property
     def heartbeats(self) -> Heartbeats:
-        """Its knowledge of the leader."""
+        """Its view of the leader."""
         ...
 
 
@@ -73,7 +73,7 @@ class Served(Service[Any, D], Protocol[D]):
 
     @property
     def may_stop(self) -> bool:
-        """Whether another node leads, or this one need not hand over."""
+        """Whether the node can stop without waiting for a leadership transfer."""
         ...
 
     @property
@@ -96,7 +96,7 @@ class AsyncioWorld(World[D], Generic[D, E]):
         tls: TLS | None,
         jitter: Callable[[], float],
     ) -> None:
-        """Put the parts together; `start` starts them."""
+        """Wire up the components, which `start` starts."""
         own = identity.node_id
         tls = tls or cluster.load_tls(own)
         if tls is not None:
@@ -114,14 +114,14 @@ class AsyncioWorld(World[D], Generic[D, E]):
         self._loop = asyncio.get_running_loop()
         self._failure: asyncio.Future[None] = self._loop.create_future()
         self.late_failure: BaseException | None = None
-        """The error of a save that was still under way when the node stopped, if it failed."""
+        """The error of a save that failed after the node had stopped."""
 
         self.watchers: set[Callable[[E], object]] = set()
         self._performing = self._will_perform = self.is_closed = False
         self._closed: asyncio.Future[None] = self._loop.create_future()
         self._answered = self._answered_last = 0
         self.replies: Counter[type] = Counter()
-        """How many replies of each type clients got."""
+        """The number of replies sent to clients, by type."""
 
         self._to_save: Save[D] | None = None
         self._timer: asyncio.TimerHandle | None = None
@@ -129,26 +129,26 @@ class AsyncioWorld(World[D], Generic[D, E]):
         self._restoring: asyncio.Task[None] | None = None
         self._watching: list[asyncio.Task[None]] = []
         self._may_stop = asyncio.Event()
-        self._early = EarlyWarnings(own, cluster.timing.window)
-        self._say = log_once(log.info)
+        self._alarms = EarlyWarnings(own, cluster.timing.window)
+        self._info = log_once(log.info)
         self._warn = log_once(log.warning)
 
     # Start and stop.
 
     async def start(self) -> None:
-        """Listen, connect to the other nodes, and begin."""
+        """Listen, connect to the peers, and start the service."""
         await self._connections.listen()
         self.peers.keep_to(self._kind.members())
         self._tasks.create_task(self._raise_failure())
         if self.tls is not None:
             watching = watch_certificates(self._own, self.tls, partial(self._give_way, self.tls))
             self._watching.append(self._tasks.create_task(watching))
-        watching = self._early.watch_space(self._disk)
+        watching = self._alarms.watch_space(self._disk)
         self._watching.append(self._tasks.create_task(watching))
         self._perform()
 
     async def _give_way(self, tls: TLS) -> None:
-        """Let another node lead if new clients can connect to one, as they cannot to this one."""
+        """Transfer leadership if another member has a certificate that clients accept."""
         if self._leader() != self._own:
             return
         for node_id in self._kind.members():
@@ -158,18 +158,18 @@ class AsyncioWorld(World[D], Generic[D, E]):
                 return
 
     async def transfer_leadership(self) -> None:
-        """Before a stop: let another member lead at once, if this node leads and one can."""
+        """Before stopping, transfer leadership if this node is the leader and has a successor."""
         self.feed(Stop())
         if not self.is_closed:
             await self._may_stop.wait()
 
     async def stop_listening(self) -> None:
-        """Accept no more connections."""
+        """Stop accepting connections."""
         self.feed(Stop())
         await self._connections.stop_listening()
 
     def stop(self) -> None:
-        """Begin to stop: accept no more inputs, and send nothing more."""
+        """Stop accepting inputs and sending messages."""
         if not self.is_closed:
             self._kind.finish()
         self._close()
@@ -178,7 +178,7 @@ class AsyncioWorld(World[D], Generic[D, E]):
         self.peers.stop()
 
     def fail(self, error: BaseException) -> None:
-        """End the node, because something failed for good."""
+        """Stop the node with a fatal error."""
         self._close()
         self._may_stop.set()
         if not self._failure.done():
@@ -187,36 +187,35 @@ class AsyncioWorld(World[D], Generic[D, E]):
             self.late_failure = self.late_failure or error
 
     def raise_what_ended_it(self) -> None:
-        """Raise the error that ended the node, if any."""
+        """Raise the error that stopped the node, if any."""
         if self._failure.done() and not self._failure.cancelled():
             self._failure.result()
         if self.late_failure is not None:
-            raise self.late_failure.with_traceback(None)  # otherwise it grows each time
+            raise self.late_failure.with_traceback(None)  # or the traceback grows each time
 
     def check_loop(self) -> None:
-        """Raise `MisuseError` in another event loop, where a wait might never end."""
+        """Raise `MisuseError` if called from another event loop, where a wait could hang."""
         if asyncio.get_running_loop() is not self._loop:
             raise MisuseError(
-                "this node runs in another event loop: await this there, by "
-                "run_coroutine_threadsafe"
+                "this node runs in another event loop: call it there with run_coroutine_threadsafe"
             )
 
     async def outcome(self, wanted: asyncio.Future[T]) -> T:
-        """Wait for this. Raises `StoppedError` if the node stops before."""
+        """Wait for a future. Raises `StoppedError` if the node stops first."""
         self.check_loop()
         either: list[asyncio.Future[T] | asyncio.Future[None]] = [wanted, self._closed]
         await asyncio.wait(either, return_when=asyncio.FIRST_COMPLETED)
         if not wanted.done():
-            raise StoppedError("the node stopped before it knew")
+            raise StoppedError("the node stopped before the outcome was known")
         return wanted.result()
 
-    def watch(self, told: Callable[[E], object]) -> Callable[[], None]:
-        """Call `told` with each event from now on. Call the returned function to stop that."""
+    def watch(self, callback: Callable[[E], object]) -> Callable[[], None]:
+        """Call `callback` with each future event. Return a function that unsubscribes."""
         self.raise_what_ended_it()
         if self.is_closed:
             raise StoppedError("the node was stopped, so it has no more events")
-        self.watchers.add(told)
-        return lambda: self.watchers.discard(told)
+        self.watchers.add(callback)
+        return lambda: self.watchers.discard(callback)
 
     def accept(self) -> asyncio.Protocol:
         """Return this node's side of a new connection."""
@@ -225,15 +224,14 @@ class AsyncioWorld(World[D], Generic[D, E]):
     # Inputs.
 
     def feed(self, *inputs: object) -> None:
-        """Pass inputs to the service, and perform their effects at once. Ignored once stopped."""
+        """Pass inputs to the service and perform their effects. Does nothing once stopped."""
         self._receive(*inputs)
         self._perform()
 
     def feed_soon(self, input: object, *, is_alone: bool = False) -> None:
-        """Pass an input to the service.
+        """Pass an input to the service, and batch its effects with others in this loop iteration.
 
-        All inputs of this turn of the loop are handled together. But an input that `is_alone` is
-        handled at once if only one client is active.
+        If `is_alone` is set and only one client is active, perform the effects immediately.
         """
         self._receive(input)
         if is_alone and self._answered_last <= 1:
@@ -243,20 +241,20 @@ class AsyncioWorld(World[D], Generic[D, E]):
             self._loop.call_soon(self._perform)
 
     def _receive(self, *inputs: object) -> None:
-        for each in inputs:
+        for input in inputs:
             if self.is_closed:
                 return
             try:
                 if self._service.outputs >= ENOUGH_OUTPUTS:
                     self._perform()
-                self._service.receive(each, self._loop.time())
+                self._service.receive(input, self._loop.time())
             except Exception as error:  # noqa: BLE001 - raised where the server is awaited
                 self.fail(error)
 
     def _perform(self, saved: Save[D] | None = None) -> None:
         self._will_perform = False
         if self._performing:
-            return  # `perform` goes on until nothing is left
+            return  # the running `perform` will pick it up
         self._performing = True
         try:
             perform(self._service, self, saved)
@@ -278,7 +276,7 @@ class AsyncioWorld(World[D], Generic[D, E]):
         self._kind.performed()
 
     def _set_timer(self) -> None:
-        """Make sure that a tick comes at the deadline. An earlier one does no harm."""
+        """Schedule a tick no later than the deadline. An early tick is harmless."""
         at = self._service.deadline
         if at is None or self.is_closed or self._timer_at <= at:
             return
@@ -290,10 +288,10 @@ class AsyncioWorld(World[D], Generic[D, E]):
         now = self._loop.time()
         late, self._timer, self._timer_at = now - self._timer_at, None, NEVER
         try:
-            self._early.woke(late, now)
-        finally:  # the program's own logging may fail
+            self._alarms.woke(late, now)
+        finally:  # the application's log handler may raise
             self.feed(Tick())
-        self.peers.keep_to(self._kind.members())  # members that have left for good cause no event
+        self.peers.keep_to(self._kind.members())  # no event marks a member's final exit
 
     # Effects.
 
@@ -306,7 +304,7 @@ class AsyncioWorld(World[D], Generic[D, E]):
         self.peers.send(envelopes)
 
     def save(self, save: Save[D]) -> bool:
-        """Let the disk's thread save a state, or save it once all other effects are performed."""
+        """Start a save on the disk thread. With a fast disk, defer it until after other effects."""
         if self._disk.is_quick:
             self._to_save = save
         else:
@@ -317,9 +315,9 @@ class AsyncioWorld(World[D], Generic[D, E]):
         self._disk.perform(partial(self._write, save.state), partial(self._saved, save))
 
     def _write(self, state: D) -> None:
-        """Save a state on the disk's thread, and wait out a shortage of file descriptors.
+        """Save a state on the disk thread, retrying while no file descriptor is free.
 
-        Nothing is lost then, and to the node it looks like a slow disk.
+        No data is lost, and to the node it looks like a slow disk.
         """
         while True:
             try:
@@ -338,10 +336,10 @@ class AsyncioWorld(World[D], Generic[D, E]):
             took = self._disk.took
             self.peers.report_disk_soon()
             self._perform(save)
-            if took > self._early.window:  # last, because the program's own logging may fail
-                self._early.saved_slowly(took, self._loop.time())
+            if took > self._alarms.window:  # last, because the log handler may raise
+                self._alarms.saved_slowly(took, self._loop.time())
         else:
-            error = _led_astray(error)
+            error = _as_peer_fault(error)
             if isinstance(error, FaultError):
                 self._service.failed(error)
                 self._perform()
@@ -349,11 +347,11 @@ class AsyncioWorld(World[D], Generic[D, E]):
                 self.fail(error)
 
     def work(self, job: AnyJob) -> None:
-        """Let the disk's thread do a job. One that needs no disk gets its own thread."""
+        """Run a job on the disk thread, or on its own thread if it needs no disk."""
         if isinstance(job, Restore):
             self._restoring = self._tasks.create_task(self._restore(job))
             return
-        if self._to_save is not None:  # it began before the job
+        if self._to_save is not None:  # the save was requested before the job
             self._begin_save(self._to_save)
             self._to_save = None
         self._disk.perform(partial(self._kind.work, job), partial(self._worked, job))
@@ -367,43 +365,43 @@ class AsyncioWorld(World[D], Generic[D, E]):
             self._worked(job, result, None)
 
     def _worked(self, job: AnyJob, result: object, error: BaseException | None) -> None:
-        error = _led_astray(error)
+        error = _as_peer_fault(error)
         if error is None or isinstance(error, Exception):
             self.feed(JobDone(job, result, error))
         elif not self.is_closed:
             self.fail(error)
 
     def answer(self, client: Connection, reply: LogReply | Reply) -> None:
-        """Answer a client on its connection."""
+        """Send a reply to a client."""
         self._answered += 1
         self.replies[type(reply)] += 1
         client.reply(reply)
 
     def tell_clients(self, reply: LogReply) -> None:
-        """Send this to all clients, although none has asked."""
+        """Send an unsolicited reply to all clients."""
         self._connections.tell_clients(reply)
 
     def catch_up(self, recipient: str, part: CatchUpMessage) -> None:
-        """Help a node that has missed something."""
+        """Send a catch-up message to a lagging peer."""
         self.peers.tell(recipient, part)
 
     def tell(self, event: E) -> None:
-        """Tell the server and all who watch. The last event ends the node."""
+        """Pass an event to the server and all watchers. `Stopped` is fatal."""
         if type(event) not in ROUTINE:
-            self._say(f"{self._own}: {event}")
+            self._info(f"{self._own}: {event}")
             self._kind.told(event)
             self.peers.keep_to(self._kind.members())
-        for told in tuple(self.watchers):
+        for callback in tuple(self.watchers):
             try:
-                told(event)
-            except Exception as error:  # noqa: BLE001 - all nodes may watch with the same mistake
+                callback(event)
+            except Exception as error:  # noqa: BLE001 - the same bug could stop all nodes
                 reason = f"{words(error)} ({line_of(error)})"
-                self._warn(f"{self._own}: a function that watches failed: {reason}")
+                self._warn(f"{self._own}: a watch callback failed: {reason}")
         if isinstance(event, Stopped):
             self.fail(event.error)
 
     def note(self, note: Note) -> None:
-        """Write a line to the text log."""
+        """Log a note from the service."""
         level = logging.INFO if note.error is None else logging.WARNING
         log.log(level, "%s %s", self._own, note.text)
 
@@ -414,25 +412,25 @@ class AsyncioWorld(World[D], Generic[D, E]):
         if not self.is_closed:
             self._closed.set_result(None)
         self.is_closed = self._connections.is_closed = True
-        for waiting in (self._timer, self._restoring, *self._watching):
-            if waiting is not None:
-                waiting.cancel()
+        for handle in (self._timer, self._restoring, *self._watching):
+            if handle is not None:
+                handle.cancel()
 
     async def _raise_failure(self) -> None:
         await self._failure
 
 
-def _led_astray(error: F) -> F | FaultError:
-    """Turn a `MisuseError` into a fault: our own values can be saved, but a peer's may not."""
+def _as_peer_fault(error: F) -> F | FaultError:
+    """Turn a `MisuseError` into a fault. Local values are validated, so a peer caused it."""
     if not isinstance(error, MisuseError):
         return error
-    fault = FaultError(f"a peer led this node where it cannot go on: {error}")
+    fault = FaultError(f"cannot persist state received from a peer: {error}")
     fault.__cause__ = error
     return fault
 
 
 class HasWorld(Protocol):
-    """A node as its program sees it."""
+    """A server that owns a world."""
 
     world: AsyncioWorld[Any, Any]
 
@@ -442,10 +440,10 @@ S = TypeVar("S", bound=HasWorld)
 
 @asynccontextmanager
 async def running(disk: DiskThread, make: Callable[[asyncio.TaskGroup], S]) -> AsyncGenerator[S]:
-    """Run a node as long as the block lasts. Then stop everything that it has started."""
+    """Run a node for the duration of the block, then stop everything that it started."""
     world: AsyncioWorld[Any, Any] | None = None
     try:
-        with _one_error():
+        with _unwrap_group():
             async with asyncio.TaskGroup() as tasks:
                 server = make(tasks)
                 world = server.world
@@ -465,15 +463,15 @@ async def running(disk: DiskThread, make: Callable[[asyncio.TaskGroup], S]) -> A
 
 
 @contextmanager
-def _one_error() -> Generator[None]:
-    """Raise a single error by itself, not in a group.
+def _unwrap_group() -> Generator[None]:
+    """Unwrap an exception group that contains a single error.
 
-    The error that ended a node appears twice if a health check in the block has raised it, too.
+    The error that stopped a node appears twice if a health check in the block also raised it.
     """
     try:
         yield
     except BaseExceptionGroup as group:
-        errors = _without_repetitions(group)
+        errors = _unique_errors(group)
         if len(errors) > 1:
             raise
         error = errors[0]
@@ -484,12 +482,12 @@ def _one_error() -> Generator[None]:
             error.__cause__, error.__context__, error.__suppress_context__ = reasons
 
 
-def _without_repetitions(group: BaseExceptionGroup[BaseException]) -> list[BaseException]:
-    """Return the errors in a group, without groups that only repeat others."""
-    errors = {id(each): each for each in group.exceptions}
+def _unique_errors(group: BaseExceptionGroup[BaseException]) -> list[BaseException]:
+    """Return the errors in a group, omitting subgroups that only contain duplicates."""
+    errors = {id(member): member for member in group.exceptions}
 
     def is_new(error: BaseException) -> bool:
         inner: tuple[BaseException, ...] = getattr(error, "exceptions", ())  # only a group has them
-        return not inner or any(id(each) not in errors and is_new(each) for each in inner)
+        return not inner or any(id(member) not in errors and is_new(member) for member in inner)
 
-    return [each for each in errors.values() if is_new(each)]
+    return [member for member in errors.values() if is_new(member)]

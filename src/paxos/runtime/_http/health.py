@@ -1,10 +1,10 @@
-"""Health and metrics of a node, over HTTP: see `[http]` in docs/cluster-file.md.
+"""The HTTP endpoints for health checks and metrics. See `[http]` in docs/cluster-file.md.
 
-| page | answer |
+| path | response |
 |---|---|
-| `/livez` | 200 as long as the event loop runs, unless an error has ended the node |
+| `/livez` | 200 while the event loop is running, unless the node has failed |
 | `/readyz` | 200 if the node is ready to serve clients: see `LogServer.not_ready_reason` |
-| `/metrics` | the node's figures, in the format of Prometheus |
+| `/metrics` | the node's metrics, in the Prometheus text format |
 """
 
 from __future__ import annotations
@@ -29,13 +29,13 @@ if TYPE_CHECKING:  # which import this module
     from paxos.runtime.log_server import LogServer
 
 TIMEOUT = 5.0
-"""How many seconds a request and its answer may take together."""
+"""Seconds allowed for a request and its response together."""
 
 MAX_HEAD_BYTES = 8 << 10
-"""The size of the largest request."""
+"""The maximum size of a request head."""
 
 MAX_OPEN = 64
-"""How many connections may be open at once. A new one replaces the oldest."""
+"""The maximum number of open connections. A new connection evicts the oldest."""
 
 REQUEST_LINE = re.compile(
     r"(?:\r\n)?(?P<method>\S+) (?:(?i:https?)://[^/?\s]++|(?=[/*]))"
@@ -47,61 +47,61 @@ log = logging.getLogger("paxos.runtime")
 
 
 class Health:
-    """The health of a node, from before it has read its folder until it has ended."""
+    """The health of a node, from before recovery until after it has stopped."""
 
     def __init__(self, make_metrics: Callable[[LogServer, Path], Metrics] | None = None) -> None:
-        """Begin without a server."""
         self._make_metrics = make_metrics
         self._server: LogServer | None = None
         self._metrics: Metrics | None = None
 
     def serves(self, server: LogServer, data_dir: Path) -> None:
-        """Report on this server and its folder from now on."""
+        """Start reporting on this server and its data directory."""
         self._server = server
         if self._make_metrics is not None:
             self._metrics = self._make_metrics(server, data_dir)
 
     @property
     def failure(self) -> str:
-        """The error that has ended the node, or an empty text."""
+        """The error that stopped the node, or an empty string."""
         try:
             if self._server is not None:
                 self._server.world.raise_what_ended_it()
-        except Exception as error:  # noqa: BLE001 - the server's program handles it
-            return f"the node has ended: {words(error)}"
+        except Exception as error:  # noqa: BLE001 - the application handles it
+            return f"the node has failed: {words(error)}"
         return ""
 
     @property
     def not_ready_reason(self) -> str:
-        """Why the node is not ready, or an empty text."""
+        """Why the node is not ready, or an empty string."""
         if self._server is None:
-            return "it starts"
+            return "it is starting"
         return self.failure or self._server.not_ready_reason()
 
     async def page(self, path: str) -> Page:
         """Return the page at this path."""
         match path:
             case "/livez":
-                return _verdict(self.failure)
+                return _status_page(self.failure)
             case "/readyz":
-                return _verdict(self.not_ready_reason)
+                return _status_page(self.not_ready_reason)
             case "/metrics":
                 if self._metrics is None or self.failure:
-                    return _verdict(self.not_ready_reason)
+                    return _status_page(self.not_ready_reason)
                 return 200, *await self._metrics.page()
             case _:
-                return 404, TEXT, b"there are /livez, /readyz and /metrics\n"
+                return 404, TEXT, b"not found: try /livez, /readyz or /metrics\n"
 
 
-def _verdict(problem: str) -> Page:
+def _status_page(problem: str) -> Page:
     return 503 if problem else 200, TEXT, f"{problem or 'ok'}\n".encode()
 
 
 @asynccontextmanager
 async def answering(cluster: Cluster, node_id: str) -> AsyncGenerator[Health]:
-    """Answer HTTP for this node as long as the block lasts, if the cluster file has `[http]`.
+    """Serve HTTP for the duration of the block, if the cluster file has `[http]`.
 
-    Raises `MisuseError` if prometheus-client is not installed, and `AddressTakenError`.
+    Raises `MisuseError` if prometheus-client is not installed, or `AddressTakenError` if the port
+    is in use.
     """
     if cluster.http is None or node_id not in cluster.addresses:  # `serve_log` refuses the latter
         yield Health()
@@ -110,14 +110,14 @@ async def answering(cluster: Cluster, node_id: str) -> AsyncGenerator[Health]:
         from paxos.runtime._http.metrics import Metrics  # noqa: PLC0415 - needs prometheus-client
     except ImportError as error:
         raise MisuseError(
-            "[http] in cluster.toml needs the library prometheus-client: install "
-            "plain-paxos[http], or remove the section"
+            "[http] in cluster.toml requires prometheus-client: install plain-paxos[http], or "
+            "remove the section"
         ) from error
     address = cluster.http.at(cluster.bind(node_id))
     health = Health(Metrics)
     pages = _Pages(health.page)
     listener = await _listen(address, node_id, pages.connected)
-    log.info("%s answers /livez, /readyz and /metrics at http://%s", node_id, address)
+    log.info("%s serves /livez, /readyz and /metrics at http://%s", node_id, address)
     try:
         yield health
     finally:
@@ -135,18 +135,18 @@ async def _listen(
     except OSError as error:
         if error.errno == errno.EADDRINUSE:
             raise AddressTakenError(
-                f"{address} is taken, where {node_id} would answer HTTP: {node_id} runs already, "
-                "or another program listens there. Stop that, or change port_offset in [http] of "
-                "cluster.toml"
+                f"{address} is taken, so {node_id} cannot serve HTTP: {node_id} is already "
+                "running, or another process listens there. Stop that process, or change "
+                "port_offset under [http] in cluster.toml"
             ) from error
         raise MisuseError(
-            f"cannot answer HTTP at {address}: {error.strerror or error}. Change host in [http] of "
-            "cluster.toml"
+            f"cannot serve HTTP at {address}: {error.strerror or error}. Change host under [http] "
+            "in cluster.toml"
         ) from error
 
 
 class _Pages:
-    """A small HTTP server: one request on each connection, and never long."""
+    """A minimal HTTP server: one request per connection, with a timeout."""
 
     def __init__(self, page: Callable[[str], Awaitable[Page]]) -> None:
         self._page = page
@@ -192,7 +192,7 @@ class _Pages:
             return encode_page((431, TEXT, b"this request is too long\n"))
         request = REQUEST_LINE.match(head.decode("latin-1"))
         if request is None:
-            return encode_page((400, TEXT, b"this is no HTTP request\n"))
+            return encode_page((400, TEXT, b"this is not an HTTP request\n"))
         method, path = request["method"], request["path"] or "/"
         if method == "OPTIONS":  # HAProxy checks with `OPTIONS /` by default
             page = await self._page({"/": "/readyz", "*": "/livez"}.get(path, path))

@@ -1,6 +1,6 @@
-"""The figures of a node in the format of Prometheus. Needs prometheus-client.
+"""A node's Prometheus metrics. Requires prometheus-client.
 
-They are read when someone asks for them. Names follow Prometheus' conventions.
+Values are read at scrape time. Names follow the Prometheus conventions.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ if TYPE_CHECKING:  # which imports this module
     from paxos.runtime.log_server import LogServer
 
 DISK_TIMEOUT = 0.5
-"""How many seconds to wait for the size of the disk. If it hangs, its two figures are missing."""
+"""Seconds to wait for the disk usage. If the disk hangs, its two metrics are omitted."""
 
 REFUSALS = {
     "declined": Declined,
@@ -39,14 +39,13 @@ REFUSALS = {
     "overloaded": Overloaded,
     "unclear": Unclear,
 }
-"""Replies to calls that were not carried out, or perhaps not."""
+"""Replies to requests that were rejected or have an unknown outcome, by label."""
 
 
 class Metrics(Collector):
-    """Publishes the figures of one node, in a registry of its own."""
+    """Publishes the metrics of one node in a private registry."""
 
     def __init__(self, server: LogServer, data_dir: Path) -> None:
-        """Read the figures of this server, which has this folder."""
         self._server = server
         self._disk = _DiskSize(data_dir)
         self._registry = CollectorRegistry()
@@ -54,41 +53,41 @@ class Metrics(Collector):
         ProcessCollector(registry=self._registry)
 
     async def page(self) -> tuple[str, bytes]:
-        """Return the type and the content of `/metrics`."""
-        await self._disk.look()
+        """Return the content type and body of `/metrics`."""
+        await self._disk.refresh()
         return CONTENT_TYPE_LATEST, generate_latest(self._registry)
 
     def describe(self) -> Iterator[Metric]:
-        """Return nothing, so that registering reads no figure."""
+        """Return nothing, so that registration does not trigger a collection."""
         return iter(())
 
     def collect(self) -> Iterator[Metric]:
-        """Read all figures."""
+        """Read all metrics."""
         yield from self._leadership()
         yield from self._progress()
         yield from self._durations()
-        yield from self._surroundings()
+        yield from self._resources()
 
     def _leadership(self) -> Iterator[Metric]:
         server, status = self._server, self._server.status()
         node = GaugeMetricFamily(
-            "paxos_node_info", "The node, its cluster, and the version of its commands.",
+            "paxos_node_info", "The node's ID, cluster and command version.",
             labels=("cluster", "node", "version"),
         )  # fmt: skip
         node.add_metric((server.identity.cluster, status.node_id, version_text(status.version)), 1)
         yield node
         is_ready = not server.not_ready_reason()
-        yield _gauge("paxos_node_ready", "Whether /readyz answers 200.", is_ready)
-        yield _gauge("paxos_leads", "Whether this node leads.", status.leads)
+        yield _gauge("paxos_node_ready", "Whether /readyz returns 200.", is_ready)
+        yield _gauge("paxos_leads", "Whether this node is the leader.", status.leads)
         has_leader = status.leads or bool(status.leader)
-        yield _gauge("paxos_has_leader", "Whether this node leads or follows a leader.", has_leader)
+        yield _gauge("paxos_has_leader", "Whether this node knows of a leader.", has_leader)
         yield CounterMetricFamily(
-            "paxos_leader_changes", "How often this node has followed another leader, or led.",
+            "paxos_leader_changes", "The number of leader changes that this node has seen.",
             value=server.stats.leaders,
         )  # fmt: skip
-        yield _gauge("paxos_members", "How many members the log has.", len(status.members))
+        yield _gauge("paxos_members", "The number of cluster members.", len(status.members))
         peers = GaugeMetricFamily(
-            "paxos_peer_connected", "Whether this node is connected to that one.", labels=("peer",)
+            "paxos_peer_connected", "Whether this node is connected to the peer.", labels=("peer",)
         )
         for peer, is_connected in server.world.peers.connected.items():
             peers.add_metric((peer,), is_connected)
@@ -99,13 +98,15 @@ class Metrics(Collector):
         yield _gauge("paxos_chosen_slots", "Slots known to be chosen.", status.chosen_below)
         yield _gauge("paxos_applied_slots", "Slots applied.", status.applied_below)
         lag = max(0, server.stats.reports.chosen_below - status.applied_below)
-        yield _gauge("paxos_lag_slots", "Slots chosen, by the leader's word, but not applied.", lag)
+        yield _gauge(
+            "paxos_lag_slots", "Slots that the leader reports chosen, not yet applied.", lag
+        )
         yield CounterMetricFamily(
-            "paxos_commands", "Chosen commands, also those of the library itself.",
+            "paxos_commands", "Chosen commands, including internal ones.",
             value=server.stats.commands,
         )  # fmt: skip
         refused = CounterMetricFamily(
-            "paxos_refused_calls", "Clients' calls that were not carried out, or perhaps not.",
+            "paxos_refused_calls", "Client requests that were rejected or have an unknown outcome.",
             labels=("reason",),
         )  # fmt: skip
         for reason, reply in REFUSALS.items():
@@ -127,18 +128,18 @@ class Metrics(Collector):
             stats.heartbeats,
         )  # fmt: skip
 
-    def _surroundings(self) -> Iterator[Metric]:
+    def _resources(self) -> Iterator[Metric]:
         server = self._server
         hangs = server.node.heartbeats.persist_due <= server.world.now()
-        yield _gauge("paxos_disk_hangs", "Whether a sync takes so long that others lead.", hangs)
-        if self._disk.found is not None:
-            size, free = self._disk.found
+        yield _gauge("paxos_disk_hangs", "Whether a sync is too slow for this node to lead.", hangs)
+        if self._disk.usage is not None:
+            size, free = self._disk.usage
             yield _gauge("paxos_disk_size_bytes", "Size of the node's disk.", size)
             yield _gauge("paxos_disk_free_bytes", "Bytes free on the node's disk.", free)
         if server.world.tls is not None:
             yield _gauge(
                 "paxos_certificate_end_timestamp_seconds",
-                "When the node's first certificate ends. 0 if one has ended.",
+                "When the node's first certificate expires. 0 if one has expired.",
                 first_end(server.world.tls),
             )
 
@@ -156,29 +157,29 @@ def _histogram(name: str, text: str, durations: Durations) -> Metric:
 
 
 class _DiskSize:
-    """The size of a node's disk, and the space that is free. To ask may hang."""
+    """The size and free space of a node's disk. Querying them may hang."""
 
     def __init__(self, data_dir: Path) -> None:
-        self.found: tuple[int, int] | None = None
-        """Both in bytes, or None if the disk does not answer."""
+        self.usage: tuple[int, int] | None = None
+        """Both in bytes, or None if the disk is not responding."""
 
         self._data_dir = data_dir
-        self._looking: asyncio.Task[None] | None = None
+        self._refreshing: asyncio.Task[None] | None = None
 
-    async def look(self) -> None:
-        """Look again, unless the last look still hangs."""
-        if self._looking is None or self._looking.done():
-            self._looking = asyncio.create_task(self._look())
-        done, _ = await asyncio.wait([self._looking], timeout=DISK_TIMEOUT)
+    async def refresh(self) -> None:
+        """Query the disk again, unless the previous query is still hanging."""
+        if self._refreshing is None or self._refreshing.done():
+            self._refreshing = asyncio.create_task(self._refresh())
+        done, _ = await asyncio.wait([self._refreshing], timeout=DISK_TIMEOUT)
         if not done:
-            self.found = None
+            self.usage = None
 
-    async def _look(self) -> None:
+    async def _refresh(self) -> None:
         try:
             size, _, free = await off_the_loop(
                 lambda: shutil.disk_usage(self._data_dir), lambda _: None
             )
         except OSError:
-            self.found = None
+            self.usage = None
         else:
-            self.found = size, free
+            self.usage = size, free

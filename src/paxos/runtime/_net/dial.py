@@ -1,6 +1,6 @@
-"""Opens TCP connections, also to names with several addresses, and while a name server hangs.
+"""Outgoing TCP connections, with support for multi-address hosts and hung DNS lookups.
 
-A `Relay` does so for a client that can reach only this node, and not the leader.
+A `Relay` connects to the leader on behalf of a client that can reach only this node.
 """
 
 from __future__ import annotations
@@ -27,19 +27,19 @@ from paxos.runtime.cluster_file import Address
 from paxos.runtime.tls import host_in_certificate, problem_of
 
 CONNECT_TIMEOUT = 3.0
-"""Seconds for one attempt to connect. A dropped packet must not delay it for long."""
+"""The timeout of one connection attempt, in seconds. It is short because packets may be dropped."""
 
 NEXT_ADDRESS_DELAY = 0.25
-"""After how many seconds without an answer from one address the next one is tried, too."""
+"""Seconds to wait for one address before also trying the next (Happy Eyeballs)."""
 
 CLOSE_TIMEOUT = 0.5
-"""How many seconds closing may take, to send the rest and to end TLS."""
+"""Seconds allowed for flushing buffered data and shutting down TLS."""
 
 MAX_UNREAD_BYTES = 8 << 20
-"""The most bytes that either side may leave unread before both connections end."""
+"""If either side of a relay leaves more than this many bytes unread, both are disconnected."""
 
-Place: TypeAlias = tuple[str, int] | tuple[str, int, int, int] | tuple[int, bytes]
-Found: TypeAlias = tuple[socket.AddressFamily, socket.SocketKind, int, str, Place]
+SocketAddress: TypeAlias = tuple[str, int] | tuple[str, int, int, int] | tuple[int, bytes]
+AddressInfo: TypeAlias = tuple[socket.AddressFamily, socket.SocketKind, int, str, SocketAddress]
 """One address of a host, as returned by `socket.getaddrinfo`."""
 
 _sockets: WeakSet[socket.socket] = WeakSet()
@@ -47,8 +47,8 @@ keep_from_children(lambda: [sock.fileno() for sock in _sockets if sock.fileno() 
 
 P = TypeVar("P", bound=asyncio.BaseProtocol)
 
-_look_ups: dict[Address, Future[Sequence[Found]]] = {}
-"""Look-ups under way. Tasks that need the same name share one."""
+_lookups: dict[Address, Future[Sequence[AddressInfo]]] = {}
+"""DNS lookups in progress. Tasks that resolve the same name share one lookup."""
 
 
 async def connect(
@@ -71,9 +71,10 @@ async def open_streams(
 
 
 async def is_trusted(address: Address, tls: ssl.SSLContext) -> bool:
-    """Return whether a node answers here with a certificate that clients accept.
+    """Return whether the node at this address presents a certificate that clients accept.
 
-    Before TLS 1.3, the node may refuse ours, and hang up. But we judge its certificate first.
+    Before TLS 1.3, the node may reject our certificate and disconnect. That still counts as
+    success, because its certificate is verified first.
     """
     try:
         _, writer = await open_streams(address, tls)
@@ -99,7 +100,7 @@ async def close(writer: asyncio.StreamWriter) -> None:
 
 
 def set_tcp_options(sock: socket.socket, **options: int) -> None:
-    """Set these options, as far as the system has them and the connection still exists."""
+    """Set these TCP options, skipping any that the OS lacks or rejects."""
     for name, value in options.items():
         if hasattr(socket, name):
             with suppress(OSError):
@@ -107,13 +108,13 @@ def set_tcp_options(sock: socket.socket, **options: int) -> None:
 
 
 def reason_of(error: OSError) -> str:
-    """Describe briefly why there is no connection."""
+    """Return a short description of a connection error."""
     if isinstance(error, ssl.SSLError):
         return problem_of(error)
     number = errno.ETIMEDOUT if isinstance(error, TimeoutError) else error.errno or 0
     if number > 0:
         return os.strerror(number)
-    return error.strerror or str(error)  # for example of a look-up
+    return error.strerror or str(error)  # for example, a DNS error
 
 
 async def _connected_socket(address: Address) -> socket.socket:
@@ -126,49 +127,48 @@ async def _connected_socket(address: Address) -> socket.socket:
         raise OSError(str(error)) from error
 
 
-async def look_up(address: Address) -> Sequence[Found]:
-    """Return all addresses of a host. Raises `OSError`.
+async def look_up(address: Address) -> Sequence[AddressInfo]:
+    """Resolve a host to all of its addresses. Raises `OSError`.
 
-    A name server may take half a minute to fail. asyncio's own look-ups share their threads with
-    other work, and a program waits for them when it exits. So each name gets its own thread, which
-    does not delay the exit.
+    A DNS lookup may take half a minute to fail. asyncio runs lookups in a shared thread pool, and
+    the process waits for that pool at exit. We use a daemon thread per name instead.
     """
     if address.ip is not None:
         return socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
-    mine = Future[Sequence[Found]]()
-    mine.set_running_or_notify_cancel()  # a cancelled task must not cancel it for the others
-    found = _look_ups.setdefault(address, mine)
-    if found is mine:
-        looking = threading.Thread(
-            target=_look_up, args=(address, mine), name="paxos look-up", daemon=True
+    new = Future[Sequence[AddressInfo]]()
+    new.set_running_or_notify_cancel()  # a cancelled task must not cancel it for the others
+    found = _lookups.setdefault(address, new)
+    if found is new:
+        thread = threading.Thread(
+            target=_look_up, args=(address, new), name="paxos look-up", daemon=True
         )
         try:
-            looking.start()
-        except RuntimeError as error:  # no thread is free at the moment
-            del _look_ups[address]
+            thread.start()
+        except RuntimeError as error:  # the thread limit is reached
+            del _lookups[address]
             raise OSError(str(error)) from error
     return await asyncio.wrap_future(found)
 
 
-def _look_up(address: Address, found: Future[Sequence[Found]]) -> None:
+def _look_up(address: Address, found: Future[Sequence[AddressInfo]]) -> None:
     try:
         result = socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
     except Exception as error:  # noqa: BLE001 - `UnicodeError` for an impossible name, `MemoryError`
-        del _look_ups[address]
+        del _lookups[address]
         found.set_exception(error if isinstance(error, OSError) else OSError(str(error)))
     else:
-        del _look_ups[address]
+        del _lookups[address]
         found.set_result(result)
 
 
 class Relay(asyncio.Protocol):
     """A connection to the leader on behalf of one client."""
 
-    def __init__(self, client: asyncio.Transport, greeting: bytes) -> None:
-        """Send `greeting` to the leader first. Until then, read nothing from the client."""
+    def __init__(self, client: asyncio.Transport, handshake: bytes) -> None:
+        """Pause reading from the client until `handshake` has been sent to the leader."""
         self._client = client
         self._leader: asyncio.Transport | None = None
-        self._early = [greeting]
+        self._early = [handshake]
         client.pause_reading()
 
     async def reach(self, leader: Address, tls: ssl.SSLContext | None) -> None:
@@ -179,7 +179,7 @@ class Relay(asyncio.Protocol):
             self._client.close()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Forward what the client has sent so far, and read on."""
+        """Forward the frames buffered so far, and resume reading from the client."""
         self._leader = cast("asyncio.Transport", transport)
         self._leader.writelines(self._early)
         if self._client.is_closing():
@@ -188,19 +188,19 @@ class Relay(asyncio.Protocol):
             self._client.resume_reading()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Close the client's connection, too: the client will connect again."""
+        """Disconnect the client as well, so that it reconnects."""
         self._client.close()
 
     def data_received(self, data: bytes) -> None:
         """Forward the leader's data to the client."""
-        _carry(data, self._client)
+        _forward(data, self._client)
 
     def hear(self, body: bytes) -> None:
         """Forward a frame from the client to the leader."""
         if self._leader is None:
             self._early.append(protocol.frame(body))
         else:
-            _carry(protocol.frame(body), self._leader)
+            _forward(protocol.frame(body), self._leader)
 
     def close(self) -> None:
         """Close the connection to the leader, because the client is gone."""
@@ -208,7 +208,7 @@ class Relay(asyncio.Protocol):
             self._leader.close()
 
 
-def _carry(data: bytes, to: asyncio.Transport) -> None:
+def _forward(data: bytes, to: asyncio.Transport) -> None:
     to.write(data)
     if to.get_write_buffer_size() > MAX_UNREAD_BYTES:
         to.abort()

@@ -1,4 +1,4 @@
-"""The differences between a node of a log and one that decides once."""
+"""The hooks that distinguish a log server from a single-decision server."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ from paxos.runtime import protocol
 from paxos.runtime._net import log_protocol as wire
 from paxos.store.jobs import Job
 
-if TYPE_CHECKING:  # which import this module
+if TYPE_CHECKING:  # avoids an import cycle
     from paxos.runtime._net.inbound import Connection
 
 PeerGreeting: TypeAlias = protocol.PeerGreeting | wire.LogPeerGreeting
 Greeting: TypeAlias = protocol.Greeting | wire.LogGreeting
 AnyEnvelope: TypeAlias = Envelope[Any]
-"""An envelope of a log, or of one decision."""
+"""An envelope of either protocol: replicated log or single decision."""
 
 D = TypeVar("D", bound=Hashable)
 """The durable state of a node."""
@@ -28,62 +28,62 @@ E = TypeVar("E")
 
 @dataclass(frozen=True, slots=True)
 class ServerHooks(Generic[D, E]):
-    """The functions of a server that its links, connections and world call.
+    """The callbacks through which the transport and the driver call into a server.
 
-    Those that get data from others raise `MalformedError` to hang up.
+    Hooks that receive remote data raise `MalformedError` to close the connection.
     """
 
     save: Callable[[D], object]
-    """Saves a state of the service, on the disk's thread."""
+    """Saves the durable state. Runs on the disk thread."""
 
     greeting_to: Callable[[str], bytes]
-    """Encodes the first frame for another node."""
+    """Encodes the handshake frame for a peer."""
 
     frame: Callable[[AnyEnvelope], bytes]
     """Encodes an envelope."""
 
     disk_report: Callable[[str], bytes]
-    """Encodes the report on this node's disk for a peer. Empty if peers do not compare disks."""
+    """Encodes this node's disk position for a peer. Empty if there is no rollback detection."""
 
     decode_greeting: Callable[[bytes], Greeting]
     hint: str
-    """Tells those whose greeting cannot be decoded what this node is."""
+    """Describes this node, for the error sent in reply to an undecodable handshake."""
 
     admit: Callable[[PeerGreeting], None]
-    """Listens to another node from now on."""
+    """Accepts or rejects a peer after its handshake."""
 
     hear: Callable[[PeerGreeting, Iterable[bytes]], None]
-    """Handles messages of another node."""
+    """Handles frames from a peer."""
 
     hear_call: Callable[[Connection, bytes], None]
-    """Handles a client's call, which may also raise `MisuseError`."""
+    """Handles a client request. May also raise `MisuseError`."""
 
     lost: Callable[[Connection], None]
-    """Hears that a client, or the last connection of a node, is gone."""
+    """Called when a client disconnects, or when the last connection from a peer closes."""
 
     call_bytes: int
-    """The size of the largest call."""
+    """The maximum size of a client request."""
 
     peer_bytes: int
-    """The size of the largest message of another node."""
+    """The maximum size of a peer message."""
 
     members: Callable[[], Mapping[str, str]]
-    """Returns the nodes to keep links to, with their addresses if these may change."""
+    """Returns the peers to stay connected to, with their addresses if those can change."""
 
     told: Callable[[E], None]
-    """Hears of each event that is not routine."""
+    """Called for each event that is not routine."""
 
     finish: Callable[[], None]
-    """Does what must be done before the node stops, if it has not failed."""
+    """Called before the node stops, unless it has failed."""
 
     work: Callable[[Job], object] = lambda _job: None
-    """Does a job of the service, on the disk's thread."""
+    """Performs a job for the service. Runs on the disk thread."""
 
     performed: Callable[[], object] = lambda: None
     """Called after each round of effects."""
 
     give_way: Callable[[], object] = lambda: None
-    """Lets another node lead, because new clients cannot connect to this one."""
+    """Transfers leadership, because new clients cannot connect to this node."""
 
     refused: Callable[[str, str], object] = lambda _node_id, _reason: None
-    """Hears that this node refuses to hear our own one, and why."""
+    """Called with a peer's ID and reason when that peer rejects this node."""

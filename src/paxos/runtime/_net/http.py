@@ -14,20 +14,20 @@ REASONS = {
 }
 
 Page: TypeAlias = tuple[int, str, bytes]
-"""The status, the type of the content, and the content."""
+"""The status code, content type and body of a response."""
 
 
 def refusal(reason: str) -> bytes:
-    """Answer a request to a port that does not speak HTTP."""
+    """Encode the response to an HTTP request that reached the wrong port."""
     return encode_page((400, TEXT, f"{reason}\n".encode()))
 
 
 def encode_page(page: Page, *, with_body: bool = True, with_allow: bool = False) -> bytes:
-    """Encode a page as the whole answer to a request."""
-    status, kind, body = page
+    """Encode a complete HTTP response."""
+    status, content_type, body = page
     allow = "Allow: GET, HEAD, OPTIONS\r\n" if with_allow else ""
     head = (
-        f"HTTP/1.1 {status} {REASONS[status]}\r\nContent-Type: {kind}\r\n"
+        f"HTTP/1.1 {status} {REASONS[status]}\r\nContent-Type: {content_type}\r\n"
         f"Content-Length: {len(body)}\r\n{allow}Connection: close\r\n\r\n"
     )
     return head.encode() + (body if with_body else b"")

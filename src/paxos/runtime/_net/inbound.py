@@ -1,6 +1,7 @@
-"""Incoming connections: a greeting, then messages of another node, or calls of a client.
+"""Incoming connections: a handshake, followed by peer messages or client requests.
 
-They are asyncio's protocols, not streams, so a frame is handled in the turn in which it arrives.
+They use asyncio protocols rather than streams, so that a frame is handled in the event loop
+iteration in which it arrives.
 """
 
 from __future__ import annotations
@@ -12,11 +13,10 @@ from typing import Any, cast
 from weakref import WeakSet
 
 from paxos.codec.decision import MalformedError
-from paxos.engine import decision_service as decision
-from paxos.engine import rpc as calls
+from paxos.engine import decision_service, rpc
 from paxos.errors import FaultError, MisuseError
 from paxos.runtime import protocol
-from paxos.runtime._net import listen as listening
+from paxos.runtime._net import listen
 from paxos.runtime._net import log_protocol as wire
 from paxos.runtime._net.dial import Relay
 from paxos.runtime._net.hooks import AnyEnvelope, Greeting, PeerGreeting, ServerHooks
@@ -26,7 +26,6 @@ from paxos.runtime._net.listen import (
     Refusals,
     advice_for,
     count_connections,
-    listen,
     stop_listening,
     warn_if_open,
 )
@@ -35,14 +34,13 @@ from paxos.runtime.cluster_file import Address, Cluster
 from paxos.runtime.tls import TLS
 
 MAX_PIPELINED = 1024
-"""How many calls of one client may wait for an answer. Beyond that, no more are read."""
+"""The maximum number of pending requests per client. Reading pauses at this limit."""
 
-GATHERED_BYTES = 64 << 10
-"""How many bytes of answers are collected for one client before they are sent. So a client that
-does not read is noticed soon."""
+FLUSH_BYTES = 64 << 10
+"""Buffered replies are flushed at this size, so that a slow reader is detected early."""
 
 MAX_UNREAD_BYTES = 8 << 20
-"""How many bytes of answers a client may leave unread. Beyond that, it has to repeat its calls."""
+"""The limit on unread replies per client, in bytes. Beyond it, the client must retry requests."""
 
 log = logging.getLogger("paxos.runtime")
 
@@ -59,13 +57,13 @@ class Connections:
         tls: TLS | None,
         leader: Callable[[], str],
     ) -> None:
-        """Accept nothing yet. `leader` returns who leads, as far as this node knows."""
+        """`leader` returns the ID of the current leader, as far as this node knows."""
         self.name = name
         """This node's ID."""
 
         self.kind = kind
         self.is_closed = False
-        """Whether no new connection is accepted, because the node has failed or stops."""
+        """Whether new connections are rejected because the node has failed or is stopping."""
 
         self._cluster = cluster
         self._peers = peers
@@ -73,56 +71,58 @@ class Connections:
         self._leader = leader
         self._listener: asyncio.Server | None = None
         self._hosts: set[str] = set()
-        self.begun: WeakSet[Connection] = WeakSet()
-        """Connections that are not ready yet, because their TLS handshake is under way.
+        self.handshaking: WeakSet[Connection] = WeakSet()
+        """Connections whose TLS handshake is in progress.
 
-        One whose handshake has failed stays until Python's garbage collector runs.
+        A connection whose handshake failed stays here until it is garbage-collected.
         """
 
         self._open: dict[Connection, None] = {}
         """Open connections, the oldest first."""
 
-        self._reaching: set[asyncio.Task[None]] = set()
+        self._relay_tasks: set[asyncio.Task[None]] = set()
         self._refusals = Refusals(cluster, name)
 
     async def listen(self) -> None:
-        """Accept connections from now on. Raises the errors of `listen`."""
+        """Start accepting connections. Raises the errors of `listen`."""
         context = None
         if self._tls is not None:
             context = self._tls.listening
             self._refusals.log_failures(context, lambda: self._is_full)
-        self._listener = await listen(self._cluster, self.name, lambda: Connection(self), context)
-        self._hosts = {each.getsockname()[0] for each in self._listener.sockets}
+        self._listener = await listen.listen(
+            self._cluster, self.name, lambda: Connection(self), context
+        )
+        self._hosts = {sock.getsockname()[0] for sock in self._listener.sockets}
         warn_if_open(self._cluster, self.name, self._tls)
 
     async def stop_listening(self) -> None:
-        """Accept no more connections."""
+        """Stop accepting connections."""
         if self._listener is not None:
             await stop_listening(self._listener)
 
     def finish(self) -> None:
-        """Close all connections, after the pending answers are sent."""
+        """Flush pending replies and close all connections."""
         for connection in tuple(self._open):
             connection.finish()
-        for reaching in self._reaching:
-            reaching.cancel()
+        for task in self._relay_tasks:
+            task.cancel()
 
     @property
     def _is_full(self) -> bool:
-        most = listening.connection_limit(self._cluster) + listening.MAX_WITHOUT_ROOM
-        if len(self._open) + len(self.begun) <= most:
+        limit = listen.connection_limit(self._cluster) + listen.MAX_WITHOUT_ROOM
+        if len(self._open) + len(self.handshaking) <= limit:
             return False
-        return count_connections(self._hosts, self._cluster.bind(self.name).port) > most
+        return count_connections(self._hosts, self._cluster.bind(self.name).port) > limit
 
-    # Reports from a connection.
+    # Callbacks from a connection.
 
     def opened(self, connection: Connection) -> bool:
-        """Return whether a new connection may stay until it has sent its greeting.
+        """Register a new connection, and return whether it may proceed to its handshake.
 
-        It may stay while this node hands over its leadership, because the next leader needs to
-        connect.
+        Connections are still accepted during a leadership transfer, because the next leader needs
+        to connect.
         """
-        self.begun.discard(connection)
+        self.handshaking.discard(connection)
         if self.is_closed or self._is_full:
             return False
         self._open[connection] = None
@@ -137,123 +137,127 @@ class Connections:
         """Forget a connection."""
         self._open.pop(connection, None)
         peer = connection.peer
-        if peer is not None and self._of(peer.node_id):
+        if peer is not None and self._from_peer(peer.node_id):
             return
         if peer is not None:
             self._peers.left(peer.node_id)
         self.kind.lost(connection)
 
     def greeted(self, connection: Connection, greeting: Greeting) -> int:
-        """Admit a node or client after its greeting; return the largest frame that it may send."""
+        """Admit a peer or client after its handshake, and return its maximum frame size."""
         if greeting.cluster != self._cluster.name:
             raise MalformedError(f"this is cluster {self._cluster.name}, not {greeting.cluster}")
         if not isinstance(greeting, PeerGreeting):
-            # Keep room for members: otherwise many clients could shut them out.
-            most = listening.connection_limit(self._cluster) - 2 * self._peers.count
-            if len(self._open) > most:
-                self._make_room()
+            # Reserve connections for members, so that clients cannot lock them out.
+            limit = listen.connection_limit(self._cluster) - 2 * self._peers.count
+            if len(self._open) > limit:
+                self._evict_idle_client()
             return self.kind.call_bytes
         if self._tls is not None and connection.transport is not None:
             self._tls.check(greeting.node_id, connection.transport)
         self.kind.admit(greeting)
-        for older in self._of(greeting.node_id):
+        for older in self._from_peer(greeting.node_id):
             older.abort()  # a new connection means that the old one is dead
         return self.kind.peer_bytes
 
     def advice_for(self, protocol: str) -> str:
-        """Return what to tell somebody who speaks this protocol."""
+        """Return the error message for a client that speaks the wrong protocol."""
         return advice_for(protocol, self._cluster, self.name)
 
-    def _make_room(self) -> None:
+    def _evict_idle_client(self) -> None:
         """Disconnect the oldest idle client. If there is none, refuse the new one."""
-        idle = next((each for each in self._open if each.is_idle), None)
+        idle = next((client for client in self._open if client.is_idle), None)
         if idle is None:
             raise MalformedError(TOO_MANY)
         idle.refuse(TOO_MANY)
 
-    def _of(self, node_id: str) -> list[Connection]:
-        return [each for each in self._open if each.peer and each.peer.node_id == node_id]
+    def _from_peer(self, node_id: str) -> list[Connection]:
+        return [
+            connection
+            for connection in self._open
+            if connection.peer and connection.peer.node_id == node_id
+        ]
 
-    def encode(self, reply: calls.LogReply | decision.Reply) -> bytes:
+    def encode(self, reply: rpc.LogReply | decision_service.Reply) -> bytes:
         """Encode a reply as a frame. Add the address if it names another node."""
-        if isinstance(reply, calls.NotLeader):
+        if isinstance(reply, rpc.NotLeader):
             address = self._peers.address_of(reply.node_id)
-            return wire.encode(calls.NotLeader(reply.number, reply.node_id, address))
+            return wire.encode(rpc.NotLeader(reply.number, reply.node_id, address))
         return protocol.encode(reply)
 
-    def tell_clients(self, reply: calls.LogReply) -> None:
-        """Send this to all clients, although none has asked."""
-        news = self.encode(reply)
+    def tell_clients(self, reply: rpc.LogReply) -> None:
+        """Send an unsolicited reply to all clients."""
+        frame = self.encode(reply)
         for connection in self._open:
             if connection.is_client and connection.transport is not None:
-                connection.transport.write(news)
+                connection.transport.write(frame)
 
     def relay_for(self, client: asyncio.Transport) -> Relay | None:
-        """Connect a client to the leader, unless that is this node, or unknown."""
+        """Relay a client to the leader. Return None if this node is the leader or knows of none."""
         leader = self._leader()
         if leader in {"", self.name}:
             return None
         relay = Relay(client, wire.encode(wire.LogClientGreeting(self._cluster.name)))
         address = Address.parse(self._peers.address_of(leader))
         tls = self._tls.connecting if self._tls else None
-        reaching = asyncio.create_task(relay.reach(address, tls))
-        self._reaching.add(reaching)
-        reaching.add_done_callback(self._reaching.discard)
+        task = asyncio.create_task(relay.reach(address, tls))
+        self._relay_tasks.add(task)
+        task.add_done_callback(self._relay_tasks.discard)
         return relay
 
 
 class Connection(asyncio.Protocol):
-    """One connection, from its first byte to its last."""
+    """One incoming connection."""
 
     def __init__(self, connections: Connections) -> None:
         self._connections = connections
-        connections.begun.add(self)
+        connections.handshaking.add(self)
         self._frames = wire.Frames(wire.GREETING_BYTES)
         self._loop = asyncio.get_running_loop()
         self.transport: asyncio.Transport | None = None
-        self._patience: asyncio.TimerHandle | None = None
+        self._handshake_timer: asyncio.TimerHandle | None = None
         self._replies = bytearray()
-        self._kept: Iterator[bytes] = iter(())
-        """Frames that have arrived, but wait until fewer calls of this client are pending."""
+        self._backlog: Iterator[bytes] = iter(())
+        """Received frames that are held back until this client has fewer pending requests."""
 
         self._waiting = 0
         self._is_slow = False
         self._paused = False
         self.has_sent_one = False
-        """Whether the newest data was exactly one frame."""
+        """Whether the last read contained exactly one frame."""
 
         self.is_watching = False
-        """Whether this is a client that wants to hear of all events."""
+        """Whether this client has subscribed to events."""
 
         self._who = "a connection"
         self._relay: Relay | None = None
         self.peer: PeerGreeting | None = None
-        """The peer's greeting, if it is a node."""
+        """The remote handshake, if the other side is a node."""
 
-        self._hear: Callable[[bytes], None] = self._greet
+        self._on_frame: Callable[[bytes], None] = self._on_handshake
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Keep the connection if the server accepts it, and wait for the greeting."""
+        """Wait for the handshake, unless the server rejects the connection."""
         self.transport = cast("asyncio.Transport", transport)
         if not self._connections.opened(self):
             self.transport.abort()
             return
-        self._patience = self._loop.call_later(listening.HANDSHAKE_TIMEOUT, self.abort)
+        self._handshake_timer = self._loop.call_later(listen.HANDSHAKE_TIMEOUT, self.abort)
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Forget the connection."""
-        if self._patience is not None:
-            self._patience.cancel()
+        if self._handshake_timer is not None:
+            self._handshake_timer.cancel()
         self.transport = None
-        self._kept = iter(())
+        self._backlog = iter(())
         if self._relay is not None:
             self._relay.close()
         self._connections.closed(self)
 
     def data_received(self, data: bytes) -> None:
-        """Handle received data. Faults of the other side end only this connection.
+        """Handle received data. A protocol error closes only this connection.
 
-        Without data, continue with the frames that were kept.
+        If `data` is empty, continue with the backlog.
         """
         try:
             if self.peer is not None:
@@ -262,13 +266,13 @@ class Connection(asyncio.Protocol):
             only = self._frames.only(data)
             self.has_sent_one = only is not None
             if only is not None:
-                self._hear(only)
+                self._on_frame(only)
                 return
             if data:
-                self._kept = self._frames.cut(data)
-            for body in self._kept:
-                self._hear(body)
-                if self._has_enough:
+                self._backlog = self._frames.cut(data)
+            for body in self._backlog:
+                self._on_frame(body)
+                if self._is_saturated:
                     return
         except protocol.OtherProtocolError as fault:
             advice = self._connections.advice_for(fault.name)
@@ -280,23 +284,23 @@ class Connection(asyncio.Protocol):
             self.abort()
 
     def pause_writing(self) -> None:
-        """The other side does not read its answers, so stop reading its calls."""
+        """Stop reading requests, because the client is not reading its replies."""
         self._is_slow = True
-        self._balance()
+        self._update_flow_control()
 
     def resume_writing(self) -> None:
-        """The other side reads again."""
+        """Resume reading requests."""
         self._is_slow = False
-        self._balance()
+        self._update_flow_control()
 
     @property
     def is_client(self) -> bool:
-        """Whether it has introduced itself as a client."""
-        return self._hear == self._hear_call
+        """Whether the handshake identified the other side as a client."""
+        return self._on_frame == self._on_call
 
     @property
     def is_idle(self) -> bool:
-        """Whether this is a client that waits for nothing."""
+        """Whether this is a client with no pending requests."""
         is_waiting = self.is_watching or self._waiting or self._replies
         return self.is_client and not is_waiting
 
@@ -305,48 +309,48 @@ class Connection(asyncio.Protocol):
         """Whether data can still be sent here."""
         return self.transport is not None and not self.transport.is_closing()
 
-    def reply(self, reply: calls.LogReply | decision.Reply) -> None:
-        """Answer a call. If others are pending, their answers probably come in this turn, too."""
+    def reply(self, reply: rpc.LogReply | decision_service.Reply) -> None:
+        """Send a reply. While other requests are pending, buffer it to batch the writes."""
         self._waiting -= 1
-        if self._is_slow and self._leaves_too_much:
-            if isinstance(reply, decision.Happened):
+        if self._is_slow and self._is_buffer_full:
+            if isinstance(reply, decision_service.Happened):
                 return
-            if isinstance(reply, calls.Answered):
-                reply = calls.Unclear(reply.number)
+            if isinstance(reply, rpc.Answered):
+                reply = rpc.Unclear(reply.number)
         if self._waiting and not self._replies:
             self._loop.call_soon(self.flush)
         self._replies += self._connections.encode(reply)
-        if not self._waiting or len(self._replies) >= GATHERED_BYTES:
+        if not self._waiting or len(self._replies) >= FLUSH_BYTES:
             self.flush()
 
     def refuse(self, reason: str, answer: bytes = b"") -> None:
-        """Send the reason, or this answer, and close the connection."""
+        """Send the reason (or `answer`, if given) and close the connection."""
         self._connections.refused(self, self._who, reason)
         if self.transport is not None:
             self.transport.write(answer or protocol.encode(protocol.Refused(reason[:1000])))
             self.transport.close()
 
     def abort(self) -> None:
-        """Close the connection at once."""
+        """Close the connection immediately."""
         if self.transport is not None:
             self.transport.abort()
 
     def finish(self) -> None:
-        """Close the connection, after the pending answers are sent."""
+        """Flush pending replies and close the connection."""
         self.flush()
         if self.transport is not None:
             self.transport.close()
 
     def flush(self) -> None:
-        """Send the pending answers."""
+        """Send the buffered replies."""
         if self._replies:
             replies, self._replies = self._replies, bytearray()
             if self.transport is not None:
                 self.transport.write(replies)
         if self._paused:
-            self._balance()
+            self._update_flow_control()
 
-    def _greet(self, body: bytes) -> None:
+    def _on_handshake(self, body: bytes) -> None:
         kind = self._connections.kind
         try:
             greeting = kind.decode_greeting(body)
@@ -354,61 +358,63 @@ class Connection(asyncio.Protocol):
             raise MalformedError(f"{fault}; {kind.hint}") from fault
         self._who = getattr(greeting, "node_id", "a client")
         self._frames.max_bytes = self._connections.greeted(self, greeting)
-        if self._patience is not None:
-            self._patience.cancel()
+        if self._handshake_timer is not None:
+            self._handshake_timer.cancel()
         if isinstance(greeting, PeerGreeting):
             self.peer = greeting
-            self._hear = self._hear_early
+            self._on_frame = self._on_early_frame
             return
         if isinstance(greeting, wire.LogGuestGreeting) and self.transport is not None:
             self._relay = self._connections.relay_for(self.transport)
-        self._hear = self._relay.hear if self._relay else self._hear_call
+        self._on_frame = self._relay.hear if self._relay else self._on_call
 
-    def _hear_early(self, body: bytes) -> None:
-        """Handle a peer's first frames, which may arrive together with its greeting."""
+    def _on_early_frame(self, body: bytes) -> None:
+        """Handle peer frames that arrive in the same read as the handshake."""
         if self.peer is not None:
             self._connections.kind.hear(self.peer, [body])
 
-    def _hear_call(self, body: bytes) -> None:
+    def _on_call(self, body: bytes) -> None:
         self._waiting += 1
         self._connections.kind.hear_call(self, body)
         if self._waiting >= MAX_PIPELINED and not self._paused:
-            self._balance()
+            self._update_flow_control()
 
     @property
-    def _has_enough(self) -> bool:
-        """Whether this client does not read its answers, or waits for too many."""
+    def _is_saturated(self) -> bool:
+        """Whether the client reads too slowly or has too many pending requests."""
         return self._is_slow or self._waiting >= MAX_PIPELINED
 
     @property
-    def _leaves_too_much(self) -> bool:
-        """Whether there is no room for more answers until the client reads some."""
+    def _is_buffer_full(self) -> bool:
+        """Whether the write buffer has reached its limit."""
         transport = self.transport
         return transport is not None and transport.get_write_buffer_size() >= MAX_UNREAD_BYTES
 
-    def _balance(self) -> None:
-        """Read from a client only while it can take more answers."""
+    def _update_flow_control(self) -> None:
+        """Apply backpressure: read from a client only while it is not saturated."""
         transport = self.transport
-        if transport is None or transport.is_closing() or self._paused == self._has_enough:
+        if transport is None or transport.is_closing() or self._paused == self._is_saturated:
             return
         if self._paused:
-            self._loop.call_soon(self._go_on)
+            self._loop.call_soon(self._resume)
         else:
             self._paused = True
             transport.pause_reading()
 
-    def _go_on(self) -> None:
-        """Handle the frames that were kept, then read again, unless there are too many calls."""
+    def _resume(self) -> None:
+        """Process the backlog, then resume reading unless the client is saturated again."""
         if self.is_open:
             self.data_received(b"")
-        if self.transport is not None and self._paused and not self._has_enough:
+        if self.transport is not None and self._paused and not self._is_saturated:
             self._paused = False
             self.transport.resume_reading()
 
 
 def require_own(peer: PeerGreeting, envelope: AnyEnvelope) -> None:
-    """Raise `MalformedError` if this node speaks for another one."""
+    """Raise `MalformedError` if the envelope's sender does not match the peer's handshake."""
     sender = envelope.sender
     own = sender.node_id == peer.node_id and sender.incarnation == peer.incarnation
     if not own or sender.cluster != peer.cluster:
-        raise MalformedError(f"{peer.node_id} speaks for {sender.node_id} of {sender.cluster}")
+        raise MalformedError(
+            f"{peer.node_id} sent a message as {sender.node_id} of {sender.cluster}"
+        )

@@ -22,18 +22,20 @@ from paxos.runtime.cluster_file import Address, Cluster, warn_of_unreachable
 from paxos.runtime.tls import TLS, problem_of, warning_of_end
 
 HANDSHAKE_TIMEOUT = 5.0
-"""How many seconds a new connection may take to send its greeting."""
+"""Seconds that a new connection may take to send its handshake."""
 
 LOST_TIMEOUT = 30
-"""After how many seconds a connection ends whose other side acknowledges nothing, because a
-computer that loses power closes none. The same holds for one that does not read what waits for it.
+"""Seconds after which an unresponsive connection is closed.
+
+A host that loses power never closes its connections. The timeout also applies to a remote end that
+stops reading.
 """
 
-QUIET = 60.0
-"""Seconds between two lines about the same kind of connection."""
+LOG_INTERVAL = 60.0
+"""The minimum number of seconds between log lines about the same remote end."""
 
 MAX_LINES = 10
-"""The most lines about refused connections in that time."""
+"""The maximum number of refusals that are logged per interval."""
 
 log = logging.getLogger("paxos.runtime")
 
@@ -42,9 +44,9 @@ _ports: WeakKeyDictionary[asyncio.Server, int] = WeakKeyDictionary()
 
 
 def _sockets(ports: Collection[int]) -> Iterator[socket.socket]:
-    """Yield our listeners at these ports, and the connections that others have opened to them."""
+    """Yield this process's listening and accepted sockets on these ports."""
     for name in os.listdir("/dev/fd") if ports else ():  # noqa: PTH208 - names are all we want
-        with suppress(OSError):  # most handles are no sockets
+        with suppress(OSError):  # most descriptors are not sockets
             borrowed = socket.socket(fileno=int(name))
             try:
                 own = borrowed.getsockname()
@@ -54,46 +56,46 @@ def _sockets(ports: Collection[int]) -> Iterator[socket.socket]:
                 borrowed.detach()
 
 
-keep_from_children(lambda: [each.fileno() for each in _sockets({*_ports.values()})])
+keep_from_children(lambda: [sock.fileno() for sock in _sockets({*_ports.values()})])
 
 
 def count_connections(hosts: Collection[str], port: int) -> int:
-    """Count the connections that others have to our listener at these hosts and this port."""
+    """Count the accepted connections on these local hosts and this port."""
     is_anywhere = not {"0.0.0.0", "::"}.isdisjoint(hosts)  # noqa: S104 - nothing listens here
     return sum(
-        is_anywhere or each.getsockname()[0] in hosts
-        for each in _sockets({port})
-        if not each.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN)
+        is_anywhere or sock.getsockname()[0] in hosts
+        for sock in _sockets({port})
+        if not sock.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN)
     )
 
 
 MAX_WITHOUT_ROOM = 64
-"""Connections beyond the limit that may greet, only to hear that there are too many."""
+"""How many connections beyond the limit are accepted, only to send them `TOO_MANY`."""
 
 TOO_MANY = (
-    "too many connections (see `connections` in cluster.toml, and `ulimit -n`): ask another node, "
-    "or later"
+    "too many connections (see `connections` in cluster.toml, and `ulimit -n`): try another "
+    "node, or retry later"
 )
 
 
 class AddressTakenError(MisuseError):
-    """Another program listens at this node's address."""
+    """Another process is already listening on this node's address."""
 
 
 def connection_limit(cluster: Cluster) -> int:
-    """How many connections a node may have. Its disk and its links need file handles, too."""
-    handles = os.sysconf("SC_OPEN_MAX")  # -1 if there is no limit
-    return cluster.connections if handles < 0 else min(cluster.connections, handles // 2)
+    """Return the connection limit, leaving file descriptors for the disk and outgoing links."""
+    descriptors = os.sysconf("SC_OPEN_MAX")  # -1 if there is no limit
+    return cluster.connections if descriptors < 0 else min(cluster.connections, descriptors // 2)
 
 
 def advice_for(protocol: str, cluster: Cluster, node_id: str) -> str:
-    """Return what to tell somebody who speaks HTTP or TLS to the port for nodes and clients."""
+    """Return the error message for an HTTP or TLS client that the Paxos port cannot serve."""
     if protocol == "TLS":
         return "it speaks TLS, and this node does not: use [tls] everywhere or nowhere"
     if not cluster.is_log:
-        remedy = "ask with `paxos status`"
+        remedy = "use `paxos status`"
     elif cluster.http is None:
-        remedy = "put [http] into cluster.toml for /livez, /readyz and /metrics"
+        remedy = "add [http] to cluster.toml for /livez, /readyz and /metrics"
     else:
         address = cluster.http.at(cluster.bind(node_id))
         remedy = f"/livez, /readyz and /metrics are at http://{address}"
@@ -101,19 +103,20 @@ def advice_for(protocol: str, cluster: Cluster, node_id: str) -> str:
 
 
 class Refusals:
-    """Logs why connections are refused: one line for many, so that clients cannot fill the log."""
+    """A rate-limited log of refused connections, so that clients cannot flood the log."""
 
     def __init__(self, cluster: Cluster, node_id: str) -> None:
         self._cluster = cluster
         self._node_id = node_id
         self._named: set[str] = set()
         self._quiet_until = 0.0
-        self._more = 0
+        self._suppressed = 0
 
     def log_failures(self, context: ssl.SSLContext, is_full: Callable[[], bool]) -> None:
-        """Log why a TLS handshake fails, because asyncio does not report it.
+        """Log failed TLS handshakes, which asyncio does not report.
 
-        It also fails if there are too many connections: none is reported before its handshake.
+        The connection limit is also enforced here, because asyncio reports a connection only after
+        its TLS handshake.
         """
         refused = partial(self.log, "a connection")
         cluster, node_id = self._cluster, self._node_id
@@ -126,7 +129,7 @@ class Refusals:
                 try:
                     super().do_handshake()
                 except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
-                    raise  # it goes on later
+                    raise  # the handshake continues later
                 except ssl.SSLError as error:
                     is_http = error.reason == "HTTP_REQUEST"
                     refused(advice_for("HTTP", cluster, node_id) if is_http else problem_of(error))
@@ -138,13 +141,16 @@ class Refusals:
         """Log a refusal, unless there was a line about the same `who` recently."""
         now = asyncio.get_running_loop().time()
         if now >= self._quiet_until:
-            self._quiet_until = now + QUIET
+            self._quiet_until = now + LOG_INTERVAL
             self._named.clear()
         if who in self._named or len(self._named) >= MAX_LINES:
-            self._more += 1
+            self._suppressed += 1
             return
         self._named.add(who)
-        more, self._more = f" ({self._more} more were refused before)" if self._more else "", 0
+        more, self._suppressed = (
+            f" ({self._suppressed} more were refused earlier)" if self._suppressed else "",
+            0,
+        )
         log.warning("%s refuses %s: %s%s", self._node_id, who, reason, more)
 
 
@@ -164,12 +170,13 @@ async def listen(
     except OSError as error:
         if error.errno == errno.EADDRINUSE:
             raise AddressTakenError(
-                f"{bind} is taken: stop what listens there, or give {node_id} another address"
+                f"{bind} is taken: stop the process that listens there, or give {node_id} another "
+                "address"
             ) from error
         raise MisuseError(
-            f"cannot listen at {bind}: {error.strerror or error}. Run {node_id} on the machine "
-            f"with that address. If this is it, and others reach it there, put "
-            f'bind = "0.0.0.0:{bind.port}" into its cluster.toml'
+            f"cannot listen at {bind}: {error.strerror or error}. Run {node_id} on the host with "
+            "that address. If this is the right host (behind NAT, for example), set bind = "
+            f'"0.0.0.0:{bind.port}" in its cluster.toml'
         ) from error
 
 
@@ -178,42 +185,42 @@ async def listen_at(
     connected: Callable[[], asyncio.BaseProtocol],
     tls: ssl.SSLContext | None = None,
 ) -> asyncio.Server:
-    """Listen at an address, in this process and not in those that it forks. Raises `OSError`."""
-    patience = None if tls is None else HANDSHAKE_TIMEOUT
+    """Listen on an address. Forked children do not inherit the socket. Raises `OSError`."""
+    timeout = None if tls is None else HANDSHAKE_TIMEOUT
     listener = await asyncio.get_running_loop().create_server(
         connected,
         await _hosts(bind),
         bind.port,
         ssl=tls,
-        ssl_handshake_timeout=patience,
+        ssl_handshake_timeout=timeout,
         start_serving=False,
     )
     _ports[listener] = bind.port
     try:
         for sock in listener.sockets:
-            _notice_who_is_lost(sock)
+            _enable_keepalive(sock)
         await listener.start_serving()
-    except BaseException:  # a cancellation, too: nobody else could close it
+    except BaseException:  # including cancellation: the caller has no reference to close
         listener.close()
         raise
     return listener
 
 
 async def _hosts(bind: Address) -> list[str]:
-    """Return the IP addresses at which to listen. Raises `OSError`.
+    """Return the IP addresses to listen on. Raises `OSError`.
 
-    Without IPv6, a machine lacks the `::1` of `localhost`, and `::`.
+    On a host without IPv6, this skips `::1` (from `localhost`) and `::`.
     """
     hosts = [bind.host]
     if bind.ip is None:
         hosts = sorted({str(found[4][0]) for found in await look_up(bind)})
     elif bind.ip == IPv6Address("::"):
         hosts.append("0.0.0.0")  # noqa: S104 - asyncio would listen on IPv6 alone
-    return [host for host in hosts if _is_here(host)] or hosts
+    return [host for host in hosts if _is_local(host)] or hosts
 
 
-def _is_here(host: str) -> bool:
-    """Return whether this machine has this IP address."""
+def _is_local(host: str) -> bool:
+    """Return whether this IP address belongs to this host."""
     try:
         with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as probe:
             probe.bind((host, 0))
@@ -222,20 +229,20 @@ def _is_here(host: str) -> bool:
     return True
 
 
-def _notice_who_is_lost(listener: socket.socket) -> None:
-    """Limit how long connections outlive their other side. They inherit the listener's options."""
+def _enable_keepalive(listener: socket.socket) -> None:
+    """Detect dead connections. Accepted sockets inherit these options from the listener."""
     listener.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     set_tcp_options(
         listener,
         TCP_KEEPIDLE=LOST_TIMEOUT // 3,
         TCP_KEEPALIVE=LOST_TIMEOUT // 3,  # the same on macOS
         TCP_KEEPINTVL=LOST_TIMEOUT // 3,
-        TCP_USER_TIMEOUT=LOST_TIMEOUT * 1000,  # also while data is under way
+        TCP_USER_TIMEOUT=LOST_TIMEOUT * 1000,  # also covers unacknowledged data
     )
 
 
 def warn_if_open(cluster: Cluster, node_id: str, tls: TLS | None) -> None:
-    """Log a warning if others cannot reach this node, or will not, or can impersonate any node."""
+    """Warn about unreachable addresses, expiring certificates and unauthenticated links."""
     warn_of_unreachable(cluster.addresses)
     bind = cluster.bind(node_id)
     if tls is None and not bind.is_loopback:
@@ -252,17 +259,17 @@ def warn_if_open(cluster: Cluster, node_id: str, tls: TLS | None) -> None:
         log.warning("%s: %s", node_id, warning)
     if not tls.check_names:
         log.warning(
-            "%s does not check the names in certificates: anyone who has one can impersonate any "
-            "node. Use [tls] in cluster.toml, or check_names of TLS",
+            "%s does not check the names in certificates: anyone with a valid certificate can "
+            "impersonate any node. Use [tls] in cluster.toml, or set TLS.check_names",
             node_id,
         )
 
 
 async def stop_listening(listener: asyncio.Server) -> None:
-    """Accept no more connections.
+    """Stop accepting connections.
 
-    Closing a listener between a connection's arrival and its attachment would leak the connection.
-    So its sockets are no longer read, and are closed one turn of the loop later.
+    Closing a listener after it accepts a socket but before the socket has a transport would leak
+    that socket. To avoid this, stop reading first, and close one event loop iteration later.
     """
     loop = asyncio.get_running_loop()
     for sock in listener.sockets:

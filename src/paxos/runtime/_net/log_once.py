@@ -3,18 +3,18 @@
 from collections.abc import Callable
 
 
-def log_once(say: Callable[[str], None]) -> Callable[[str], None]:
-    """Wrap `say` so that it skips a text that equals the last one.
+def log_once(emit: Callable[[str], None]) -> Callable[[str], None]:
+    """Wrap `emit` so that it skips a message equal to the previous one.
 
-    For example, a member that lost its disk is refused with each of its envelopes, twenty times a
-    second, until it is replaced.
+    For example, a member that lost its disk has every envelope rejected, twenty times a second,
+    until it is replaced.
     """
     last = ""
 
-    def say_once(text: str) -> None:
+    def emit_once(text: str) -> None:
         nonlocal last
         if text != last:
             last = text
-            say(text)
+            emit(text)
 
-    return say_once
+    return emit_once

@@ -1,11 +1,11 @@
-"""The other nodes of a cluster: their addresses, the links to them, and the messages on these.
+"""Outgoing links to peers: their addresses, connections and send queues.
 
-There is one connection to each, opened by the sender, and reopened when it breaks.
+Each node opens one connection to every peer, and reconnects when it breaks.
 
-In a log, links change with the members. A node's address comes from three sources: the cluster
-file, the list of members in the log, and the node itself when it connects. Each may be outdated, so
-all are tried in turn, the latest news first. A node that is about to join is in no cluster file, so
-it is answered at the address that it gives.
+In a replicated log, the links follow the membership. A peer's address has three sources: the
+cluster file, the member list in the log, and the peer's own handshake. Any of them may be outdated,
+so they are tried in turn, most recent first. A joining node may not be in the cluster file, so
+replies go to the address in its handshake.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from random import SystemRandom
 from typing import Any, Final
 
 from paxos.codec.decision import ENVELOPE_OVERHEAD, MalformedError
-from paxos.engine import rpc as calls
+from paxos.engine import rpc
 from paxos.engine.events import CatchUpMessage
 from paxos.errors import FaultError, MisuseError
 from paxos.log.messages import AcceptIn, ChosenBelow, Decisions
@@ -40,46 +40,48 @@ from paxos.runtime._net.log_once import log_once
 from paxos.runtime.cluster_file import Address
 
 MAX_STRANGERS = 8
-"""How many nodes that are not members are answered: those that are about to join."""
+"""The maximum number of links to non-members, such as nodes that are about to join."""
 
 MAX_ADDRESSES = 3
-"""How many addresses of one node are kept: from the node itself, the log and the cluster file."""
+"""Addresses kept per peer: one each from its handshake, the log and the cluster file."""
 
 LINGER = 0.02
-"""How many seconds a `ChosenBelow` waits for other messages. Followers apply entries that much
-later."""
+"""Seconds that a `ChosenBelow` waits to share a write. Followers apply entries that much later."""
 
 DISK_DELAY = 0.1
-"""How many seconds after a sync it is reported to the other nodes, with all later ones."""
+"""Seconds to wait before reporting a sync to peers, so that one report covers many syncs."""
 
 SMALL_BYTES = 4 << 10
-"""Frames up to this size overtake longer ones: heartbeats, votes, reads."""
+"""Frames up to this size (heartbeats, votes, reads) overtake larger ones."""
 
 PIECE_BYTES = 256 << 10
-"""How many bytes of larger frames are sent at once, or a single frame: 13 milliseconds at 20 MB a
-second."""
+"""The bytes of large frames per write (at least one frame). This takes 13 ms at 20 MB/s."""
 
 MAX_QUEUED_FRAMES = 1024
-"""How many small frames may wait for one peer: a minute of heartbeats, and far more ballots than
-are ever open."""
+"""The limit on queued small frames per peer, enough for a minute of heartbeats."""
 
 MAX_QUEUED_BYTES = 8 << 20
-"""How many bytes of larger frames may wait for one peer: twice what a leader has open. Older
-ones are cheaper to send anew than to store."""
+"""The limit on queued large frames per peer, in bytes: twice what a leader has in flight.
+
+Older frames are cheaper to resend than to keep.
+"""
 
 MAX_BULK_FRAMES = 2
-"""How many bulk frames may wait for an idle link. Their senders ask again."""
+"""The limit on bulk frames that wait for an idle link. Dropped ones are requested again."""
 
 FIRST_RETRY = 0.02
 LAST_RETRY = 1.0
-"""Seconds between attempts to connect, which double from the first to the last."""
+"""The minimum and maximum delay between connection attempts, in seconds. The delay doubles."""
 
 LOST_TIMEOUT = 2.5
-"""Seconds between two looks at all links. Those that are not connected twice are reported."""
+"""Seconds between link checks. A link that is down at two checks in a row is logged."""
 
 JITTER: Final = SystemRandom().random
-"""Draws from 0 to 1. Not `random.random`: a program that calls `random.seed` would make the numbers
-of reads repeat after a restart, and a read could be stale."""
+"""Returns a random number from 0 to 1.
+
+This is not `random.random`: if the application calls `random.seed`, read numbers would repeat after
+a restart, and a read could return stale data.
+"""
 
 log = logging.getLogger("paxos.runtime")
 
@@ -96,13 +98,13 @@ class Peers:
         jitter: Callable[[], float],
         tls: ssl.SSLContext | None,
     ) -> None:
-        """Take this node's identity, and the addresses in the cluster file.
+        """Start with the addresses from the cluster file.
 
-        Links run in `tasks`; `jitter` draws from 0 to 1, for their pauses.
+        Links run in `tasks`. `jitter` returns a number from 0 to 1 for their retry delays.
         """
         self._own = identity
         self._addresses = {node_id: [address] for node_id, address in addresses.items()}
-        """The possible addresses of each node, the latest news first. Never empty."""
+        """The candidate addresses of each node, most recent first. Never empty."""
 
         self._kind = kind
         self._tasks = tasks
@@ -110,12 +112,12 @@ class Peers:
         self._tls = tls
         self._links: dict[str, Link] = {}
         self._running: dict[str, asyncio.Task[None]] = {}
-        self._looking = tasks.create_task(report_lost(identity.node_id, self._links))
+        self._monitor = tasks.create_task(report_lost(identity.node_id, self._links))
         self._lingering: dict[str, AnyEnvelope] = {}
-        self._ending_to_linger: asyncio.TimerHandle | None = None
-        self._reporting: asyncio.TimerHandle | None = None
+        self._linger_timer: asyncio.TimerHandle | None = None
+        self._report_timer: asyncio.TimerHandle | None = None
         self._members: Mapping[str, str] = {}
-        self._present: set[str] = set()
+        self._connected_to_us: set[str] = set()
         """Nodes that are connected to this one."""
 
         self._is_silent = self._has_synced = False
@@ -127,67 +129,66 @@ class Peers:
 
     @property
     def connected(self) -> dict[str, bool]:
-        """Each node that has a link, and whether the link has a connection."""
+        """Whether each link is currently connected, by peer."""
         return {node_id: link.is_connected for node_id, link in self._links.items()}
 
     def address_of(self, node_id: str) -> str:
-        """Return the address of this node, as far as it is known, or an empty text."""
+        """Return the best known address of a node, or an empty string."""
         if node_id in self._links:
             return str(self._links[node_id].address)
         return str(self._addresses[node_id][0]) if node_id in self._addresses else ""
 
     def keep_to(self, members: Mapping[str, str]) -> None:
-        """Keep a link to each of these nodes, given with their addresses in the log, if known.
+        """Keep a link to each member. `members` maps node IDs to their addresses in the log.
 
-        Any other node keeps its link as long as it is connected to this one.
+        A non-member keeps its link as long as it is connected to this node.
         """
         before, self._members = self._members, members
         if members == before:
             return
         for node_id, address in members.items():
             if address and before.get(node_id) != address:
-                self._heard_of(node_id, address)
+                self._add_address(node_id, address)
             if node_id != self._own.node_id and node_id in self._addresses:
                 self._link(node_id)
-        for node_id in self._links.keys() - members.keys() - self._present:
+        for node_id in self._links.keys() - members.keys() - self._connected_to_us:
             self._unlink(node_id)
 
     def meet(self, node_id: str, address: str = "") -> None:
-        """Answer a node that has connected to this one, at the address that it gives.
+        """Link back to a peer that has connected, at the address in its handshake.
 
-        Raises `MalformedError` if the address is invalid, or if too many nodes are connected that
-        are not members.
+        Raises `MalformedError` if the address is invalid or too many non-members are connected.
         """
         if node_id not in self._links and node_id not in self._members:
-            strangers = self._links.keys() - self._members.keys()
-            if len(strangers) >= MAX_STRANGERS:
+            non_members = self._links.keys() - self._members.keys()
+            if len(non_members) >= MAX_STRANGERS:
                 raise MalformedError("too many nodes that are not members: add or remove some")
         try:
             if address:
-                self._heard_of(node_id, address)
+                self._add_address(node_id, address)
         except MisuseError as error:
             raise MalformedError(str(error)) from error
-        self._present.add(node_id)
+        self._connected_to_us.add(node_id)
         self._link(node_id)
         if node_id in self._links:
             self._links[node_id].wake()
 
     def fall_silent(self) -> None:
-        """Close all links, and open none again: nobody should hear this node."""
+        """Close all links permanently, so that no peer receives anything from this node."""
         self._is_silent = True
         for node_id in tuple(self._links):
             self._unlink(node_id)
 
     def left(self, node_id: str) -> None:
-        """Note that this node is no longer connected to this one."""
-        self._present.discard(node_id)
+        """Record that a peer has disconnected from this node."""
+        self._connected_to_us.discard(node_id)
         if node_id not in self._members:
             self._unlink(node_id)
 
     def send(self, envelopes: Sequence[AnyEnvelope]) -> None:
         """Send envelopes, in one write to each peer. Those for nodes without a link are dropped."""
         frames: dict[str, list[bytes]] = {}
-        words: dict[str, bytes] = {}
+        held_back: dict[str, bytes] = {}
         for envelope in envelopes:
             recipient = envelope.recipient
             if recipient not in self._links:
@@ -198,87 +199,87 @@ class Peers:
             if self._lingering and type(envelope.message) is not AcceptIn:
                 waiting = self._lingering.pop(recipient, None)
                 if waiting is not None:
-                    words[recipient] = self._kind.frame(waiting)
+                    held_back[recipient] = self._kind.frame(waiting)
             frames.setdefault(recipient, []).append(self._kind.frame(envelope))
         for recipient, sent in frames.items():
-            self._links[recipient].send(*sent, in_turn=words.get(recipient, b""))
+            self._links[recipient].send(*sent, in_turn=held_back.get(recipient, b""))
 
     def tell(self, recipient: str, message: CatchUpMessage) -> None:
-        """Help a node that has missed something. A large message waits until the link is idle."""
+        """Send a catch-up message to a lagging peer. Large messages wait for an idle link."""
         link = self._links.get(recipient)
         if link is None:
             return
         if isinstance(message, Decisions):
             link.send_bulk(self._kind.frame(Envelope(self._own, recipient, message)))
-        elif isinstance(message, calls.Want):
+        elif isinstance(message, rpc.Want):
             link.send(wire.encode_part(message))
         else:
             link.send_bulk(wire.encode_part(message))
 
     def report_disk_soon(self) -> None:
-        """Report the position of this node's disk to all nodes, after a moment.
+        """Schedule a report of this node's disk position to all peers.
 
         The first sync is reported immediately, so that peers record even a short run.
         """
         if not self._has_synced:
             self._has_synced = True
             self._report_disk()
-        elif self._reporting is None:
+        elif self._report_timer is None:
             loop = asyncio.get_running_loop()
-            self._reporting = loop.call_later(DISK_DELAY, self._report_disk)
+            self._report_timer = loop.call_later(DISK_DELAY, self._report_disk)
 
     def _report_disk(self) -> None:
-        self._reporting = None
+        self._report_timer = None
         for node_id, link in self._links.items():
             if report := self._kind.disk_report(node_id):
                 link.send(report)
 
     def stop(self) -> None:
         """Close all links."""
-        waiting = (self._ending_to_linger, self._reporting, self._looking, *self._running.values())
+        pending = (self._linger_timer, self._report_timer, self._monitor, *self._running.values())
         self._report_disk()
-        for each in waiting:
-            if each is not None:
-                each.cancel()
+        for handle in pending:
+            if handle is not None:
+                handle.cancel()
 
     def _linger(self, envelope: AnyEnvelope) -> None:
-        """Hold back a `ChosenBelow` until another message goes there, or for a moment.
+        """Delay a `ChosenBelow` until the next message to that peer, or for `LINGER` seconds.
 
-        The newest one replaces all older ones, which saves work. It never goes with an Accept, so
-        that it does not delay the vote. Nor does it overtake one: a member that lacks the entry
-        would ask for it, and so get it twice.
+        The newest one replaces all older ones, which saves work. It never shares a write with an
+        Accept, which would delay the vote. It never overtakes an Accept either, or the member would
+        request the missing entry and receive it twice.
         """
-        if self._ending_to_linger is None:
+        if self._linger_timer is None:
             loop = asyncio.get_running_loop()
-            self._ending_to_linger = loop.call_later(LINGER, self._end_lingering)
+            self._linger_timer = loop.call_later(LINGER, self._end_lingering)
         self._lingering[envelope.recipient] = envelope
 
     def _end_lingering(self) -> None:
-        self._ending_to_linger = None
+        self._linger_timer = None
         lingering, self._lingering = self._lingering, {}
         for recipient, envelope in lingering.items():
             if recipient in self._links:
                 self._links[recipient].send(in_turn=self._kind.frame(envelope))
 
-    def _heard_of(self, node_id: str, text: str) -> None:
-        """Note a reported address of this node. Raises `MisuseError` if it is not an address."""
+    def _add_address(self, node_id: str, text: str) -> None:
+        """Record a reported address of a node. Raises `MisuseError` if it is invalid."""
         address = Address.parse(text)
         if node_id == self._own.node_id:
             (own,) = self._addresses[node_id]
             if address != own:
                 log.warning(
-                    "the log has another address of %s than its cluster file: %s, not %s. Change "
-                    "one of them",
+                    "the address of %s is %s in the member list, but %s in its cluster file. "
+                    "Correct one of them",
                     node_id,
                     address,
                     own,
                 )
             return
-        others = [each for each in self._addresses.get(node_id, ()) if each != address]
+        others = [known for known in self._addresses.get(node_id, ()) if known != address]
         self._addresses[node_id] = [address, *others[: MAX_ADDRESSES - 1]]
 
     def _link(self, node_id: str) -> None:
-        """Keep a link to this node. `_addresses` has its possible addresses."""
+        """Create or update the link to a node, using its entry in `_addresses`."""
         if self._is_silent:
             return
         addresses = self._addresses[node_id]
@@ -299,10 +300,10 @@ class Peers:
 
 
 class FrameQueue:
-    """Frames that wait for a link: urgent ones leave first, then large ones, then bulk.
+    """The send queue of a link: urgent frames go first, then large ones, then bulk.
 
-    Messages may overtake each other, because Paxos is safe in any order. Beyond the limits, the
-    oldest frames of the same kind are dropped, because any message may be lost.
+    Paxos tolerates reordered and lost messages. So frames may overtake each other, and a full queue
+    drops its oldest frames of the same priority.
     """
 
     def __init__(
@@ -317,7 +318,7 @@ class FrameQueue:
 
     @property
     def is_empty(self) -> bool:
-        """Whether no frame waits."""
+        """Whether no frames are queued."""
         return not (self._urgent or self._large or self._bulk)
 
     def put(self, frame: bytes) -> None:
@@ -328,16 +329,16 @@ class FrameQueue:
             self.put_in_turn(frame)
 
     def put_in_turn(self, frame: bytes) -> None:
-        """Add a frame that waits behind the large ones, unless it is already among them."""
+        """Queue a frame behind the large ones, unless it is already queued."""
         if frame in self._large:
-            return  # a repetition, because the first copy still waits here
+            return  # a retransmission of a frame that has not been sent yet
         self._large.append(frame)
         self._large_bytes += len(frame)
         while self._large_bytes > self._max_bytes:
             self._large_bytes -= len(self._large.popleft())
 
     def put_bulk(self, frame: bytes) -> bool:
-        """Add a frame for when the link is idle; return whether there was room."""
+        """Queue a frame until the link is idle. Return False if the queue is full."""
         if len(self._bulk) >= MAX_BULK_FRAMES:
             return False
         self._bulk.append(frame)
@@ -347,11 +348,11 @@ class FrameQueue:
         """Take the next bytes: all urgent frames and some large ones, or one frame of bulk."""
         taken = [*self._urgent]
         self._urgent.clear()
-        room = PIECE_BYTES
-        while self._large and (room == PIECE_BYTES or len(self._large[0]) <= room):
+        budget = PIECE_BYTES
+        while self._large and (budget == PIECE_BYTES or len(self._large[0]) <= budget):
             frame = self._large.popleft()
             self._large_bytes -= len(frame)
-            room -= len(frame)
+            budget -= len(frame)
             taken.append(frame)
         if not taken and self._bulk:
             return self._bulk.popleft()
@@ -369,9 +370,9 @@ class Link:
         jitter: Callable[[], float],
         tls: ssl.SSLContext | None = None,
     ) -> None:
-        """Prepare a link; `run` connects it.
+        """Create a link, which `run` connects.
 
-        `jitter` draws from 0 to 1, so that retries spread out.
+        `jitter` returns a number from 0 to 1, to spread out retries.
         """
         self._outbox: FrameQueue | None = None
         self._transport: asyncio.WriteTransport | None = None
@@ -381,10 +382,10 @@ class Link:
         self._addresses = deque([address])
         self._greeting = greeting
         self.first_frame: Callable[[], bytes] = bytes
-        """Returns the frame that follows the greeting on each connection."""
+        """Returns the frame that follows the handshake on each connection."""
 
         self.refused: Callable[[str], object] = str
-        """Gets the peer's reason if it hangs up."""
+        """Called with the reason when the peer refuses the connection."""
 
         self._jitter = jitter
         self._tls = tls
@@ -396,10 +397,10 @@ class Link:
         return f"{self._peer} at {self.address}: {self._problem}"
 
     def send(self, *frames: bytes, in_turn: bytes = b"") -> None:
-        """Send frames, if there is a connection. `in_turn` does not overtake larger ones.
+        """Send frames if connected. The `in_turn` frame does not overtake larger ones.
 
-        Nothing is kept for a peer that cannot be reached: it would be outdated on arrival, and
-        whatever still matters is sent again.
+        Nothing is queued for an unreachable peer. It would be outdated on arrival, and the protocol
+        resends whatever still matters.
         """
         outbox, transport = self._outbox, self._transport
         if outbox is None or transport is None or transport.is_closing():
@@ -418,7 +419,7 @@ class Link:
             self._filled.set()
 
     def send_bulk(self, frame: bytes) -> bool:
-        """Send a frame when the link is idle. Return whether there was room for it."""
+        """Send a frame when the link is idle. Return False if it was dropped."""
         if self._outbox is None or not self._outbox.put_bulk(frame):
             return False
         self._filled.set()
@@ -426,7 +427,7 @@ class Link:
 
     @property
     def is_connected(self) -> bool:
-        """Whether there is a connection at this moment."""
+        """Whether the link is currently connected."""
         return self._outbox is not None
 
     @property
@@ -435,12 +436,14 @@ class Link:
         return self._addresses[0]
 
     def reach_at(self, addresses: Sequence[Address]) -> None:
-        """Try these addresses in turn, once the present connection breaks."""
+        """Try these addresses in turn after the current connection breaks."""
         current = [self.address] if self.is_connected else []
-        self._addresses = deque([*current, *(each for each in addresses if each not in current)])
+        self._addresses = deque(
+            [*current, *(address for address in addresses if address not in current)]
+        )
 
     def wake(self) -> None:
-        """Connect without further delay, because the peer has just been heard."""
+        """Skip the retry delay, because the peer is known to be up."""
         self._awake.set()
 
     async def run(self) -> None:
@@ -456,24 +459,24 @@ class Link:
                     self._warn(str(self))
                 self._addresses.rotate(-1)
             else:
-                self._problem = "it closes the connection, and its log says why"
-                began = asyncio.get_running_loop().time()
+                self._problem = "it closed the connection, and its log says why"
+                started = asyncio.get_running_loop().time()
                 await self._use(reader, writer)
-                if asyncio.get_running_loop().time() - began > LAST_RETRY:
-                    retry = FIRST_RETRY  # a peer that only hangs up is not tried ever faster
-            await self._rest(retry * (0.5 + self._jitter() / 2))
+                if asyncio.get_running_loop().time() - started > LAST_RETRY:
+                    retry = FIRST_RETRY  # only a lasting connection resets the backoff
+            await self._back_off(retry * (0.5 + self._jitter() / 2))
             retry = min(2 * retry, LAST_RETRY)
 
-    async def _rest(self, seconds: float) -> None:
+    async def _back_off(self, seconds: float) -> None:
         self._awake.clear()
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 await self._awake.wait()
 
     async def _use(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Send until the connection breaks. The peer sends only why it hangs up."""
-        # TCP doubles its pauses for minutes, which is too long once a network works again. Frames
-        # should wait here, where they have an order, and not in the system, which takes megabytes.
+        """Send until the connection breaks. The peer never writes, except to refuse us."""
+        # TCP backs off for minutes, which is too slow once the network recovers. Frames should also
+        # queue here, where they are prioritized, rather than in megabytes of kernel buffer.
         set_tcp_options(
             writer.get_extra_info("socket"),
             TCP_USER_TIMEOUT=int(CONNECT_TIMEOUT * 1000),
@@ -483,9 +486,9 @@ class Link:
         writer.write(self._greeting + self.first_frame())
         outbox = self._outbox = FrameQueue()
         self._transport = writer.transport
-        listening = asyncio.create_task(self._listen(reader))
+        reading = asyncio.create_task(self._listen(reader))
         try:
-            while not listening.done():
+            while not reading.done():
                 await self._filled.wait()
                 await writer.drain()
                 writer.write(outbox.take())
@@ -495,11 +498,11 @@ class Link:
             log.debug("the link to %s broke: %s", self._peer, error)
         finally:
             self._outbox = self._transport = None
-            listening.cancel()
+            reading.cancel()
             await close(writer)
 
     async def _listen(self, reader: asyncio.StreamReader) -> None:
-        """Return when the connection has ended."""
+        """Wait until the peer closes or refuses the connection."""
         try:
             body = await protocol.read_frame(reader, ENVELOPE_OVERHEAD)
             match protocol.decode_reply(body):
@@ -509,7 +512,7 @@ class Link:
                     self._addresses.rotate(-1)  # another node may listen there now
                     self.refused(reason)
                 case _:
-                    self._problem = "it sends what a node does not send"
+                    self._problem = "it sent an unexpected reply"
                     self._warn(str(self))
         except FaultError as fault:
             log.debug("the link to %s ended: %s", self._peer, fault)
@@ -517,18 +520,18 @@ class Link:
 
 
 async def report_lost(node_id: str, links: Mapping[str, Link]) -> None:
-    """Log which nodes have been out of reach for a while, each time once. Never returns."""
+    """Log once when peers have been unreachable for a while. Never returns."""
     lost, reported = set[str](), set[str]()
     while True:
         await asyncio.sleep(LOST_TIMEOUT)
         before, lost = lost, {peer for peer, link in links.items() if not link.is_connected}
         unreached = before & lost
         if not unreached <= reported:
-            hint = ". If they are down, start them. If they have moved, write present members into "
+            hint = ". If they are down, start them. If they have moved, update the members in "
             log.warning(
-                "%s does not reach %s%s",
+                "%s cannot reach %s%s",
                 node_id,
                 "; ".join(str(links[peer]) for peer in sorted(unreached)),
-                f"{hint}the cluster.toml" if len(unreached) == len(links) else "",
+                f"{hint}cluster.toml" if len(unreached) == len(links) else "",
             )
         reported = unreached
