@@ -67,6 +67,18 @@ async def test_whoever_began_with_the_wrong_program_may_start_the_right_one(
 
 
 @in_event_loop
+async def test_a_cluster_with_only_an_id_may_change_its_machine(
+    log_of_one: LogLoopback,
+) -> None:
+    cluster, data_dir = log_of_one.cluster, log_of_one.folder("new")
+    async with serve_log(cluster, data_dir, Orders, node_id="A") as first:
+        await until(lambda: bool(first.cluster_id))
+    async with serve_log(cluster, data_dir, Ledger) as second, second.client() as client:
+        assert await client.call(Ledger.add.call("tea")) == 1
+        assert second.cluster_id == first.cluster_id
+
+
+@in_event_loop
 async def test_a_node_that_has_accepted_one_command_keeps_its_machine(
     log_of_three: LogLoopback,
 ) -> None:

@@ -11,17 +11,26 @@ those ignore: an empty snapshot offer, and a query.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
+from contextlib import suppress
 from hashlib import blake2b
 from typing import Any, Final
 
 from msgspec import Struct
 
+from paxos.codec.decision import MalformedError
 from paxos.engine.rpc import Ask, Offer
+from paxos.log.entries import Commands, Entry
 from paxos.log.events import Append
 from paxos.log.log_node import LogMachine
 from paxos.state_machine._typed.versions import BOOTSTRAP, knows, parts_of, version_of
 from paxos.state_machine.replica import Replica
-from paxos.state_machine.sessions import MAX_POSITION, ActivateVersion, Origin, encode_request
+from paxos.state_machine.sessions import (
+    MAX_POSITION,
+    ActivateVersion,
+    Origin,
+    decode_request,
+    encode_request,
+)
 
 SLOTS_A_SECOND: Final = 1 << 15
 """More slots and fencing tokens than a cluster uses in a second. So a cluster that starts counting
@@ -86,6 +95,15 @@ def why_not_grow(in_file: Collection[str]) -> str:
         f"the cluster file of {own} names no other node, so {own} would bootstrap a second cluster "
         "if it lost its data directory. Add the new nodes to that file, with joins = true"
     )
+
+
+def is_only_origin(entry: Entry[bytes]) -> bool:
+    """Whether an entry records an origin and nothing else, so that it suits any state machine."""
+    with suppress(MalformedError):
+        if isinstance(entry, Commands) and len(entry.commands) == 1:
+            request = decode_request(entry.commands[0])
+            return isinstance(request, ActivateVersion) and request.version >= BOOTSTRAP
+    return False
 
 
 class Disputes:

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from paxos.durable import Disk, FullError
 from paxos.engine.catch_up import catch_up
+from paxos.engine.identity import is_only_origin
 from paxos.engine.rollback_detection import PeerDisks
 from paxos.errors import MisuseError
 from paxos.log.entries import Commands
@@ -93,7 +94,8 @@ def _check_machine(store: LogStore, data_dir: Path, machine: str) -> None:
 
 def _has_commands(store: LogStore) -> bool:
     """Whether the log may have commands. Accepted ones count: `chosen_below` may lag on disk."""
-    return store.chosen_below > 0 or any(
-        isinstance(vote, Proposal) and isinstance(vote.value, Commands)
-        for vote in store.state.votes
-    )
+    if store.chosen_below > 1 or store.snapshot is not None:
+        return True
+    votes = [it for it in store.state.votes if isinstance(it, Proposal)]
+    entries = [*store.entries(0, 1), *(it for it in votes if isinstance(it.value, Commands))]
+    return not all(is_only_origin(it.value) for it in entries)
