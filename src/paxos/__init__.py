@@ -1,10 +1,9 @@
 """Plain Paxos: consensus without a network, a disk or a clock.
 
-`node` holds the algorithm, `heartbeat` chooses a leader, `machine` orders effects, and `log` makes
-one decision after the other. They do no I/O and read no clock: a world drives them.
+This package exports single-decree Paxos: the roles, their messages, quorums, leader election, and
+`Machine`, which orders effects. None of them does I/O or reads a clock.
 
-To build a service, begin with `state_machine`, which you derive from, and with `runtime`, which
-runs it with asyncio, TCP and files.
+To build a service, start with `paxos.objects`, or with `paxos.state_machine` and `paxos.runtime`.
 """
 
 from paxos._moved import keep_old_paths

@@ -1,16 +1,15 @@
-"""The two families of errors: mistakes of the caller, and faults of peers, files and disks.
+"""The two families of errors: misuse by the caller, and faults of peers, files and disks.
 
-Data from a network or a disk raises only `FaultError`; a caller's mistake raises only
-`MisuseError`.
+Data from a network or a disk raises only `FaultError`. A caller's bug raises only `MisuseError`.
 """
 
 from __future__ import annotations
 
 
 class PaxosError(Exception):
-    """The base of all errors that this library raises on purpose.
+    """The base class of this library's errors.
 
-    Two errors are equal if their types and texts are, so that stopped machines can be compared.
+    Two errors are equal if their types and messages are, so that stopped machines can be compared.
     """
 
     def __eq__(self, other: object) -> bool:
@@ -20,7 +19,7 @@ class PaxosError(Exception):
         return hash((type(self), str(self)))
 
     def __reduce__(self) -> tuple[object, ...]:
-        # By default, pickle gives the text to `__init__`, which may want something else.
+        # By default, pickle passes the message to `__init__`, which may expect other arguments.
         return _new, (type(self), self.args), self.__dict__
 
 
@@ -29,15 +28,15 @@ def _new(kind: type[PaxosError], args: tuple[object, ...]) -> PaxosError:
 
 
 class MisuseError(PaxosError):
-    """You called the library wrongly. The text says what to do instead."""
+    """The library was called incorrectly. The message says what to do instead."""
 
 
 class FaultError(PaxosError):
-    """A peer, a file or a disk failed or sent something wrong."""
+    """A peer, a file or a disk failed, or supplied invalid data."""
 
 
 class ConflictError(FaultError):
-    """Two values where there can be only one: proof of damage somewhere in the cluster.
+    """Two conflicting values exist, which proves data corruption somewhere in the cluster.
 
     Raised for two values under one proposal ID, and for a value that was accepted at or above the
     ID of a different chosen one (*Paxos Made Simple*, 2.2, P2a). This never happens in a correct

@@ -1,30 +1,29 @@
-"""Progress: finds one leader, and replaces it when it fails.
+"""Leader election: finds one leader, and replaces it when it fails.
 
-Paxos is safe with any number of proposers, but gets nowhere unless one of them is left alone
-(*Paxos Made Simple*, 2.4). Nodes find that one by asking: a leader keeps asking who follows it, and
-a node that hears no leader asks whether it may lead. At any time a node has one stance:
+Paxos is safe with any number of proposers, but makes progress only if one of them runs undisturbed
+(*Paxos Made Simple*, 2.4). A leader keeps asking who follows it, and a node without a leader asks
+whether it may lead. At any time, a node has one stance:
 
     stance       repeats              until                                        then
     -----------  -------------------  -------------------------------------------  -----------
-    FOLLOWING    nothing              it has heard no leader for a while, or       ASKING
-                                      hears none and has a value to propose
-                                      the leader of a log hands over to it         CHALLENGING
-    ASKING       "may I lead?"        quorums of both phases hear no leader        CHALLENGING
-                                      it hears of a leader, or of another ballot   FOLLOWING
+    FOLLOWING    nothing              no live leader, and a timeout or a value     ASKING
+                                      the leader transfers its leadership          CHALLENGING
+    ASKING       "may I lead?"        quorums of both phases have no leader        CHALLENGING
+                                      it learns of a leader or another ballot      FOLLOWING
     CHALLENGING  its Prepare          a quorum promises                            LEADING
                                       a quorum refuses, or none promises in time,  FOLLOWING
-                                      or it hears a leader with a higher ID
+                                      or it sees a leader with a higher ID
     LEADING      "do you follow me?"  no quorum has followed it for one window,    FOLLOWING
                  and its Accept       a quorum refuses it, its disk hangs, or it
-                                      hears a leader with a higher ID
+                                      sees a leader with a higher ID
                                       a member of a log cannot follow its ballot   CHALLENGING
 
-- A ballot that cannot succeed still destroys one that could. So a node asks before it challenges.
-  It leaves a leader alone that a quorum hears, even if it has lost its own link to that leader.
-- A leader that no phase-2 quorum follows cannot get anything chosen. So it stops leading.
-- A heartbeat means "I can get things chosen", not "I am alive". So a node whose disk hangs neither
-  asks nor answers.
-- A disk that is slow does not hang. Its node gives persists and ballots more time.
+- A doomed ballot still preempts a viable one. So a node asks before it challenges (pre-vote),
+  and does not disturb a leader that a quorum follows, even if its own link to that leader is down.
+- A leader that no phase-2 quorum follows cannot get anything chosen, so it steps down.
+- A heartbeat means "I can get values chosen", not "I am alive". So a node whose disk hangs neither
+  sends nor answers heartbeats.
+- A slow disk is not a hung disk. Its node extends the timeouts for persists and ballots.
 
 `Heartbeats` knows ballots and time, but not the values. `HeartbeatNode` is a `Node` with
 `Heartbeats`. All times are seconds on the local monotonic clock, and are passed in.
@@ -78,15 +77,17 @@ from paxos.quorum import Quorums
 NEVER = float("inf")
 
 MAX_DOUBLINGS = 6
-"""Back-off stops growing at 64 times its first length: longer would outlast most partitions."""
+"""The backoff stops growing at 64 times its initial length, which outlasts most partitions."""
 
 MAX_CHALLENGE_WINDOWS = 7
-"""A challenge lasts one window, and one more after each failure, up to this many: two syncs of a
-slow disk, neither of them overdue, may take longer than one window."""
+"""A challenge times out after one window, plus one for each failure, up to this many. Two syncs of
+a slow but healthy disk may take longer than one window.
+"""
 
 MAX_LAG = 12
-"""How many more windows a node waits for a disk after a first slow persist. If the next ones are
-slow as well, it waits up to three times as long each time."""
+"""How many extra windows a node waits for its disk after the first slow persist. Each further slow
+persist may triple the wait.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,28 +95,27 @@ class Timing:
     """Timeouts, in seconds. All nodes of a cluster need the same ones, except for the seed."""
 
     interval: float = 0.05
-    """Time between two rounds of heartbeats, and before a message is repeated."""
+    """The interval between heartbeats, and between retransmissions."""
 
     window: float = 0.3
-    """The liveness window: how long a leader may be silent. It should exceed a few rounds, and two
-    slow syncs together.
+    """The election timeout: how long a leader may be silent. It should exceed several intervals,
+    and two slow syncs.
     """
 
     backoff: float = 0.05
-    """Scales back-offs: after k failed ballots, half to one and a half times `backoff * 2**k`."""
+    """The base of the backoff: after k failed ballots, it is 0.5 to 1.5 times `backoff * 2**k`."""
 
     seed: int = 0
-    """Makes back-offs differ between runs. Between nodes they differ anyway."""
+    """Varies the backoff between runs. Different nodes get different delays with any seed."""
 
     def __post_init__(self) -> None:
         if not 0 < self.interval < self.window < NEVER or not 0 < self.backoff < NEVER:
             raise MisuseError("timing needs 0 < interval < window and 0 < backoff, in seconds")
 
     def delay(self, node_id: str, attempt: int) -> float:
-        """Return how long to hold back before this attempt: a pure function of seed and arguments.
+        """Return the backoff before this attempt, as a pure function of the seed and the arguments.
 
-        Delays grow, and differ by node. So two nodes in a duel will at last draw instants that are
-        more than a ballot apart, and the duel ends.
+        Delays grow and differ by node, so one of two dueling proposers eventually finishes first.
         """
         draw = hashlib.blake2b(f"{self.seed}/{node_id}/{attempt}".encode(), digest_size=8)
         fraction = int.from_bytes(draw.digest(), "big") / 2**64
@@ -123,7 +123,7 @@ class Timing:
 
 
 class Stance(enum.Enum):
-    """A node's part in choosing a leader: see the table at the top of this module."""
+    """A node's role in leader election: see the table at the top of this module."""
 
     FOLLOWING = "following"
     ASKING = "asking"
@@ -132,7 +132,7 @@ class Stance(enum.Enum):
 
 
 class Leader(NamedTuple):
-    """The leader that a node follows (perhaps itself), since when, and until when that holds."""
+    """The leader that a node follows (perhaps itself), since when, and when that expires."""
 
     ballot: ProposalID
     since: float
@@ -143,7 +143,7 @@ NOBODY = Leader(NO_PROPOSAL, since=NEVER, until=NEVER)
 
 
 class Reaction(NamedTuple):
-    """The next `Heartbeats`, messages to send, and whether to begin, repeat or end the ballot."""
+    """The next `Heartbeats`, messages to send, and whether to start, repeat or end the ballot."""
 
     heartbeats: Heartbeats
     to_members: Heartbeat | None = None
@@ -154,7 +154,7 @@ class Reaction(NamedTuple):
 
 
 class Heartbeats(Immutable):
-    """This node's knowledge of who leads. A value: each method returns the next one."""
+    """This node's view of who leads. It is immutable: each method returns the next state."""
 
     node_id: str
     quorums: Quorums
@@ -170,22 +170,21 @@ class Heartbeats(Immutable):
     """The ballot with which it challenges or leads."""
 
     heard: Heartbeat = Heartbeat(NO_PROPOSAL, -NEVER)
-    """The newest heartbeat of the last leader followed. Older ones are late or repeated: ignored.
-    """
+    """The latest heartbeat of the last leader followed. Older ones are ignored as duplicates."""
 
     round_at: float = NEVER
-    """When to repeat the message that the table names for this stance."""
+    """When to retransmit this stance's message."""
 
     answers: tuple[tuple[str, float], ...] = ()
-    """The members that said yes (sorted), and until when each answer counts: one window from the
-    *beginning* of the round, so that a late or repeated answer proves no more than it should.
+    """The members that agreed (sorted), and when each reply expires. That is one window after the
+    *start* of the round, so a delayed or duplicated reply cannot extend it.
     """
 
     attempt: int = 0
     """How many ballots have failed since this node last led or followed a leader."""
 
     persist_due: float = NEVER
-    """When the persist under way is overdue. From then on, the disk counts as hung."""
+    """When the persist in flight is overdue. From then on, the disk counts as hung."""
 
     disk_lag: float = 0.0
     """The extra time to wait for persists and ballots. It is 0 unless a persist took more than one
@@ -214,11 +213,11 @@ class Heartbeats(Immutable):
         return self.stance is Stance.LEADING
 
     def follows(self, now: float) -> ProposalID:
-        """Return the ballot of the leader that this node hears, or `NO_PROPOSAL`."""
+        """Return the ballot of the live leader that this node follows, or `NO_PROPOSAL`."""
         return self.followed.ballot if now < self.followed.until else NO_PROPOSAL
 
     def tick(self, now: float) -> Reaction:
-        """Handle timeouts: end a hopeless ballot, and begin or repeat what is due."""
+        """Handle timeouts: abandon a ballot that cannot win, and send whatever is due."""
         if now >= self.followed.until:
             return replace(self, followed=NOBODY).tick(now)
         if self.leads and now >= self.persist_due:
@@ -243,9 +242,9 @@ class Heartbeats(Immutable):
         return self._turn(Stance.ASKING, NEVER, followed=NOBODY)._round(now)
 
     def receive_answer(self, sender: str, answer: HeartbeatAnswer, now: float) -> Reaction:
-        """Count an answer: for a leader, its followers; for an asker, members without a leader.
+        """Count a reply. A leader counts its followers; an asking node, the leaderless members.
 
-        With quorums of both phases, an asker begins a ballot.
+        An asking node starts a ballot once it has quorums of both phases.
         """
         until = answer.round + self.timing.window
         is_asking = self.stance is Stance.ASKING
@@ -265,7 +264,7 @@ class Heartbeats(Immutable):
         return state.challenge(now) if enough else Reaction(state)
 
     def count(self, answers: Mapping[str, float]) -> Self:
-        """Keep these answers. A leader gives up once they no longer contain a phase-2 quorum."""
+        """Store these replies. A leader steps down once they no longer contain a phase-2 quorum."""
 
         def is_followed_until(instant: float) -> bool:
             return self.quorums.has_phase2([m for m, until in answers.items() if until >= instant])
@@ -276,31 +275,31 @@ class Heartbeats(Immutable):
         return replace(self, answers=tuple(sorted(answers.items())), waits_until=waits_until)
 
     def challenge(self, now: float) -> Reaction:
-        """Begin a ballot, because quorums allow it or the leader hands over.
+        """Start a ballot, because quorums allow it or the leader transfers its leadership.
 
-        While the disk hangs, do nothing: the Prepare would leave too late to be useful.
+        Do nothing while the disk hangs, because the Prepare would be sent too late to be useful.
         """
         if now >= self.persist_due:
             return Reaction(self)
         # The Prepare and a Promise may each wait behind another persist, and the lag covers three.
         windows = min(1 + self.attempt, MAX_CHALLENGE_WINDOWS)
-        patience = self.timing.window * windows + 2 * self.disk_lag
-        challenger = self._turn(Stance.CHALLENGING, now + patience, followed=NOBODY)
+        timeout = self.timing.window * windows + 2 * self.disk_lag
+        challenger = self._turn(Stance.CHALLENGING, now + timeout, followed=NOBODY)
         return challenger._round(now)._replace(challenge=True)
 
     def take_over(self, now: float) -> Reaction:
-        """Begin a ballot without asking, because the leader of a log hands over."""
+        """Start a ballot without asking, because the leader of a log transfers its leadership."""
         return self.challenge(now) if self.stance is Stance.FOLLOWING else Reaction(self)
 
     def lead(self, now: float) -> Reaction:
-        """Become the leader, and announce it at once. Silence counts after one window."""
+        """Become the leader and announce it. Followers have one window to reply."""
         leader = Leader(self.ballot, since=now, until=NEVER)
         leading = self._turn(Stance.LEADING, NEVER, followed=leader, attempt=0)
         followers = dict.fromkeys(self.quorums.members, now + self.timing.window)
         return leading.count(followers)._round(now)
 
     def end_ballot(self, reason: str, now: float) -> Reaction:
-        """Stop leading or challenging, and hold back longer than last time."""
+        """Stop leading or challenging, and back off for longer than last time."""
         attempt = self.attempt + 1
         until = now + self.disk_lag + self.timing.delay(self.node_id, attempt)
         return Reaction(self.hold_back(until, followed=NOBODY, attempt=attempt), ended=reason)
@@ -308,10 +307,10 @@ class Heartbeats(Immutable):
     # Follow.
 
     def receive_heartbeat(self, heartbeat: Heartbeat, promised: ProposalID, now: float) -> Reaction:
-        """Follow the sender if it leads, and answer which leader this node follows.
+        """Follow the sender if it leads, and reply with the leader that this node follows.
 
-        A node follows only a leader whose proposals it would accept: `promised` is what its
-        acceptor has promised. It never follows a ballot that it has ended itself.
+        A node follows only a leader whose proposals it would accept: `promised` is its acceptor's
+        promise. It never follows one of its own ballots that it has ended.
         """
         if now >= self.persist_due:
             return Reaction(self)
@@ -339,9 +338,9 @@ class Heartbeats(Immutable):
         return self.hold_back(waits_until, followed=leader, heard=heartbeat, attempt=0)
 
     def receive_prepare(self, prepare: ProposalID, now: float) -> Self:
-        """Hold back while another node tries a higher ballot.
+        """Back off while another node tries a higher ballot.
 
-        Challengers and leaders do not hold back, so one of them wins.
+        Challengers and leaders do not back off, so one of them wins.
         """
         if prepare.node_id == self.node_id or self.stance in (Stance.CHALLENGING, Stance.LEADING):
             return self
@@ -351,8 +350,8 @@ class Heartbeats(Immutable):
     def ignores(self, prepare: ProposalID, now: float) -> bool:
         """Whether to ignore a Prepare: it is from our own ended ballot, or a leader is established.
 
-        A slow network or a hung disk may delay a Prepare until it is useless. While a leader is
-        new, the Prepare belongs to a duel, and the higher ballot should win.
+        A slow network or a hung disk may delay a Prepare until it is useless. But while a leader is
+        new, the Prepare comes from a competing proposer, and the higher ballot should win.
         """
         if prepare.node_id == self.node_id:
             return prepare != self.ballot
@@ -368,11 +367,11 @@ class Heartbeats(Immutable):
         return replace(self, persist_due=now + self.timing.window + self.disk_lag)
 
     def persist_ended(self, now: float = -NEVER) -> Self:
-        """Note that no persist is under way, and whether the disk is slow.
+        """Record that the persist has finished, and whether it was slow.
 
-        Otherwise a cluster whose disks are slower than the window would take them for hung, and
-        depose one leader after the other. The lag falls slowly, because disks are slow by turns.
-        Only several slow persists in a row make it exceed `MAX_LAG`: a disk may hang once.
+        Without this, nodes whose disks are slower than the window would consider them hung, and
+        depose one leader after another. The lag decays slowly, because disk latency is bursty. Only
+        several slow persists in a row raise it above `MAX_LAG`, since a disk may hang just once.
         """
         window = self.timing.window
         took = now - self.persist_due + window + self.disk_lag
@@ -388,7 +387,7 @@ class Heartbeats(Immutable):
         )
 
     def _round(self, now: float, *, send_again: bool = False) -> Reaction:
-        """Send the question of this stance to all members, and schedule the next round."""
+        """Send this stance's heartbeat to all members, and schedule the next round."""
         question = None if self.stance is Stance.CHALLENGING else Heartbeat(self.ballot, now)
         state = replace(self, round_at=now + self.timing.interval)
         return Reaction(state, question, send_again=send_again)
@@ -413,7 +412,7 @@ class _Contender(Protocol):
 
 
 Contending = TypeVar("Contending", bound=_Contender)
-News: TypeAlias = LeadershipLost | LeadershipAcquired | LeaderChanged
+LeadershipEvent: TypeAlias = LeadershipLost | LeadershipAcquired | LeaderChanged
 
 
 def consequence(
@@ -449,22 +448,24 @@ def carry_out(
     return contender, heartbeats, messages
 
 
-def changes(before: Heartbeats, after: Heartbeats, ended: str | None) -> tuple[News, ...]:
+def changes(
+    before: Heartbeats, after: Heartbeats, ended: str | None
+) -> tuple[LeadershipEvent, ...]:
     """Report leadership lost or acquired, then a change of leaders."""
-    news: tuple[News, ...] = ()
+    events: tuple[LeadershipEvent, ...] = ()
     if before.leads and not after.leads:
-        news += (LeadershipLost(before.ballot, ended or "it begins a higher ballot"),)
+        events += (LeadershipLost(before.ballot, ended or "it begins a higher ballot"),)
     if after.leads and not before.leads:
-        news += (LeadershipAcquired(after.ballot),)
+        events += (LeadershipAcquired(after.ballot),)
     if after.followed.ballot != before.followed.ballot:
-        news += (LeaderChanged(after.followed.ballot),)
-    return news
+        events += (LeaderChanged(after.followed.ballot),)
+    return events
 
 
 class HeartbeatNode(Immutable, Generic[V]):
-    """A node that makes progress by itself: `Node` with `Heartbeats`.
+    """A `Node` with leader election, so that it makes progress by itself.
 
-    Once it knows the decision, it has no timers, and only answers nodes that ask.
+    Once it knows the decision, it has no timers, and only replies to other nodes.
     """
 
     node: Node[V]
@@ -496,7 +497,7 @@ class HeartbeatNode(Immutable, Generic[V]):
 
     @property
     def durable(self) -> DurableState[V]:
-        """The durable state of `Node`. Heartbeats need nothing after a crash."""
+        """The durable state of `Node`. Leader election needs no durable state."""
         return self.node.durable
 
     def is_saved_by(self, saved: DurableState[V]) -> bool:
@@ -530,7 +531,7 @@ class HeartbeatNode(Immutable, Generic[V]):
                 refuse_input(input)
 
     def _propose(self, value: V, now: float) -> Step[Self, V]:
-        """Propose a value as leader, pass it to the leader, or ask at once to become the leader."""
+        """Propose a value as the leader, forward it to the leader, or start an election."""
         step = self.node.request(value)
         state, leader = replace(self, node=step.node), self.heartbeats.follows(now)
         if leader not in (NO_PROPOSAL, self.heartbeats.ballot):
@@ -559,7 +560,7 @@ class HeartbeatNode(Immutable, Generic[V]):
                 return state._take(node.handle(sender, message), now)
 
     def _receive_heartbeat(self, sender: str, message: Heartbeat, now: float) -> Step[Self, V]:
-        """Answer a heartbeat, and pass on this node's value with each new round of its leader."""
+        """Reply to a heartbeat, and forward this node's value to its leader in each new round."""
         node = self.node.observe(message.leading)
         reaction = self.heartbeats.receive_heartbeat(message, node.promised, now)
         messages = () if reaction.answer is None else node.to(sender, reaction.answer)
@@ -568,7 +569,7 @@ class HeartbeatNode(Immutable, Generic[V]):
         return self._react(reaction, Step(node, messages))
 
     def _receive_answer(self, sender: str, message: HeartbeatAnswer, now: float) -> Step[Self, V]:
-        """Count an answer. If it names a leader, an asking node sends its value to the sender."""
+        """Count a reply. If it names a leader, an asking node forwards its value to the sender."""
         reaction = self.heartbeats.receive_answer(sender, message, now)
         is_told = message.follows != NO_PROPOSAL and reaction.heartbeats.stance is Stance.ASKING
         messages = self._hand_on(sender) if is_told else ()
@@ -577,8 +578,8 @@ class HeartbeatNode(Immutable, Generic[V]):
     def _hand_on(self, *recipients: str) -> tuple[Envelope[Message[V]], ...]:
         """Send this node's value, if it has one, to these other nodes.
 
-        Callers name all members, because the leader may not hear this node; and the leader, because
-        it need not be a member.
+        Callers pass all members, because this node may not reach the leader directly. They also
+        pass the leader, which need not be a member.
         """
         value = self.node.proposer.value
         if value is NO_VALUE:

@@ -16,11 +16,11 @@ from typing import Any, ClassVar, Self, dataclass_transform
 from msgspec import NODEFAULT, Struct
 from msgspec.structs import fields, force_setattr
 
-__all__ = ["Encodable", "Immutable", "replace"]  # programs may import `replace` from here
+__all__ = ["Encodable", "Immutable", "replace"]  # callers may import `replace` from here
 
 
 class _OfDataclass:
-    """An attribute by which `dataclasses` and `pprint` know a dataclass."""
+    """A descriptor that makes `dataclasses` and `pprint` treat a struct as a dataclass."""
 
     def __set_name__(self, _: object, name: str) -> None:
         self._name = name
@@ -31,7 +31,7 @@ class _OfDataclass:
 
 @cache
 def _dataclass_like(kind: type[Struct]) -> type:
-    """Return a dataclass that is made to look like this struct."""
+    """Return a dataclass with the same fields as this struct."""
     defaults = {each.name: each.default for each in fields(kind) if each.default is not NODEFAULT}
     return make_dataclass(
         kind.__name__, [(each.name, each.type) for each in fields(kind)], namespace=defaults
@@ -40,17 +40,17 @@ def _dataclass_like(kind: type[Struct]) -> type:
 
 @dataclass_transform(frozen_default=True)
 class Immutable(Struct, frozen=True, gc=False):
-    """An immutable value. Two of them are equal, and have one hash, if their fields are equal.
+    """An immutable value. Two instances are equal, and hash alike, if their fields are equal.
 
-    Python's garbage collector does not look into it. So pass `gc=True` to a subclass that holds an
-    error or a client: these may refer back to it, through a traceback or a server.
+    The garbage collector does not track it. Pass `gc=True` to a subclass that holds an exception or
+    a client, because these can form a reference cycle through a traceback or a server.
     """
 
     __dataclass_fields__: ClassVar[dict[str, Field[Any]]] = _OfDataclass()  # type: ignore[assignment] # a descriptor
     __dataclass_params__: ClassVar[Any] = _OfDataclass()
 
     def __setstate__(self, state: Mapping[str, object] | Sequence[object]) -> None:
-        """Take the state of a dataclass: what programs pickled when these classes were some."""
+        """Load a pickle written by 0.1.0, when these classes were dataclasses."""
         if not isinstance(state, Mapping):
             state = dict(zip(self.__struct_fields__, state, strict=False))
         made = type(self)(**state)
@@ -58,7 +58,7 @@ class Immutable(Struct, frozen=True, gc=False):
             force_setattr(self, name, getattr(made, name))
 
     def __deepcopy__(self, memo: dict[int, object]) -> Self:
-        """Return itself, or a copy if something in it may change."""
+        """Return this object, or a copy if it contains something mutable."""
         if not self.__struct_config__.gc:
             return self
         return type(self)(*(deepcopy(getattr(self, name), memo) for name in self.__struct_fields__))
@@ -76,7 +76,7 @@ def _without_checks(kind: type[Immutable]) -> type[Immutable]:
     return type(kind.__name__, (kind,), {"__post_init__": id})
 
 
-# Only `pickle` calls it, because structs are created without. So msgspec lets no class define it.
+# Only `pickle` calls `__new__` on a struct, and msgspec forbids defining it in a class body.
 Immutable.__new__ = _blank  # type: ignore[assignment, method-assign] # see above
 
 

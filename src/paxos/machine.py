@@ -1,14 +1,14 @@
-"""The shell around every kind of node: it orders effects, and performs none.
+"""The sans-I/O wrapper around every kind of node: it orders effects, but performs none.
 
-A world feeds a machine with `receive`, and performs what `ready` returns:
+The I/O layer, called a *world*, feeds a machine with `receive`, and performs what `ready` returns:
 
-1. `send` and `events` may leave at once.
-2. `persist` goes to stable storage. Then, and only then, `persisted()` is called and
-   `send_after_persist` leaves. If `persist` is None, `send_after_persist` may leave at once.
-3. If the storage fails, `failed(error)` is called, and the machine stops for good.
+1. `send` and `events` may be delivered immediately.
+2. `persist` goes to stable storage. Only after that, the world sends `send_after_persist` and calls
+   `persisted()`. If `persist` is None, it may send those messages immediately.
+3. If the storage fails, the world calls `failed(error)`, and the machine stops permanently.
 
-At most one persist is under way. Inputs that arrive meanwhile are handled at once, and their
-answers wait for the next persist, which covers them all (group commit).
+At most one persist is in flight. Inputs that arrive meanwhile are handled immediately, and their
+replies wait for the next persist, which covers them all (group commit).
 """
 
 from __future__ import annotations
@@ -33,11 +33,11 @@ from paxos.immutable import Immutable
 from paxos.messages import Binding, Envelope, Event, Free, Message, Stopped, V, Waiting
 
 MAX_QUEUED = 4096
-"""The most messages that may wait for a persist, so that a hung disk does not use up the memory.
+"""How many messages may wait for a persist, so that a hung disk cannot exhaust the memory.
 
-Above this limit the older half is dropped, as a network may drop it, except messages of the node to
-itself. `receive` raises `MisuseError` if as many outputs were not taken. Waiting messages differ
-only by ballot and peer, so a healthy node needs far fewer.
+Above this limit, the older half is dropped, as the network might drop it. Messages that the node
+sends to itself are kept. `receive` raises `MisuseError` if the world leaves this many outputs
+uncollected. Waiting messages differ only by ballot and peer, so a healthy node needs far fewer.
 """
 
 
@@ -52,19 +52,19 @@ class Tick(Immutable):
 
 
 class PersistInput(Immutable):
-    """Base of the inputs from the shell about the disk."""
+    """The base class of the inputs with which `Machine` reports on the disk."""
 
 
 class PersistBegan(PersistInput):
-    """Input from the shell: the durable state is on its way to stable storage."""
+    """Input from `Machine`: the durable state is being written to stable storage."""
 
 
 class PersistEnded(PersistInput):
-    """Input from the shell: the durable state is on stable storage."""
+    """Input from `Machine`: the durable state is on stable storage."""
 
 
 class PersistFailed(PersistInput):
-    """Input from the shell: the persist has failed for good. This is the last input."""
+    """Input from `Machine`: the persist has failed permanently. This is the last input."""
 
 
 Input: TypeAlias = (
@@ -118,31 +118,32 @@ N = TypeVar("N", bound=Steps[Any, Any])
 
 
 class Ready(Immutable, Generic[D, V], gc=True):
-    """The effects that a world must perform now. The machine hands out each of them once."""
+    """The effects that a world must perform now. The machine returns each of them once."""
 
     persist: D | None
-    """The state to make durable. None if nothing changed, or while a persist is under way."""
+    """The state to make durable. None if nothing changed, or while a persist is in flight."""
 
     send: tuple[Envelope[Free[V]], ...]
     send_after_persist: tuple[Envelope[Waiting[V]], ...]
-    """May leave only when *this* persist is done."""
+    """Messages that may be sent only after *this* persist has finished."""
 
     events: tuple[Event[V], ...]
 
     # The other effects are those of a service.
 
     replies: Sequence[tuple[Any, Any]] = ()
-    """Clients and their answers. They may leave at once, because what they report is chosen."""
+    """Pairs of client and reply. They report only chosen entries, so they need no persist."""
 
     parts: Sequence[tuple[str, Any]] = ()
-    """Old entries and parts of snapshots, for nodes that have missed them. They may leave at once,
-    and may be lost. Large ones should wait until the link is idle, or the log waits for them."""
+    """Old entries and snapshot chunks for nodes that are catching up. They need no persist, and may
+    be lost. Send large ones when the connection is idle, so that they do not delay new entries.
+    """
 
     jobs: Sequence[Any] = ()
-    """Jobs for the disk, one after the other, never during a persist."""
+    """Disk jobs, to run in order, and never during a persist."""
 
     notes: Sequence[Any] = ()
-    """Lines for the log that people read."""
+    """Log messages."""
 
     def __iter__(self) -> Iterator[Any]:
         return iter(astuple(self))
@@ -169,7 +170,7 @@ class Snapshot(NamedTuple, Generic[N, D]):
 
 
 class Machine(Generic[N, D, V]):
-    """One node, and the order of its effects. Belongs to one thread."""
+    """One node, and the order of its effects. It is not thread-safe."""
 
     __slots__ = ("_entry", "_events", "_node", "_now", "_saved", "_saving", "_send", "_stopped",
                  "_waiting")  # fmt: skip
@@ -208,7 +209,7 @@ class Machine(Generic[N, D, V]):
     def timeout(self, now: float) -> float | None:
         """Return how many seconds a loop may wait for its next input, or None for no limit.
 
-        Pass it to `select`, `queue.get` and the like. It is 0 while `ready` has something to do.
+        Pass it to `select`, `queue.get` and the like. It is 0 while `ready` has effects to return.
         """
         if self._send or self._events:
             return 0.0
@@ -219,15 +220,21 @@ class Machine(Generic[N, D, V]):
 
     @property
     def outputs(self) -> int:
-        """The number of messages and events to be taken. `receive` refuses at `MAX_QUEUED`."""
+        """The number of uncollected messages and events. `receive` raises at `MAX_QUEUED`."""
         return len(self._send) + len(self._events)
 
     def receive(self, input: Envelope[Message[V]] | Propose[V] | Tick, now: float) -> None:
-        """Handle one input at the instant `now` (seconds, monotonic).
+        """Handle one input.
 
-        Raises `MisuseError` if time runs back, if the machine has stopped, if it is already
-        handling something, or if a proposed value is unhashable or does not equal itself. A fault
-        that proves damage stops the machine and is reported as an event.
+        A message that proves data corruption stops the machine, and is reported as an event.
+
+        Args:
+            input: An envelope, a `Propose` or a `Tick`.
+            now: The current time, in seconds on a monotonic clock.
+
+        Raises:
+            MisuseError: Time went backward, the machine has stopped, another call is in progress,
+                or a proposed value is unhashable or not equal to itself.
         """
         self._enter()
         try:
@@ -247,7 +254,7 @@ class Machine(Generic[N, D, V]):
             self._entry.append(None)
 
     def ready(self) -> Ready[D, V]:
-        """Take the effects to perform now. Empty if there is nothing to do."""
+        """Collect the effects to perform now. The result is empty if there is nothing to do."""
         self._enter()
         try:
             persist: D | None = None
@@ -264,10 +271,11 @@ class Machine(Generic[N, D, V]):
             self._entry.append(None)
 
     def persisted(self, now: float | None = None) -> None:
-        """Call this when the persist of the last `Ready` is on stable storage.
+        """Report that the persist of the last `Ready` is on stable storage.
 
-        `now` is the instant at which it ended. Without it, the instant of the last input counts,
-        and the disk may look faster than it is.
+        Args:
+            now: When the persist finished. It defaults to the time of the last input, which makes a
+                slow disk look faster than it is.
         """
         self._enter()
         try:
@@ -282,7 +290,7 @@ class Machine(Generic[N, D, V]):
             self._entry.append(None)
 
     def failed(self, error: FaultError) -> None:
-        """Call this when a persist or the storage has failed. The machine stops for good."""
+        """Report that a persist or the storage has failed. The machine stops permanently."""
         self._enter()
         try:
             if self._stopped:
@@ -317,7 +325,7 @@ class Machine(Generic[N, D, V]):
 
     @property
     def _may_persist(self) -> bool:
-        """Whether the next persist may begin, with the messages that wait for it: one at a time."""
+        """Whether the next persist may start. Only one may be in flight."""
         return self._saving is None and not self._stopped
 
     def _step(self, input: Input[V]) -> None:
@@ -348,7 +356,7 @@ class Machine(Generic[N, D, V]):
         self._events += (Stopped(error),)
 
     def _enter(self) -> None:
-        # Taking the only token is atomic, so of two threads one is sure to find the list empty.
+        # Popping the only token is atomic, so one of two concurrent threads finds the list empty.
         try:
             self._entry.pop()
         except IndexError:
@@ -358,12 +366,12 @@ class Machine(Generic[N, D, V]):
 
 
 def waits_for_persist(message: Message[V]) -> bool:
-    """Whether a message may leave only after a persist."""
+    """Whether a message may be sent only after a persist."""
     return isinstance(message, Binding)
 
 
 def check_possible(value: object) -> None:
-    """Raise `MisuseError` if this can be no value: it has no hash, or does not equal itself."""
+    """Raise `MisuseError` if a value is unhashable, or not equal to itself."""
     try:
         hash(value)
     except TypeError as error:

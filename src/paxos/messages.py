@@ -1,7 +1,7 @@
 """Messages between nodes, and events for the application.
 
-From top to bottom: proposals and their IDs, the messages of *Paxos Made Simple*, those of
-`heartbeat`, the envelopes in which all of them travel, and events.
+In order: proposals and their IDs, the messages of *Paxos Made Simple*, the messages of leader
+election, the envelopes that carry them, and events.
 
 Messages and events are immutable, and generic in the type of the value that nodes agree on. That
 value must be immutable and hashable, too. It is only compared for equality, so 0, "", b"" and None
@@ -37,7 +37,7 @@ V = TypeVar("V", bound=Hashable)
 # Types of fields, with their limits. `codec` checks these when it decodes a message or a state.
 
 MAX_NAME_LENGTH = 64
-"""The longest name of a cluster, node or incarnation in characters: people type and read them."""
+"""The maximum length of a cluster name, node ID or incarnation, in characters."""
 
 MAX_NUMBER = (1 << 63) - 1
 """The highest ballot number. A million ballots a second would take 292,000 years to reach it."""
@@ -70,7 +70,7 @@ class ProposalID(NamedTuple):
 
 
 NO_PROPOSAL = ProposalID(0, "")
-"""Lower than every real ID: real numbers begin with 1. There is no `None` to compare with."""
+"""Lower than every real ID, whose numbers start at 1. It avoids comparisons with `None`."""
 
 IDOrNone = Annotated[ProposalID, "or NO_PROPOSAL"]
 """A real ID or `NO_PROPOSAL`. If a field is a plain `ProposalID`, `codec` accepts only real IDs."""
@@ -107,10 +107,10 @@ NothingChosen: TypeAlias = Literal[Absent.NOTHING_CHOSEN]
 
 
 class Binding(Encodable):
-    """Base of messages that may leave only when the state behind them is on stable storage.
+    """The base class of messages that may be sent only after the sender's state is durable.
 
-    A Prepare must wait because its number must never be used again after a crash; a Promise and a
-    vote because they bind the acceptor (*Paxos Made Simple*, 2.5: "before actually sending").
+    A Prepare must wait because its number must never be reused after a crash. A Promise and a vote
+    must wait because they bind the acceptor (*Paxos Made Simple*, 2.5: "before actually sending").
     """
 
 
@@ -121,9 +121,9 @@ class Prepare(Binding, tag="prepare"):
 
 
 class Promise(Binding, Generic[V]):
-    """Phase 1b: the promise, with the proposal of the highest ID that its sender has accepted.
+    """Phase 1b: the promise, with the highest-numbered proposal that the sender has accepted.
 
-    It has no tag, because `codec` sends it in another form, with null for "nothing accepted".
+    It has no tag, because `codec` encodes it in another form, with null for "nothing accepted".
     """
 
     id: ProposalID
@@ -137,7 +137,7 @@ class Accept(Encodable, Generic[V], tag="accept"):
 
 
 class Accepted(Binding, Generic[V], tag="accepted"):
-    """Phase 2b: a vote. One vote decides nothing: a quorum in one ballot does."""
+    """Phase 2b: a vote. A value is chosen once a quorum has voted for it in one ballot."""
 
     proposal: Proposal[V]
 
@@ -153,7 +153,7 @@ class Nack(Encodable, tag="nack"):
 
 
 class Chosen(Encodable, Generic[V], tag="chosen"):
-    """A fact, for those who missed it (*Paxos Made Simple*, 2.3: a distinguished learner)."""
+    """Announces the chosen value (*Paxos Made Simple*, 2.3: a distinguished learner)."""
 
     proposal: Proposal[V]
 
@@ -162,41 +162,41 @@ class Chosen(Encodable, Generic[V], tag="chosen"):
 
 
 class Request(Encodable, Generic[V], tag="request"):
-    """A value for the leader to propose. A node without a value takes it and hands it on."""
+    """A value for the leader to propose. A node that has no value adopts and forwards it."""
 
     value: V
 
 
 class Heartbeat(Encodable, tag="heartbeat"):
-    """A question to everybody, repeated in rounds: "do you follow me?" or "may I lead?"."""
+    """A periodic message to all members. It asks "do you follow me?" or "may I lead?"."""
 
     leading: IDOrNone
     """The ballot that the sender leads; `NO_PROPOSAL` if it asks whether it may lead."""
 
     round: Seconds
-    """When this round began, on the sender's clock (seconds). Only the sender uses it."""
+    """When this round started, in seconds on the sender's clock. Only the sender uses it."""
 
 
 class HeartbeatAnswer(Encodable, tag="heartbeat answer"):
-    """The answer to a `Heartbeat`."""
+    """The reply to a `Heartbeat`."""
 
     follows: IDOrNone
-    """The ballot of the leader that the sender follows; `NO_PROPOSAL` if it hears none."""
+    """The ballot of the leader that the sender follows, or `NO_PROPOSAL` if there is none."""
 
     round: Seconds
     """The `round` of the heartbeat that this answers."""
 
 
-# Messages that may leave before the state is on disk, and messages that may not.
+# Messages that must wait until the state is on disk, and messages that need not.
 
 Waiting: TypeAlias = Prepare | Promise[V] | Accepted[V]
 """Messages that wait for the disk: all that are `Binding`."""
 
 Free: TypeAlias = Accept[V] | Nack | Chosen[V] | Request[V] | Heartbeat | HeartbeatAnswer
-"""Messages that may leave at once: they stay true if the sender restarts from its disk right now.
+"""Messages that may be sent immediately: they remain true even if the sender crashes right now.
 
-An Accept is one of them, because its Prepare left only when it was durable. The others are facts or
-hints.
+An Accept qualifies, because its Prepare was durable before it was sent. The others report
+decisions, or are only hints.
 """
 
 Message: TypeAlias = Waiting[V] | Free[V]
@@ -221,7 +221,7 @@ FORMAT_VERSION = 1
 
 
 class Identity(Immutable):
-    """The identity of a node. The incarnation is drawn at random when its store is created."""
+    """The identity of a node. The incarnation is a random ID, generated with the node's store."""
 
     cluster: str
     node_id: str
@@ -243,11 +243,11 @@ class Envelope(Immutable, Generic[M_co]):
     version: int = FORMAT_VERSION
 
 
-# Events: what a node tells its application.
+# Events: what a node reports to its application.
 
 
 class ValueChosen(Immutable, Generic[V]):
-    """This node knows that the proposal is chosen. It never changes."""
+    """This node has learned that the proposal is chosen. The decision is final."""
 
     proposal: Proposal[V]
 
@@ -286,7 +286,7 @@ class LeadershipLost(Immutable):
 
 
 class LeaderChanged(Immutable):
-    """This node now follows another leader; `NO_PROPOSAL` if it hears none."""
+    """This node now follows another leader, or none if the ballot is `NO_PROPOSAL`."""
 
     leader: ProposalID
 
@@ -295,7 +295,7 @@ class LeaderChanged(Immutable):
 
 
 class EnvelopeRefused(Immutable):
-    """An envelope was dropped unread: it is not meant for this node, or cannot be genuine."""
+    """An envelope was dropped, because it is addressed to another node or cannot be genuine."""
 
     sender: Identity
     reason: str
@@ -305,7 +305,7 @@ class EnvelopeRefused(Immutable):
 
 
 class Stopped(Immutable, gc=True):
-    """The machine has stopped for good. It will handle and send nothing more."""
+    """The machine has stopped permanently. It handles and sends no further messages."""
 
     error: FaultError
 
@@ -324,13 +324,13 @@ Event: TypeAlias = (
 )
 
 
-# Tools for these values.
+# Helpers.
 
 
 def flaw_in(message: Any, kinds: tuple[type, ...]) -> str | None:
-    """Return why a node that handles these kinds of messages cannot handle this one, or None.
+    """Return why a message is not a valid one of these kinds, or None if it is.
 
-    A network that speaks JSON turns tuples into lists, and proposal IDs into either.
+    For example, a JSON transport may have turned its tuples or proposal IDs into lists.
     """
     if not isinstance(message, kinds):
         return f"{message!r} is not a message for this kind of node"
@@ -361,7 +361,7 @@ def _flaw_in_proposals(part: Any) -> str | None:
             return _flaw_in_id(id)
         case Absent.NOTHING_ACCEPTED:
             return None
-        case [int(), proposal]:  # that of a slot
+        case [int(), proposal]:  # the vote of one slot
             return _flaw_in_proposals(proposal)
         case [*parts]:
             return next(filter(None, map(_flaw_in_proposals, parts)), None)
@@ -371,7 +371,7 @@ def _flaw_in_proposals(part: Any) -> str | None:
 
 @cache
 def _fields_with_proposals(kind: Any) -> list[tuple[str, bool]]:
-    """Return the fields that hold a proposal ID, or proposals, and whether it is an ID."""
+    """Return each field that holds a proposal ID or proposals, and whether it holds an ID."""
     return [
         (f.name, f.type in (ProposalID, IDOrNone))
         for f in fields(kind)
@@ -397,7 +397,8 @@ class CompactIDs:
     def __init__(self, node_ids: Iterable[str], bits: int = 64) -> None:
         """Take all node IDs that may ever propose, and the integer's size in bits.
 
-        Raises `MisuseError` if a node ID appears twice or the size leaves no room for numbers.
+        Raises:
+            MisuseError: A node ID appears twice, or no bits are left for the number.
         """
         self._node_ids = tuple(sorted(node_ids))
         self._index_of = {node_id: index for index, node_id in enumerate(self._node_ids)}

@@ -1,17 +1,17 @@
-"""The three roles of Paxos, and Node, which is all three. One decision.
+"""Single-decree Paxos: the three roles, and `Node`, which combines them.
 
 The algorithm is that of Leslie Lamport, *Paxos Made Simple* (2001); sections are cited as PMS.
-Roles are values: a message goes in, and the next state and the reply come out. Nothing here
-waits, sends, stores or reads a clock.
+Roles are immutable values: a message goes in, and the next state and the reply come out. Nothing
+here waits, sends, stores or reads a clock.
 
-The whole of it in four rules:
+The algorithm in four rules:
 
 1. An acceptor that promised an ID accepts nothing below it (PMS 2.2, P1a).
-2. A proposer proposes only what a phase-1 quorum leaves it free to propose: the value of the
-   highest proposal that any of them accepted, or its own if none did (PMS 2.2, P2c).
+2. A proposer needs promises from a phase-1 quorum. It proposes the value of the highest proposal
+   that any of them accepted, or its own value if none did (PMS 2.2, P2c).
 3. A value is chosen once a phase-2 quorum accepted it under *one* ID (PMS 2.2).
-4. An acceptor's promise and vote are on disk before anybody hears of them (PMS 2.5). The shell
-   in `machine` sees to that.
+4. An acceptor's promise and vote are on disk before they are sent (PMS 2.5). `Machine` ensures
+   that.
 """
 
 from __future__ import annotations
@@ -55,16 +55,16 @@ from paxos.quorum import Quorums
 
 
 class Acceptor(Immutable, Generic[V]):
-    """The memory of Paxos: a node's promise, and its latest vote.
+    """The acceptor role: a node's promise, and its latest vote.
 
-    Two facts, not one: an acceptor may have promised 7 and still hold what it accepted under 3.
+    The two are separate: an acceptor may have promised 7 and still hold what it accepted under 3.
     """
 
     promised: ProposalID = NO_PROPOSAL
-    """Invariant: never falls, and is at least the accepted ID, because accepting also promises."""
+    """Invariant: it never decreases, and is at least the accepted ID, since accepting promises."""
 
     accepted: Proposal[V] | NothingAccepted = NOTHING_ACCEPTED
-    """Invariant: its ID never falls."""
+    """Invariant: its ID never decreases."""
 
     def receive_prepare(self, prepare: Prepare) -> tuple[Self, Promise[V] | Nack | None]:
         """Promise, unless a higher ID was promised (PMS 2.2, phase 1b).
@@ -96,17 +96,17 @@ class Phase(enum.Enum):
     """The phase of a proposer's ballot."""
 
     IDLE = "idle"
-    """No ballot is under way: none was begun, or the last one was lost."""
+    """No ballot is in progress: none was started, or the last one was lost."""
 
     PREPARING = "preparing"
     """Phase 1: waiting for promises."""
 
     LEADING = "leading"
-    """Phase 2: a quorum has promised. Its one proposal goes out as soon as it has a value."""
+    """Phase 2: a quorum has promised. The ballot's proposal is sent as soon as it has a value."""
 
 
 class Proposer(Immutable, Generic[V]):
-    """One ballot after the other, each under its own ID."""
+    """The proposer role: it runs one ballot at a time, each with its own ID."""
 
     node_id: str
     quorums: Quorums
@@ -115,7 +115,7 @@ class Proposer(Immutable, Generic[V]):
     """The value to propose if no acceptor reports an accepted one."""
 
     ballot: ProposalID = NO_PROPOSAL
-    """Its newest ballot. Invariant: never falls, also across restarts; each is prepared once."""
+    """The latest ballot. Invariant: it never decreases, even across restarts, and is not reused."""
 
     phase: Phase = Phase.IDLE
 
@@ -132,10 +132,10 @@ class Proposer(Immutable, Generic[V]):
     """Members that refused this ballot, each once, sorted."""
 
     highest_seen: ProposalID = NO_PROPOSAL
-    """The highest ID heard of. It only saves hopeless ballots, so it need not survive a crash."""
+    """The highest ID seen. It only avoids doomed ballots, so it need not survive a crash."""
 
     def propose(self, value: V) -> tuple[Self, Accept[V] | None]:
-        """Set the value, unless there is one. A leader without a proposal proposes it at once."""
+        """Set the value, unless there is one. A leader without a proposal proposes it now."""
         if self.value is not NO_VALUE:
             return self, None
         if self.phase is Phase.LEADING and self.proposal is NO_VALUE:
@@ -144,7 +144,7 @@ class Proposer(Immutable, Generic[V]):
         return replace(self, value=value), None
 
     def prepare(self) -> tuple[Self, Prepare]:
-        """Begin a new ballot, above everything heard of (PMS 2.2, phase 1a). Ends the last one."""
+        """End the last ballot, and start one above every ID seen (PMS 2.2, phase 1a)."""
         ballot = max(self.ballot, self.highest_seen).next_for(self.node_id)
         preparing = type(self)(
             self.node_id,
@@ -181,15 +181,15 @@ class Proposer(Immutable, Generic[V]):
         return replace(leading, proposal=proposal), Accept(proposal)
 
     def receive_nack(self, sender: str, nack: Nack) -> Self:
-        """Count a refusal. The ballot is lost once no quorum is left to it.
+        """Count a refusal. The ballot is lost once the other members cannot form a quorum.
 
-        One refusal does not end a ballot: the others may still be a quorum.
+        A single refusal does not usually end a ballot.
         """
         proposer = self.observe(nack.promised)
         if nack.id != self.ballot or self.phase is Phase.IDLE or not self.quorums.is_member(sender):
             return proposer
         refused_by = _with_member(self.refused_by, sender)
-        # A promise stands, even if its sender has promised more since and refuses this one twice.
+        # A promise still counts if its sender has since promised more, and refuses a duplicate.
         unpromised = [member for member in refused_by if member not in self.promised_by]
         is_lost = self.quorums.blocks_phase2(refused_by) or (
             self.phase is Phase.PREPARING and self.quorums.blocks_phase1(unpromised)
@@ -197,13 +197,13 @@ class Proposer(Immutable, Generic[V]):
         return proposer.abandon() if is_lost else replace(proposer, refused_by=refused_by)
 
     def observe(self, proposal_id: ProposalID) -> Self:
-        """Remember that this ID exists, so that the next ballot begins above it."""
+        """Remember that this ID exists, so that the next ballot starts above it."""
         if proposal_id <= self.highest_seen:
             return self
         return replace(self, highest_seen=proposal_id)
 
     def abandon(self) -> Self:
-        """End the ballot. Its proposal may be chosen all the same; its ID is never reused."""
+        """End the ballot. Its proposal may still be chosen, and its ID is never reused."""
         if self.phase is Phase.IDLE:
             return self
         return replace(
@@ -217,32 +217,32 @@ class Proposer(Immutable, Generic[V]):
 
     @property
     def unanswered(self) -> Prepare | Accept[V] | None:
-        """The message to repeat while the ballot goes on: messages may be lost (PMS 2.1)."""
+        """The message to retransmit during the ballot, since messages may be lost (PMS 2.1)."""
         if self.phase is Phase.PREPARING:
             return Prepare(self.ballot)
         return None if self.proposal is NO_VALUE else Accept(self.proposal)
 
 
 class Learner(Immutable, Generic[V]):
-    """Finds out that a value is chosen. It may forget and learn again."""
+    """The learner role: it finds out which value is chosen. Its state need not be durable."""
 
     quorums: Quorums
 
     votes: tuple[tuple[str, Proposal[V]], ...] = ()
-    """The newest vote of each member, sorted by member. Empty once something is chosen.
+    """The latest vote of each member, sorted by member. Empty once a value is chosen.
 
-    One vote a member bounds it. An older vote may be dropped: if it was part of a choice, all
-    newer proposals carry the same value (PMS 2.2, P2b).
+    Keeping one vote per member bounds the state. An older vote can be dropped: if it helped to
+    choose a value, all newer proposals carry the same value (PMS 2.2, P2b).
     """
 
     chosen: Proposal[V] | NothingChosen = NOTHING_CHOSEN
     """Invariant: once set, it stays."""
 
     def receive_accepted(self, sender: str, accepted: Accepted[V]) -> tuple[Self, Chosen[V] | None]:
-        """Count a vote; a quorum of votes in one ballot is a choice (PMS 2.2, 2.3).
+        """Count a vote. A quorum of votes in one ballot chooses its value (PMS 2.2, 2.3).
 
-        Votes of other ballots do not add up, whatever their value. Raises `ConflictError` if two
-        votes prove that something is damaged.
+        Votes of different ballots are never added together, even for the same value. Raises
+        `ConflictError` if two votes contradict each other, which proves data corruption.
         """
         vote = accepted.proposal
         if not self.quorums.is_member(sender):
@@ -278,8 +278,8 @@ class DurableState(Immutable, Generic[V]):
     """The state that must survive a crash (PMS 2.5).
 
     A crash during a persist may leave any mixture, field by field, of the last acknowledged state
-    and the one being written. All mixtures are legal, because nobody has heard of the newer state.
-    A state older than the last acknowledged one breaks promises.
+    and the one being written. All mixtures are safe, because no message has revealed the newer
+    state. Restoring a state older than the last acknowledged one breaks promises.
     """
 
     ballot: int = 0
@@ -295,7 +295,7 @@ class Node(Immutable, Generic[V]):
     A node that is not a member of `quorums` has no vote: it only proposes and learns. A node that
     is never asked to propose only accepts and learns.
 
-    Votes go to the proposer of their ballot, which tells everybody what was chosen: the
+    Votes go to the proposer of their ballot, which announces the decision to all members. It is the
     distinguished learner of PMS 2.3.
     """
 
@@ -306,8 +306,8 @@ class Node(Immutable, Generic[V]):
     learner: Learner[V]
 
     incarnations: tuple[tuple[str, str], ...] = ()
-    """The incarnation under which each member was first heard, sorted by member. A member that
-    returns with another incarnation has lost its disk and its promises, so it is ignored.
+    """The incarnation with which each member was first seen, sorted by member. A member that
+    returns with another one has lost its disk and its promises, so it is ignored.
     """
 
     @classmethod
@@ -371,7 +371,7 @@ class Node(Immutable, Generic[V]):
 
     @property
     def durable(self) -> DurableState[V]:
-        """The state that must be on disk before the next Prepare, promise or vote leaves."""
+        """The state that must be on disk before the next Prepare, promise or vote is sent."""
         return DurableState(
             self.proposer.ballot.number, self.acceptor.promised, self.acceptor.accepted
         )
@@ -386,7 +386,7 @@ class Node(Immutable, Generic[V]):
         return None
 
     def step(self, input: Input[V], now: float) -> Step[Self, V]:
-        """Handle one input. A proposal also begins a ballot; a tick repeats what is unanswered."""
+        """Handle one input. A proposal also starts a ballot, and a tick retransmits."""
         match input:
             case Envelope():
                 return self.receive(input)
@@ -400,20 +400,20 @@ class Node(Immutable, Generic[V]):
                 refuse_input(input)
 
     def propose(self, value: V) -> Step[Self, V]:
-        """Set the value, and begin a ballot unless one is under way or a value is chosen.
+        """Set the value, and start a ballot unless one is in progress or a value is chosen.
 
-        A second call also begins a new ballot if a member has refused this one. With another member
-        down, the refused ballot could wait for ever.
+        A second call also starts a new ballot if a member has refused the current one, which could
+        otherwise wait forever while another member is down.
         """
         proposed = self.request(value)
         node, proposer = proposed.node, proposed.node.proposer
-        is_under_way = proposer.phase is not Phase.IDLE and not proposer.refused_by
-        if node.chosen is not NOTHING_CHOSEN or is_under_way:
+        is_in_progress = proposer.phase is not Phase.IDLE and not proposer.refused_by
+        if node.chosen is not NOTHING_CHOSEN or is_in_progress:
             return proposed
         return node.prepare()
 
     def request(self, value: V) -> Step[Self, V]:
-        """Set the value to propose. A leader without a proposal proposes it at once."""
+        """Set the value to propose. A leader without a proposal proposes it now."""
         if self.chosen is not NOTHING_CHOSEN:
             return Step(self)
         proposer, accept = self.proposer.propose(value)
@@ -421,7 +421,7 @@ class Node(Immutable, Generic[V]):
         return Step(node, () if accept is None else node.to_members(accept))
 
     def prepare(self) -> Step[Self, V]:
-        """Begin a ballot."""
+        """Start a ballot."""
         proposer, prepare = self.proposer.observe(self.acceptor.promised).prepare()
         node = replace(self, proposer=proposer)
         return Step(node, node.to_members(prepare))
@@ -462,7 +462,7 @@ class Node(Immutable, Generic[V]):
                 return Step(self)
 
     def admit(self, envelope: Envelope[object]) -> Step[Self, V]:
-        """Refuse an envelope for another node or from a false sender; else remember its sender."""
+        """Refuse a misaddressed or forged envelope. Otherwise, remember its sender."""
         refused = self.refusal(envelope)
         if refused is not None:
             return Step(self, (), (refused,))
@@ -481,14 +481,14 @@ class Node(Immutable, Generic[V]):
         return None if reason is None else EnvelopeRefused(envelope.sender, reason)
 
     def remember(self, sender: Identity) -> Self:
-        """Remember the incarnation under which a member was first heard."""
+        """Remember the incarnation with which a member was first seen."""
         known = (sender.node_id, sender.incarnation)
         if known in self.incarnations or not self.quorums.is_member(sender.node_id):
             return self
         return replace(self, incarnations=tuple(sorted((*self.incarnations, known))))
 
     def observe(self, proposal_id: ProposalID) -> Self:
-        """Remember that this ID exists, so that the next ballot begins above it."""
+        """Remember that this ID exists, so that the next ballot starts above it."""
         proposer = self.proposer.observe(proposal_id)
         return self if proposer is self.proposer else replace(self, proposer=proposer)
 
@@ -520,7 +520,7 @@ class Node(Immutable, Generic[V]):
         return (Envelope(self.identity, recipient, message),)
 
     def learn(self, learner: Learner[V]) -> Step[Self, V]:
-        """Take over what the learner knows. Once a value is chosen, this node's ballots end."""
+        """Adopt the learner's new state. Once a value is chosen, this node's ballots end."""
         chosen = learner.chosen
         if chosen is NOTHING_CHOSEN or self.chosen is not NOTHING_CHOSEN:
             return Step(replace(self, learner=learner))
@@ -530,7 +530,7 @@ class Node(Immutable, Generic[V]):
         return Step(node, (), (ValueChosen(chosen),))
 
     def tell(self, late_comer: str) -> Step[Self, V]:
-        """Tell another node the decision, if this one knows it."""
+        """Send the decision to another node, if this node knows it."""
         if self.chosen is NOTHING_CHOSEN or late_comer == self.node_id:
             return Step(self)
         return Step(self, self.to(late_comer, Chosen(self.chosen)))

@@ -1,8 +1,8 @@
 """Quorums: which nodes are enough for a decision.
 
-Safety needs one thing of quorums: that every phase-1 quorum shares a member with every phase-2
-quorum. Majorities do (*Paxos Made Simple*, 2.2). Two quorums of the same phase need not meet
-(Howard, Malkhi, Spiegelman, *Flexible Paxos*, 2016).
+Safety requires only that every phase-1 quorum intersects every phase-2 quorum. Majorities do
+(*Paxos Made Simple*, 2.2). Two quorums of the same phase need not intersect (Howard, Malkhi,
+Spiegelman, *Flexible Paxos*, 2016).
 """
 
 from __future__ import annotations
@@ -18,9 +18,11 @@ from paxos.errors import MisuseError
 class Quorums:
     """The members, the weight of each vote, and the weight that each phase needs.
 
-    Build one with `majority`, `flexible` or `weighted`. Only members' votes count. Raises
-    `MisuseError` if a phase-1 quorum could miss a phase-2 quorum, or if all members together are
-    not a quorum.
+    Build one with `majority`, `flexible` or `weighted`. Only members' votes count.
+
+    Raises:
+        MisuseError: A phase-1 quorum and a phase-2 quorum could be disjoint, or all members
+            together are not a quorum.
     """
 
     weights: tuple[tuple[str, int], ...]
@@ -72,7 +74,7 @@ class Quorums:
         phase1: int | None = None,
         phase2: int | None = None,
     ) -> Self:
-        """Members with votes of different weight. A quorum is more than half of it by default."""
+        """Members with weighted votes. By default, a quorum has more than half of the weight."""
         more_than_half = sum(weights.values()) // 2 + 1
         return cls(
             tuple(sorted(weights.items())),

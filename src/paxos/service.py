@@ -1,8 +1,9 @@
-"""The contract between a node and its world, and the one function that knows the order of effects.
+"""The contract between a node and its I/O layer, and the function that orders their effects.
 
-A node (a `Machine`, or a service on top of one) decides what should happen. A world makes it
-happen: it has a clock, a network and a disk. `perform` stands between them. It alone knows what may
-leave before what, so all worlds follow the same order: real servers, simulators and examples.
+A node (a `Machine`, or a service on top of one) decides what should happen. The I/O layer, called a
+*world*, has the clock, the network and the disk. `perform` connects the two. It is the only code
+that knows what must be durable before what is sent, so real servers, simulators and examples all
+follow the same order.
 """
 
 from __future__ import annotations
@@ -18,7 +19,8 @@ from paxos.messages import Envelope
 __all__ = ["ClientService", "Save", "Service", "World", "perform"]
 
 ENOUGH_OUTPUTS = 256
-"""At this many outputs, take them before the next input: a machine limits how many it keeps."""
+"""Collect the outputs before the next input once there are this many: a machine's queue is bounded.
+"""
 
 Envelopes: TypeAlias = Sequence[Envelope[Any]]
 
@@ -27,64 +29,64 @@ I_contra = TypeVar("I_contra", contravariant=True)
 
 
 class Service(Protocol[I_contra, D]):
-    """A node that decides, and does no I/O: a `Machine`, or a service on top of one."""
+    """A sans-I/O node: a `Machine`, or a service on top of one."""
 
     def receive(self, input: I_contra, now: float) -> None:
         """Handle one input at this instant (seconds, monotonic)."""
         ...
 
     def ready(self) -> Ready[D, Any]:
-        """Take the effects to perform now."""
+        """Collect the effects to perform now."""
         ...
 
     def persisted(self, now: float) -> None:
-        """Hear that the last `persist` is on stable storage."""
+        """Report that the last `persist` is on stable storage."""
         ...
 
     def failed(self, error: FaultError) -> None:
-        """Hear that it is not, and never will be: the service stops."""
+        """Report that the last `persist` has failed. The service stops."""
         ...
 
     @property
     def stopped(self) -> FaultError | None:
-        """Why it stopped, or None while it runs."""
+        """Why the service stopped, or None while it runs."""
         ...
 
     @property
     def outputs(self) -> int:
-        """How many effects wait to be taken."""
+        """The number of uncollected effects."""
         ...
 
     @property
     def deadline(self) -> float | None:
-        """When it needs the next tick (seconds), or None."""
+        """When the service needs the next tick (seconds), or None."""
         ...
 
 
 class ClientService(Service[I_contra, D], Protocol[I_contra, D]):
-    """A service with clients. To stop it, give it `Stop`, and go on until it `may_stop`."""
+    """A service with clients. To shut it down, send it `Stop`, and drive it until `may_stop`."""
 
     @property
     def may_stop(self) -> bool:
-        """After `Stop`: whether the others can do without it."""
+        """After `Stop`: whether the cluster no longer depends on this node's leadership."""
         ...
 
     def give_up(self) -> None:
-        """Tell all waiting clients that their outcome is unclear. Perform that, and end it."""
+        """Reply to all waiting clients that their outcome is unknown. Call it before exiting."""
         ...
 
 
 class Save(NamedTuple, Generic[D]):
-    """A state on its way to stable storage, and the messages that wait for it."""
+    """A state that is being written to stable storage, and the messages that wait for it."""
 
     state: D
     then_send: Envelopes
 
 
 class World(Protocol[D]):
-    """A clock, a network, a disk, and those who listen to the node.
+    """The I/O layer of a node: a clock, a network, a disk, and the consumers of its events.
 
-    Derive your world from it. A bare machine needs the methods without a default only.
+    Subclass it. For a bare `Machine`, you need to implement only the methods without a default.
     """
 
     def now(self) -> float:
@@ -96,9 +98,10 @@ class World(Protocol[D]):
         ...
 
     def route(self, envelopes: Envelopes) -> Envelopes:
-        """Send envelopes. Return those of the node to itself, which skip the network.
+        """Send envelopes, and return those that the node addressed to itself.
 
-        Override it only to see those as well, or to deliver them like all others.
+        These bypass the network. Override this method only to observe them, or to deliver them like
+        all others.
         """
         others = [each for each in envelopes if each.recipient != each.sender.node_id]
         if others:
@@ -108,10 +111,10 @@ class World(Protocol[D]):
         return [each for each in envelopes if each.recipient == each.sender.node_id]
 
     def save(self, save: Save[D]) -> bool:
-        """Bring a state to stable storage. Return whether it is there already.
+        """Write a state to stable storage, and return whether the write has already finished.
 
-        If not, call `perform(service, world, save)` when it is. If it fails, raise a `FaultError`,
-        or later call `failed` of the service.
+        If it has not, call `perform(service, world, save)` when it does. If it fails, raise a
+        `FaultError`, or later call the service's `failed`.
         """
         ...
 
@@ -120,26 +123,31 @@ class World(Protocol[D]):
         ...
 
     def work(self, job: Any) -> None:
-        """Begin a job for the disk, after all earlier ones."""
+        """Start a disk job, after all earlier ones."""
         raise MisuseError(f"this world does no jobs: write work() for {job!r}")
 
     def answer(self, client: Any, reply: Any) -> None:
-        """Answer a client."""
+        """Send a reply to a client."""
         raise MisuseError(f"this world has no clients: write answer() for {client!r}: {reply!r}")
 
     def catch_up(self, recipient: str, part: Any) -> None:
-        """Send another node a part of what it has missed, when its link is idle. It may be lost."""
+        """Send catch-up data to another node when its connection is idle. It may be lost."""
         return
 
     def note(self, note: Any) -> None:
-        """Write a line for people."""
+        """Write a log message."""
         return
 
 
 def perform(service: Service[Any, D], world: World[D], saved: Save[D] | None = None) -> None:
     """Perform the effects of a service until none are left. Call it after each input.
 
-    It does not wait for the disk. When a save has ended, pass it as `saved`.
+    It does not wait for the disk.
+
+    Args:
+        service: The node.
+        world: The I/O layer that performs the effects.
+        saved: A save that has just finished, if any.
     """
     own: deque[Envelope[Any]] = deque()
     while True:
@@ -162,7 +170,7 @@ def perform(service: Service[Any, D], world: World[D], saved: Save[D] | None = N
 
 
 def _save(service: Service[Any, D], world: World[D], save: Save[D]) -> Save[D] | None:
-    """Begin a save. Return it if it has ended already."""
+    """Start a save. Return it if it has already finished."""
     try:
         return save if world.save(save) else None
     except FaultError as error:

@@ -1,15 +1,15 @@
-"""A log of decisions: Multi-Paxos.
+"""Multi-Paxos: a replicated log, without I/O.
 
-Drive a `LogMachine` around a `LogNode` like any other machine (see `paxos.machine`), with the
-inputs and events that are named here. To learn how it works, read the modules in this order:
+Wrap a `LogNode` in a `LogMachine`, and drive it like any `paxos.Machine`, with the inputs and
+events that this package exports. To learn how it works, read the modules in this order:
 
 1. `entries`: the entries, the members that decide in each slot, and the limits
 2. `messages`: the messages between nodes
 3. `slots`: one Prepare and one promise for infinitely many decisions, and the durable state
-4. `proposer`: what a leader proposes, and where
+4. `proposer`: what a leader proposes, and in which slot
 5. `log`: the three roles together, and the effect of each message
-6. `reads`: reads without an entry in the log
-7. `log_node`: all of this with heartbeats, so that it makes progress
+6. `reads`: linearizable reads without a log entry
+7. `log_node`: all of this with leader election
 
 `events` has the inputs and events.
 """

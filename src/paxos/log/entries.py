@@ -1,13 +1,13 @@
 """The entries of a log, the members that decide in each slot, and the limits of a log.
 
-A slot holds one entry: a batch of commands, a change of the members, or a no-op. The log never
-looks into a command.
+A slot holds one entry: a batch of commands, a membership change, or a no-op. Commands are opaque to
+the log.
 
-Each slot has exactly one configuration: its members, and how many of them are a quorum. A change
-that is chosen in slot i takes effect in slot i + window (*Paxos Made Simple*, section 3: "alpha").
-A leader proposes nothing there before slot i is chosen, so it always knows the members.
+Each slot has exactly one configuration: its members, and its quorum sizes. A change that is chosen
+in slot i takes effect in slot i + window (*Paxos Made Simple*, section 3: "alpha"). A leader
+proposes nothing there before slot i is chosen, so it always knows the members.
 
-`Limits` has the limit of every buffer of a log, and the reason for it.
+`Limits` bounds every buffer of a log, and gives the reason for each bound.
 """
 
 from __future__ import annotations
@@ -26,51 +26,50 @@ from paxos.messages import MAX_NAME_LENGTH, Name, Number
 from paxos.quorum import Quorums
 
 MAX_COMMANDS: Final = 1 << 14
-"""The most commands in one entry: as many of 64 bytes fill it."""
+"""The maximum number of commands in an entry. This many commands of 64 bytes fill one."""
 
 MAX_MEMBERS: Final = 64
-"""The most members in a configuration, because each one slows all others down."""
+"""The maximum number of members. Each additional member slows the cluster down."""
 
 MAX_ADDRESS_LENGTH: Final = 255
-"""The longest address of a member in characters: no host name is longer."""
+"""The maximum length of a member's address, which is that of a host name."""
 
 C = TypeVar("C", bound=Hashable)
-"""A command of the application: an immutable, hashable value. The log never looks into it."""
+"""An application command: an immutable, hashable value that is opaque to the log."""
 
 
 class Member(Encodable):
-    """A voting node, with the disk that it had when it joined.
+    """A voting node, identified by its ID and the incarnation of its data directory.
 
-    A node that has lost its disk returns with another incarnation, and is another member.
+    A node that has lost its data returns with another incarnation, and counts as another member.
     """
 
     node_id: Name
     incarnation: Annotated[str, Meta(max_length=MAX_NAME_LENGTH)]
-    """Empty for a founder: at first, nobody knows the incarnations of others."""
+    """Empty for an initial member, whose incarnation the others do not know yet."""
 
     address: Annotated[str, Meta(max_length=MAX_ADDRESS_LENGTH)] = ""
-    """The address at which it listens. The log only passes it on. Changing it takes an entry, like
-    any other change of the members."""
+    """The member's address, which the log only passes on. Changing it is a membership change."""
 
 
 class Configuration(Encodable):
-    """The members that decide in some slots, and how many of them each phase needs."""
+    """The members that decide in a range of slots, and the quorum size of each phase."""
 
     members: Annotated[tuple[Member, ...], Meta(min_length=1, max_length=MAX_MEMBERS)]
     """Sorted by node ID, each once."""
 
     phase1: Number = 0
-    """How many promises make a quorum; 0 stands for a majority."""
+    """How many promises make a quorum; 0 means a majority."""
 
     phase2: Number = 0
-    """How many votes make a quorum; 0 stands for a majority."""
+    """How many votes make a quorum; 0 means a majority."""
 
     def __post_init__(self) -> None:
         _ = self.quorums  # raises `MisuseError` for an impossible configuration
 
     @property
     def quorums(self) -> Quorums:
-        """The members that are enough for each phase."""
+        """The quorums of both phases."""
         return _quorums_of(self)
 
     @classmethod
@@ -81,11 +80,13 @@ class Configuration(Encodable):
     def with_members(
         self, members: Iterable[Member], *, phase1: int = 0, phase2: int = 0
     ) -> Configuration:
-        """Replace the members. Quorums have the sizes given here, or keep their present ones.
+        """Replace the members, and optionally the quorum sizes.
 
-        Majorities stay majorities. Other sizes are kept, which only works if the number of members
-        stays the same; otherwise this raises `MisuseError`. A member that stays, and is given
-        without an incarnation, keeps its known one.
+        Majority quorums remain majorities. Explicit sizes are kept unless you pass new ones. A
+        remaining member that is given without an incarnation keeps its known one.
+
+        Raises:
+            MisuseError: The number of members changes, and explicit sizes were not updated.
         """
         disks = {each.node_id: each.incarnation for each in self.members}
         changed = Configuration.of(
@@ -102,7 +103,7 @@ class Configuration(Encodable):
         return Configuration(changed.members, phase1, phase2)
 
     def names_same_as(self, others: Iterable[Member]) -> bool:
-        """Whether these are the members, with the same disks as far as both sides know them."""
+        """Whether these are the same members, comparing incarnations where both are known."""
         own = {member.node_id: member for member in self.members}
         listed = {member.node_id: member for member in others}
         return own.keys() == listed.keys() and all(
@@ -142,7 +143,7 @@ class NoOp(Encodable, tag="nothing"):
 
 
 class Change(Encodable, tag="change"):
-    """A change of the members. It takes effect `window` slots later."""
+    """A membership change. It takes effect `window` slots later."""
 
     configuration: Configuration
 
@@ -156,8 +157,7 @@ class Configurations(Immutable):
     """The members that decide in each slot, as far as they are known."""
 
     steps: tuple[tuple[int, Configuration], ...] = ()
-    """Each configuration with the first slot in which it decides, sorted by slot. The first one is
-    the oldest that is still needed."""
+    """Each configuration with its first slot, sorted by slot. Obsolete ones are dropped."""
 
     @classmethod
     def fixed(cls, configuration: Configuration) -> Self:
@@ -184,8 +184,8 @@ class Configurations(Immutable):
     def having_chosen(self, slot: int, change: Change, window: int) -> Self:
         """Add a change that was chosen in this slot. Call it in slot order.
 
-        A change that only affects disks or addresses takes effect at once, because the same nodes
-        decide.
+        A change of only incarnations or addresses takes effect immediately, because the voters stay
+        the same.
         """
         if self.steps and change.configuration.quorums == self.newest.quorums:
             start, _ = self.steps[-1]
@@ -222,32 +222,34 @@ class Limits(Generic[C]):
     """The limits of one log, the same on all nodes. Weights are in bytes if commands are bytes."""
 
     window: int = 64
-    """How many slots may be open at once. A change of the members takes effect as many slots later
-    (PMS 3: "alpha"). It stays the same as long as the log exists."""
-
-    window_weight: int = 4 << 20
-    """The weight of open slots at which no further batch is proposed until one is chosen. This
-    limits the data on its way to each member, and so the delay on a slow network."""
-
-    batch: int = 512
-    """The most commands in one slot."""
-
-    batch_weight: int = 256 << 10
-    """The largest weight of one batch, and so of a single command. Each vote writes the batch, so
-    this limits the length of a sync and of a message."""
-
-    queue: int = 8192
-    """How many commands may wait for a slot. More are refused, because they would wait for seconds.
+    """The pipeline window: how many slots may be undecided at a time. A membership change takes
+    effect this many slots later (PMS 3: "alpha"). It is fixed for the life of the log.
     """
 
+    window_weight: int = 4 << 20
+    """No new batch is proposed while the undecided slots weigh this much. That limits the data in
+    flight to each member, and so the latency on a slow network.
+    """
+
+    batch: int = 512
+    """The maximum number of commands in one slot."""
+
+    batch_weight: int = 256 << 10
+    """The maximum weight of a batch, and so of a single command. Each vote writes the batch, so
+    this bounds the duration of a sync and the size of a message.
+    """
+
+    queue: int = 8192
+    """How many commands may wait for a slot. More are refused, to keep the latency bounded."""
+
     queue_weight: int = 32 << 20
-    """The largest weight of all waiting commands together."""
+    """The maximum total weight of all waiting commands."""
 
     page: int = 128
-    """The most entries in one message."""
+    """The maximum number of entries in one message."""
 
     page_weight: int = 1 << 20
-    """The largest weight of the entries in one message. A single entry may weigh more."""
+    """The maximum weight of the entries in one message. A single entry may weigh more."""
 
     weigh: Callable[[C], int] = weigh_bytes
     """Returns the weight of a command."""
@@ -259,15 +261,15 @@ class Limits(Generic[C]):
 
     @property
     def reach(self) -> int:
-        """For how many slots from `chosen_below` on a node remembers votes.
+        """For how many slots after `chosen_below` a node keeps votes.
 
-        The leader is at most one window ahead of what it knows to be chosen, and has told others
-        about all but the last window. A node that is farther behind learns first.
+        The leader is at most one window ahead of what it knows to be chosen, and has announced all
+        but the last window. A node that is further behind must catch up first.
         """
         return 2 * self.window
 
     def first_batch(self, commands: tuple[C, ...]) -> tuple[int, int]:
-        """Return how many of these commands, from the first on, fill one slot, and their weight."""
+        """Return how many of the first commands fit into one slot, and their weight."""
         weight, weigh, most = 0, self.weigh, self.batch_weight
         for count, command in enumerate(commands[: self.batch]):
             heavier = weight + weigh(command)
@@ -283,7 +285,7 @@ class Limits(Generic[C]):
         return ENTRY_WEIGHT
 
     def how_many(self, entries: list[Entry[C]]) -> int:
-        """Return how many of these entries, from the first on, fit into one message: at least 1."""
+        """Return how many of the first entries fit into one message. It is at least 1."""
         weight = 0
         for count, entry in enumerate(entries[: self.page]):
             weight += self.weight(entry)

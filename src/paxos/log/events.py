@@ -1,7 +1,7 @@
-"""The inputs of a log's node, and the events that it reports to its application.
+"""The inputs of a log node, and the events that it reports to its application.
 
-Pass inputs to `LogMachine.receive`, besides envelopes and ticks. Its `ready()` returns events,
-besides those of `paxos.messages`.
+`LogMachine.receive` takes these inputs, as well as envelopes and ticks. `LogMachine.ready` returns
+these events, as well as those of `paxos.messages`.
 """
 
 from __future__ import annotations
@@ -31,25 +31,26 @@ class Append(Immutable, Generic[C]):
 
 
 class ChangeMembers(Immutable):
-    """Input: replace the members, `window` slots after the change is chosen. Only for a leader."""
+    """Input for a leader: replace the members, `window` slots after the change is chosen."""
 
     configuration: Configuration
 
 
 class Read(Immutable):
-    """Input: find the slot from which a read is up to date.
+    """Input: find out which slots a linearizable read must reflect.
 
-    `ReadReady` names that slot. Once all slots below it are applied, the state contains everything
-    that was acknowledged before this input.
+    `ReadReady` reports the result. Once all slots below it are applied, the state contains
+    everything that was acknowledged before this input.
     """
 
     number: int
-    """The number of this read. Never use one twice on a node, not even after a restart, because an
-    answer to the earlier read may still arrive. So begin with a random number."""
+    """The ID of this read. Never reuse one on a node, even after a restart, because a reply to the
+    earlier read may still arrive. Start from a random number.
+    """
 
 
 class Transfer(Immutable):
-    """Input: hand the leadership over to this member."""
+    """Input: transfer the leadership to this member."""
 
     node_id: str
 
@@ -77,10 +78,10 @@ LogInput: TypeAlias = (
 
 
 class EntryChosen(Immutable, Generic[C]):
-    """The entry of this slot is chosen, and so are those of all earlier slots: apply it.
+    """The entry of this slot is chosen, and so are all earlier ones: apply it.
 
-    Slots come in order, each once in a run of the process. The first one is the slot at which the
-    log on the disk ended.
+    Slots are reported in order, once per process. The first is the slot after the last chosen one
+    on disk.
     """
 
     slot: int
@@ -122,9 +123,9 @@ class MembersChanged(Immutable):
 
 
 class Removed(Immutable):
-    """This node is no longer a member, and may be switched off for good.
+    """This node is no longer a member, and may be shut down permanently.
 
-    All slots in which it had a vote are chosen, and enough of the present members have recorded
+    All slots in which it had a vote are chosen, and enough of the current members have recorded
     that on disk.
     """
 
@@ -133,7 +134,7 @@ class Removed(Immutable):
 
 
 class ReadReady(Immutable):
-    """Apply all slots below this one; then answer the read with this number."""
+    """Apply all slots below this one, then serve the read with this number."""
 
     number: int
     slot: int
@@ -143,7 +144,7 @@ class ReadReady(Immutable):
 
 
 class ReadFailed(Immutable):
-    """No leader confirmed this read. The caller may repeat it, on this node or another."""
+    """No leader confirmed this read. The caller may retry it, on this node or another."""
 
     number: int
     reason: str
@@ -153,7 +154,7 @@ class ReadFailed(Immutable):
 
 
 class EntriesWanted(Immutable):
-    """Another node asks for the entries from this slot on, which only the disk still has."""
+    """Another node needs the entries from this slot on, and they must be read from disk."""
 
     recipient: str
     slot: int

@@ -81,15 +81,16 @@ class Log(Immutable, Generic[C]):
     """The state that only the proposer needs."""
 
     learning: int | None = None
-    """The slot from which the learner has asked for decisions, until it gets an answer."""
+    """The first slot of the learner's pending request for decisions, if there is one."""
 
     removal_saved_by: tuple[str, ...] | None = None
-    """Since this node was removed: the members that have all its decisions on disk, sorted. None
-    while it is a member, and again once they are enough."""
+    """After this node's removal: the members that have persisted all of its slots, sorted. None
+    while it is a member, and again once enough of them have.
+    """
 
     @classmethod
     def recover(cls, identity: Identity, state: LogState[C], limits: Limits[C]) -> Self:
-        """Return the log as it is after a start: every ballot has ended (see `Node.recover`)."""
+        """Return the log after a restart, which ends every ballot (see `Node.recover`)."""
         if not state.configurations.steps:
             raise MisuseError("this log state does not say who decides: give a new log its members")
         start, configurations = state.chosen_below, state.configurations
@@ -164,7 +165,7 @@ class Log(Immutable, Generic[C]):
 
     @property
     def durable(self) -> LogState[C]:
-        """The state that must be on disk before the next promise, vote or Prepare leaves."""
+        """The state that must be on disk before the next promise, vote or Prepare is sent."""
         return self.slots.durable
 
     def is_saved_by(self, saved: LogState[C]) -> bool:
@@ -174,7 +175,7 @@ class Log(Immutable, Generic[C]):
     # Incoming messages.
 
     def admit(self, envelope: Envelope[object]) -> LogStep[Self, C]:
-        """Refuse an envelope that is not for this node, or not genuine (see `Node.admit`)."""
+        """Refuse a misaddressed or forged envelope (see `Node.admit`)."""
         known = self.slots.blank
         refused = known.refusal(envelope, LOG_MESSAGES)
         if refused is not None:
@@ -183,7 +184,7 @@ class Log(Immutable, Generic[C]):
         return LogStep(self if blank is known else self._with_blank(blank))
 
     def observe(self, proposal_id: ProposalID) -> Self:
-        """Remember that this ID exists, so that the next ballot begins above it."""
+        """Remember that this ID exists, so that the next ballot starts above it."""
         blank = self.slots.blank.observe(proposal_id)
         return self if blank is self.slots.blank else self._with_blank(blank)
 
@@ -193,7 +194,7 @@ class Log(Immutable, Generic[C]):
     def handle(self, sender: Identity, message: LogMessage[C]) -> LogStep[Self, C]:
         """Handle a message from an admitted envelope. The most frequent messages come first.
 
-        A new message about learning or members belongs into `_handle_rare`.
+        Add new messages about learning or membership to `_handle_rare`.
         """
         match message:
             case AcceptIn():
@@ -229,10 +230,10 @@ class Log(Immutable, Generic[C]):
     # The acceptor (PMS 2.2, phases 1b and 2b).
 
     def _receive_prepare(self, sender: str, prepare: PrepareFrom) -> LogStep[Self, C]:
-        """Promise for all slots, and report the accepted values of a first page of them.
+        """Promise for all slots, and report the first page of accepted values.
 
-        Each remembered slot gets the question separately. If one has accepted a value under this
-        very ID, this request was answered before, so it gets no answer, as in one decision.
+        Each slot in memory handles the Prepare separately. If one has accepted a value under this
+        same ID, the Prepare is a duplicate, and gets no reply, as in single-decree Paxos.
         """
         blank, reply = self.slots.blank.acceptor.receive_prepare(Prepare(prepare.id))
         if isinstance(reply, Nack):
@@ -253,7 +254,7 @@ class Log(Immutable, Generic[C]):
         return LogStep(log, log.to(sender, page))
 
     def _receive_accept(self, sender: str, accept: AcceptIn[C]) -> LogStep[Self, C]:
-        """Vote. Tell a proposer that is behind how far this log is; learn from one far ahead."""
+        """Vote. If the proposer is behind, notify it; if it is far ahead, catch up from it."""
         slot = accept.slot
         if slot < self.slots.first:
             return LogStep(self, self.to(sender, self._how_far()))
@@ -281,7 +282,7 @@ class Log(Immutable, Generic[C]):
     # The proposer (PMS 2.2, phases 1a and 2a): see `LogProposer`.
 
     def prepare(self) -> LogStep[Self, C]:
-        """Begin a ballot in every slot from the first one not known to be chosen."""
+        """Start a ballot in every slot from the first one not known to be chosen."""
         return self._after(self.proposer.prepare(self.slots))
 
     def abandon(self) -> Self:
@@ -289,7 +290,7 @@ class Log(Immutable, Generic[C]):
         return self._with_slots(self.slots.abandon()) if self.slots.has_ballot else self
 
     def append(self, commands: tuple[C, ...]) -> LogStep[Self, C]:
-        """Queue commands, and propose as many as there is room for. Only a leader accepts them."""
+        """Queue commands, and propose as many as the window allows. Only a leader accepts them."""
         return self._after(self.proposer.append(self.slots, commands))
 
     def propose(self) -> LogStep[Self, C]:
@@ -299,11 +300,11 @@ class Log(Immutable, Generic[C]):
         return self._after(self.proposer.propose(self.slots))
 
     def change_members(self, configuration: Configuration) -> LogStep[Self, C]:
-        """Propose other members, as soon as the last change is in effect."""
+        """Propose a membership change, as soon as the previous one is in effect."""
         return self._after(self.proposer.change_members(self.slots, configuration))
 
     def name_disks(self) -> LogStep[Self, C]:
-        """As leader, record the founders' disks in the log."""
+        """As the leader, record the incarnations of the initial members in the log."""
         return self._after(self.proposer.name_disks(self.slots))
 
     @property
@@ -313,16 +314,16 @@ class Log(Immutable, Generic[C]):
 
     @property
     def may_change_members(self) -> bool:
-        """Whether this node leads and no change of the members is under way."""
+        """Whether this node leads and no membership change is in progress."""
         return not self.proposer.changes and self.proposer.may_change(self.slots)
 
     @property
     def open_changes(self) -> tuple[Configuration, ...]:
-        """The changes of the members that are proposed but not known to be chosen."""
+        """The membership changes that are proposed but not known to be chosen."""
         return self.proposer.open_changes(self.slots)
 
     def take_over_from(self, leader: ProposalID) -> Self:
-        """Note the ballot of the leader that hands over to this node: the next Prepare names it."""
+        """Record the ballot of the leader that transfers to this node, for the next Prepare."""
         return replace(self, proposer=replace(self.proposer, handed_over_by=leader))
 
     def without_learners(self, node_ids: list[str]) -> Self:
@@ -336,11 +337,11 @@ class Log(Immutable, Generic[C]):
         return LogStep(replace(self, proposer=proposer), (), refused)
 
     def send_again(self) -> LogStep[Self, C]:
-        """Repeat unanswered messages, and report how far the log is: messages may be lost."""
+        """Retransmit unanswered messages, and announce which slots are chosen."""
         log, slots, proposer = replace(self, learning=None), self.slots, self.proposer
         if not slots.has_ballot:
             return LogStep(log)
-        # Members that have trimmed slots unknown here gave no promise for them: learn those slots.
+        # Members give no promise for slots that they have trimmed, so learn those slots instead.
         ahead = (m for m, start, _ in slots.promises.ranges if start > slots.chosen_below)
         messages = proposer.ask_for_promises(slots) + slots.to(Learn(slots.chosen_below), *ahead)
         if proposer.leads:
@@ -367,7 +368,7 @@ class Log(Immutable, Generic[C]):
         return LogStep(log, step.messages, step.events)
 
     def _with_slots(self, slots: Slots[C]) -> Self:
-        """Take over new slots. If they have no ballot, this node no longer leads."""
+        """Adopt new slots. If they have no ballot, this node no longer leads."""
         if slots.has_ballot or not self.slots.has_ballot:
             return replace(self, slots=slots)
         return replace(self, slots=slots, proposer=self.proposer.without_ballot())
@@ -412,10 +413,10 @@ class Log(Immutable, Generic[C]):
         return then(step, step.node._learn_from(sender, message.slot))
 
     def _receive_learn(self, sender: Identity, slot: int) -> LogStep[Self, C]:
-        """Send the decisions from this slot on, as many as one message holds.
+        """Send the decisions from this slot on, as many as fit into one message.
 
-        If the sender asks for a later slot than we know, ask it for the earlier ones. Do so each
-        time, because an answer may be lost, and without a leader nothing else repeats the question.
+        If the sender is ahead of this node, request the missing slots from it. Do so every time: a
+        reply may be lost, and without a leader nothing else retries the request.
         """
         proposer = self.proposer.having_heard(self.slots, sender, slot)
         log = self if proposer is self.proposer else replace(self, proposer=proposer)
@@ -435,7 +436,7 @@ class Log(Immutable, Generic[C]):
         return LogStep(log, log.to(sender.node_id, decisions))
 
     def _receive_decisions(self, sender: str, message: Decisions[C]) -> LogStep[Self, C]:
-        """Learn these decisions, as far as there is room for them. Ask for more."""
+        """Learn as many of these decisions as fit into memory, and request more."""
         room = self.slots.window_start + self.slots.limits.reach
         slots, log, highest = self.slots, self, self.promised
         for slot, proposal in enumerate(message.proposals, message.slot):
@@ -449,7 +450,7 @@ class Log(Immutable, Generic[C]):
         return then(step, step.node._learn_from(sender, message.chosen_below))
 
     def _advance(self) -> LogStep[Self, C]:
-        """Report newly chosen slots, in order. As leader, tell the others and go on."""
+        """Report newly chosen slots, in order. A leader also announces them, and proposes more."""
         end = self.slots.first_open()
         if end == self.chosen_below:
             return LogStep(self)
@@ -462,7 +463,7 @@ class Log(Immutable, Generic[C]):
         if log.proposer.leads:
             messages = log.to_others(log._how_far())
             if log.slots.configurations is not before:
-                # Removed members get this a last time, so that they learn of their removal.
+                # Removed members get this one last time, so that they learn of their removal.
                 gone = (member for member in self.voters if member not in log.voters)
                 messages += log.slots.to(log._how_far(), *gone)
             if has_changed or not log.slots.promises.holds_for_all_from(end):
@@ -482,63 +483,63 @@ class Log(Immutable, Generic[C]):
                 log, changed = log._having_changed(slot, chosen.value)
                 events.append(changed)
             if chosen.id > self.ballot:
-                # Our ballot has ended: voters must not take our word for their votes in it.
+                # Our ballot has ended, so voters must not treat their votes in it as chosen.
                 log = log.abandon()
         return LogStep(log._stand_at(end), (), tuple(events))
 
     def _stand_at(self, slot: int) -> Self:
-        """Go on from this slot: all earlier ones are chosen."""
+        """Advance to this slot. All earlier ones are chosen."""
         slots, proposer = replace(self.slots, chosen_below=slot), self.proposer
         if slots.has_ballot:
             proposer = proposer.advance(slot, slot - self.chosen_below)
         return replace(self, slots=slots, proposer=proposer)
 
     def _lead_or_wait(self) -> LogStep[Self, C]:
-        """As proposer, go on in the current slot."""
+        """Resume proposing in the current slot, if it is prepared."""
         return self._after(self.proposer.lead_or_wait(self.slots))
 
     def install(self, chosen_below: int, configurations: Configurations) -> LogStep[Self, C]:
-        """Go on where a snapshot ends. The world has applied all slots below `chosen_below`."""
+        """Continue after a snapshot. The world has applied all slots below `chosen_below`."""
         if chosen_below <= self.chosen_below:
             return LogStep(self)
-        # A snapshot does not name the ballot that chose its slots. If it was a higher one, ours has
-        # ended, and voters must not take our word for their votes in it.
+        # A snapshot does not name the ballot that chose its slots. If that was a higher one, ours
+        # has ended, and voters must not treat their votes in it as chosen.
         log = self.abandon() if self.leads else self
         known_below = self.chosen_below + self.slots.limits.window
         log = replace(log, slots=log.slots.forget(chosen_below))._stand_at(chosen_below)
         log = log._with_configurations(configurations)
-        step = part(replace(log, slots=log.slots.decided_anew(known_below)), self)
+        step = part(replace(log, slots=log.slots.with_new_members(known_below)), self)
         step = then(step, step.node._advance())
         return then(step, step.node._lead_or_wait())
 
     def persist_began(self) -> Self:
-        """Note that the present state is on its way to disk."""
+        """Record that the current state is being written to disk."""
         return replace(self, slots=self.slots.persist_began())
 
     def persist_ended(self) -> LogStep[Self, C]:
         """Forget the chosen slots that are now on disk, and propose what was queued meanwhile."""
         return replace(self, slots=self.slots.persist_ended()).propose()
 
-    # Changes of the members (PMS 3).
+    # Membership changes (PMS 3).
 
     def _having_changed(self, slot: int, change: Change) -> tuple[Self, MembersChanged]:
-        """Let the new members decide, beginning `window` slots after this one."""
+        """Make the new members decide, starting `window` slots after this one."""
         configurations = self.configurations.having_chosen(slot, change, self.slots.limits.window)
         start, _ = configurations.steps[-1]
         log = replace(self, slots=replace(self.slots, configurations=configurations))
         log = log._without_promises_of_other_disks()
-        slots = log.slots.decided_anew(start)
+        slots = log.slots.with_new_members(start)
         return replace(log, slots=slots), MembersChanged(change.configuration, start)
 
     def _with_configurations(self, configurations: Configurations) -> Self:
-        """Take over the members that decide in the current slot and later ones."""
+        """Adopt the configurations of the current slot and later ones."""
         present = configurations.from_slot(self.chosen_below)
         log = replace(self, slots=replace(self.slots, configurations=present))
         log = log._without_promises_of_other_disks()
         return replace(log, slots=log.slots.with_present_members())
 
     def _without_promises_of_other_disks(self) -> Self:
-        """Drop promises that a member gave with a disk that it has lost."""
+        """Drop the promises that a member gave before it lost its data directory."""
         return self._with_slots(self.slots.without_promises_of_other_disks())
 
     # Outgoing messages.

@@ -1,11 +1,11 @@
-"""A node of a log that makes progress by itself: `Log` with `Heartbeats`, and reads.
+"""A log node that makes progress by itself: `Log` with leader election and reads.
 
-`heartbeat` explains how a leader is found and replaced. A log adds three things:
+`heartbeat` explains how a leader is elected and replaced. A log adds three things:
 
 - The leader confirms reads (see `reads`).
-- The leader can hand its leadership over to another member. That member first learns what it lacks.
-  Then it begins a ballot that names the old leader's, so that nobody defends the old one.
-- A node without a vote never asks to lead. It asks the members for what it has missed.
+- The leader can transfer its leadership to another member. That member first catches up. Then it
+  starts a ballot that names the old leader's, so that the followers accept the change.
+- A non-voting node never asks to lead. It requests missed entries from the members.
 """
 
 from __future__ import annotations
@@ -81,16 +81,16 @@ class LogNode(Immutable, Generic[C]):
     """As leader: the reads to confirm."""
 
     asking: tuple[tuple[int, float], ...] = ()
-    """As follower: this node's own reads that wait for the leader, and when to give each one up."""
+    """As follower: this node's own reads that wait for the leader, and their deadlines."""
 
     leases: Leases = NO_LEASES
     """The leases that it has granted and holds. Empty unless a `Lease` was given."""
 
     handover: TakeOver | None = None
-    """The leader's request to take over, until this node has learned what it lacks."""
+    """The leader's request to take over, kept until this node has caught up."""
 
     silent_from: tuple[tuple[str, float], ...] = ()
-    """When to give up each node without a vote, unless it asks again before that."""
+    """When to forget each non-voting node, unless it sends another request before then."""
 
     @classmethod
     def recover(
@@ -105,8 +105,11 @@ class LogNode(Immutable, Generic[C]):
     ) -> Self:
         """Start a node at `now` (seconds), from its last durable state.
 
-        A node that has never run starts from a `LogState` that names the members. All nodes need
-        the same `lease`, or none. Raises `MisuseError` if it does not fit `timing`.
+        A new node starts from a `LogState` that names the members. All nodes need the same `lease`,
+        or none.
+
+        Raises:
+            MisuseError: The lease does not fit `timing`.
         """
         if lease is not None:
             lease.check_within(timing)
@@ -204,9 +207,8 @@ class LogNode(Immutable, Generic[C]):
             case Nack() if self._has_lost(sender.node_id, message, now):
                 return self._lead_above(message.promised, now)
             case PrepareFrom(slot=slot) if self._has_no_vote(sender):
-                # Give no promise for any slot. Instead, the node that knows less learns from the
-                # other one. It asks each time, because an answer may be lost, and only a leader
-                # would repeat the question.
+                # Promise nothing. Instead, the node that is behind learns from the other one. It
+                # asks every time, because a reply may be lost, and only a leader would retry.
                 return self._receive_for_log(sender, Learn(slot), now)
             case AcceptIn(slot=slot) if slot >= self.log.chosen_below and self._has_no_vote(sender):
                 return self._follow_up(self.log.ask_to_learn(sender.node_id), now)
@@ -216,19 +218,18 @@ class LogNode(Immutable, Generic[C]):
             case _:
                 return self._follow_up(self.log.handle(sender, message), now)
 
-    # Nodes without a vote.
+    # Non-voting nodes.
 
     def _has_no_vote(self, sender: Identity) -> bool:
-        """Whether the sender is not a member in this node's log. Then it gets no promise or vote.
+        """Whether the sender is not a member in this node's log. If so, it gets no promise or vote.
 
-        It may have joined in slots that are not known here yet. Or it was set up with other first
-        members than this node. Then its own vote and ours could make a second quorum that does not
-        meet the first one.
+        It may have joined in slots that this node has not learned yet. Or it was configured with
+        different initial members, and then its vote and ours could form a second, disjoint quorum.
         """
         return sender.node_id not in self.log.voters
 
     def _having_heard(self, learner: str, now: float) -> Self:
-        """Note that a node without a vote is alive. It asks once per window (see `_tick`)."""
+        """Record that a non-voting node is alive. It sends a request once per window."""
         silent_from = dict(self.silent_from)
         silent_from[learner] = now + 2 * self.heartbeats.timing.window
         known = [each.node_id for each, _ in self.log.proposer.learners]
@@ -244,7 +245,7 @@ class LogNode(Immutable, Generic[C]):
     # Leadership.
 
     def _receive_heartbeat(self, sender: str, message: Heartbeat, now: float) -> LogStep[Self, C]:
-        """Answer the leader. With each of its rounds, repeat our unanswered questions."""
+        """Reply to the leader. With each of its rounds, retry our unanswered requests."""
         log = self.log.observe(message.leading)
         reaction = self.heartbeats.receive_heartbeat(message, log.promised, now)
         step = replace(self, log=log)._apply(reaction)
@@ -259,13 +260,12 @@ class LogNode(Immutable, Generic[C]):
     def _receive_answer(
         self, sender: str, message: HeartbeatAnswer, now: float
     ) -> LogStep[Self, C]:
-        """Count an answer.
+        """Count a heartbeat reply.
 
-        If it names a leader that this node does not hear, learn from its sender.
-
-        Otherwise this node would miss later decisions, and also its own removal, after which no
-        leader sends it anything. If it has promised more than the leader's ballot, it tells the
-        leader: see `_has_lost`.
+        If it names a leader that this node cannot reach, learn from the sender. Otherwise this node
+        would miss later decisions, including its own removal, after which no leader contacts it. If
+        this node has promised a higher ballot than the leader's, it notifies the leader: see
+        `_has_lost`.
         """
         log, leader = self.log, message.follows
         state = replace(self, log=log.observe(leader))
@@ -277,31 +277,30 @@ class LogNode(Immutable, Generic[C]):
         return _and_send(step, log.to(sender, Learn(log.chosen_below)))
 
     def _has_lost(self, member: str, nack: Nack, now: float) -> bool:
-        """Whether this leader has lost a member: it refuses, and has not followed for two windows.
+        """Whether a member refuses this leader, and has not followed it for two windows.
 
-        The member has promised a higher ballot that came to nothing, perhaps its own. It cannot
-        vote until there is a still higher one, and meanwhile the cluster tolerates one failure
-        less.
+        Such a member has promised a higher ballot that failed, perhaps its own. It cannot vote
+        until there is an even higher one, and meanwhile the cluster tolerates one failure fewer.
         """
         beats = self.heartbeats
-        followed_until = dict(beats.answers).get(member, NEVER)  # one window after its last yes
+        followed_until = dict(beats.answers).get(member, NEVER)  # one window after it last followed
         is_refused = beats.leads and nack.id == beats.ballot
         return is_refused and followed_until + beats.timing.window <= now < beats.persist_due
 
     def _lead_above(self, promised: ProposalID, now: float) -> LogStep[Self, C]:
-        """As leader, begin a ballot above this promise, as if this node handed over to itself.
+        """As the leader, start a ballot above this promise, like a transfer to itself.
 
-        Until the next round, it still claims to lead, so that no other node may begin a ballot.
+        It claims to lead until the next round, so that no other node starts a ballot.
         """
         beats = self.heartbeats
         reaction = beats.challenge(now)
         followed = beats.followed._replace(until=now + beats.timing.interval)
-        heir = replace(reaction.heartbeats, followed=followed)
+        successor = replace(reaction.heartbeats, followed=followed)
         log = self.log.observe(promised).take_over_from(beats.ballot)
-        return replace(self, log=log)._apply(reaction._replace(heartbeats=heir))
+        return replace(self, log=log)._apply(reaction._replace(heartbeats=successor))
 
     def _ignores(self, prepare: PrepareFrom, now: float) -> bool:
-        """Whether to ignore a Prepare: a lease forbids it, or it is late and a leader is heard."""
+        """Whether to ignore a Prepare: a lease forbids it, or it is late and a leader is alive."""
         if self.leases.forbid(prepare, now):
             return True
         wanted = prepare.handed_over_by
@@ -317,7 +316,7 @@ class LogNode(Immutable, Generic[C]):
             return _and_send(step, step.node._round_again())
         if now < beats.deadline:
             return LogStep(self)
-        # A node without a vote does not ask to lead. It asks all members for what it has missed.
+        # A non-voting node does not ask to lead. It requests missed entries from all members.
         rested = beats.hold_back(now + beats.timing.window, followed=NOBODY)
         step = replace(self, log=replace(self.log, learning=None))._apply(Reaction(rested))
         learning = step.node.log.ask_to_learn(*step.node.log.voters)
@@ -331,28 +330,28 @@ class LogNode(Immutable, Generic[C]):
         if node_id == self.node_id:
             return LogStep(self)
         state = replace(self, leases=self.leases.give_up(self.log.ballot))
-        wish = TakeOver(self.log.ballot, self.log.chosen_below)
-        return LogStep(state, self.log.to(node_id, wish))
+        request = TakeOver(self.log.ballot, self.log.chosen_below)
+        return LogStep(state, self.log.to(node_id, request))
 
-    def _take_over(self, wish: TakeOver, now: float) -> LogStep[Self, C]:
-        """Begin a ballot, because the leader hands over to this node. First learn what is missing.
+    def _take_over(self, request: TakeOver, now: float) -> LogStep[Self, C]:
+        """Catch up, then start a ballot, because the leader transfers its leadership here.
 
-        The old leader goes on meanwhile. A node that lags behind could not lead before it has
-        learned, and until then its ballot would keep all others from leading.
+        The old leader continues meanwhile. A lagging node cannot lead before it has caught up, and
+        until then its ballot would prevent all others from leading.
         """
-        if not self.log.is_member or wish.id != self.heartbeats.follows(now):
+        if not self.log.is_member or request.id != self.heartbeats.follows(now):
             return LogStep(self)
-        if self.log.chosen_below < wish.slot:
-            learning = self.log.ask_to_learn(wish.id.node_id)
-            return LogStep(replace(self, log=learning.node, handover=wish), learning.messages)
+        if self.log.chosen_below < request.slot:
+            learning = self.log.ask_to_learn(request.id.node_id)
+            return LogStep(replace(self, log=learning.node, handover=request), learning.messages)
         state = replace(self, handover=None)
         reaction = self.heartbeats.take_over(now)
         if not reaction.challenge:
             return LogStep(state)
-        return replace(state, log=self.log.take_over_from(wish.id))._apply(reaction)
+        return replace(state, log=self.log.take_over_from(request.id))._apply(reaction)
 
     def _follow_up(self, step: LogStep[Log[C], C], now: float) -> LogStep[Self, C]:
-        """Take over the log's next state, and handle its consequences."""
+        """Adopt the log's next state, and handle its consequences."""
         before, after = self.log, step.node
         if after is before:
             return LogStep(self, step.messages, step.events)
@@ -367,7 +366,7 @@ class LogNode(Immutable, Generic[C]):
         return done
 
     def _settle(self, after: Log[C], now: float) -> LogStep[Self, C]:
-        """Take over a log whose ballot, promise or members have changed."""
+        """Adopt a log whose ballot, promise or members have changed."""
         heartbeats = self.heartbeats
         if after.quorums is not heartbeats.quorums:
             heartbeats = _with_quorums(heartbeats, after.quorums, now)
@@ -406,7 +405,7 @@ class LogNode(Immutable, Generic[C]):
         return LogStep(replace(self, log=dropped.node, reads=reads), (), dropped.events + own)
 
     def _forget_the_last_leader(self) -> LogStep[Self, C]:
-        """Give up reads that the last leader was asked about, and its request to take over."""
+        """Fail the reads sent to the previous leader, and drop its request to take over."""
         if not (self.asking or self.handover):
             return LogStep(self)
         failed = tuple(ReadFailed(number, "the leader has changed") for number, _ in self.asking)
@@ -428,7 +427,7 @@ class LogNode(Immutable, Generic[C]):
         return LogStep(state, self.log.to(leader.node_id, AskToRead((number,))))
 
     def _ask_to_read_again(self, leader: str, now: float) -> LogStep[Self, C]:
-        """Repeat all unanswered reads in one message. Give up the oldest."""
+        """Retry all unanswered reads in one message, and fail those that have expired."""
         asking = tuple([each for each in self.asking if now < each[1]])
         reason = f"no answer within {WINDOWS_TO_READ} liveness windows"
         failed = tuple(ReadFailed(n, reason) for n, until in self.asking if until <= now)
@@ -437,16 +436,16 @@ class LogNode(Immutable, Generic[C]):
         return LogStep(replace(self, asking=asking), messages, failed)
 
     def _wait_to_read(self, readers: list[Reader], now: float) -> LogStep[Self, C]:
-        """Queue reads, as many as there is room for. Followers repeat the others."""
+        """Queue as many reads as fit. Followers retry the others."""
         if not self.heartbeats.leads:
             return LogStep(self)
         return replace(self, reads=self.reads.wait(*readers))._serve_reads(now)
 
     def _serve_reads(self, now: float) -> LogStep[Self, C]:
-        """Answer the waiting reads under a lease, or begin a round to confirm them.
+        """Serve the waiting reads under a lease, or start a round to confirm them.
 
-        The leader must know everything that was accepted. Otherwise there may be slots that it does
-        not know, with acknowledged entries.
+        The leader must know everything that was accepted. Otherwise it could miss slots with
+        acknowledged entries.
         """
         log, reads = self.log, self.reads
         quorums = tuple([each.quorums for _, each in log.configurations.steps])
@@ -470,22 +469,22 @@ class LogNode(Immutable, Generic[C]):
         return step if own is None else then(step, state._confirmed(self.node_id, own, now))
 
     def _round_again(self) -> tuple[Envelope[LogMessage[C]], ...]:
-        """Ask the other members to confirm the round under way."""
+        """Ask the other members to confirm the current round."""
         if not self.reads.is_open:
             return ()
         return self.log.to_others(Confirm(self.log.ballot, self.reads.last_round))
 
-    def _confirm(self, leader: str, question: Confirm, now: float) -> LogStep[Self, C]:
-        state, answer = self._confirmation(question, now)
+    def _confirm(self, leader: str, confirm: Confirm, now: float) -> LogStep[Self, C]:
+        state, answer = self._confirmation(confirm, now)
         return LogStep(state, () if answer is None else self.log.to(leader, answer))
 
-    def _confirmation(self, question: Confirm, now: float) -> tuple[Self, Confirmed | None]:
+    def _confirmation(self, confirm: Confirm, now: float) -> tuple[Self, Confirmed | None]:
         """Confirm a leader's round, unless a higher ballot is promised. Perhaps grant a lease."""
-        if self.log.promised > question.id:
+        if self.log.promised > confirm.id:
             return self, None
-        leases, seconds = self.leases.grant(question.id, now)
+        leases, seconds = self.leases.grant(confirm.id, now)
         state = self if leases is self.leases else replace(self, leases=leases)
-        return state, Confirmed(question.id, question.round, seconds)
+        return state, Confirmed(confirm.id, confirm.round, seconds)
 
     def _confirmed(self, sender: str, answer: Confirmed, now: float) -> LogStep[Self, C]:
         if answer.id != self.log.ballot or answer.round != self.reads.last_round:
@@ -499,7 +498,7 @@ class LogNode(Immutable, Generic[C]):
         return then(state._answer(confirmed, slot), state._serve_reads(now))
 
     def _answer(self, readers: Iterable[Reader], slot: int) -> LogStep[Self, C]:
-        """Tell each reader the slot from which it may read."""
+        """Send each reader the slot that it must reach before it reads."""
         events: list[LogEvent[C]] = []
         others: dict[str, list[int]] = {}
         for reader in readers:

@@ -1,10 +1,11 @@
-"""The messages between nodes of a log: those of `paxos.messages`, with slots.
+"""The messages between the nodes of a log: those of `paxos.messages`, with slots.
 
-To add a message, write its class here, with its tag and its text, as `Binding` if it must wait for
-the disk, and list it in `LogWaiting` or `LogFree`. Formats, simulator and explorer read that list.
+To add a message, define its class here, with a tag and a `__str__`. Derive it from `Binding` if it
+must wait for the disk, and list it in `LogWaiting` or `LogFree`. The codec, the simulator and the
+explorer read those lists.
 
-`PrepareFrom` and `PromiseFrom` are about many slots at once. Every other message of the algorithm
-is about one slot, or tells which slots are chosen.
+`PrepareFrom` and `PromiseFrom` cover many slots. Every other message of the algorithm concerns one
+slot, or reports which slots are chosen.
 """
 
 from __future__ import annotations
@@ -29,12 +30,12 @@ from paxos.messages import (
 )
 
 MAX_READS: Final = 4096
-"""How many reads may wait. A round takes a moment, so thousands of them mean overload."""
+"""How many reads may wait. A round is quick, so thousands of them indicate overload."""
 
 ReadNumbers = Annotated[tuple[Number, ...], Meta(min_length=1, max_length=MAX_READS)]
 
 MAX_PAGE: Final = 1024
-"""The most entries in one message."""
+"""The maximum number of entries in one message."""
 
 EVERY_LATER_SLOT: Final = 1 << 62
 """The end of a promise for all slots from its first one on. No log grows that long."""
@@ -47,7 +48,7 @@ def text_of_entry(entry: object) -> str:
             return " ".join(map(str, commands))
         case Change(configuration):
             return "members " + "+".join(member.node_id for member in configuration.members)
-        case _:  # programs that try their own classes may propose anything
+        case _:  # a user's own classes may propose anything
             return "no-op" if entry == NO_OP else str(entry)
 
 
@@ -62,7 +63,7 @@ class PrepareFrom(Binding, tag="prepare from"):
     id: ProposalID
     slot: Number
     handed_over_by: IDOrNone = NO_PROPOSAL
-    """The ballot of the leader that asked for this one. Its followers need not defend it."""
+    """The ballot of the leader that requested this one. Its followers may then abandon it."""
 
     def __str__(self) -> str:
         return f"prepare {self.id} from slot {self.slot} on"
@@ -71,16 +72,17 @@ class PrepareFrom(Binding, tag="prepare from"):
 class PromiseFrom(Binding, Generic[C], tag="promise from"):
     """Phase 1b for the slots from `slot` up to, but not including, `end`.
 
-    It is a page: one promise for each of those slots, and for no others. It reports everything that
-    its sender has accepted there. Another `PrepareFrom` asks for the next page.
+    This is one page of a promise: it covers those slots and no others, and reports everything that
+    the sender has accepted in them. Another `PrepareFrom` requests the next page.
     """
 
     id: ProposalID
     slot: Number
     end: Number
     chosen_below: Number
-    """All earlier slots are chosen. The sender does not report its votes there, so this is no
-    promise for them. A leader learns their entries before it goes on."""
+    """All earlier slots are chosen. The sender reports no votes for them, so it promises nothing
+    there. A leader must learn their entries before it proceeds.
+    """
 
     accepted: Annotated[
         tuple[tuple[Number, Proposal[Entry[C]]], ...], Meta(max_length=MAX_PAGE)
@@ -116,8 +118,8 @@ class AcceptedIn(Binding, tag="accepted"):
 class ChosenBelow(Encodable, tag="chosen below"):
     """The leader of this ballot knows that all slots below `slot` are chosen.
 
-    A vote under this very ballot has the chosen value. Any other vote proves nothing (Ongaro and
-    Ousterhout's quiz, question 4), so its node asks for the entry itself.
+    A vote under this same ballot has the chosen value. Any other vote proves nothing (Ongaro and
+    Ousterhout's quiz, question 4), so its node must request the entry.
     """
 
     id: IDOrNone
@@ -139,10 +141,10 @@ class Learn(Encodable, tag="learn"):
 
 
 class SavedBelow(Binding, tag="saved below"):
-    """Tell a removed member that all slots below `slot` are chosen, and on the sender's disk.
+    """Notify a removed member that all slots below `slot` are chosen and on the sender's disk.
 
-    The present members decide from there on. Removed members are needed until enough of the present
-    ones have sent this, because nobody else could finish the earlier slots.
+    The current members decide from that slot on. Removed members are needed until enough of the
+    current ones have sent this, because no other node could finish the earlier slots.
     """
 
     slot: Number
@@ -157,7 +159,7 @@ class Decisions(Encodable, Generic[C], tag="decisions"):
     slot: Number
     proposals: Annotated[tuple[Proposal[Entry[C]], ...], Meta(max_length=MAX_PAGE)]
     chosen_below: Number
-    """The first slot that the sender does not know. If it is higher, there is more to ask for."""
+    """The first slot that the sender does not know. If it is higher, more can be requested."""
 
     def __str__(self) -> str:
         chosen = ", ".join(map(text_of_proposal, self.proposals))
@@ -169,39 +171,39 @@ class Confirm(Encodable, tag="confirm"):
 
     id: ProposalID
     round: Number
-    """Unique in this ballot and run of the process."""
+    """Unique within this ballot and process."""
 
 
 class Confirmed(Encodable, tag="confirmed"):
-    """The answer to `Confirm`: no higher ballot is promised."""
+    """The reply to `Confirm`: the sender has promised no higher ballot."""
 
     id: ProposalID
     round: Number
     lease: Seconds = 0.0
-    """For how many seconds from now on, by its own clock, the sender promises nothing to other
-    nodes (see `reads`). 0 without a lease."""
+    """For how many seconds, by its own clock, the sender will promise nothing to other nodes (see
+    `reads`). 0 without a lease.
+    """
 
 
 class AskToRead(Encodable, tag="ask to read"):
-    """Ask the leader which slots a follower must have applied to answer these reads."""
+    """Ask the leader which slots a follower must apply before it serves these reads."""
 
     numbers: ReadNumbers
 
 
 class ReadFrom(Encodable, tag="read from"):
-    """The answer to `AskToRead`: answer these reads once all slots below `slot` are applied."""
+    """The reply to `AskToRead`: serve these reads once all slots below `slot` are applied."""
 
     numbers: ReadNumbers
     slot: Number
 
 
 class TakeOver(Encodable, tag="take over"):
-    """Hand this ballot's leadership over to the recipient, once it has learned what it lacks."""
+    """Transfer this ballot's leadership to the recipient, once it has caught up."""
 
     id: ProposalID
     slot: Number
-    """The recipient must first know all earlier slots, because otherwise it could not lead at once.
-    """
+    """The recipient must first learn all earlier slots, so that it can lead without a delay."""
 
 
 LogWaiting: TypeAlias = PrepareFrom | PromiseFrom[C] | AcceptedIn | SavedBelow
@@ -220,8 +222,9 @@ LogFree: TypeAlias = (
     | Heartbeat
     | HeartbeatAnswer
 )
-"""`Confirmed` may leave at once although it is about a promise. The promise in memory is at least
-as high as the one on disk, so the sender has promised nothing higher, saved or not."""
+"""`Confirmed` concerns a promise, but need not wait for the disk. The promise in memory is at least
+as high as the one on disk, so the sender has promised nothing higher, saved or not.
+"""
 
 LogMessage: TypeAlias = LogWaiting[C] | LogFree[C]
 

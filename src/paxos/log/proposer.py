@@ -1,13 +1,12 @@
-"""The leader's part: prepares all slots at once, and proposes in one after the other.
+"""The leader's role: prepare all slots together, then propose in one after another.
 
-A command takes phase 2 alone, because its slot was prepared when the ballot began. The leader keeps
-at most `window` slots open beyond those that it knows to be chosen (*Paxos Made Simple*, section 3:
-"alpha"). So it knows the members of each slot, and followers have little to remember. Where it
-finds a hole below what others have accepted, it proposes a no-op.
+A command needs only phase 2, because its slot was prepared when the ballot started. The leader
+keeps at most `window` slots open beyond those that it knows to be chosen (*Paxos Made Simple*,
+section 3: "alpha"). So it knows the members of each slot, and followers keep little in memory. It
+fills any gap below accepted entries with a no-op.
 
-The leader also proposes changes of the members, one at a time: the next one waits until the last
-one is in effect. New members learn first. A change is refused until they have caught up, because
-otherwise the slots in which they must vote would wait for them.
+The leader also proposes membership changes, one at a time. A change is refused until the new
+members have caught up, because otherwise the slots in which they must vote would stall.
 """
 
 from __future__ import annotations
@@ -82,17 +81,16 @@ class LogProposer(Immutable, Generic[C]):
     """The weight of these commands."""
 
     changes: tuple[Configuration, ...] = ()
-    """As leader: changes of the members that wait for a slot."""
+    """As leader: membership changes that wait for a slot."""
 
     resent_below: int = 0
-    """As leader: slots below this one were proposed before the last round, and may be sent again.
-    """
+    """As leader: slots below this one were proposed before the last round, and may be resent."""
 
     handed_over_by: ProposalID = NO_PROPOSAL
-    """The ballot of the leader that hands over to this node, if one does."""
+    """The ballot of the leader that transfers its leadership to this node, if any."""
 
     learners: tuple[tuple[Identity, int], ...] = ()
-    """The progress of nodes without a vote: the first slot that each one does not know yet."""
+    """The progress of non-voting nodes: the first slot that each has not learned yet."""
 
     @property
     def has_queue(self) -> bool:
@@ -102,7 +100,7 @@ class LogProposer(Immutable, Generic[C]):
     # Phase 1, for all slots.
 
     def prepare(self, slots: Slots[C]) -> ProposerStep[C]:
-        """Begin a ballot in every slot from the first one not known to be chosen."""
+        """Start a ballot in every slot from the first one not known to be chosen."""
         prepared, start = slots.prepare(), slots.chosen_below
         proposer = replace(self, leads=False, next_slot=start, open_weights=())
         return ProposerStep(proposer, prepared, proposer.ask_for_promises(prepared))
@@ -112,7 +110,7 @@ class LogProposer(Immutable, Generic[C]):
         return replace(self, leads=False, next_slot=0, open_weights=(), handed_over_by=NO_PROPOSAL)
 
     def ask_for_promises(self, slots: Slots[C]) -> tuple[Envelope[LogMessage[C]], ...]:
-        """Ask all members of the window that have not promised for all of it."""
+        """Send a Prepare to each member whose promise does not cover the whole window."""
         limit = slots.chosen_below + slots.limits.window
         messages: tuple[Envelope[LogMessage[C]], ...] = ()
         for member in slots.voters:
@@ -121,10 +119,10 @@ class LogProposer(Immutable, Generic[C]):
         return messages
 
     def _ask_for_promise(self, slots: Slots[C], member: str) -> tuple[Envelope[LogMessage[C]], ...]:
-        """Ask from the end of its promise on; as leader, only for slots without a proposal.
+        """Request the next page of a member's promise. A leader skips slots with a proposal.
 
-        For the slots before, a quorum has promised already, and a member that has voted there does
-        not answer.
+        A quorum has already promised those slots, and a member that has voted there would not
+        reply.
         """
         slot = max(slots.promises.end_of(member), self.next_slot)
         return slots.to(PrepareFrom(slots.ballot, slot, self.handed_over_by), member)
@@ -132,10 +130,10 @@ class LogProposer(Immutable, Generic[C]):
     def receive_promise(
         self, slots: Slots[C], sender: str, page: PromiseFrom[C]
     ) -> ProposerStep[C]:
-        """Count a page as a promise for each of its slots. Lead once the log can go on.
+        """Count a page as a promise for each of its slots, and lead once the log can proceed.
 
-        A page that goes beyond the window is cut there, because the members of later slots are not
-        known yet.
+        A page that extends beyond the window is truncated, because the members of later slots are
+        not known yet.
         """
         limit = slots.chosen_below + slots.limits.window
         beyond = min((slot for slot, _ in page.accepted if slot >= limit), default=page.end)
@@ -156,7 +154,7 @@ class LogProposer(Immutable, Generic[C]):
             return ProposerStep(self, slots)
         return replace(self, leads=True).propose(slots)
 
-    def has_heard_of_all_slots(self, slots: Slots[C]) -> bool:
+    def has_all_reports(self, slots: Slots[C]) -> bool:
         """Whether quorums have reported every slot to this leader, so that it missed no change."""
         told = slots.promises.for_all_from(slots.chosen_below)
         return self.leads and all(
@@ -166,12 +164,12 @@ class LogProposer(Immutable, Generic[C]):
     def knows_what_was_accepted(self, slots: Slots[C]) -> bool:
         """Whether this leader knows everything that was ever accepted below its own ballot.
 
-        That holds once quorums of all members, of the current slot and later ones, have reported
-        every such slot. A member does not report slots that it has trimmed. Also, each change of
-        the members that was found must be chosen: the new members may have decided more, under the
-        ballot that made them members.
+        That holds once quorums of the current and all later configurations have reported every such
+        slot. A member does not report slots that it has trimmed. In addition, every membership
+        change that was found must be chosen: the new members may have decided more, under the
+        ballot that added them.
         """
-        return self.has_heard_of_all_slots(slots) and not self.open_changes(slots)
+        return self.has_all_reports(slots) and not self.open_changes(slots)
 
     def open_changes(self, slots: Slots[C]) -> tuple[Configuration, ...]:
         """Return the changes in open slots, or in chosen slots after an open one."""
@@ -185,16 +183,16 @@ class LogProposer(Immutable, Generic[C]):
         )
 
     def may_change(self, slots: Slots[C]) -> bool:
-        """Whether the next change of the members may be proposed: the last one is in effect.
+        """Whether the previous membership change is in effect, so that another may be proposed.
 
-        So there is one list of members, and this leader knows it.
+        Then there is only one configuration, and this leader knows it.
         """
         return len(slots.configurations.steps) == 1 and self.knows_what_was_accepted(slots)
 
     # Phase 2, slot by slot.
 
     def append(self, slots: Slots[C], commands: tuple[C, ...]) -> ProposerStep[C]:
-        """Queue commands, and propose as many as there is room for. Only a leader accepts them."""
+        """Queue commands, and propose as many as the window allows. Only a leader accepts them."""
         if not isinstance(cast("object", commands), tuple):  # a likely mistake
             raise MisuseError(
                 f"{commands!r} is not a tuple: use Append((command,)) for one command"
@@ -242,7 +240,7 @@ class LogProposer(Immutable, Generic[C]):
         return ProposerStep(proposer, slots, messages, refused)
 
     def _may_propose(self, slots: Slots[C], end: int) -> bool:
-        """Whether there is a free slot below `end`, and something for it."""
+        """Whether there is a free slot below `end`, and an entry to propose in it."""
         return (
             self.leads
             and self.next_slot < end
@@ -252,12 +250,12 @@ class LogProposer(Immutable, Generic[C]):
         )
 
     def _next_entry(self, slots: Slots[C], slot: int) -> tuple[Entry[C] | None, Self]:
-        """Take the entry for a free slot: a no-op in a hole, a change, or a batch of commands.
+        """Return the entry for a free slot: a no-op for a gap, a change, or a batch of commands.
 
-        An incomplete batch waits for the end of a persist if an earlier slot is open, because its
-        votes would have to wait anyway. Any batch waits while the open slots weigh too much. Until
-        a change of the members takes effect, no-ops fill the slots that have no batch, so that it
-        takes effect soon.
+        A partial batch waits for the current persist if an earlier slot is open, because its votes
+        would have to wait anyway. Any batch waits while the open slots exceed `window_weight`.
+        While a membership change is pending, no-ops fill the idle slots, so that it takes effect
+        soon.
         """
         if slot < slots.end:
             return NO_OP, self
@@ -281,9 +279,9 @@ class LogProposer(Immutable, Generic[C]):
         return replace(self, next_slot=next_slot, open_weights=self.open_weights[count:])
 
     def proposals_again(self, slots: Slots[C]) -> tuple[Envelope[LogMessage[C]], ...]:
-        """Repeat proposals from before the last round to the members that have not voted for them.
+        """Resend proposals from before the last round to the members that have not voted for them.
 
-        Only one page, the oldest first: a slow network has lost nothing, and would be flooded.
+        Only the oldest page is resent, to avoid flooding a network that is merely slow.
         """
         messages: tuple[Envelope[LogMessage[C]], ...] = ()
         weight, start, limits = 0, slots.chosen_below, slots.limits
@@ -308,10 +306,10 @@ class LogProposer(Immutable, Generic[C]):
         events += tuple(ChangeRefused(each, "this node no longer leads") for each in self.changes)
         return replace(self, queue=(), queue_weight=0, changes=()), events
 
-    # Changes of the members.
+    # Membership changes.
 
     def change_members(self, slots: Slots[C], configuration: Configuration) -> ProposerStep[C]:
-        """Propose other members as soon as the last change is in effect. Only a leader can."""
+        """As the leader, propose a membership change once the previous one is in effect."""
         reason = None
         if not self.leads:
             reason = "this node does not lead"
@@ -322,10 +320,10 @@ class LogProposer(Immutable, Generic[C]):
         return replace(self, changes=(*self.changes, configuration)).propose(slots)
 
     def name_disks(self, slots: Slots[C]) -> ProposerStep[C]:
-        """As leader, record the founders' disks in the log, as far as they were heard.
+        """As the leader, record the known incarnations of the initial members in the log.
 
-        They were unknown when the log began. Until the log names them, a founder that lost its disk
-        and returns under its old name looks like the original to all nodes that were started since.
+        They were unknown at bootstrap. Until the log records them, a restarted node cannot tell an
+        initial member from one that lost its data directory and came back under the same ID.
         """
         newest, own = slots.configurations.newest, slots.blank.identity
         if self.changes or not self.may_change(slots):
@@ -372,7 +370,7 @@ class LogProposer(Immutable, Generic[C]):
         )
 
     def having_heard(self, slots: Slots[C], learner: Identity, slot: int) -> Self:
-        """Remember how far a node without a vote has learned."""
+        """Record how far a non-voting node has caught up."""
         if learner.node_id in slots.voters:
             return self
         others = tuple(each for each in self.learners if each[0].node_id != learner.node_id)
@@ -384,8 +382,9 @@ def _ask_for_votes(
 ) -> tuple[Slots[C], tuple[Envelope[LogMessage[C]], ...]]:
     """Ask all members to accept the proposal of this slot.
 
-    If this node is one of them, it votes at once. Its vote counts when it is saved, like any other.
-    A node that decides alone still asks itself, so that every proposal leaves in a message.
+    If this node is a member, it votes immediately. Its vote counts when it is durable, like any
+    other. The only node of a cluster still sends itself the Accept, so that every proposal appears
+    in a message.
     """
     own, members, proposal = slots.blank.node_id, slots.members_at(slot), node.proposer.proposal
     if own in members and len(members) > 1 and proposal is not NO_VALUE:

@@ -1,40 +1,39 @@
-"""Linearizable reads without an entry in the log: by a round of messages, or by a lease.
+"""Linearizable reads without a log entry: by a round of messages, or by a lease.
 
-**A round.** A leader may answer a read from what it has applied, once it knows that no other leader
-got anything chosen meanwhile. So after the read has arrived, it asks whether a phase-2 quorum has
-promised nothing higher. A new leader needs promises of a phase-1 quorum, and the two quorums share
-a member (*Paxos Made Simple*, 2.2). While a change of the members waits to take effect, both the
-old and the new members are asked, because a node that knows more than this leader may lead with the
-new ones alone.
+**A round.** A leader may serve a read from its applied state, once it knows that no other leader
+got anything chosen meanwhile. So after the read has arrived, it asks a phase-2 quorum to confirm
+that they have promised nothing higher. A new leader needs promises from a phase-1 quorum, and the
+two quorums intersect (*Paxos Made Simple*, 2.2). While a membership change is pending, both the old
+and the new members are asked, because a node that is further ahead may lead with the new ones
+alone.
 
-One round serves all reads that waited when it began. No run of the process uses its number twice in
-a ballot, so an old answer proves nothing.
+One round serves all reads that were waiting when it started. A process never reuses a round number
+within a ballot, so a delayed reply cannot confirm a later round.
 
-**A lease.** With a `Lease`, an acceptor that confirms a round also promises nothing to any other
-node for `duration` seconds of its own clock. So nobody else can have a phase-1 quorum for a while,
-and the leader reads without asking (Gray and Cheriton, *Leases*, 1989; Chandra, Griesemer and
+**A lease.** With a `Lease`, an acceptor that confirms a round also refuses to promise to any other
+node for `duration` seconds of its own clock. No other node can get a phase-1 quorum during that
+time, so the leader reads without a round (Gray and Cheriton, *Leases*, 1989; Chandra, Griesemer and
 Redstone, *Paxos Made Live*, 2007, section 5.2). Without a `Lease`, no promise depends on a clock.
 
-The leader counts from the instant at which it *sent* the round, because it cannot know when the
-round arrived, and subtracts the possible difference of the clocks. So its lease ends before those
-of its grantors. It holds as long as every phase-1 quorum, of each configuration in force, includes
-a grantor.
+The leader counts from when it *sent* the round, because it cannot know when the round arrived, and
+subtracts the maximum clock drift. So its lease expires before those of its grantors. The lease is
+valid as long as every phase-1 quorum of each active configuration includes a grantor.
 
 A lease may end early:
 
-- An acceptor restarts. It has forgotten what it promised, so it promises nothing to anybody for one
-  duration.
-- The leader hands its leadership over. It gives up its lease first, and for good in this ballot:
-  the Prepare that it has asked for says so, and may come late.
+- An acceptor restarts. It has forgotten its grants, so it promises nothing for one duration.
+- The leader transfers its leadership. It first gives up its lease for the rest of its ballot,
+  because the successor's Prepare overrides the lease, and may be delayed.
 - The leader's ballot ends, and its lease with it.
 
-A pause does no harm, however long. A read takes effect at the instant of the check, which lies
-between question and answer. If the leader pauses after the check, this read need not show what is
-chosen during the pause. But a world must read its clock after an input has arrived, not before.
+A process pause of any length is harmless. A read takes effect at the moment of the lease check,
+which lies between request and reply. If the leader pauses after the check, the read need not
+reflect what is chosen during the pause. But a world must read its clock after an input has arrived,
+not before.
 
-The risk: if clocks differ by more than `drift`, reads may be stale, and nobody notices. A clock
-stands still, for example, while a laptop sleeps or a virtual machine is suspended. Nothing else
-depends on clocks: what is chosen stays chosen.
+The risk: if clocks differ by more than `drift`, reads may be silently stale. For example, a clock
+stops while a laptop sleeps or a virtual machine is suspended. Nothing else depends on clocks: what
+is chosen stays chosen.
 """
 
 from __future__ import annotations
@@ -54,8 +53,9 @@ from paxos.messages import NO_PROPOSAL, ProposalID
 from paxos.quorum import Quorums
 
 WINDOWS_TO_READ = 4
-"""After how many liveness windows a follower gives up a read without an answer from its leader. A
-leader answers within one, unless it first has to learn what the read must show."""
+"""After how many election timeouts a follower fails a read that its leader has not confirmed. A
+leader replies within one, unless it has to catch up first.
+"""
 
 
 class Reader(NamedTuple):
@@ -66,24 +66,24 @@ class Reader(NamedTuple):
 
 
 class Reads(Immutable):
-    """The reads that a leader has to confirm, one round after the other."""
+    """The reads that a leader has to confirm, one round at a time."""
 
     last_round: int = 0
-    """The number of the newest round of this run of the process."""
+    """The number of this process's latest round."""
 
     is_open: bool = False
-    """Whether that round is still under way."""
+    """Whether that round is still in progress."""
 
     quorums: tuple[Quorums, ...] = ()
-    """A phase-2 quorum of each of these must confirm the round. They are the quorums of the current
-    slot and later ones when it began."""
+    """The configurations that were active when the round started. A phase-2 quorum of each must
+    confirm it.
+    """
 
     asked: tuple[Reader, ...] = ()
     """The reads that this round confirms."""
 
     slot: int = 0
-    """All slots below this one may have been acknowledged when the round began, so they are applied
-    first."""
+    """Slots below this one may have been acknowledged before the round, so they must be applied."""
 
     confirmed_by: tuple[str, ...] = ()
     """Members that have confirmed the round, each once, sorted."""
@@ -93,26 +93,26 @@ class Reads(Immutable):
 
     @property
     def is_full(self) -> bool:
-        """Whether there is no room for another read."""
+        """Whether the queue of reads is full."""
         return len(self.waiting) + len(self.asked) >= MAX_READS
 
     def wait(self, *readers: Reader) -> Self:
-        """Add reads, once each. Without room they are dropped, because followers ask again."""
+        """Add reads, without duplicates. If the queue is full they are dropped: followers retry."""
         present = self.waiting + self.asked
         known = present if len(readers) == 1 else frozenset(present)
         added = tuple([reader for reader in readers if reader not in known])
         return replace(self, waiting=self.waiting + added[: MAX_READS - len(present)])
 
     def begin(self, quorums: tuple[Quorums, ...], slot: int) -> Self:
-        """Begin a round for all waiting reads."""
+        """Start a round for all waiting reads."""
         return type(self)(self.last_round + 1, True, quorums, self.waiting, slot)
 
     def begin_again(self) -> Self:
-        """Give up the current round, because the members have changed. Its reads wait again."""
+        """Abandon the current round after a membership change, and requeue its reads."""
         return type(self)(self.last_round, waiting=self.asked + self.waiting)
 
     def confirm(self, member: str, number: int) -> tuple[Self, tuple[Reader, ...]]:
-        """Count an answer. Returns the reads that it confirms: none until quorums have answered."""
+        """Count a reply, and return the reads that it confirms: none until there are quorums."""
         if not self.is_open or number != self.last_round:
             return self, ()
         confirmed_by = tuple(sorted({*self.confirmed_by, member}))
@@ -122,28 +122,29 @@ class Reads(Immutable):
         return closed, self.asked
 
     def release(self) -> tuple[Self, tuple[Reader, ...]]:
-        """Return the waiting reads, because a lease answers them. A round under way goes on."""
+        """Return the waiting reads, which a lease covers. A round in progress continues."""
         return replace(self, waiting=()), self.waiting
 
     def fail(self) -> tuple[Self, tuple[Reader, ...]]:
-        """Give up all reads and return them, because this node no longer leads.
+        """Remove all reads and return them, because this node no longer leads.
 
-        The numbers of old rounds are never used again.
+        Round numbers are never reused.
         """
         return type(self)(self.last_round), self.asked + self.waiting
 
 
 @dataclass(frozen=True, slots=True)
 class Lease:
-    """How long leases last, and how far clocks may drift.
+    """The duration of read leases, and how far clocks may drift.
 
-    All nodes of a cluster need the same lease. To shorten or remove it, stop all nodes for the
-    former duration, because a new process cannot know what the last one promised.
+    All nodes of a cluster need the same lease. To shorten or remove it, stop all nodes for the old
+    duration, because a new process cannot know what the previous one granted.
     """
 
     duration: float
-    """How long an acceptor promises nothing to other nodes (seconds). At most one liveness window,
-    so that a lease never delays the replacement of a silent leader."""
+    """How long an acceptor promises nothing to other nodes (seconds). It is at most one election
+    timeout, so that a lease never delays a failover.
+    """
 
     drift: float
     """How much a clock may run too fast or too slow: 0.01 for one second in a hundred."""
@@ -155,7 +156,7 @@ class Lease:
             raise MisuseError(f"the drift of a lease is 0 or more and below 1, not {self.drift}")
 
     def check_within(self, timing: Timing) -> None:
-        """Raise `MisuseError` if the lease outlasts the liveness window, or drift uses it up."""
+        """Raise `MisuseError` if the lease exceeds the election timeout, or drift consumes it."""
         if self.duration > timing.window:
             raise MisuseError(
                 f"a lease of {self.duration} s outlasts the liveness window: {timing.window} s"
@@ -164,41 +165,42 @@ class Lease:
             raise MisuseError(f"a drift of {self.drift} leaves nothing of the lease")
 
     def held_of(self, granted: float) -> float:
-        """Return how long a leader may count on a lease of `granted` seconds, by its own clock.
+        """Return how long a leader may rely on a lease of `granted` seconds, by its own clock.
 
-        If the grantor's clock runs fast, the lease ends early: after granted / (1 + drift) seconds.
-        If the leader's clock runs slow, it has counted only 1 - drift of each of them by then.
+        If the grantor's clock runs fast, the lease expires after only granted / (1 + drift) real
+        seconds. If the leader's clock runs slow, it counts only 1 - drift for each real second.
         """
         return min(granted, self.duration) * (1.0 - self.drift) / (1.0 + self.drift)
 
 
 class Leases(Immutable):
-    """The leases that a node has granted and holds. Instants are on its own clock."""
+    """The leases that a node has granted and holds. Times are on its own clock."""
 
     terms: Lease | None = None
     """None without leases. Then nothing below ever changes."""
 
     silent_until: float = -NEVER
-    """Until this instant, the node promises nothing: it may have granted a lease before a restart.
+    """The node promises nothing until this time, since it may have granted a lease before
+    restarting.
     """
 
     holder: ProposalID = NO_PROPOSAL
     """The ballot of the leader that got the newest lease from this node."""
 
     granted_until: float = -NEVER
-    """Until this instant, the node promises nothing to any other node than the holder."""
+    """Until this time, the node promises nothing to any node but the holder."""
 
     ballot: ProposalID = NO_PROPOSAL
     """As leader: the ballot in which it asked for the leases below."""
 
     asked_at: float = -NEVER
-    """When the newest round began."""
+    """When the latest round started."""
 
     grantors: tuple[tuple[str, float], ...] = ()
     """The members that granted this leader a lease (sorted), and when each lease ends for it."""
 
     given_up: ProposalID = NO_PROPOSAL
-    """The ballot in which it handed its leadership over, so that it can hold no lease there."""
+    """The ballot in which it transferred its leadership. It can hold no lease in that ballot."""
 
     @classmethod
     def begin(cls, terms: Lease | None, now: float) -> Self:
@@ -208,9 +210,9 @@ class Leases(Immutable):
     # The acceptor's part.
 
     def forbid(self, prepare: PrepareFrom, now: float) -> bool:
-        """Whether a lease forbids an answer to this Prepare. Its sender will ask again.
+        """Whether a lease forbids a reply to this Prepare. Its sender will retry.
 
-        A lease does not count if its holder has asked for this ballot itself.
+        A lease does not apply if its holder requested this ballot.
         """
         if now < self.silent_until:
             return True
@@ -219,9 +221,10 @@ class Leases(Immutable):
         return prepare.handed_over_by != self.holder
 
     def grant(self, ballot: ProposalID, now: float) -> tuple[Self, float]:
-        """Grant a lease to the leader of this ballot. Returns its length, or 0.0 if it gets none.
+        """Grant a lease to the leader of this ballot. Return its duration, or 0.0 if refused.
 
-        It gets none while another node holds one, or if it has begun a higher ballot since.
+        It is refused while another node holds one, or if that leader has since started a higher
+        ballot.
         """
         is_taken = now < self.granted_until and ballot.node_id != self.holder.node_id
         if self.terms is None or is_taken or ballot < self.holder:
@@ -232,14 +235,14 @@ class Leases(Immutable):
     # The leader's part.
 
     def ask(self, ballot: ProposalID, now: float) -> Self:
-        """Begin a round. Leases count from now on, even if the round is repeated."""
+        """Start a round. Its leases count from now, even if the round is retransmitted."""
         if self.terms is None or ballot == self.given_up:
             return self
         grantors = self.grantors if ballot == self.ballot else ()
         return replace(self, ballot=ballot, asked_at=now, grantors=grantors)
 
     def granted(self, member: str, ballot: ProposalID, seconds: float) -> Self:
-        """Count a lease that came with an answer to the newest round."""
+        """Count a lease that came with a reply to the latest round."""
         if self.terms is None or seconds <= 0.0 or ballot != self.ballot:
             return self
         until = self.asked_at + self.terms.held_of(seconds)
@@ -256,12 +259,12 @@ class Leases(Immutable):
         return all(each.quorums.blocks_phase1(bound) for each in configurations)
 
     def of_members(self, members: tuple[str, ...]) -> Self:
-        """Drop the leases of removed members: one that returns may have another disk."""
+        """Drop the leases of removed members, which may return with another incarnation."""
         kept = tuple([each for each in self.grantors if each[0] in members])
         return self if kept == self.grantors else replace(self, grantors=kept)
 
     def give_up(self, ballot: ProposalID) -> Self:
-        """Hand the leadership over. This ballot can never hold a lease again."""
+        """Give up the lease for a leadership transfer. This ballot can never hold one again."""
         if self.terms is None:
             return self
         return replace(self, ballot=NO_PROPOSAL, grantors=(), given_up=ballot)

@@ -1,7 +1,8 @@
-"""How a removed member leaves a log.
+"""How a removed member leaves the cluster.
 
-It is needed until the present members have on disk that all slots in which it had a vote are
-chosen. Nobody else could finish these slots. So it waits until enough of them have said so.
+It is needed until the current members have persisted that all slots in which it had a vote are
+chosen, because no other node could finish those slots. So it waits until enough of them confirm
+that.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ L = TypeVar("L", bound="Log[Any]")
 
 
 def part(log: L, before: L) -> LogStep[L, Any]:
-    """If the members have changed since `before`, tell those that left, or wait to be told."""
+    """After a membership change, notify the removed members, or wait for confirmation."""
     start = log.configurations.start
     if start == before.configurations.start:
         return LogStep(log)
@@ -34,7 +35,7 @@ def part(log: L, before: L) -> LogStep[L, Any]:
 
 
 def confirm_removal(log: L, learner: str) -> LogStep[L, Any]:
-    """Tell an asking node without a vote that it is not needed: it may have missed that."""
+    """Notify a non-voting node that it is no longer needed, in case it missed the message."""
     start = log.configurations.start
     if not start or learner in log.voters:
         return LogStep(log)

@@ -1,16 +1,17 @@
-"""Infinitely many decisions, of which a node remembers a few.
+"""An unbounded sequence of decisions, of which a node keeps a few in memory.
 
 Each slot of the log is one decision. It has its own `Node`, whose proposer, acceptor and learner
-keep the rules of `paxos.node`. One Prepare begins a ballot in all slots, and one promise holds in
+follow the rules of `paxos.node`. One Prepare starts a ballot in all slots, and one promise covers
 all of them (*Paxos Made Simple*, section 3). So all slots that no message has mentioned yet are
-alike, and a single node represents them: `blank`.
+identical, and a single node represents them: `blank`.
 
-A promise also reports accepted values, which may be more than one message holds. So it comes in
-pages, and each page is a promise for its own slots only. `Promises` records which member has
-promised for which slots.
+A promise also reports accepted values, which may not fit into one message. So it is sent in pages,
+and each page is a promise for its own slots only. `Promises` records which member has promised for
+which slots.
 
 `LogState` is the state that must survive a crash. A write-ahead log appends only the changes, which
-`records_since` returns. A crash may keep any prefix of these records: each is a legal state.
+`records_since` returns. A crash may keep any prefix of these records, and each prefix is a valid
+state.
 """
 
 from __future__ import annotations
@@ -48,8 +49,8 @@ class Promises(Immutable):
     def with_page(self, member: str, start: int, end: int) -> Self:
         """Add a page.
 
-        If it does not continue the earlier ones, it replaces them: its sender has learned meanwhile
-        that the slots between are chosen.
+        A page that does not continue the earlier ones replaces them: its sender has since learned
+        that the slots in between are chosen.
         """
         known = {each: (first, last) for each, first, last in self.ranges}
         first, last = known.get(member, (start, start))
@@ -81,28 +82,30 @@ class Promises(Immutable):
 
 
 class LogState(Immutable, Generic[C]):
-    """The state that must be on disk before this node's next promise, vote or Prepare leaves.
+    """The state that must be on disk before this node sends its next promise, vote or Prepare.
 
-    Slots below `first` are chosen, and were on disk before. The machine has forgotten them; the log
-    on disk or a snapshot holds them.
+    Slots below `first` are chosen and already on disk, in the log or in a snapshot. They are no
+    longer in memory.
     """
 
     ballot: int = 0
     """The highest number that this node ever prepared. Its next one is higher (PMS 2.5)."""
 
     promised: ProposalID = NO_PROPOSAL
-    """The promise, which holds for all slots. Invariant: at least the ID of each vote below,
-    because accepting also promises. Otherwise it would fall after a restart, once these votes are
-    forgotten."""
+    """The promise, which covers all slots. Invariant: it is at least the ID of each vote, because
+    accepting also promises. Otherwise it would decrease after a restart, once those votes are
+    trimmed.
+    """
 
     first: int = 0
     votes: tuple[Proposal[Entry[C]] | NothingAccepted, ...] = ()
     """The proposals that this node accepted or knows to be chosen, from slot `first` on."""
 
     chosen_below: int = 0
-    """All slots below this one are known to be chosen. On disk it may lag behind, because learners
-    may forget; but not behind the first slot of the present members, because nobody else may be
-    left to ask."""
+    """All slots below this one are known to be chosen. The value on disk may lag, because learners
+    can relearn. But it never lags behind the first slot of the current members, because the earlier
+    members may be gone.
+    """
 
     configurations: Configurations = NO_CONFIGURATIONS
     """The members that decide in slot `chosen_below` and later, as far as they are known there."""
@@ -126,7 +129,7 @@ class Slots(Immutable, Generic[C]):
     """The members that decide in the current slot and in later ones."""
 
     chosen_below: int
-    """The current slot: all slots below it are known to be chosen. Invariant: never falls."""
+    """The current slot: all slots below it are known to be chosen. It never decreases."""
 
     first: int
     """The first slot that is remembered. All earlier ones are chosen, and on this node's disk."""
@@ -138,7 +141,7 @@ class Slots(Immutable, Generic[C]):
     """The promises for this node's ballot. Empty if it has none."""
 
     saving_below: int | None = None
-    """While a persist is under way: the value of `chosen_below` when it began."""
+    """While a persist is in flight: the value of `chosen_below` when it started."""
 
     @property
     def end(self) -> int:
@@ -157,7 +160,7 @@ class Slots(Immutable, Generic[C]):
 
     @property
     def has_ballot(self) -> bool:
-        """Whether that ballot is still under way."""
+        """Whether that ballot is still in progress."""
         return self.blank.proposer.phase is not Phase.IDLE
 
     @property
@@ -171,8 +174,8 @@ class Slots(Immutable, Generic[C]):
     def window_start(self) -> int:
         """The slot from which the window and `Limits.reach` are counted: usually the current slot.
 
-        While a persist is under way, no chosen slot can be forgotten. So a slow disk holds this
-        slot back, which limits how much is remembered.
+        While a persist is in flight, no chosen slot can be dropped from memory. So a slow disk
+        holds this slot back, which bounds the memory.
         """
         if self.saving_below is None:
             return self.chosen_below
@@ -229,7 +232,7 @@ class Slots(Immutable, Generic[C]):
 
     @property
     def durable(self) -> LogState[C]:
-        """The state that must be on disk before the next promise, vote or Prepare leaves."""
+        """The state that must be on disk before the next promise, vote or Prepare is sent."""
         return LogState(
             self.ballot.number,
             self.promised,
@@ -242,11 +245,11 @@ class Slots(Immutable, Generic[C]):
     def is_saved_by(self, saved: LogState[C]) -> bool:
         """Whether `saved` contains everything that must survive a crash.
 
-        New decisions alone need no write, because learners may learn them again. But before other
-        members begin to decide, it must be on disk that all earlier slots are chosen: there may be
-        nobody else left to ask.
+        New decisions alone need no write, because learners can relearn them. But before a new
+        configuration takes effect, the disk must record that all earlier slots are chosen, because
+        the old members may be gone afterward.
 
-        The answer is whether `records_since(saved, self.durable)` is empty, without making records.
+        This equals `not records_since(saved, self.durable)`, but builds no records.
         """
         blank = self.blank
         if (
@@ -263,7 +266,7 @@ class Slots(Immutable, Generic[C]):
         return True
 
     def persist_began(self) -> Self:
-        """Note that the present state is on its way to disk."""
+        """Record that the current state is being written to disk."""
         return replace(self, saving_below=self.chosen_below)
 
     def persist_ended(self) -> Self:
@@ -290,7 +293,7 @@ class Slots(Immutable, Generic[C]):
         return replace(self._each(raised), blank=raised(0, self.blank))
 
     def prepare(self) -> Self:
-        """Begin a new ballot in every slot that is not known to be chosen."""
+        """Start a new ballot in every slot that is not known to be chosen."""
         proposer, _ = self.blank.proposer.observe(self.promised).prepare()
 
         def begun(_: int, node: Node[Entry[C]]) -> Node[Entry[C]]:
@@ -337,10 +340,10 @@ class Slots(Immutable, Generic[C]):
             blank = replace(blank, proposer=proposer)
         return replace(slots, blank=blank, promises=self.promises.with_page(sender, page.slot, end))
 
-    # Changes of the members.
+    # Membership changes.
 
-    def decided_anew(self, from_slot: int) -> Self:
-        """Give the remembered slots, from this one on, their new members.
+    def with_new_members(self, from_slot: int) -> Self:
+        """Assign the new members to the slots in memory, from this one on.
 
         Earlier promises do not count there, because these slots were beyond the window when they
         arrived (see `LogProposer.receive_promise`). `promises` has all that count.
@@ -355,7 +358,7 @@ class Slots(Immutable, Generic[C]):
         return self._each(renewed)
 
     def with_present_members(self) -> Self:
-        """Give the blank slot its present members. Drop the promises of nodes that left."""
+        """Assign the current members to the blank slot, and drop the promises of removed nodes."""
         members = self.configurations.members
         names = tuple([member.node_id for member in members])
         heard = {name: each for name, each in self.blank.incarnations if name in names}
@@ -368,11 +371,11 @@ class Slots(Immutable, Generic[C]):
         return replace(slots, blank=blank)
 
     def without_promises_of_other_disks(self) -> Self:
-        """Drop the promises of members whose disk has changed since they promised.
+        """Drop the promises of members whose incarnation has changed since they promised.
 
-        A node may leave and return with a new disk, in two entries that are learned at once. But if
-        the disk that promised was never a member's, then a founder had lost its own disk. Open
-        slots may depend on that promise, so the ballot ends.
+        A node may leave and rejoin with a new incarnation, in two entries that are learned
+        together. But if the incarnation that promised was never a member, then an initial member
+        had lost its data directory. Open slots may depend on that promise, so the ballot ends.
         """
         members = self.configurations.members
         others = [member.node_id for member in members if self.has_another_disk(member)]
@@ -386,9 +389,9 @@ class Slots(Immutable, Generic[C]):
         return replace(self, promises=self.promises.of_members(kept))
 
     def has_another_disk(self, member: Member) -> bool:
-        """Whether this node was heard, or was a member, with another disk.
+        """Whether this node was seen, or was a member, with another incarnation.
 
-        A member without an incarnation is the node that is heard first under its name.
+        A member without an incarnation is the first node that is seen with its ID.
         """
         known = dict(self.blank.incarnations).get(member.node_id, member.incarnation)
         return member.incarnation not in ("", known)
@@ -459,9 +462,10 @@ Record: TypeAlias = PromiseRecord | VoteRecord[C] | ChosenRecord
 def records_since(saved: LogState[C], state: LogState[C]) -> tuple[Record[C], ...]:
     """Return the records that bring a disk from the state `saved` to `state`, in order.
 
-    The promise comes first and the `ChosenRecord` last, so that every prefix is legal: a vote also
-    promises, and a `ChosenRecord` without its votes would declare a hole chosen. The `ChosenRecord`
-    comes along with other records; by itself only when other members have begun to decide.
+    The promise comes first and the `ChosenRecord` last, so that every prefix is valid: a vote also
+    promises, and a `ChosenRecord` without its votes would declare a gap chosen. A `ChosenRecord`
+    normally accompanies other records. It is written alone only when a new configuration has taken
+    effect.
     """
     records: list[Record[C]] = []
     if (state.ballot, state.promised) != (saved.ballot, saved.promised):
@@ -477,5 +481,5 @@ def records_since(saved: LogState[C], state: LogState[C]) -> tuple[Record[C], ..
 
 
 def then(first: LogStep[S, C], second: LogStep[S, C]) -> LogStep[S, C]:
-    """Join two steps. The second must begin where the first one ended."""
+    """Join two steps. The second must start from the state of the first."""
     return LogStep(second.node, first.messages + second.messages, first.events + second.events)

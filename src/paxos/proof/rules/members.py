@@ -29,7 +29,7 @@ class ChangesAtOnce(AnyLog):
 
     def _having_changed(self, slot: int, change: Change) -> tuple[Self, MembersChanged]:
         configurations = self.configurations.having_chosen(slot, change, 1)
-        slots = replace(self.slots, configurations=configurations).decided_anew(slot + 1)
+        slots = replace(self.slots, configurations=configurations).with_new_members(slot + 1)
         return replace(self, slots=slots), MembersChanged(change.configuration, slot + 1)
 
 
@@ -132,7 +132,7 @@ class VotesForStrangers(LogNode[bytes]):
 class ChangesWhatItDoesNotKnow(AnyProposer):
     """Changes members as soon as it leads in one slot."""
 
-    def has_heard_of_all_slots(self, slots: AnySlots) -> bool:
+    def has_all_reports(self, slots: AnySlots) -> bool:
         return self.leads
 
 
