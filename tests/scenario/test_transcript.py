@@ -68,7 +68,7 @@ def test_a_mistake_names_its_line() -> None:
 
 
 def test_an_output_without_a_command_is_a_mistake() -> None:
-    with pytest.raises(MisuseError, match=r"^line 3: no command stands above this ----$"):
+    with pytest.raises(MisuseError, match=r"^line 3: there is no command above this ----$"):
         parse("\n# only a comment\n----\nwhat?\n")
 
 

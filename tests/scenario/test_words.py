@@ -148,15 +148,15 @@ def test_a_sender_on_another_disk_is_told_apart() -> None:
 
 
 REFUSED: dict[Callable[[str], object], dict[str, str]] = {
-    split_words: dict.fromkeys(['propose A "x', 'x" y'], "a quotation mark is never closed"),
+    split_words: dict.fromkeys(['propose A "x', 'x" y'], "unterminated quote"),
     parse_value: {
         "a b": "not a plain word",
         "": "not a plain word",
-        '"x"y': "not a text in double quotes",
-        '"\\ud800"': "half a character",
+        '"x"y': "not a valid JSON string",
+        '"\\ud800"': "lone surrogate",
         "x" * (MAX_VALUE_BYTES + 1): f"at most {MAX_VALUE_BYTES}",
     },
-    parse_node_id: dict.fromkeys(["", "A>B", "A.B", "a b", "Ä", "A" * 65], "names no node"),
+    parse_node_id: dict.fromkeys(["", "A>B", "A.B", "a b", "Ä", "A" * 65], "is not a node ID"),
     parse_seconds: dict.fromkeys(["", "soon", "nan", "inf", "1e999"], "not a number of seconds"),
     parse_id: dict.fromkeys(
         ["", "none", "1.", ".A", "0.A", "01.A", "-1.A", "1.A-B", "9" * 19 + ".A"],
@@ -164,8 +164,8 @@ REFUSED: dict[Callable[[str], object], dict[str, str]] = {
     ),
     parse_proposal: dict.fromkeys(["", "1.A", "x"], "not a proposal"),
     lambda line: parse_message(line.split()): {
-        "": "does not begin a message: write one of prepare, promise",
-        "demand 1.A": "'demand' does not begin a message",
+        "": "is not a message type: use one of prepare, promise",
+        "demand 1.A": "'demand' is not a message type",
         "prepare 1.A 2.B": "write prepare ID",
         "promise 1.A": "write promise ID nothing|PROPOSAL",
         "nack 1.A refused 2.B": "write nack ID promised ID",
@@ -174,9 +174,9 @@ REFUSED: dict[Callable[[str], object], dict[str, str]] = {
     lambda line: parse_envelope(line.split()): {
         "": "begin with A>B",
         "prepare 1.A": "begin with A>B",
-        "A>B": "does not begin a message",
-        "A:0>B prepare 1.A": "names no sender: write A, or A:2",
-        "A>B>C prepare 1.A": "names no node",
+        "A>B": "is not a message type",
+        "A:0>B prepare 1.A": "is not a sender: write A, or A:2",
+        "A>B>C prepare 1.A": "is not a node ID",
     },
 }
 

@@ -142,12 +142,12 @@ def test_what_lost_workers_have_answered_is_kept(monkeypatch: pytest.MonkeyPatch
 def test_a_worker_of_another_version_refuses() -> None:
     question = next(campaign._questions(SimOptions(), range(1)))
     other = msgspec.json.decode(question) | {"version": 99}
-    with pytest.raises(MisuseError, match="let all machines have the same version"):
+    with pytest.raises(MisuseError, match="install the same version"):
         campaign.answer(json.dumps(other))
 
 
 def test_an_answer_that_makes_no_sense_is_a_fault_with_a_name() -> None:
-    with pytest.raises(FaultError, match="a worker's answer cannot be read"):
+    with pytest.raises(FaultError, match="cannot decode a worker's reply"):
         campaign._read('{"runs": "many"}')
 
 
@@ -213,7 +213,7 @@ def test_all_faults_are_told_by_name(capsys: Capture) -> None:
 @pytest.mark.parametrize("nodes", ["5..3", "0", "99"])
 def test_impossible_numbers_of_nodes_are_refused(capsys: Capture, nodes: str) -> None:
     assert main(["sim", "--nodes", nodes]) == 1
-    assert "ask for 1 to 15 nodes" in capsys.readouterr().err
+    assert "expected 1 to 15 nodes" in capsys.readouterr().err
 
 
 def test_workers_of_ones_own_and_of_dask_do_not_go_together(capsys: Capture) -> None:

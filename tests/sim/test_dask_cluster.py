@@ -95,7 +95,7 @@ def test_the_command_runs_on_dask(address: str, capsys: pytest.CaptureFixture[st
 def test_where_no_scheduler_answers_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(campaign, "DASK_TIMEOUT", 0.3)
     with (
-        pytest.raises(FaultError, match=r"no Dask scheduler answers at tcp://127.0.0.1:1"),
+        pytest.raises(FaultError, match=r"cannot reach a Dask scheduler at tcp://127.0.0.1:1"),
         campaign.dask_workers("tcp://127.0.0.1:1"),
     ):
         pass

@@ -119,7 +119,7 @@ def test_of_what_shows_only_in_time_parts_are_left_out() -> None:
 
 @pytest.mark.parametrize("nodes", [(0, 3), (5, 3), (3, 99)])
 def test_too_few_or_too_many_nodes_are_refused(nodes: tuple[int, int]) -> None:
-    with pytest.raises(MisuseError, match="ask for 1 to 15 nodes"):
+    with pytest.raises(MisuseError, match="expected 1 to 15 nodes"):
         LogWish(*nodes)
 
 

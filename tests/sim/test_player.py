@@ -75,7 +75,7 @@ def test_quorums_of_two_sizes_are_told() -> None:
         (f"{OPENING}\n\npropose A\n", "line 3: 'propose A' is not a command: write propose NODE"),
         (f"{OPENING}\n{OPENING}\n", "line 2: 'cluster' is not a command"),
         (f"{OPENING}\n\npropose D x\n", "line 3: there is no node D"),
-        (f"{OPENING}\n\nshow D\n", "line 3: there is no node D: there are A, B, C"),
+        (f"{OPENING}\n\nshow D\n", "line 3: there is no node D: the nodes are A, B, C"),
         (f"{OPENING}\n\nisolate D\n", "line 3: there is no node D"),
         (f"{OPENING}\n\nlose all to D\n", "line 3: there is no node D"),
         (f"{OPENING}\n\ndeliver all to D\n", "line 3: there is no node D"),
@@ -84,7 +84,7 @@ def test_quorums_of_two_sizes_are_told() -> None:
         (f"{OPENING}\n\nlose A>B prepare 1.A\n", "was never sent"),
         (
             f"{OPENING}\n\npropose A x\nlose A>B prepare 1.A\nlose A>B prepare 1.A\n",
-            "line 5: 'A>B prepare 1.A' has arrived, or is lost already",
+            "line 5: 'A>B prepare 1.A' was already delivered or lost",
         ),
         (
             f"{OPENING}\n\npropose A x\ndeliver B>A promise 1.A nothing\n",
@@ -383,7 +383,7 @@ def test_a_message_of_a_log_is_lost_only_once() -> None:
     there = player(
         "run 0.4", "ask A put k v", "lose A>B AcceptIn", opening="cluster log A B C seed=1"
     )
-    with pytest.raises(MisuseError, match="'A>B AcceptIn' has arrived, or is lost already"):
+    with pytest.raises(MisuseError, match="'A>B AcceptIn' was already delivered or lost"):
         there.perform("lose A>B AcceptIn")
 
 

@@ -82,7 +82,7 @@ def test_a_crash_that_need_not_be_a_power_cut_becomes_a_kill() -> None:
 def test_what_breaks_nothing_is_no_case_and_has_no_finding() -> None:
     outcome = simulate(0, SimOptions(3, 3, faults=()))
     assert replay(outcome.plan.cluster, outcome.commands, "agreement") is None
-    with pytest.raises(MisuseError, match="seed 0 breaks nothing"):
+    with pytest.raises(MisuseError, match="seed 0 violates no invariant"):
         find(0, SimOptions(3, 3, faults=()))
 
 

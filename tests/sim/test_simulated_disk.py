@@ -144,7 +144,7 @@ def test_only_files_are_renamed_and_within_their_folder() -> None:
     disk = with_file()
     disk.make_folder(Path("/folder"))
     for before, after in ((Path("/folder"), Path("/other")), (FILE, Path("/folder/file"))):
-        with pytest.raises(MisuseError, match="within its folder"):
+        with pytest.raises(MisuseError, match="expected a file and one directory"):
             disk.rename(before, after)
 
 

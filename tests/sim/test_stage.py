@@ -240,20 +240,20 @@ def test_a_node_that_finds_proof_of_damage_stops() -> None:
 @pytest.mark.parametrize(
     ("before", "command", "complaint"),
     [
-        ("", "propose D x", "there is no node D: there are A, B, C"),
+        ("", "propose D x", "there is no node D: the nodes are A, B, C"),
         ("crash A kill", "propose A x", r"A is down (crash A kill): restart it first"),
         ("crash A kill", "crash A kill", "A is down already"),
         ("crash A kill", "persist A", "A is down"),
         ("propose A x; crash B kill", "deliver A>B prepare 1.A", "B is down"),
         ("", "restart A", "A is up: crash it first"),
         ("", "deliver A>B prepare 1.A", "'A>B prepare 1.A' was never sent"),
-        ("", "persist A", "nothing is on its way to the disk of A: hang it first"),
-        ("hang A; propose A x; finish A", "finish A", "the disk of A is done: persist A"),
+        ("", "persist A", "A has no persist in flight: hang it first"),
+        ("hang A; propose A x; finish A", "finish A", "the disk of A has already finished: use persist A"),
         ("", "crash A power torn", "nothing on the disk of A is unsynced"),
-        ("", "timeout A", "A waits for no instant"),
-        ("", "timer A round", "here time passes: write timeout NODE"),
-        ("at 2.0", "at 1.0", "it is 2.0 already"),
-        ("at 2.0", "clock A 1.0 -1.0", "a monotonic clock never goes back"),
+        ("", "timeout A", "A has no timer set"),
+        ("", "timer A round", "timer needs time=abstract: use timeout NODE"),
+        ("at 2.0", "at 1.0", "the time is already 2.0"),
+        ("at 2.0", "clock A 1.0 -1.0", "a monotonic clock cannot go backward"),
         ("wipe A", "rot A", "nothing was ever synced"),
     ],
 )
@@ -272,8 +272,8 @@ def test_what_is_impossible_is_refused_and_nothing_happens(
 @pytest.mark.parametrize(
     ("kind", "command", "complaint"),
     [
-        ("heartbeat", "at 1.0", "leave out at"),
-        ("heartbeat", "clock A 2.0", "leave out clock"),
+        ("heartbeat", "at 1.0", "remove the at command"),
+        ("heartbeat", "clock A 2.0", "remove the clock command"),
         ("heartbeat", "timeout A", "write timer NODE NAME"),
         ("heartbeat", "timer A tea", r"A has no timer 'tea': it has ('challenge',"),
         ("node", "timer A round", r"A has no timer 'round': it has ()"),
@@ -293,5 +293,5 @@ def test_a_decided_node_waits_for_no_instant() -> None:
     theatre.play("deliver A>A answer none round 0.0", "deliver A>A prepare 1.A")
     theatre.play("deliver A>A promise 1.A nothing", "deliver A>A accept 1.A=x")
     theatre.play("deliver A>A accepted 1.A=x")
-    with pytest.raises(MisuseError, match="A waits for no instant"):
+    with pytest.raises(MisuseError, match="A has no timer set"):
         theatre.play("timeout A")

@@ -73,14 +73,14 @@ def test_quorums_of_both_phases_are_healed_and_all_others_are_unwell() -> None:
 
 @pytest.mark.parametrize("bad", [(0, 3), (4, 3), (1, 100)])
 def test_impossible_numbers_of_nodes_are_refused(bad: tuple[int, int]) -> None:
-    with pytest.raises(MisuseError, match="ask for 1 to 15 nodes"):
+    with pytest.raises(MisuseError, match="expected 1 to 15 nodes"):
         SimOptions(*bad)
 
 
 def test_a_list_of_faults_is_read_and_written_and_an_unknown_one_refused() -> None:
     for text in ("all", "none", "loss", "loss,kill,rot"):
         assert format_faults(parse_faults(text)) == text
-    with pytest.raises(MisuseError, match="there is no fault 'fire': all, none, or some of late"):
+    with pytest.raises(MisuseError, match="there is no fault 'fire': use all, none, or a list of late"):
         parse_faults("loss,fire")
 
 

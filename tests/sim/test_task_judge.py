@@ -45,7 +45,7 @@ def test_an_item_that_nobody_has_is_lost() -> None:
     court = Court()
     court.judge.put("gone")
     court.judge.look_at(queue("another"))
-    assert court.broken == ["nobody has finished gone, and these items are gone"]
+    assert court.broken == ["unfinished items are lost: gone"]
 
 
 def test_an_item_may_be_taken_twice_and_is_finished_once() -> None:

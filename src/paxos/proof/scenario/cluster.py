@@ -142,7 +142,9 @@ class ClusterModel:
             raise MisuseError(f"{name} fails: {text_of_error(error)}") from error
         if not (first and second):
             nodes = ", ".join(self.members)
-            raise MisuseError(f"{name} has no quorums among {nodes}: give --nodes, or correct it")
+            raise MisuseError(
+                f"{name} has no quorums among {nodes}: pass --nodes, or fix the class"
+            )
         for promisers in first:
             others = [node for node in self.node_ids if node not in promisers]
             for voters in filter(second.__contains__, _subsets(others)):

@@ -216,7 +216,7 @@ class Crash(OfNode):
 
     def __post_init__(self) -> None:
         if self.opening == 0:
-            raise MisuseError("the first write of an opening is 1, not 0")
+            raise MisuseError("the writes after `opening` are counted from 1, not 0")
 
     @property
     def how(self) -> str:
@@ -248,7 +248,7 @@ def _parse_ending(words: Sequence[str]) -> Ending:
         return _SPELT_OUT.get(how) or Ending(how)
     except ValueError:
         raise MisuseError(
-            f"{how!r} is not a crash: write kill, kill unwritten, power, power new or power torn"
+            f"{how!r} is not a crash: use kill, kill unwritten, power, power new or power torn"
         ) from None
 
 
@@ -336,9 +336,7 @@ class RunUntilQuiet(Instruction):
 
     def __post_init__(self) -> None:
         if self.seconds is not None and self.seconds < 0:
-            raise MisuseError(
-                f"time never goes back: run for 0 seconds or more, not {self.seconds}"
-            )
+            raise MisuseError(f"cannot run for a negative time ({self.seconds} seconds)")
 
 
 class DeliverAll(OfNode):
@@ -449,7 +447,7 @@ def parse(line: str, forms: Mapping[str, type[Instruction]] = FORMS) -> Any:
     """Parse a command or macro. Raises `MisuseError`, which lists the valid forms."""
     words = split_words(line) or [""]
     if words[0] not in forms:
-        raise MisuseError(f"{words[0]!r} is not a command: it is one of {', '.join(forms)}")
+        raise MisuseError(f"{words[0]!r} is not a command: expected one of {', '.join(forms)}")
     if words[0] == "amid" and len(words) > 2:
         return Amid(parse_count(words[1]), parse(" ".join(words[2:]), forms))
     kind = DeliverAll if words[:2] == ["deliver", "all"] else forms[words[0]]

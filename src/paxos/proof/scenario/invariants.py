@@ -263,7 +263,7 @@ INVARIANTS: tuple[Invariant, ...] = (
         "validity",
         "Proposals and votes contain only values that an application has proposed.",
         "PMS 2.1: only a value that has been proposed may be chosen",
-        "A node votes for a value after another one was sent in a proposal.",
+        "A node votes for a value after a different value was proposed.",
         kinds=(Accept, Accepted),
         by=_is_any(Proposed, Accept, Accepted),
         broken_by=_validity,
@@ -271,7 +271,7 @@ INVARIANTS: tuple[Invariant, ...] = (
     ),
     Invariant(
         "one-value-an-id",
-        "Each proposal ID stands for at most one value.",
+        "Each proposal ID is used for at most one value.",
         "PMS 2.2: different proposals have different numbers",
         "Two acceptors vote under one ID.",
         kinds=(Accept, Accepted),
@@ -283,7 +283,7 @@ INVARIANTS: tuple[Invariant, ...] = (
         "promise-kept",
         "A node that has promised an ID never votes for a lower one, not even after a crash.",
         "PMS 2.2, P1a; 2.5",
-        "An acceptor refuses what it promised to refuse.",
+        "An acceptor rejects a ballot below its promise.",
         kinds=(Accepted, Nack),
         by=_is_own(Promise),
         broken_by=_promise_kept,
@@ -291,7 +291,7 @@ INVARIANTS: tuple[Invariant, ...] = (
     ),
     Invariant(
         "promise-tells-all",
-        "A promise reports its sender's highest vote below it.",
+        "A promise reports its sender's highest vote in any lower ballot.",
         "PMS 2.2, phase 1b",
         "A promise reports a vote.",
         kinds=(Promise,),
@@ -317,7 +317,7 @@ INVARIANTS: tuple[Invariant, ...] = (
 
 NO_CONFLICT = Invariant(
     "no-conflict",
-    "No node finds two values where only one is possible.",
+    "No node ever sees two conflicting values.",
     "PMS 2.2, P2a: every higher-numbered proposal accepted has the chosen value",
     "A node receives votes for one value under two IDs.",
 )
@@ -325,7 +325,7 @@ WITHIN_THE_WINDOW = Invariant(
     "within-the-window",
     "No entry is proposed in slot i + window before slot i is chosen.",
     "PMS 3: a leader can propose at most alpha commands ahead",
-    "A change of the members takes effect.",
+    "A membership change takes effect.",
 )
 IN_ORDER = Invariant(
     "in-order",

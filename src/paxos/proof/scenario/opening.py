@@ -28,7 +28,7 @@ def parse_opening(line: str) -> ClusterModel | LogCluster:
     if verb != "cluster" or not members:
         raise MisuseError(f"a scenario begins with its cluster, not with {line!r}: write {USAGE}")
     if kind not in _OPTIONS:
-        raise MisuseError(f"a cluster is of kind {', '.join(_OPTIONS)}, not {kind!r}")
+        raise MisuseError(f"unknown kind of cluster {kind!r}: use one of {', '.join(_OPTIONS)}")
     given = _parse_options([word for word in words if "=" in word], _OPTIONS[kind])
     node_ids = tuple(map(parse_node_id, members))
     if kind == "log":
@@ -44,7 +44,7 @@ def _parse_options(words: list[str], parsers: Parsers) -> dict[str, Any]:
         name, _, value = word.partition("=")
         if name not in parsers or name in given:
             trouble = "given twice" if name in given else "not an option of a cluster"
-            raise MisuseError(f"{name!r} is {trouble}: write some of {'=, '.join(parsers)}=")
+            raise MisuseError(f"{name!r} is {trouble}: the options are {'=, '.join(parsers)}=")
         try:
             given[name] = parsers[name](value)
         except MisuseError as error:
@@ -54,7 +54,7 @@ def _parse_options(words: list[str], parsers: Parsers) -> dict[str, Any]:
 
 def _parse_time(word: str) -> bool:
     if word != "abstract":
-        raise MisuseError(f"time can be abstract, and not {word!r}: or leave it out")
+        raise MisuseError(f"unknown time mode {word!r}: use abstract, or omit the option")
     return True
 
 

@@ -73,7 +73,7 @@ def _block(lines: Sequence[Line]) -> Block:
     at = next((at for at, line in enumerate(lines) if line.text == RULE), len(lines))
     block = Block(tuple(lines[:at]), tuple(line.text for line in lines[at + 1 :]))
     if at < len(lines) and not block.commands:
-        raise MisuseError(f"line {lines[at].number}: no command stands above this {RULE}")
+        raise MisuseError(f"line {lines[at].number}: there is no command above this {RULE}")
     return block
 
 

@@ -55,7 +55,7 @@ def split_words(line: str) -> list[str]:
     Raises `MisuseError` for an unterminated quote.
     """
     if _WORD.sub("", line).strip():
-        raise MisuseError(f"a quotation mark is never closed in: {line}")
+        raise MisuseError(f"unterminated quote in: {line}")
     return _WORD.findall(line)
 
 
@@ -65,7 +65,7 @@ def split_words(line: str) -> list[str]:
 def parse_node_id(word: str) -> str:
     """Parse a node ID: letters, digits and underscores."""
     if not _NODE.fullmatch(word):
-        raise MisuseError(f"{word!r} names no node: use 1 to 64 letters, digits and _")
+        raise MisuseError(f"{word!r} is not a node ID: use 1 to 64 letters, digits and _")
     return word
 
 
@@ -99,11 +99,11 @@ def parse_value(word: str) -> str:
         value: str = json.loads(word) if is_quoted else word
         size = len(value.encode())
     except UnicodeEncodeError:
-        raise MisuseError(f"{word} holds half a character: values are Unicode text") from None
+        raise MisuseError(f"{word} contains a lone surrogate: use valid Unicode") from None
     except ValueError:
-        raise MisuseError(f"{word} is not a text in double quotes, as JSON has them") from None
+        raise MisuseError(f"{word} is not a valid JSON string") from None
     if size > MAX_VALUE_BYTES:
-        raise MisuseError(f"a value of {size} bytes: at most {MAX_VALUE_BYTES} are allowed here")
+        raise MisuseError(f"the value has {size} bytes: at most {MAX_VALUE_BYTES} are allowed")
     return value
 
 
@@ -240,7 +240,7 @@ def parse_message(words: Sequence[str]) -> Message[str]:
     forms = {form.split()[0]: (form, kind) for kind, form in _MESSAGES.items()}
     verb = words[0] if words else ""
     if verb not in forms:
-        raise MisuseError(f"{verb!r} does not begin a message: write one of {', '.join(forms)}")
+        raise MisuseError(f"{verb!r} is not a message type: use one of {', '.join(forms)}")
     form, kind = forms[verb]
     fields = parse_in_form(form, words)
     if fields is None:
@@ -285,10 +285,10 @@ def parse_envelope(words: Sequence[str]) -> Envelope[Message[str]]:
     """Parse an envelope such as `A>B prepare 1.A`."""
     sender, arrow, recipient = words[0].partition(">") if words else ("", "", "")
     if not arrow:
-        raise MisuseError(f"{' '.join(words)!r} names no sender and recipient: begin with A>B")
+        raise MisuseError(f"{' '.join(words)!r} has no sender and recipient: start with A>B")
     node_id, colon, incarnation = sender.partition(":")
     if colon and not _INCARNATION.fullmatch(incarnation):
-        raise MisuseError(f"{sender!r} names no sender: write A, or A:2 for A on its second disk")
+        raise MisuseError(f"{sender!r} is not a sender: write A, or A:2 for A on its second disk")
     identity = Identity(CLUSTER_NAME, parse_node_id(node_id), incarnation or FIRST_INCARNATION)
     return Envelope(identity, parse_node_id(recipient), parse_message(words[1:]))
 

@@ -250,13 +250,13 @@ def dask_workers(address: str) -> Generator[tuple[Executor, int]]:
     try:
         client = distributed.Client(address, timeout=DASK_TIMEOUT, set_as_default=False)
     except (OSError, TimeoutError, ValueError) as error:
-        raise FaultError(f"no Dask scheduler answers at {address}: {error}") from error
+        raise FaultError(f"cannot reach a Dask scheduler at {address}: {error}") from error
     with client:
         try:
             client.wait_for_workers(1, timeout=DASK_TIMEOUT)
         except TimeoutError as error:
             raise FaultError(
-                f"the scheduler at {address} has no workers: start some by `dask worker {address}`"
+                f"the scheduler at {address} has no workers: start one with `dask worker {address}`"
             ) from error
         ended = Event()
         Thread(target=_close_without_workers, args=[client, ended], daemon=True).start()
@@ -286,8 +286,8 @@ def answer(question: str) -> str:
     asked = msgspec.json.decode(question, type=WorkerQuestion)
     if asked.version != VERSION:
         raise MisuseError(
-            f"this worker knows version {VERSION} of campaigns, and was asked in version "
-            f"{asked.version}: let all machines have the same version of plain-paxos"
+            f"this worker supports campaign format version {VERSION}, but got version "
+            f"{asked.version}: install the same version of plain-paxos on all hosts"
         )
     wish = wish_for(asked.fewest, asked.most, asked.faults, asked.kind, asked.breaks, asked.own)
     tally = Tally()
@@ -346,4 +346,4 @@ def _read(text: str) -> Tally:
     try:
         return msgspec.json.decode(text, type=Tally)
     except msgspec.DecodeError as error:
-        raise FaultError(f"a worker's answer cannot be read: {error}") from error
+        raise FaultError(f"cannot decode a worker's reply: {error}") from error

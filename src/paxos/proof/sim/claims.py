@@ -45,34 +45,34 @@ class Verdicts:
 
 LEADER_CAN_COMMIT = Invariant(
     "leader-can-commit",
-    "A leader could get a value chosen: its persist is younger than one liveness window, and a"
-    " phase-2 quorum has answered within one.",
+    "A node leads only while it could get a value chosen: its persist is less than one election"
+    " timeout old, and a phase-2 quorum has replied within that time.",
     "paxos.heartbeat: a heartbeat means that its sender can get things chosen",
-    "A leader stops leading by itself.",
+    "A leader steps down on its own.",
 )
 NOTHING_LOST = Invariant(
     "nothing-lost",
-    "After a crash, a disk holds the acknowledged state, and perhaps a part of the next one.",
+    "After a crash, a disk holds the acknowledged state, and possibly part of the next one.",
     "PMS 2.5: an acceptor records its response in stable storage before sending it",
-    "A node restarts after a persist was cut off.",
+    "A node restarts after an interrupted persist.",
 )
 DECAY_IS_FOUND = Invariant(
     "decay-is-found",
-    "A store is reported as damaged if and only if its disk decayed.",
+    "A store is reported as damaged if and only if its disk was corrupted.",
     "paxos.durable.store: `check` distinguishes fresh, sound, corrupt, lost and foreign stores",
-    "A node stays down because its store decayed.",
+    "A node stays down because its store is corrupt.",
 )
 PROGRESS = Invariant(
     "progress",
-    "Once quorums of both phases are well, every node that is well learns what is chosen, within a"
-    " bound. In a log, a new write is chosen, too.",
+    "Once a quorum for each phase is healthy, every healthy node learns what is chosen within a"
+    " time limit. In a log, a new write is also chosen.",
     "PMS 2.4: progress is guaranteed once a distinguished proposer can talk to a majority",
     "A decision is learned after the cluster was healed.",
 )
 TALK_ENDS = Invariant(
     "talk-ends",
-    "Messages do not cause more messages for ever: a run has a bounded number of effects.",
-    "paxos.machine: an answer that already waits need not wait twice",
+    "Messages do not cause more messages forever: a run has a bounded number of effects.",
+    "paxos.machine: a reply that is already queued is not queued again",
     "A run has more than a thousand effects.",
 )
 NO_SURPRISE = Invariant(
@@ -94,14 +94,14 @@ OF_BOTH = (LEADER_CAN_COMMIT, NOTHING_LOST, DECAY_IS_FOUND, PROGRESS, TALK_ENDS,
 
 TICK_MOVES_ON = Invariant(
     "tick-moves-on",
-    "A tick does what is due: afterwards, the next deadline lies ahead.",
+    "A tick handles all expired timers, so the next deadline is in the future.",
     "paxos.machine: `deadline` is when it wants the next tick",
     "A tick was due.",
 )
 LEADER_EXISTS = Invariant(
     "leader-exists",
-    "Once quorums of both phases are well and nothing is decided, a node leads, and a phase-2"
-    " quorum of those who are well follows it, within a bound.",
+    "If nothing is decided and a quorum for each phase is healthy, then within a time limit a"
+    " leader emerges that a phase-2 quorum of healthy nodes follows.",
     "PMS 2.4: a distinguished proposer must be selected",
     "There is a leader although no value was proposed.",
 )
@@ -109,7 +109,7 @@ SILENCE = Invariant(
     "silence",
     "Once all nodes know the decision, no message is sent and no timer is set.",
     "paxos.heartbeat: once it knows the decision it has no timers left",
-    "All is quiet.",
+    "The cluster goes quiet.",
 )
 
 OF_ONE_DECISION = (*OF_BOTH, TICK_MOVES_ON, NO_CONFLICT, LEADER_EXISTS, SILENCE)
@@ -132,9 +132,9 @@ ONE_VALUE_A_SLOT = _of_a_log(
 )
 ONE_VALUE_AN_ID = _of_a_log(
     "one-value-an-id",
-    "Under one ID, one entry is proposed in a slot, and only what P2c allows.",
+    "Each ballot proposes at most one entry per slot, and only an entry that P2c allows.",
     "PMS 2.2, P2c",
-    "A leader proposes what it found in a promise.",
+    "A leader proposes an entry that a promise reported.",
 )
 PROMISES_ARE_KEPT = _of_a_log(
     "promises-are-kept",
@@ -156,10 +156,9 @@ SAME_STATE = _of_a_log(
 )
 EXACTLY_ONCE = _of_a_log(
     "exactly-once",
-    "No command of a session is applied twice, and none is in the log more often than it was asked"
-    " for.",
+    "No command of a session is applied twice, or is in the log more often than it was submitted.",
     "Ongaro 2014, section 6.3",
-    "A command that is chosen again is answered from its session.",
+    "A duplicate command gets the result that its session has cached.",
 )
 REFUSED_IS_REFUSED = _of_a_log(
     "refused-is-refused",
@@ -181,9 +180,9 @@ READS_ARE_FRESH = _of_a_log(
 )
 LEASES_HOLD = _of_a_log(
     "leases-hold",
-    "A read under a lease is as fresh, as long as the clocks drift no more than configured.",
+    "A read under a lease is never stale, if clock drift stays within the configured bound.",
     "paxos.log.reads",
-    "A read is answered without a round.",
+    "A read is served without a round of messages.",
 )
 LINEARIZABLE = _of_a_log(
     "linearizable",
@@ -194,82 +193,80 @@ LINEARIZABLE = _of_a_log(
 CRASH_IN_A_CHORE = _of_a_log(
     "crash-in-a-chore",
     "A crash during a snapshot or a trim loses nothing.",
-    "paxos.durable.write_ahead_log: commit changes all in one step, that of the manifest",
+    "paxos.durable.write_ahead_log: a commit is atomic, through the manifest",
     "A node crashes between two disk calls of a snapshot or a trim.",
 )
 INSTALLED = _of_a_log(
     "installed",
     "An installed snapshot equals the state of all other nodes at that slot.",
     "paxos.state_machine.replica: restore",
-    "A node installs a snapshot that came in chunks.",
+    "A node installs a snapshot that was sent in chunks.",
 )
 CALLS_ARE_ANSWERED = _of_a_log(
     "calls-are-answered",
-    "Every call gets one reply, unless its node ends.",
+    "Every call gets exactly one reply, unless its node exits.",
     "paxos.engine.rpc: a node that does not know the outcome of a call reports that",
     "A node reports that the outcome of a call is unknown.",
 )
 CLIENTS_GO_ON = _of_a_log(
     "clients-go-on",
-    "A client is answered within a bound, once a member is well of which a node has told it.",
-    "paxos.engine.client: in time, all nodes known before may be replaced",
-    "Every node that a client began with has been replaced.",
+    "A client gets a reply within a time limit, once any member that it knows of is healthy.",
+    "paxos.engine.client: all nodes that a client knew may eventually be replaced",
+    "Every node that a client started with has been replaced.",
 )
 OLDER_IS_REFUSED = _of_a_log(
     "older-is-refused",
-    "No member listens to a node with an older copy of its folder, once all have saved how far that"
-    " node's disk had come.",
+    "No member accepts messages from a node with a stale data directory, once all members have"
+    " saved that node's later disk position.",
     "paxos.engine.rollback_detection",
-    "A node with an older copy is refused.",
+    "A node with a stale data directory is rejected.",
 )
 REMOVED_IS_FREE = _of_a_log(
     "removed-is-free",
-    "A removed node reports that it is free only once the present members can do without it: every"
-    " phase-1 quorum of them has one whose disk knows that all earlier slots are chosen.",
+    "A removed node reports that it can be shut down only once every phase-1 quorum of the current"
+    " members includes a node that has saved that all earlier slots are chosen.",
     "Viewstamped Replication Revisited, section 7",
-    "A removed node reports that it is free.",
+    "A removed node reports that it can be shut down.",
 )
 HANDED_OVER = _of_a_log(
     "handed-over",
-    "A leader that hands over stops leading, and no other node leads under its ballot.",
+    "A leader that transfers leadership steps down, and no other node leads under its ballot.",
     "paxos.log.messages: TakeOver",
-    "A node that was asked to take over leads.",
+    "The target of a leadership transfer becomes the leader.",
 )
 LOCKS_EXCLUDE = _of_a_log(
     "locks-exclude",
-    "No two programs believe that they have one lock, while no node's clock is faster than theirs.",
-    "paxos.objects.lease_client: nobody else has a lock as long as this program believes in it",
-    "A lock goes to another program.",
+    "No two clients believe they hold the same lock, unless a node's clock is faster than theirs.",
+    "paxos.objects.lease_client: a lock is exclusive for as long as its holder believes it is held",
+    "A lock passes to another client.",
 )
 TOKENS_RISE = _of_a_log(
     "tokens-rise",
-    "No two programs have a lock with one token, and no holder's token is lower than an older one.",
-    "paxos.objects.locks: let other services refuse lower tokens",
-    "A resource refuses a late write, because its token is an old one.",
+    "Fencing tokens are unique, and no holder's token is lower than an earlier holder's.",
+    "paxos.objects.locks: other services should reject lower fencing tokens",
+    "A resource rejects a late write because its fencing token is stale.",
 )
 OLD_TOKENS_FAIL = _of_a_log(
     "old-tokens-fail",
-    "No write to the log that depends on a lock succeeds after one with a higher token.",
+    "No write that is guarded by a lock succeeds after one with a higher fencing token.",
     "paxos.objects.machine: guarded",
-    "A write fails because its program has lost the lock.",
+    "A write fails because its client has lost the lock.",
 )
 ITEMS_ARE_KEPT = _of_a_log(
     "items-are-kept",
-    "An item that was taken from a queue returns if its program dies. It is finished once, and"
-    " never lost.",
+    "A taken item returns to its queue if its client dies. It is finished once, and never lost.",
     "paxos.objects.machine: take",
-    "An item is taken by a second program.",
+    "An item is taken by a second client.",
 )
 LOCKS_COME_FREE = _of_a_log(
     "locks-come-free",
-    "Once nobody wants a lock any more, another program gets it within a bound, even if its last"
-    " holder is dead.",
-    "paxos.objects.ticking: a program that dies loses its locks",
-    "A lock is wanted after the last fault.",
+    "An uncontended lock can be acquired within a time limit, even if its last holder has died.",
+    "paxos.objects.ticking: a client that dies loses its locks",
+    "A lock is acquired after the last fault.",
 )
 EPHEMERAL_KEYS = _of_a_log(
     "ephemeral-keys",
-    "An ephemeral key exists as long as its lease. A living program sets it again.",
+    "An ephemeral key exists as long as its lease. A live client sets it again if it expires.",
     "paxos.objects.lease_client: ephemeral keys end with the lease",
     "An ephemeral key is removed.",
 )

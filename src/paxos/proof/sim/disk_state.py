@@ -330,7 +330,7 @@ class DiskState(NamedTuple):
         file = self.files[number]
         end = offset + len(data)
         if not 0 <= offset <= end <= file.size.cached:
-            raise MisuseError(f"{path} has {file.size.cached} bytes: rot falls within them")
+            raise MisuseError(f"{path} has {file.size.cached} bytes: the damage must fit in them")
         rotten = file.write(offset, data)
         sectors = list(file.sectors)
         for sector in range(offset // SECTOR_BYTES, -(-end // SECTOR_BYTES)):
@@ -352,7 +352,7 @@ class DiskState(NamedTuple):
     def _number(self, path: Path) -> int:
         number = self.lookup(path)
         if number is None or number == FOLDER:
-            raise MisuseError(f"there is no file {path} on this disk: name one that is there")
+            raise MisuseError(f"there is no file {path} on this disk")
         return number
 
 

@@ -11,33 +11,36 @@ from paxos.errors import MisuseError
 class Fault(enum.Enum):
     """One kind of fault. The value holds its command-line name and its description."""
 
-    LATE = "late", "A message is held up for whole liveness windows, while life goes on."
+    LATE = "late", "A message is delayed for several election timeouts."
     REORDER = "reorder", "Messages on one link overtake each other."
-    LOSS = "loss", "Messages are lost, each by itself."
+    LOSS = "loss", "Individual messages are lost at random."
     REPEAT = "repeat", "Messages arrive twice."
-    ONE_WAY = "one-way", "A link loses everything in one direction."
-    LINK = "link", "A link loses everything, both ways."
-    PARTITION = "partition", "The nodes fall into groups that hear nothing of each other."
-    PARTIAL = "partial", "Some links lose everything, each direction by itself."
-    BRIDGE = "bridge", "Two halves of the nodes hear each other by one node alone."
-    KILL = "kill", "A process ends at any effect; what it wrote is read back, synced or not."
-    POWER = "power", "The power is cut at any effect; of an unsynced write, all or nothing is left."
-    TEAR = "tear", "The power is cut in the middle of a write; some of its sectors are left."
-    OPENING = "opening", "A crash or a power cut falls into a write with which a store is opened."
-    PAUSE = "pause", "A process stands still for a while, and goes on where it was."
-    SLOW = "slow", "All disks take a good part of a liveness window for each persist, or several."
-    HANG = "hang", "A disk does not finish a persist for whole liveness windows."
+    ONE_WAY = "one-way", "A link drops all messages in one direction."
+    LINK = "link", "A link drops all messages in both directions."
+    PARTITION = "partition", "The nodes are split into groups that cannot reach each other."
+    PARTIAL = "partial", "Random links drop all messages, independently in each direction."
+    BRIDGE = "bridge", "Two groups of nodes are connected only through a single node."
+    KILL = "kill", "A process is killed at any point; its writes survive, synced or not."
+    POWER = "power", "The power fails at any point; an unsynced write survives fully or not at all."
+    TEAR = "tear", "The power fails during a write; only some of its sectors survive."
+    OPENING = "opening", "A crash or power cut interrupts a node while it opens its store."
+    PAUSE = "pause", "A process is paused for a while, and then resumes."
+    SLOW = "slow", "All disks are slow: a persist takes up to several election timeouts."
+    HANG = "hang", "A persist hangs for several election timeouts."
     IO = "io", "A persist fails with EIO, and the node stops."
     FULL = "full", "A persist fails with ENOSPC, and the node stops."
-    SHORT = "short", "A write takes a part of its bytes, then fails, and the node stops."
-    ROT = "rot", "Acknowledged bytes on a disk decay; its node must find that, and stays down."
-    DRIFT = "drift", "Clocks run at speeds of their own, from half to double."
-    JUMP = "jump", "A clock jumps ahead by whole liveness windows."
-    WIPE = "wipe", "A node loses its disk for good; another one may join in its place."
-    STOP = "stop", "A node is told to stop, hands over, saves what it knows, and comes back."
-    NO_HANDLES = "no-handles", "For a while, a node can open no file; if it stops, it comes back."
-    BAD_COMMAND = "bad-command", "A command fails on every node in the middle of its change."
-    OLDER_FOLDER = "older-folder", "A node gets an older copy of its folder back, and is refused."
+    SHORT = "short", "A write stores only some of its bytes and then fails, and the node stops."
+    ROT = "rot", "Acknowledged data on a disk is corrupted; the node must detect it and stay down."
+    DRIFT = "drift", "Each clock runs at its own rate, from half to double speed."
+    JUMP = "jump", "A clock jumps ahead by several election timeouts."
+    WIPE = "wipe", "A node permanently loses its disk; another node may replace it."
+    STOP = "stop", "A node shuts down gracefully, transferring leadership, and then restarts."
+    NO_HANDLES = (
+        "no-handles",
+        "A node runs out of file handles for a while, and restarts if it stops.",
+    )
+    BAD_COMMAND = "bad-command", "A command raises on every node after changing the state."
+    OLDER_FOLDER = "older-folder", "A node restarts from a stale data directory, and is rejected."
 
     def __init__(self, label: str, what: str) -> None:
         self.label = label
@@ -84,7 +87,7 @@ def parse_faults(text: str, known: tuple[Fault, ...] = ALL_FAULTS) -> tuple[Faul
     for label in wanted:
         if label not in by_label:
             raise MisuseError(
-                f"there is no fault {label!r}: all, none, or some of {', '.join(by_label)}"
+                f"there is no fault {label!r}: use all, none, or a list of {', '.join(by_label)}"
             )
     return tuple(fault for fault in Fault if fault.label in wanted)
 

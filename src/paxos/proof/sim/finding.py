@@ -76,7 +76,7 @@ def find(seed: int, wish: SimOptions, replays: int = MAX_REPLAYS) -> Finding:
     outcome = simulate(seed, wish)
     broken, cluster, commands = outcome.broken, outcome.plan.cluster, outcome.commands
     if broken is None:
-        raise MisuseError(f"seed {seed} breaks nothing: there is nothing to shrink")
+        raise MisuseError(f"seed {seed} violates no invariant: there is nothing to shrink")
     failure = Failure(seed, broken.invariant, broken.sentence, outcome.effects)
     line = replay_line(seed, wish)
     case = replay(cluster, commands, broken.invariant)

@@ -340,7 +340,7 @@ class Player:
     def _lose(self, lose: commands.Lose | of_a_log.LoseNewest) -> list[str]:
         envelope = self._find(lose)
         if envelope not in self._undelivered:
-            raise MisuseError(f"{self._name(envelope)!r} has arrived, or is lost already")
+            raise MisuseError(f"{self._name(envelope)!r} was already delivered or lost")
         self._drop(envelope)
         return self._narrator.take()
 
@@ -411,7 +411,7 @@ class _Journal:
         """Add the output of a step, or only count the step if it shows nothing new."""
         self._steps += 1
         if self._steps > MAX_STEPS:
-            raise MisuseError(f"it is not quiet after {MAX_STEPS} steps: run for a shorter time")
+            raise MisuseError(f"still busy after {MAX_STEPS} steps: run for a shorter time")
         if not is_new:
             self._old += 1
             return

@@ -133,7 +133,7 @@ class Run:
 
     def _is_over(self) -> bool:
         if self.stage.effects > MAX_EFFECTS:
-            self.verdicts.find(TALK_ENDS, f"{MAX_EFFECTS} effects, and no end")
+            self.verdicts.find(TALK_ENDS, f"the run exceeds {MAX_EFFECTS} effects")
         return bool(self.verdicts.broken)
 
     def heal(self, down: Sequence[str] = ()) -> None:

@@ -141,7 +141,7 @@ class SimulatedDisk:
             MisuseError: The disk is already being recorded.
         """
         if self._record is not None:
-            raise MisuseError("this disk is being recorded: end that record first")
+            raise MisuseError("this disk is already being recorded: recordings cannot be nested")
         self._record = record = Record([self.state])
         try:
             yield record
@@ -189,7 +189,7 @@ class SimulatedDisk:
         file = self.state.files[number] if number < len(self.state.files) else SimulatedFile()
         sectors = [sector for sector in brought if sector < len(file.sectors)]
         if not sectors:
-            raise MisuseError("a crash took what was synced last: save something first")
+            raise MisuseError("a crash discarded the last synced data: save something first")
         sector = sectors[nth % len(sectors)]
         content = file.sectors[sector].cached
         rotten = settled(bytes([content[0] ^ 0xFF]) + content[1:])
@@ -285,7 +285,7 @@ class SimulatedDisk:
         self._call("rename", old)
         target = self._require(old)
         if target == FOLDER or old.parent != new.parent:
-            raise MisuseError(f"a disk renames a file within its folder: not {old} to {new}")
+            raise MisuseError(f"cannot rename {old} to {new}: expected a file and one directory")
         if self.state.lookup(new) == FOLDER:
             raise _os_error(errno.EISDIR)
         if old != new:

@@ -64,7 +64,9 @@ class Stage:
     def known(self, node_id: str) -> Server:
         """Return the server with this node ID. Raises `MisuseError` if there is none."""
         if node_id not in self.servers:
-            raise MisuseError(f"there is no node {node_id}: there are {', '.join(self.servers)}")
+            raise MisuseError(
+                f"there is no node {node_id}: the nodes are {', '.join(self.servers)}"
+            )
         return self.servers[node_id]
 
     def perform(self, command: Instruction) -> None:
@@ -118,18 +120,18 @@ class Stage:
         self._begin(command).tick()
 
     def _timeout(self, command: commands.Timeout) -> None:
-        self._check_instants("write timer NODE NAME")
+        self._check_instants("use timer NODE NAME")
         _, process = self._up(command.node_id)
         deadline = process.machine.deadline
         if deadline is None or deadline == math.inf:
-            raise MisuseError(f"{command.node_id} waits for no instant: tick it, or deliver to it")
+            raise MisuseError(f"{command.node_id} has no timer set: use tick or deliver instead")
         server = self._begin(command)
         server.clock.set(self.now, reading=max(deadline, server.now()))
         server.tick()
 
     def _timer(self, command: commands.Timer) -> None:
         if not self.cluster.abstract_time:
-            raise MisuseError("here time passes: write timeout NODE, or at SECONDS and tick NODE")
+            raise MisuseError("timer needs time=abstract: use timeout NODE, or at and tick")
         server, process = self._up(command.node_id)
         fired = abstract_time.fire(process.machine, command)
         self._begin(command)
@@ -163,27 +165,27 @@ class Stage:
     # Time.
 
     def _at(self, command: commands.At) -> None:
-        self._check_instants("leave out at")
+        self._check_instants("remove the at command")
         if command.seconds < self.now:
-            raise MisuseError(f"it is {self.now} already: time never goes back")
+            raise MisuseError(f"the time is already {self.now}, and cannot go backward")
         self._watch(happenings.Commanded(command))
         self.around.now = command.seconds
         self._watch(happenings.TimePassed(self.now))
 
     def _clock(self, command: commands.SetClock) -> None:
-        self._check_instants("leave out clock")
+        self._check_instants("remove the clock command")
         server = self.known(command.node_id)
         reading = None if command.ahead is None else self.now + command.ahead
         if server.is_up and reading is not None and reading < server.now():
             raise MisuseError(
-                f"the clock of {command.node_id} shows {server.now()}, and a monotonic clock never"
-                " goes back: crash the node first, or set it further ahead"
+                f"the clock of {command.node_id} reads {server.now()}, and a monotonic clock"
+                " cannot go backward: crash the node first, or set it further ahead"
             )
         self._begin(command).clock.set(self.now, rate=command.rate, reading=reading)
 
     def _check_instants(self, instead: str) -> None:
         if self.cluster.abstract_time:
-            raise MisuseError(f"here time is abstract, and no instant has a number: {instead}")
+            raise MisuseError(f"with time=abstract, there are no clock readings: {instead}")
 
     # The disk.
 
@@ -192,13 +194,13 @@ class Stage:
         process = self.known(node_id).process or self._up(node_id)[1]
         if not (process.works or process.unheard):
             raise MisuseError(
-                f"nothing is on its way to the disk of {node_id}: hang it first, or else its"
-                " persists are done at once"
+                f"{node_id} has no persist in flight: hang it first, since persists otherwise"
+                " complete immediately"
             )
         if isinstance(command, commands.Persist):
             self._begin(command).feed(from_disk=True)
         elif not process.works:
-            raise MisuseError(f"the disk of {node_id} is done: persist {node_id}")
+            raise MisuseError(f"the disk of {node_id} has already finished: use persist {node_id}")
         else:
             self._begin(command).finish_work()
 
@@ -268,7 +270,7 @@ class Stage:
     def _put_back(self, command: of_a_log.PutBack) -> None:
         starts = len(self.known(command.node_id).backups)
         if not 0 <= command.start <= starts:
-            raise MisuseError(f"{command.node_id} has started {starts} times")
+            raise MisuseError(f"{command.node_id} has started only {starts} times")
         self._take_down(command).put_back(command.start)
         how = "older copy" if command.start else "own folder"
         self._watch(happenings.Damaged(command.node_id, how))

@@ -79,7 +79,7 @@ class SimOptions:
 
     def __post_init__(self) -> None:
         if not 1 <= self.fewest <= self.most <= MAX_NODES:
-            raise MisuseError(f"ask for 1 to {MAX_NODES} nodes, fewest first: 3..5 for instance")
+            raise MisuseError(f"expected 1 to {MAX_NODES} nodes, minimum first, such as 3..5")
 
     @property
     def rule(self) -> str | None:
@@ -177,9 +177,9 @@ class Unwell(enum.Enum):
 
     DOWN = "it is down"
     HUNG = "its disk hangs"
-    CUT_OFF = "nobody hears it, and it hears nobody"
-    MUTE = "nobody hears it"
-    DEAF = "it hears nobody"
+    CUT_OFF = "it can neither send nor receive"
+    MUTE = "it cannot send"
+    DEAF = "it cannot receive"
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -169,15 +169,17 @@ class Application:
         run = self._run
         if not self.plan.afterwards:
             if not run.within("leader", WINDOWS_TO_SETTLE, self._is_settled):
-                sentence = f"no quorum follows a leader within {WINDOWS_TO_SETTLE:.0f} windows"
+                sentence = f"no leader has a quorum after {WINDOWS_TO_SETTLE:.0f} election timeouts"
                 run.verdicts.find(LEADER_EXISTS, sentence)
                 return
             if not self._all_know():
                 run.verdicts.reach(LEADER_EXISTS)
                 self.propose(run.time.rng.choice(self._healed), "last")
         if not run.within("decision", WINDOWS_ONCE_ASKED, self._all_know):
-            ignorant = ", ".join(n for n in self._healed if not self.knows(n))
-            sentence = f"{ignorant} know no decision {WINDOWS_ONCE_ASKED:.0f} windows later"
+            undecided = ", ".join(n for n in self._healed if not self.knows(n))
+            sentence = (
+                f"no decision at {undecided} after {WINDOWS_ONCE_ASKED:.0f} election timeouts"
+            )
             run.verdicts.find(PROGRESS, sentence)
 
     def _check_by_asking(self) -> None:
@@ -191,7 +193,7 @@ class Application:
             began, knows = run.time.now, partial(self.knows, node_id)
             while not run.verdicts.broken and not knows():
                 if run.time.now >= began + WINDOWS_FOR_ONE * self._window:
-                    sentence = f"{node_id} knows no decision {WINDOWS_FOR_ONE:.0f} windows later"
+                    sentence = f"{node_id} is undecided for {WINDOWS_FOR_ONE:.0f} election timeouts"
                     run.verdicts.find(PROGRESS, sentence)
                     return
                 self._ask(node_id)
@@ -224,7 +226,7 @@ class Application:
         before = run.messages
         run.time.go_on(run.time.now + WINDOWS_OF_SILENCE * self._window)
         if not (run.messages == before and self._is_quiet()):
-            sentence = f"all know the decision, and {run.messages - before} messages left since"
+            sentence = f"{run.messages - before} messages were sent after all nodes had decided"
             run.verdicts.find(SILENCE, sentence)
         run.verdicts.reach(SILENCE)
 

@@ -83,7 +83,7 @@ class LogCluster:
 
     def __post_init__(self) -> None:
         if len(set(self.node_ids)) != len(self.node_ids) or not self.members:
-            raise MisuseError("a log has one member or more, and names each node once")
+            raise MisuseError("a log needs at least one member, and node IDs must be unique")
         _ = self.initial, self.breakage  # validates the quorums and the rule
 
     def __str__(self) -> str:
@@ -129,5 +129,7 @@ class LogCluster:
 def mutants_of_a_log(rule: str) -> Breakage:
     """Return the mutants that break a rule. Raises `MisuseError` if a log has no such rule."""
     if rule not in LOG_MUTANTS:
-        raise MisuseError(f"a log has no rule {rule!r}: it has {', '.join(sorted(LOG_MUTANTS))}")
+        raise MisuseError(
+            f"a log has no rule {rule!r}: use one of {', '.join(sorted(LOG_MUTANTS))}"
+        )
     return LOG_MUTANTS[rule]

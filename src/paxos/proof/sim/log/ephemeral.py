@@ -62,7 +62,7 @@ class EphemeralKeys(Activity):
         }
         found = {key: value for key, value in entries_of(objects, DICT[0]).items() if key in KEYS}
         if found != expected:
-            self.verdicts.find(self.claim, f"the leases imply {expected}, but there is {found}")
+            self.verdicts.find(self.claim, f"the leases imply {expected}, but the keys are {found}")
         elif len(expected) < len(self._written):
             self.verdicts.reach(self.claim)
 
@@ -75,4 +75,4 @@ class EphemeralKeys(Activity):
                 return f"the key of the dead {msgpack.decode(value)} is still there"
         key, own = KEYS[program.number], self._values.get(program.holder)
         is_missing = key in self._written and self._written[key][0] == own and key not in entries
-        return f"the program that keeps {key!r} has not set it again" if is_missing else None
+        return f"the owner of {key!r} has not set it again" if is_missing else None

@@ -198,10 +198,10 @@ class LogHealing:
         self._draw_unwell()
         self._write()
         if not self._run.within("write", WINDOWS_TO_WRITE, lambda: self._written is not None):
-            self._miss(f"no write is acknowledged within {WINDOWS_TO_WRITE:.0f} windows")
+            self._miss(f"no write is acknowledged within {WINDOWS_TO_WRITE:.0f} election timeouts")
             return
         if not self._run.within("client", WINDOWS_TO_GO_ON, self._clients_that_go_on()):
-            sentence = f"a client is not answered within {WINDOWS_TO_GO_ON:.0f} windows"
+            sentence = f"a client gets no reply within {WINDOWS_TO_GO_ON:.0f} election timeouts"
             self._run.verdicts.find(CLIENTS_GO_ON, sentence)
             return
         for client in self._life.clients:
@@ -210,14 +210,14 @@ class LogHealing:
             return
         if not self._run.within("apply", WINDOWS_TO_APPLY, self._all_have_applied):
             behind = {n: self._applied(n) for n in self._members_well()}
-            who = f"not all have applied {self._written}: {behind}"
-            self._miss(f"{who}, {WINDOWS_TO_APPLY:.0f} windows after the write")
+            who = f"some members have not applied {self._written} slots: {behind}"
+            self._miss(f"{who}, {WINDOWS_TO_APPLY:.0f} election timeouts after the write")
             return
         self._run.verdicts.reach(PROGRESS)
         self._check_answers()
         self._compare()
         for node_id in self._judge.heeded:
-            sentence = f"{node_id} came back with an older copy of its folder, and is listened to"
+            sentence = f"{node_id} restarted from a stale data directory, and was not rejected"
             self._run.verdicts.find(OLDER_IS_REFUSED, sentence)
 
     def _draw_unwell(self) -> None:
@@ -298,7 +298,7 @@ class LogHealing:
         run.time.go_on(began + WINDOWS_OF_ECHO * self._window)
         for question, (since, _, _) in self._judge.waiting.items():
             if question.node_id in self.well and since < began:
-                sentence = f"{question.node_id} never answers {question.call}"
+                sentence = f"{question.node_id} never replies to {question.call}"
                 run.verdicts.find(CALLS_ARE_ANSWERED, sentence)
 
     def _compare(self) -> None:
@@ -312,4 +312,4 @@ class LogHealing:
                 self._judge.ledger.whole_state(node_id, service.replica.applied_below, digest)
 
     def _miss(self, what: str) -> None:
-        self._run.verdicts.find(PROGRESS, f"{what}, though {', '.join(self.well)} are well")
+        self._run.verdicts.find(PROGRESS, f"{what}, although {', '.join(self.well)} are healthy")

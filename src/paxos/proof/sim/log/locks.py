@@ -66,12 +66,12 @@ class LockJudge:
         lock, token = holding.lock, holding.token
         first = self._tokens.setdefault(token, holding)
         if first is not holding:
-            sentence = f"two programs have {first.lock!r} and {lock!r} with token {token}"
+            sentence = f"token {token} was granted twice, for {first.lock!r} and {lock!r}"
             self._verdicts.find(TOKENS_RISE, sentence)
         others = [each for each in self._inside[lock] if each.goes_on()]
         for other in others:
             if self._may_rely_on(other):
-                sentence = f"{lock!r} is held with token {token}, and still with {other.token}"
+                sentence = f"{lock!r} is held with both token {token} and token {other.token}"
                 self._verdicts.find(LOCKS_EXCLUDE, sentence)
         if len(self._tokens) > 1 and not others:
             self._verdicts.reach(LOCKS_EXCLUDE)
@@ -85,7 +85,7 @@ class LockJudge:
             return
         self._verdicts.reach(TOKENS_RISE)
         if holding.goes_on() and self._may_rely_on(holding):
-            sentence = f"a resource refuses token {token}, which has {lock!r}, as an old one"
+            sentence = f"a resource rejects token {token} as stale, although it holds {lock!r}"
             self._verdicts.find(TOKENS_RISE, sentence)
 
     def _may_rely_on(self, holding: Holding) -> bool:

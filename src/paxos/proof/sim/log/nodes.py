@@ -122,7 +122,7 @@ class LogNodes(Nodes):
         link, kind = delivery.link, delivery.kind
         sent = self._sent.get((link, kind), ())
         if delivery.place >= len(sent):
-            raise MisuseError(f"no such {kind}: {' has sent '.join(link)} only {len(sent)}")
+            raise MisuseError(f"no such {kind}: only {len(sent)} were sent on {'>'.join(link)}")
         return sent[delivery.place]
 
     def delivery_of(self, envelope: AnyEnvelope) -> Arrive | None:

@@ -88,7 +88,9 @@ class SharedLife:
         blocks = [able[0].want(f"lock {n}", float("inf")) for n in range(self._sharing.locks)]
         if not self._run.within("lock", WINDOWS_TO_LOCK, lambda: all(b.token for b in blocks)):
             taken = ", ".join(repr(block.lock) for block in blocks if not block.token)
-            sentence = f"{taken} cannot be had {WINDOWS_TO_LOCK:.0f} windows after all have left"
+            sentence = (
+                f"{taken} is still held {WINDOWS_TO_LOCK:.0f} election timeouts after release"
+            )
             self._run.verdicts.find(LOCKS_COME_FREE, sentence)
             return False
         self._run.verdicts.reach(LOCKS_COME_FREE)
@@ -101,7 +103,7 @@ class SharedLife:
 
         is_met = self._run.within(activity.claim.id, WINDOWS_TO_LOCK, lambda: unmet() is None)
         if not is_met:
-            sentence = f"{unmet()}, {WINDOWS_TO_LOCK:.0f} windows after the last fault"
+            sentence = f"{unmet()}, {WINDOWS_TO_LOCK:.0f} election timeouts after the last fault"
             self._run.verdicts.find(activity.claim, sentence)
         return is_met
 

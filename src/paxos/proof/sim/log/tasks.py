@@ -55,5 +55,5 @@ class TaskJudge:
         there = {msgpack.decode(item, type=str) for item in items}
         lost = self._put - there - self._perhaps_finished
         if lost:
-            sentence = f"nobody has finished {', '.join(sorted(lost))}, and these items are gone"
+            sentence = f"unfinished items are lost: {', '.join(sorted(lost))}"
             self._verdicts.find(ITEMS_ARE_KEPT, sentence)

@@ -49,7 +49,7 @@ class Watches(Activity):
                     copy.pop(key, None) if value is None else copy.update({key: value})
             if isinstance(step, Watched) and self._states.get(step.number, copy) != copy:
                 true = f"{self._states[step.number]} after change {step.number}"
-                self.verdicts.find(self.claim, f"a watcher has {copy}, but there was {true}")
+                self.verdicts.find(self.claim, f"a watcher has {copy}, but the dict was {true}")
             self.time.news += 1
             self._perform(program, holder, step, resume)
 
