@@ -20,10 +20,10 @@ SEEDS = range(40)
 @pytest.mark.long
 @pytest.mark.parametrize("kind", list(Kind))
 def test_seeds(benchmark: Any, kind: Kind) -> None:
-    wish = SimOptions(kind=kind)
+    options = SimOptions(kind=kind)
 
     def run() -> int:
-        outcomes = [simulate(seed, wish) for seed in SEEDS]
+        outcomes = [simulate(seed, options) for seed in SEEDS]
         assert all(outcome.broken is None for outcome in outcomes)
         return sum(outcome.effects for outcome in outcomes)
 

@@ -13,7 +13,7 @@ from paxos.cli.explore_bounds import standard_searches
 from paxos.node import Acceptor
 from paxos.proof.rules.rule import FoundBy, Rule
 from paxos.proof.rules.table import RULES
-from paxos.proof.sim.campaign import wish_for
+from paxos.proof.sim.campaign import make_options
 from paxos.proof.sim.outcome import simulate
 from paxos.proof.verify import Plan
 
@@ -228,5 +228,5 @@ def test_sizes_that_do_not_intersect_are_refuted_by_a_scenario(
 
 @pytest.mark.long
 def test_a_correct_grid_passes_the_simulator(tmp_path: Path) -> None:
-    wish = wish_for(4, 4, "all", None, None, quorums_file(tmp_path, "AB CD", "AC BD"))
-    assert {seed: broken for seed in range(60) if (broken := simulate(seed, wish).broken)} == {}
+    options = make_options(4, 4, "all", None, None, quorums_file(tmp_path, "AB CD", "AC BD"))
+    assert {seed: broken for seed in range(60) if (broken := simulate(seed, options).broken)} == {}

@@ -93,7 +93,7 @@ class World(Nodes):
         """Asked once about each message that leaves for another node."""
         self.events: list[tuple[float, str, Event[str]]] = []
         self.time = Timeline(self.random, lambda: False, self._arrive, self._tick, self._end_work)
-        self.time.weather.turn(Conditions(latency, sync, in_order=False, repeats=repeats))
+        self.time.network.set_conditions(Conditions(latency, sync, in_order=False, repeats=repeats))
         self.lose(loss)
         self.around = Surroundings(self, perform, self._see)
         names = self.quorums.members
@@ -111,7 +111,7 @@ class World(Nodes):
     def start(self, node_id: str) -> None:
         """Start a node, or start it again from its disk."""
         server = self.servers[node_id]
-        self.time.schedules[node_id].begin_anew()
+        self.time.schedules[node_id].invalidate()
         server.open()
         server.hangs = True  # a save ends in time
         self.around.now = self.now
@@ -122,7 +122,7 @@ class World(Nodes):
         """End its process. What was on its way to the disk may be there, or not."""
         endings = Ending.KILL_WRITTEN, Ending.KILL_UNWRITTEN
         self.servers[node_id].end(self.random.choice(endings), "a test has ended it")
-        self.time.schedules[node_id].begin_anew()
+        self.time.schedules[node_id].invalidate()
 
     def propose(self, *node_ids: str) -> None:
         """Let each of these nodes propose a value of its own."""
@@ -145,13 +145,13 @@ class World(Nodes):
 
     def lose(self, share: float) -> None:
         """Lose this share of all messages from now on."""
-        weather, kinds = self.time.weather, (*MESSAGES, *LOG_MESSAGES)
-        weather.conditions = replace(weather.conditions, loss=dict.fromkeys(kinds, share))
+        network, kinds = self.time.network, (*MESSAGES, *LOG_MESSAGES)
+        network.conditions = replace(network.conditions, loss=dict.fromkeys(kinds, share))
 
     def slow_disks(self, sync: tuple[float, float]) -> None:
         """Let each save take so long from now on."""
-        weather = self.time.weather
-        weather.conditions = replace(weather.conditions, sync=sync)
+        network = self.time.network
+        network.conditions = replace(network.conditions, sync=sync)
 
     def hang(self, node_id: str) -> None:
         """Let the disk of this node hang."""
@@ -167,12 +167,12 @@ class World(Nodes):
 
     def run(self, windows: float, until: Callable[[], bool] = lambda: False) -> bool:
         """Let so many liveness windows pass, or fewer: whether `until` came true."""
-        return self.time.go_on(round(self.now + windows * WINDOW, 6), until)
+        return self.time.run_until(round(self.now + windows * WINDOW, 6), until)
 
     def feed(self, node_id: str, *inputs: Any, from_disk: bool = False) -> None:
         """Give a node inputs, and let it perform their effects."""
         self.around.now = self.now
-        self.time.news += 1
+        self.time.changes += 1
         self.servers[node_id].feed(inputs, from_disk=from_disk)
         self._wake(node_id)
 

@@ -121,7 +121,7 @@ REFUSED = {
     "clock A 0": "the rate of a clock must be more than 0",
     "clock A 1 2 3": "write clock NODE RATE [AHEAD]",
     "fail A badly": "write fail NODE io|full|short",
-    "crash A power off": "'power off' is not a crash: write kill, kill unwritten, power",
+    "crash A power off": "'power off' is not a crash: use kill, kill unwritten, power",
     "crash A opening": "'' is not a whole number",
     "crash A opening 0 kill": "are counted from 1",
     "amid A crash B": "'A' is not a whole number",

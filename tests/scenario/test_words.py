@@ -172,8 +172,8 @@ REFUSED: dict[Callable[[str], object], dict[str, str]] = {
         "heartbeat 1.A at 0.5": "write heartbeat ID|none round SECONDS",
     },
     lambda line: parse_envelope(line.split()): {
-        "": "begin with A>B",
-        "prepare 1.A": "begin with A>B",
+        "": "start with A>B",
+        "prepare 1.A": "start with A>B",
         "A>B": "is not a message type",
         "A:0>B prepare 1.A": "is not a sender: write A, or A:2",
         "A>B>C prepare 1.A": "is not a node ID",

@@ -74,9 +74,9 @@ def test_a_campaign_finds_a_mutant(executor: Executor, rule: str, invariant: str
 
 @pytest.mark.long
 def test_a_campaign_can_end_with_its_first_failure(executor: Executor) -> None:
-    wish = SimOptions(breaks="quorum-of-promises")
-    every = run_campaign(wish, range(100), executor, parallel=2)
-    first = run_campaign(wish, range(100), executor, parallel=2, until_failure=True)
+    options = SimOptions(breaks="quorum-of-promises")
+    every = run_campaign(options, range(100), executor, parallel=2)
+    first = run_campaign(options, range(100), executor, parallel=2, until_failure=True)
     assert first.failures == every.failures[:1]
 
 
@@ -140,7 +140,7 @@ def test_what_lost_workers_have_answered_is_kept(monkeypatch: pytest.MonkeyPatch
 
 
 def test_a_worker_of_another_version_refuses() -> None:
-    question = next(campaign._questions(SimOptions(), range(1)))
+    question = next(campaign._requests(SimOptions(), range(1)))
     other = msgspec.json.decode(question) | {"version": 99}
     with pytest.raises(MisuseError, match="install the same version"):
         campaign.answer(json.dumps(other))
@@ -152,7 +152,7 @@ def test_an_answer_that_makes_no_sense_is_a_fault_with_a_name() -> None:
 
 
 def test_what_was_never_reached_is_told() -> None:
-    summary = Summary(wish=SimOptions())
+    summary = Summary(options=SimOptions())
     assert {"agreement", "progress", "no-surprise"} <= set(summary.never_reached)
     assert "loss" in summary.never_happened
 
@@ -207,7 +207,7 @@ def test_the_summary_names_each_invariant_and_each_fault(capsys: Capture) -> Non
 
 def test_all_faults_are_told_by_name(capsys: Capture) -> None:
     assert main(["sim", "--faults", "help"]) == 0
-    assert "rot        Acknowledged bytes on a disk decay" in capsys.readouterr().out
+    assert "rot        Acknowledged data on a disk is corrupted" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize("nodes", ["5..3", "0", "99"])

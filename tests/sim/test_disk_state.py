@@ -9,7 +9,7 @@ import pytest
 
 from paxos import MisuseError
 from paxos.proof.sim.disk_state import (
-    FOLDER,
+    DIRECTORY,
     SECTOR_BYTES,
     TORN,
     DiskState,
@@ -28,7 +28,7 @@ PATH = Path("/file")
 
 def disk_with(file: SimulatedFile) -> DiskState:
     """A disk with this file, under a name that is on it for good."""
-    names = ((Path("/"), settled(FOLDER)), (PATH, settled(0)))
+    names = ((Path("/"), settled(DIRECTORY)), (PATH, settled(0)))
     return DiskState((file,), names)  # type: ignore[arg-type] - each int may be None as well
 
 
@@ -96,7 +96,7 @@ def test_a_write_of_nothing_changes_nothing() -> None:
 
 
 def test_a_name_survives_or_not_and_a_lost_folder_takes_its_files_along() -> None:
-    state = DiskState().point(Path("/folder"), FOLDER).with_file(0, SimulatedFile())
+    state = DiskState().point(Path("/folder"), DIRECTORY).with_file(0, SimulatedFile())
     state = state.point(Path("/folder/file"), 0)
     left = {tuple(str(path) for path, _ in cut.names) for cut in state.power_cuts()}
     assert left == {("/",), ("/", "/folder"), ("/", "/folder", "/folder/file")}
@@ -105,10 +105,10 @@ def test_a_name_survives_or_not_and_a_lost_folder_takes_its_files_along() -> Non
 
 
 def test_a_name_that_is_lost_takes_what_is_below_it_along() -> None:
-    state = DiskState().point(Path("/folder"), FOLDER).with_file(0, SimulatedFile())
+    state = DiskState().point(Path("/folder"), DIRECTORY).with_file(0, SimulatedFile())
     state = state.point(Path("/folder/file"), 0)
     assert state.without(Path("/folder")).paths == ()
-    assert state.without(Path("/folder/file")).lookup(Path("/folder")) == FOLDER
+    assert state.without(Path("/folder/file")).lookup(Path("/folder")) == DIRECTORY
 
 
 @pytest.mark.parametrize(

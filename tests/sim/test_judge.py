@@ -34,7 +34,7 @@ from paxos.proof.scenario.commands import parse
 from paxos.proof.scenario.happenings import Asked, Broke, Crashed, Left, Told, TraceEvent
 from paxos.proof.scenario.invariants import INVARIANTS
 from paxos.proof.sim.claims import Verdicts
-from paxos.proof.sim.decision.judge import FactJudge
+from paxos.proof.sim.decision.judge import FactChecker
 from paxos.proof.sim.decision.nodes import DecisionNodes
 from paxos.proof.sim.stage import Stage
 from paxos.quorum import Quorums
@@ -74,9 +74,9 @@ VIOLATIONS: dict[str, tuple[TraceEvent, ...]] = {
 
 def judged(*happenings: TraceEvent) -> Verdicts:
     verdicts = Verdicts()
-    judge = FactJudge(QUORUMS, verdicts)
+    checker = FactChecker(QUORUMS, verdicts)
     for happening in happenings:
-        judge(happening)
+        checker(happening)
     return verdicts
 
 
@@ -94,7 +94,7 @@ def test_every_invariant_has_its_violation_here() -> None:
 def test_whoever_listens_is_told_at_once() -> None:
     heard: list[Broke] = []
     verdicts = Verdicts(heard.append)
-    FactJudge(QUORUMS, verdicts)(left("A", Accept(X)))
+    FactChecker(QUORUMS, verdicts)(left("A", Accept(X)))
     assert heard == verdicts.broken
     assert heard[0].sentence == "A sends 'x', which nobody proposed"
 
@@ -145,7 +145,7 @@ def test_a_node_that_repeats_what_its_disk_has_lost_is_noticed(
 ) -> None:
     monkeypatch.setattr(Parrot, "said", set())
     verdicts = Verdicts()
-    stage = Stage(DecisionNodes(Parrots(tuple("ABC"))), FactJudge(QUORUMS, verdicts))
+    stage = Stage(DecisionNodes(Parrots(tuple("ABC"))), FactChecker(QUORUMS, verdicts))
     for line in ("propose A x", "deliver A>C prepare 1.A", "crash C power", "restart C"):
         stage.perform(parse(line))
     assert verdicts.broken == []

@@ -12,7 +12,7 @@ from paxos.proof.scenario.commands import SetClock
 from paxos.proof.scenario.happenings import Commanded
 from paxos.proof.sim.claims import Verdicts
 from paxos.proof.sim.log.activity import AppliedCall
-from paxos.proof.sim.log.locks import LockJudge
+from paxos.proof.sim.log.locks import LockChecker
 from paxos.proof.sim.timeline import Timeline
 from paxos.state_machine.sessions import Outcome, Verdict
 
@@ -25,11 +25,11 @@ class Held:
 
     token: int
     rate: float = 1.0
-    believes: bool = True
+    check_chosen: bool = True
     lock: str = "invoices"
 
-    def goes_on(self) -> bool:
-        return self.believes
+    def is_held(self) -> bool:
+        return self.check_chosen
 
 
 class Court:
@@ -38,7 +38,7 @@ class Court:
     def __init__(self) -> None:
         self.verdicts = Verdicts()
         time = Timeline(random.Random(0), lambda: False, print, print, print)
-        self.judge = LockJudge(time, self.verdicts)
+        self.checker = LockChecker(time, self.verdicts)
 
     @property
     def broken(self) -> list[str]:
@@ -47,50 +47,50 @@ class Court:
     def write(self, token: int, verdict: Verdict = Verdict.ANSWERED) -> None:
         """A node applies a write that depends on the lock."""
         call = AppliedCall("guarded", ["invoices", token, PUT], Outcome(None, 0, verdict))
-        self.judge.applied([call])
+        self.checker.applied([call])
 
 
 def test_one_holder_after_the_other_is_right() -> None:
     court, first = Court(), Held(1)
-    court.judge.enters(first)
-    first.believes = False
-    court.judge.enters(Held(2))
+    court.checker.enters(first)
+    first.check_chosen = False
+    court.checker.enters(Held(2))
     assert court.broken == []
     assert court.verdicts.reached == {"locks-exclude"}
 
 
 def test_two_holders_at_once_are_seen() -> None:
     court = Court()
-    court.judge.enters(Held(1))
-    court.judge.enters(Held(2))
+    court.checker.enters(Held(1))
+    court.checker.enters(Held(2))
     assert court.broken == ["locks-exclude"]
 
 
 @pytest.mark.parametrize("ahead", [None, 5.0])
 def test_whose_clock_is_slower_than_a_nodes_has_no_promise(ahead: float | None) -> None:
     court = Court()
-    court.judge.handlers[Commanded](Commanded(SetClock("A", 1.5, ahead)))
-    court.judge.enters(Held(1, rate=1.4))
-    court.judge.enters(Held(2, rate=1.5))
+    court.checker.handlers[Commanded](Commanded(SetClock("A", 1.5, ahead)))
+    court.checker.enters(Held(1, rate=1.4))
+    court.checker.enters(Held(2, rate=1.5))
     assert court.broken == []
-    court.judge.enters(Held(3))
+    court.checker.enters(Held(3))
     assert court.broken == ([] if ahead else ["locks-exclude"])
 
 
 def test_two_locks_have_two_tokens() -> None:
     court = Court()
-    court.judge.enters(Held(1))
-    court.judge.enters(Held(1, lock="other"))
+    court.checker.enters(Held(1))
+    court.checker.enters(Held(1, lock="other"))
     assert court.broken == ["tokens-rise"]
 
 
 def test_a_resource_refuses_old_tokens_and_no_others() -> None:
-    court, old, new = Court(), Held(1, believes=False), Held(2)
+    court, old, new = Court(), Held(1, check_chosen=False), Held(2)
     for each in (old, new, old, new):
-        court.judge.writes(each)
+        court.checker.writes(each)
     assert court.broken == []
     assert court.verdicts.reached == {"tokens-rise"}
-    court.judge.writes(Held(1))
+    court.checker.writes(Held(1))
     assert court.broken == ["tokens-rise"]
 
 

@@ -12,19 +12,19 @@ from paxos.proof.scenario.commands import Fail, Finish
 from paxos.proof.sim.faults import Fault
 from paxos.proof.sim.log.key_value import KeyValueMachine
 from paxos.proof.sim.log.life import LogWorkload
-from paxos.proof.sim.log.plan import PUT_BACK, LogWish, Turn, draw_log_plan
+from paxos.proof.sim.log.plan import PUT_BACK, LogSimOptions, Turn, draw_log_plan
 from paxos.proof.sim.outcome import RunOutcome, simulate
 from paxos.proof.sim.player import play
 from paxos.proof.sim.run import Run
-from paxos.proof.sim.swarm import Strike
+from paxos.proof.sim.swarm import Injection
 
 
 def drawn_with(fault: Fault, mutants: Breakage = UNBROKEN) -> RunOutcome:
     """The run of the first seed that draws this fault, and a machine of bytes."""
-    wish = LogWish(1, 3, faults=(fault,))
-    plans = (draw_log_plan(seed, wish) for seed in range(50))
+    options = LogSimOptions(1, 3, faults=(fault,))
+    plans = (draw_log_plan(seed, options) for seed in range(50))
     with_it = (plan.seed for plan in plans if plan.faults and not plan.cluster.typed)
-    return simulate(next(with_it), wish, mutants=mutants)
+    return simulate(next(with_it), options, mutants=mutants)
 
 
 class KeepsHalfAChange(KeyValueMachine):
@@ -64,13 +64,13 @@ def test_a_node_without_handles_lives_on_until_its_segment_is_full() -> None:
 @pytest.mark.long
 @pytest.mark.parametrize("turn", PUT_BACK)
 def test_nodes_with_older_copies_of_their_folders_are_refused(turn: str) -> None:
-    wish = LogWish(2, 3, faults=(Fault.OLDER_FOLDER,))
-    plans = [draw_log_plan(seed, wish) for seed in range(50)]
+    options = LogSimOptions(2, 3, faults=(Fault.STALE_DATA_DIR,))
+    plans = [draw_log_plan(seed, options) for seed in range(50)]
     plans = [plan for plan in plans if plan.turns and plan.turns[-1].what == turn]
     plans.sort(key=lambda plan: plan.lasts)  # the shortest first
-    outcomes = (simulate(plan.seed, wish) for plan in plans)
+    outcomes = (simulate(plan.seed, options) for plan in plans)
     outcome = next(each for each in outcomes if "older-is-refused" in each.reached)
-    assert outcome.happened[Fault.OLDER_FOLDER]
+    assert outcome.happened[Fault.STALE_DATA_DIR]
     assert outcome.broken is None
 
 
@@ -157,51 +157,51 @@ def test_a_node_goes_on_after_a_copy_of_its_folder_was_refused() -> None:
 
 
 def test_a_node_that_is_told_to_stop_as_soon_as_it_has_started_is_started_once() -> None:
-    plan = draw_log_plan(0, LogWish(faults=()))
-    at_the_next_effect = Strike(Fault.STOP, "", None, 0, lasts=0.1)
-    run = Run(replace(plan, strikes=(at_the_next_effect,)))
+    plan = draw_log_plan(0, LogSimOptions(faults=()))
+    at_the_next_effect = Injection(Fault.STOP, "", None, 0, lasts=0.1)
+    run = Run(replace(plan, injections=(at_the_next_effect,)))
     run.begin(LogWorkload(run, plan))
     run.crash("A")
     run.restart("A")
     assert [str(command) for command in run.commands[-2:]] == ["restart A", "stop A"]
-    assert run.time.go_on(1.0, lambda: run.process("A") is not None)
+    assert run.time.run_until(1.0, lambda: run.process("A") is not None)
 
 
 def test_a_change_of_members_that_waits_in_a_node_may_still_decide() -> None:
-    plan = draw_log_plan(0, LogWish(3, 3, faults=()))
+    plan = draw_log_plan(0, LogSimOptions(3, 3, faults=()))
     plan = replace(plan, turns=5 * (Turn(1.0, "remove"),))
     run = Run(plan)
-    life = LogWorkload(run, plan)
-    run.begin(life)
-    run.time.go_on(1.0)
+    driver = LogWorkload(run, plan)
+    run.begin(driver)
+    run.time.run_until(1.0)
     waiting = [
-        each.call for each in life.members.judge.waiting if isinstance(each.call, AskForMembers)
+        each.call for each in driver.members.checker.waiting if isinstance(each.call, AskForMembers)
     ]
-    possible = [[each.node_id for each in c.members] for c in life.members.deciding_from(0)]
+    possible = [[each.node_id for each in c.members] for c in driver.members.deciding_from(0)]
     assert waiting
     assert all([each[0] for each in call.members] in possible for call in waiting)
 
 
 def test_a_node_whose_disk_has_failed_is_healed_although_it_does_not_know_yet() -> None:
-    plan = draw_log_plan(0, LogWish(3, 3, faults=()))
+    plan = draw_log_plan(0, LogSimOptions(3, 3, faults=()))
     run = Run(plan)
     run.begin(LogWorkload(run, plan))
     run.do("B", Fail("B", "io"))
     while not run.stage.servers["B"].is_saving:
-        run.time.go_on(run.time.now + 0.001)
+        run.time.run_until(run.time.now + 0.001)
     run.do("B", Finish("B"))
     run.heal()
     assert "restart B" in map(str, run.commands)
 
 
 def test_what_waits_for_a_paused_node_happens_when_the_faults_end() -> None:
-    plan = draw_log_plan(0, LogWish(3, 3, faults=()))
+    plan = draw_log_plan(0, LogSimOptions(3, 3, faults=()))
     run, heard = Run(plan), list[float]()
     run.begin(LogWorkload(run, plan))
     run.time.schedules["A"].paused_until = 9.0
     run.put_for("A", 0.0, lambda: heard.append(run.time.now))
-    run.time.go_on(0.1)
+    run.time.run_until(0.1)
     assert heard == []
     run.heal()
-    run.time.go_on(0.2)
+    run.time.run_until(0.2)
     assert heard == [0.1]

@@ -7,7 +7,7 @@ import pytest
 from paxos.proof.rules.mutants import LOG_MUTANTS
 from paxos.proof.rules.rule import FoundBy
 from paxos.proof.rules.table import RULES
-from paxos.proof.sim.log.plan import LogWish
+from paxos.proof.sim.log.plan import LogSimOptions
 from paxos.proof.sim.outcome import simulate
 
 pytestmark = pytest.mark.long
@@ -35,6 +35,6 @@ SHOWN_BY = {
 
 @pytest.mark.parametrize("rule", [each for each in LOG_MUTANTS if each not in NOT_FOUND])
 def test_a_log_without_this_rule_is_found(rule: str) -> None:
-    wish = LogWish(breaks=rule)
+    options = LogSimOptions(breaks=rule)
     seeds = [SHOWN_BY.get(rule, 0), *range(SEEDS)]
-    assert any(simulate(seed, wish).broken for seed in seeds), f"{SEEDS} seeds show nothing"
+    assert any(simulate(seed, options).broken for seed in seeds), f"{SEEDS} seeds show nothing"

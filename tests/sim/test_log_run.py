@@ -17,11 +17,11 @@ from paxos.proof.histories.history import encode_history, read_history
 from paxos.proof.histories.linearizability import check_history
 from paxos.proof.histories.sequential import KeyValue
 from paxos.proof.scenario.transcript import write
-from paxos.proof.sim.campaign import answer, sometimes_of, wish_for
+from paxos.proof.sim.campaign import answer, make_options, sometimes_of
 from paxos.proof.sim.claims import OF_A_LOG
 from paxos.proof.sim.faults import LOG_FAULTS
 from paxos.proof.sim.finding import find, replay_line
-from paxos.proof.sim.log.plan import LogWish, draw_log_plan
+from paxos.proof.sim.log.plan import LogSimOptions, draw_log_plan
 from paxos.proof.sim.outcome import simulate
 from paxos.proof.sim.player import play
 
@@ -34,7 +34,7 @@ SEEDS = range(100)
 
 
 def test_a_hundred_seeds_break_nothing_and_put_all_to_the_test() -> None:
-    outcomes = [simulate(seed, LogWish()) for seed in SEEDS]
+    outcomes = [simulate(seed, LogSimOptions()) for seed in SEEDS]
     reached = Counter(id for o in outcomes for id in o.reached)
     happened = Counter(fault for o in outcomes for fault in o.happened.elements())
     assert {o.plan.seed: o.broken for o in outcomes if o.broken is not None} == {}
@@ -43,15 +43,15 @@ def test_a_hundred_seeds_break_nothing_and_put_all_to_the_test() -> None:
 
 
 def test_a_seed_gives_the_same_run_each_time() -> None:
-    assert simulate(11, LogWish()) == simulate(11, LogWish())
+    assert simulate(11, LogSimOptions()) == simulate(11, LogSimOptions())
 
 
 def test_a_run_does_not_depend_on_how_python_hashes() -> None:
     program = (
         "from paxos.proof.sim.outcome import simulate\n"
-        "from paxos.proof.sim.log.plan import LogWish\n"
+        "from paxos.proof.sim.log.plan import LogSimOptions\n"
         "for seed in range(4):\n"
-        "    o = simulate(seed, LogWish()); print(o.effects, o.slots, len(o.events), o.took)"
+        "    o = simulate(seed, LogSimOptions()); print(o.effects, o.slots, len(o.events), o.took)"
     )
     told = {
         subprocess.run(
@@ -67,31 +67,33 @@ def test_a_run_does_not_depend_on_how_python_hashes() -> None:
 
 
 def test_without_faults_clients_get_their_answers() -> None:
-    outcome = simulate(5, LogWish(faults=()))
+    outcome = simulate(5, LogSimOptions(faults=()))
     assert outcome.broken is None
     assert sum(event.type == "ok" for event in outcome.events) >= 5
 
 
 def test_one_node_is_a_cluster_too() -> None:
-    assert simulate(1, LogWish(1, 1)).broken is None
+    assert simulate(1, LogSimOptions(1, 1)).broken is None
 
 
 def test_what_clients_saw_can_be_checked_by_anybody(tmp_path: Path) -> None:
     path = tmp_path / "history.jsonl"
-    path.write_bytes(b"".join(encode_history(simulate(3, LogWish()).events)))
+    path.write_bytes(b"".join(encode_history(simulate(3, LogSimOptions()).events)))
     with path.open("rb") as file:
         assert check_history(read_history(file), KeyValue()).linearizable
 
 
 def test_parts_of_a_run_can_be_left_out() -> None:
-    whole = next(plan for seed in SEEDS if len((plan := draw_log_plan(seed, LogWish())).spells) > 5)
-    plan = draw_log_plan(whole.seed, LogWish(parts=(2, 4)))
-    assert plan.spells == (whole.spells[0], whole.spells[2], whole.spells[4])
-    assert plan.strikes == plan.turns == ()
+    whole = next(
+        plan for seed in SEEDS if len((plan := draw_log_plan(seed, LogSimOptions())).periods) > 5
+    )
+    plan = draw_log_plan(whole.seed, LogSimOptions(parts=(2, 4)))
+    assert plan.periods == (whole.periods[0], whole.periods[2], whole.periods[4])
+    assert plan.injections == plan.turns == ()
 
 
 def test_a_run_is_a_scenario_that_can_be_played() -> None:
-    outcome = simulate(3, LogWish(faults=()))
+    outcome = simulate(3, LogSimOptions(faults=()))
     played = play(write(outcome.plan.cluster, outcome.commands))
     assert played.broken == []
     assert played.commands == list(outcome.commands)
@@ -99,9 +101,9 @@ def test_a_run_is_a_scenario_that_can_be_played() -> None:
 
 
 def test_a_failure_is_shrunk_to_a_short_scenario_that_shows_it_too() -> None:
-    wish = LogWish(3, 3, breaks="retry-is-answered")
-    seed = next(seed for seed in SEEDS if simulate(seed, wish).broken is not None)
-    finding = find(seed, wish, replays=300)
+    options = LogSimOptions(3, 3, breaks="retry-is-answered")
+    seed = next(seed for seed in SEEDS if simulate(seed, options).broken is not None)
+    finding = find(seed, options, replays=300)
     assert finding.steps < finding.was / 5
     assert "BROKEN exactly-once" in finding.text
     assert play(finding.text).text == finding.text
@@ -109,9 +111,9 @@ def test_a_failure_is_shrunk_to_a_short_scenario_that_shows_it_too() -> None:
 
 
 def test_of_what_shows_only_in_time_parts_are_left_out() -> None:
-    wish = LogWish(breaks="begins-at-the-first-unchosen")
-    seeds = (s for s in SEEDS if simulate(s, wish).broken is not None)
-    finding = find(next(seeds), wish)
+    options = LogSimOptions(breaks="begins-at-the-first-unchosen")
+    seeds = (s for s in SEEDS if simulate(s, options).broken is not None)
+    finding = find(next(seeds), options)
     assert finding.failure.invariant == "progress"
     assert finding.steps < finding.was
     assert "--parts" in finding.replay
@@ -120,12 +122,12 @@ def test_of_what_shows_only_in_time_parts_are_left_out() -> None:
 @pytest.mark.parametrize("nodes", [(0, 3), (5, 3), (3, 99)])
 def test_too_few_or_too_many_nodes_are_refused(nodes: tuple[int, int]) -> None:
     with pytest.raises(MisuseError, match="expected 1 to 15 nodes"):
-        LogWish(*nodes)
+        LogSimOptions(*nodes)
 
 
 def test_a_rule_that_a_log_has_not_is_refused() -> None:
     with pytest.raises(MisuseError, match="a log has no rule 'gravity'"):
-        LogWish(breaks="gravity")
+        LogSimOptions(breaks="gravity")
 
 
 def test_a_worker_runs_a_log_when_it_is_asked_to() -> None:
@@ -137,19 +139,19 @@ def test_a_worker_runs_a_log_when_it_is_asked_to() -> None:
 
 
 def test_the_words_of_a_wish_and_its_line_are_one() -> None:
-    wish = wish_for(3, 5, "loss,wipe", "log", None)
-    assert isinstance(wish, LogWish)
-    line = replay_line(7, replace(wish, parts=(1, 4)))
+    options = make_options(3, 5, "loss,wipe", "log", None)
+    assert isinstance(options, LogSimOptions)
+    line = replay_line(7, replace(options, parts=(1, 4)))
     assert line == ("paxos sim --seed 7 --nodes 3..5 --faults loss,wipe --kind log --parts 1,4")
 
 
 def test_one_decision_knows_no_wiped_disk() -> None:
     with pytest.raises(MisuseError, match="there is no fault 'wipe'"):
-        wish_for(3, 5, "wipe", None, None)
+        make_options(3, 5, "wipe", None, None)
 
 
 def test_a_campaign_tells_of_a_log_what_was_never_reached() -> None:
-    assert [id for id, _ in sometimes_of(LogWish())] == [claim.id for claim in OF_A_LOG]
+    assert [id for id, _ in sometimes_of(LogSimOptions())] == [claim.id for claim in OF_A_LOG]
 
 
 def test_the_command_runs_a_log(capsys: Capture) -> None:

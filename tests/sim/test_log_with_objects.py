@@ -12,25 +12,25 @@ from paxos.heartbeat import NEVER
 from paxos.proof.histories.history import encode_history
 from paxos.proof.scenario.transcript import write
 from paxos.proof.sim.log.life import LogWorkload
-from paxos.proof.sim.log.plan import LogWish, draw_log_plan
+from paxos.proof.sim.log.plan import LogSimOptions, draw_log_plan
 from paxos.proof.sim.outcome import RunOutcome, simulate
 from paxos.proof.sim.player import play
 from paxos.proof.sim.run import Run
 
 pytestmark = pytest.mark.long
 
-WISH = LogWish(3, 3)
-CALM = LogWish(3, 3, faults=())
+WISH = LogSimOptions(3, 3)
+CALM = LogSimOptions(3, 3, faults=())
 CLAIMS = (
     *("locks-exclude", "tokens-rise", "old-tokens-fail", "locks-come-free", "items-are-kept"),
     *("ephemeral-keys", "watches-follow"),
 )
 
 
-def outcomes(count: int, wish: LogWish = WISH) -> list[RunOutcome]:
+def outcomes(count: int, options: LogSimOptions = WISH) -> list[RunOutcome]:
     """The first runs whose log has objects."""
-    seeds = [seed for seed in range(20 * count) if draw_log_plan(seed, wish).sharing is not None]
-    return [simulate(seed, wish) for seed in seeds[:count]]
+    seeds = [seed for seed in range(20 * count) if draw_log_plan(seed, options).sharing is not None]
+    return [simulate(seed, options) for seed in seeds[:count]]
 
 
 def test_programs_never_share_a_lock_whatever_happens() -> None:
@@ -67,4 +67,4 @@ def test_a_block_that_fails_gives_its_item_back(fails: bool) -> None:
     block.item, block.fails = "tea", fails
     block.good_until = program.holder.good_until = NEVER
     program._turn()
-    assert (block.goes_on(), block.is_asking) == (not fails, not fails)
+    assert (block.is_held(), block.is_asking) == (not fails, not fails)

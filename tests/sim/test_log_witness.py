@@ -38,9 +38,9 @@ class Told:
 
     def __init__(self) -> None:
         self.broken: list[str] = []
-        self.witness = Witness(Configurations.fixed(members("A", "B", "C")), WINDOW, self.hear)
+        self.witness = Witness(Configurations.fixed(members("A", "B", "C")), WINDOW, self.record)
 
-    def hear(self, rule: str, _: str) -> None:
+    def record(self, rule: str, _: str) -> None:
         self.broken.append(rule)
 
     def says(
@@ -49,7 +49,7 @@ class Told:
         """A message leaves; unless given, its sender's disk holds all that it says."""
         if too_early(sender, message, full_disk(message) if disk is None else disk):
             self.broken.append("durable-first")
-        self.witness.hears(Identity("simulated", sender, disk_of), message)
+        self.witness.check_message(Identity("simulated", sender, disk_of), message)
 
     def choose(self, slot: int, entry: Entry[bytes], id: ProposalID = FIRST) -> None:
         """A and B promise and vote."""
@@ -153,7 +153,7 @@ def test_an_entry_that_is_chosen_again_under_a_lower_id_may_be_known_under_that(
         *(("A", AcceptedIn(0, SECOND)), ("B", AcceptedIn(0, SECOND)), ("C", AcceptedIn(0, FIRST))),
     ):
         told.says(sender, message)
-    told.witness.believes("C", 0, OF_TEA)
+    told.witness.check_chosen("C", 0, OF_TEA)
     assert told.broken == []
 
 

@@ -22,12 +22,12 @@ from paxos.proof.sim.swarm import SimOptions
 from variants import first_quick
 
 PRINT_RUNS = """
-from paxos.proof.sim.log.plan import LogWish
+from paxos.proof.sim.log.plan import LogSimOptions
 from paxos.proof.sim.outcome import simulate
-from paxos.proof.sim.swarm import Wish
-for wish in Wish(3, 3), LogWish(1, 2):
+from paxos.proof.sim.swarm import SimOptions
+for options in SimOptions(3, 3), LogSimOptions(1, 2):
     for seed in range(1):
-        print(*simulate(seed, wish).commands, sep="\\n")
+        print(*simulate(seed, options).commands, sep="\\n")
 """
 
 
@@ -94,10 +94,10 @@ def test_clusters_of_any_size_hold(total: int) -> None:
 @pytest.mark.long
 def test_a_leader_that_is_no_member_gets_the_values_of_its_followers() -> None:
     """They went to the members alone, and it led for ever with nothing to propose."""
-    wish = SimOptions(kind=Kind.HEARTBEAT, faults=())
+    options = SimOptions(kind=Kind.HEARTBEAT, faults=())
     led = 0
     for seed in range(150):
-        outcome = simulate(seed, wish)
+        outcome = simulate(seed, options)
         assert outcome.broken is None, seed
         led += bool(outcome.plan.cluster.proposers)
     assert led > 5

@@ -8,7 +8,7 @@ import pytest
 
 from paxos.engine.rpc import AskForMembers
 from paxos.proof.sim.log.life import LogWorkload
-from paxos.proof.sim.log.plan import LogWish, draw_log_plan
+from paxos.proof.sim.log.plan import LogSimOptions, draw_log_plan
 from paxos.proof.sim.player import play
 from paxos.proof.sim.run import Run
 
@@ -39,16 +39,16 @@ def test_a_node_whose_save_had_to_wait_gives_its_disk_more_time() -> None:
 
 def broken_for_cut_off_clients(*new_members: str) -> list[str]:
     """The broken claims of a run whose clients hear nothing, and whose log gets these members."""
-    plan = draw_log_plan(0, LogWish(3, 3, faults=()))
-    habits = replace(plan.habits, loss=1.0, pace=1.0)
-    run = Run(replace(plan, habits=habits, turns=(), retires=True))
-    life = LogWorkload(run, run.plan)
-    run.begin(life)
-    run.time.go_on(1.0)
+    plan = draw_log_plan(0, LogSimOptions(3, 3, faults=()))
+    profile = replace(plan.profile, loss=1.0, pace=1.0)
+    run = Run(replace(plan, profile=profile, turns=(), retires=True))
+    driver = LogWorkload(run, run.plan)
+    run.begin(driver)
+    run.time.run_until(1.0)
     if new_members:
         leader = run.stage.leaders.newest or ""
-        life.calls.ask(leader, AskForMembers(0, tuple((each, "1", "") for each in new_members)))
-    life.check_progress()
+        driver.calls.ask(leader, AskForMembers(0, tuple((each, "1", "") for each in new_members)))
+    driver.check_progress()
     assert run.lost == ({*plan.cluster.members} if new_members else set())
     return [broke.invariant for broke in run.verdicts.broken]
 

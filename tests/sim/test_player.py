@@ -75,7 +75,7 @@ def test_quorums_of_two_sizes_are_told() -> None:
         (f"{OPENING}\n\npropose A\n", "line 3: 'propose A' is not a command: write propose NODE"),
         (f"{OPENING}\n{OPENING}\n", "line 2: 'cluster' is not a command"),
         (f"{OPENING}\n\npropose D x\n", "line 3: there is no node D"),
-        (f"{OPENING}\n\nshow D\n", "line 3: there is no node D: the nodes are A, B, C"),
+        (f"{OPENING}\n\nshow D\n", "line 3: there is no node D: use one of A, B, C"),
         (f"{OPENING}\n\nisolate D\n", "line 3: there is no node D"),
         (f"{OPENING}\n\nlose all to D\n", "line 3: there is no node D"),
         (f"{OPENING}\n\ndeliver all to D\n", "line 3: there is no node D"),
@@ -91,7 +91,7 @@ def test_quorums_of_two_sizes_are_told() -> None:
             "was never sent. Not delivered yet: A>A prepare 1.A, A>B prepare 1.A, A>C prepare 1.A",
         ),
         (f"{OPENING}\n\ndeliver A>B prepare 1.A\n", "Not delivered yet: nothing"),
-        ("cluster heartbeat A time=abstract\n\nrun 1\n", "line 3: here time is abstract"),
+        ("cluster heartbeat A time=abstract\n\nrun 1\n", "line 3: with time=abstract"),
     ],
 )
 def test_what_cannot_be_played_names_its_line_and_what_is_possible(
@@ -239,7 +239,7 @@ def test_heartbeats_and_repetitions_are_only_counted() -> None:
 
 def test_a_run_that_never_ends_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("paxos.proof.sim.player.MAX_STEPS", 300)
-    with pytest.raises(MisuseError, match="not quiet after 300 steps"):
+    with pytest.raises(MisuseError, match="still busy after 300 steps"):
         player(opening="cluster heartbeat A B C").perform("run 10000")
 
 

@@ -12,56 +12,58 @@ from paxos.proof.sim.faults import Fault
 from paxos.proof.sim.log.commands import PutBack
 from paxos.proof.sim.log.life import LogWorkload
 from paxos.proof.sim.log.nodes import Refusal
-from paxos.proof.sim.log.plan import LogPlan, LogWish, Turn, draw_log_plan
+from paxos.proof.sim.log.plan import LogPlan, LogSimOptions, Turn, draw_log_plan
 from paxos.proof.sim.player import play
 from paxos.proof.sim.run import Run
 
 
 def comparing(members: int, seed: int = 0) -> LogPlan:
     """A plan without faults, whose nodes compare their disks."""
-    plan = draw_log_plan(seed, LogWish(members, members, faults=()))
+    plan = draw_log_plan(seed, LogSimOptions(members, members, faults=()))
     return replace(plan, cluster=replace(plan.cluster, notes=0.1))
 
 
 def begun(plan: LogPlan) -> LogWorkload:
     """The plan's run after a second."""
     run = Run(plan)
-    life = LogWorkload(run, plan)
-    run.begin(life)
-    run.time.go_on(1.0)
-    return life
+    driver = LogWorkload(run, plan)
+    run.begin(driver)
+    run.time.run_until(1.0)
+    return driver
 
 
 @pytest.mark.long
 def test_what_a_copy_has_heard_is_unknown_to_the_nodes_own_folder() -> None:
-    life = begun(comparing(3))
-    run = life.run
-    assert life.members.noticed("A") == [1]
+    driver = begun(comparing(3))
+    run = driver.run
+    assert driver.members.noticed("A") == [1]
     run.do("B", PutBack("B", 1))
     run.do("B", Restart("B"))
-    run.time.go_on(1.5)
+    run.time.run_until(1.5)
     run.crash("A")
     run.restart("A")
-    run.time.go_on(3.0)
+    run.time.run_until(3.0)
     run.do("B", PutBack("B", 0))
-    assert life.members.noticed("A") == [1]  # only the copy knows that A went on after its start 2
+    assert driver.members.noticed("A") == [
+        1
+    ]  # only the copy knows that A went on after its start 2
 
 
 @pytest.mark.long
 def test_no_folder_is_put_back_while_the_copy_of_another_one_is_only_down() -> None:
-    life = begun(comparing(5))
-    run = life.run
+    driver = begun(comparing(5))
+    run = driver.run
 
     def put_back() -> list[tuple[str, int]]:
         return [(each.node_id, each.start) for each in run.commands if isinstance(each, PutBack)]
 
-    life.members.act("put-two-back")
+    driver.members.act("put-two-back")
     copies = [node_id for node_id, _ in put_back()]
     for node_id in copies:
         run.crash(node_id)
     for _ in range(20):
-        life.members.act("put-two-back")
-    assert run.time.go_on(4.0, lambda: len(put_back()) > 2)
+        driver.members.act("put-two-back")
+    assert run.time.run_until(4.0, lambda: len(put_back()) > 2)
     assert put_back()[2:4] == [(node_id, 0) for node_id in copies]
 
 
@@ -91,11 +93,11 @@ def test_a_refusal_ends_with_the_run_that_was_refused() -> None:
 @pytest.mark.long
 @pytest.mark.parametrize("seed", [40, 42])
 def test_older_folders_are_refused_again_and_again(seed: int) -> None:
-    plan = draw_log_plan(seed, LogWish(4, 5, faults=(Fault.OLDER_FOLDER,)))
+    plan = draw_log_plan(seed, LogSimOptions(4, 5, faults=(Fault.STALE_DATA_DIR,)))
     kinds = 3 * ("put-back", "put-two-back")
     turns = tuple(Turn(0.3 * number, what) for number, what in enumerate(kinds, start=1))
-    life = begun(replace(plan, turns=turns))
-    life.run.time.go_on(4.0)
-    life.check_progress()
-    assert life.run.time.happened[Fault.OLDER_FOLDER] > 1
-    assert life.run.verdicts.broken == []
+    driver = begun(replace(plan, turns=turns))
+    driver.run.time.run_until(4.0)
+    driver.check_progress()
+    assert driver.run.time.happened[Fault.STALE_DATA_DIR] > 1
+    assert driver.run.verdicts.broken == []

@@ -29,7 +29,7 @@ from paxos.log.events import LogEvent, Transfer
 from paxos.messages import LeadershipLost
 from paxos.proof.rules.breakage import Breakage
 from paxos.proof.rules.members import HeedsOlderCopies
-from paxos.proof.sim.log.plan import LogWish
+from paxos.proof.sim.log.plan import LogSimOptions
 from paxos.proof.sim.outcome import simulate
 from paxos.store.archive import Archive
 
@@ -112,4 +112,4 @@ MUTANTS = [
 @pytest.mark.parametrize("mutant", MUTANTS)
 def test_a_service_without_this_guard_is_found(mutant: type[Any]) -> None:
     broken = Breakage((mutant,))
-    assert any(simulate(seed, LogWish(), mutants=broken).broken for seed in range(SEEDS))
+    assert any(simulate(seed, LogSimOptions(), mutants=broken).broken for seed in range(SEEDS))

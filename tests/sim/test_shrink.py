@@ -103,18 +103,18 @@ def test_a_finding_is_a_scenario_file_with_the_line_that_replays_it() -> None:
 
 @pytest.mark.long
 def test_a_failure_in_time_is_kept_whole() -> None:
-    wish = SimOptions(breaks="late-comers-are-told", kind=Kind.NODE)
+    options = SimOptions(breaks="late-comers-are-told", kind=Kind.NODE)
     for seed in range(100):
-        broken = simulate(seed, wish).broken
+        broken = simulate(seed, options).broken
         if broken is not None and broken.invariant == "progress":
             break
-    finding = find(seed, wish)
+    finding = find(seed, options)
     assert finding.steps == finding.was
     assert "It depends on timing" in finding.text
 
 
 def test_the_replay_line_names_all_that_was_wished_for() -> None:
-    wish = SimOptions(2, 4, (Fault.LOSS, Fault.ROT), Kind.NODE, "quorum-of-votes")
-    assert replay_line(7, wish) == (
+    options = SimOptions(2, 4, (Fault.LOSS, Fault.ROT), Kind.NODE, "quorum-of-votes")
+    assert replay_line(7, options) == (
         "paxos sim --seed 7 --nodes 2..4 --faults loss,rot --kind node --break quorum-of-votes"
     )

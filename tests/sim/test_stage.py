@@ -240,7 +240,7 @@ def test_a_node_that_finds_proof_of_damage_stops() -> None:
 @pytest.mark.parametrize(
     ("before", "command", "complaint"),
     [
-        ("", "propose D x", "there is no node D: the nodes are A, B, C"),
+        ("", "propose D x", "there is no node D: use one of A, B, C"),
         ("crash A kill", "propose A x", r"A is down (crash A kill): restart it first"),
         ("crash A kill", "crash A kill", "A is down already"),
         ("crash A kill", "persist A", "A is down"),
@@ -248,7 +248,11 @@ def test_a_node_that_finds_proof_of_damage_stops() -> None:
         ("", "restart A", "A is up: crash it first"),
         ("", "deliver A>B prepare 1.A", "'A>B prepare 1.A' was never sent"),
         ("", "persist A", "A has no persist in flight: hang it first"),
-        ("hang A; propose A x; finish A", "finish A", "the disk of A has already finished: use persist A"),
+        (
+            "hang A; propose A x; finish A",
+            "finish A",
+            "the disk of A has already finished: use persist A",
+        ),
         ("", "crash A power torn", "nothing on the disk of A is unsynced"),
         ("", "timeout A", "A has no timer set"),
         ("", "timer A round", "timer needs time=abstract: use timeout NODE"),
@@ -274,7 +278,7 @@ def test_what_is_impossible_is_refused_and_nothing_happens(
     [
         ("heartbeat", "at 1.0", "remove the at command"),
         ("heartbeat", "clock A 2.0", "remove the clock command"),
-        ("heartbeat", "timeout A", "write timer NODE NAME"),
+        ("heartbeat", "timeout A", "use timer NODE NAME"),
         ("heartbeat", "timer A tea", r"A has no timer 'tea': it has ('challenge',"),
         ("node", "timer A round", r"A has no timer 'round': it has ()"),
     ],

@@ -11,7 +11,7 @@ from paxos import MisuseError
 from paxos.proof.scenario.cluster import Kind
 from paxos.proof.scenario.commands import Ending
 from paxos.proof.sim.faults import ALL_FAULTS, Fault, format_faults, parse_faults
-from paxos.proof.sim.swarm import MAX_WRITES, SimOptions, Unwell, draw_plan
+from paxos.proof.sim.swarm import MAX_WRITES, Outage, SimOptions, draw_plan
 
 SEEDS = range(300)
 PLANS = [draw_plan(seed, SimOptions()) for seed in SEEDS]
@@ -23,11 +23,11 @@ def test_a_seed_always_draws_the_same_plan_and_another_seed_another_one() -> Non
 
 
 def test_a_wish_bounds_what_is_drawn() -> None:
-    wish = SimOptions(2, 4, (Fault.LOSS, Fault.KILL), Kind.NODE)
-    plans = [draw_plan(seed, wish) for seed in range(50)]
+    options = SimOptions(2, 4, (Fault.LOSS, Fault.KILL), Kind.NODE)
+    plans = [draw_plan(seed, options) for seed in range(50)]
     assert {len(plan.cluster.members) for plan in plans} == {2, 3, 4}
     assert {plan.cluster.kind for plan in plans} == {Kind.NODE}
-    assert {fault for plan in plans for fault in plan.faults} == set(wish.faults)
+    assert {fault for plan in plans for fault in plan.faults} == set(options.faults)
 
 
 def test_without_a_wish_every_kind_of_node_quorum_and_fault_is_drawn_and_left_out_by_some() -> None:
@@ -39,34 +39,36 @@ def test_without_a_wish_every_kind_of_node_quorum_and_fault_is_drawn_and_left_ou
 
 def test_all_strikes_are_of_the_kinds_that_were_drawn() -> None:
     for plan in PLANS:
-        assert {strike.fault for strike in plan.strikes} <= set(plan.faults)
-        assert {spell.cut for spell in plan.spells} - {None} <= set(plan.faults)
+        assert {planned.fault for planned in plan.injections} <= set(plan.faults)
+        assert {period.cut for period in plan.periods} - {None} <= set(plan.faults)
 
 
 def test_crashes_in_openings_change_nothing_else_that_a_seed_draws() -> None:
     others = tuple(fault for fault in ALL_FAULTS if fault is not Fault.OPENING)
     for seed, plan in zip(range(100), PLANS, strict=False):
-        strikes = tuple(strike for strike in plan.strikes if strike.fault is not Fault.OPENING)
+        injections = tuple(
+            planned for planned in plan.injections if planned.fault is not Fault.OPENING
+        )
         faults = tuple(fault for fault in plan.faults if fault is not Fault.OPENING)
         without = draw_plan(seed, SimOptions(faults=others))
-        assert replace(plan, strikes=strikes, faults=faults) == without
+        assert replace(plan, injections=injections, faults=faults) == without
 
 
 def test_a_crash_may_fall_into_any_write_of_an_opening_and_end_in_any_way() -> None:
-    strikes = [strike for plan in PLANS for strike in plan.strikes]
-    drawn = {(each.write, each.ending) for each in strikes if each.fault is Fault.OPENING}
+    injections = [planned for plan in PLANS for planned in plan.injections]
+    drawn = {(each.write, each.ending) for each in injections if each.fault is Fault.OPENING}
     assert drawn == set(product(range(1, MAX_WRITES + 1), Ending))
 
 
 def test_quorums_of_both_phases_are_healed_and_all_others_are_unwell() -> None:
     rotten = 0
     for plan in PLANS:
-        quorums, unwell = plan.cluster.real_quorums, dict(plan.unwell)
+        quorums, unhealthy = plan.cluster.real_quorums, dict(plan.unhealthy)
         assert quorums.has_phase1(plan.healed)
         assert quorums.has_phase2(plan.healed)
-        assert {*plan.healed, *unwell} == set(plan.cluster.node_ids)
-        victims = {strike.node for strike in plan.strikes if strike.fault is Fault.ROT}
-        assert all(unwell[node] is Unwell.DOWN for node in victims)
+        assert {*plan.healed, *unhealthy} == set(plan.cluster.node_ids)
+        victims = {planned.node for planned in plan.injections if planned.fault is Fault.ROT}
+        assert all(unhealthy[node] is Outage.DOWN for node in victims)
         rotten += len(victims)
     assert rotten
 
@@ -80,7 +82,9 @@ def test_impossible_numbers_of_nodes_are_refused(bad: tuple[int, int]) -> None:
 def test_a_list_of_faults_is_read_and_written_and_an_unknown_one_refused() -> None:
     for text in ("all", "none", "loss", "loss,kill,rot"):
         assert format_faults(parse_faults(text)) == text
-    with pytest.raises(MisuseError, match="there is no fault 'fire': use all, none, or a list of late"):
+    with pytest.raises(
+        MisuseError, match="there is no fault 'fire': use all, none, or a list of late"
+    ):
         parse_faults("loss,fire")
 
 

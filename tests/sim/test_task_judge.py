@@ -6,7 +6,7 @@ from msgspec import msgpack
 
 from paxos.objects.machine import Objects
 from paxos.proof.sim.claims import Verdicts
-from paxos.proof.sim.log.tasks import TASKS, TaskJudge
+from paxos.proof.sim.log.tasks import TASKS, TaskChecker
 
 
 class Court:
@@ -14,7 +14,7 @@ class Court:
 
     def __init__(self) -> None:
         self.verdicts = Verdicts()
-        self.judge = TaskJudge(self.verdicts)
+        self.checker = TaskChecker(self.verdicts)
 
     @property
     def broken(self) -> list[str]:
@@ -35,27 +35,27 @@ def queue(*items: str) -> Objects:
 def test_items_that_are_there_taken_or_finished_are_not_lost() -> None:
     court = Court()
     for item in ("taken", "there", "finished"):
-        court.judge.put(item)
-    court.judge.finishes("finished")
-    court.judge.look_at(queue("taken", "there"))
+        court.checker.put(item)
+    court.checker.finishes("finished")
+    court.checker.check_none_lost(queue("taken", "there"))
     assert court.broken == []
 
 
 def test_an_item_that_nobody_has_is_lost() -> None:
     court = Court()
-    court.judge.put("gone")
-    court.judge.look_at(queue("another"))
+    court.checker.put("gone")
+    court.checker.check_none_lost(queue("another"))
     assert court.broken == ["unfinished items are lost: gone"]
 
 
 def test_an_item_may_be_taken_twice_and_is_finished_once() -> None:
     court = Court()
-    court.judge.takes("tea")
-    court.judge.takes("tea")
-    court.judge.finished("tea")
+    court.checker.takes("tea")
+    court.checker.takes("tea")
+    court.checker.finished("tea")
     assert (court.broken, court.verdicts.reached) == ([], {"items-are-kept"})
-    court.judge.finished("tea")
-    court.judge.takes("tea")
+    court.checker.finished("tea")
+    court.checker.takes("tea")
     assert court.broken == [
         "item tea is finished twice",
         "item tea was finished, and is taken again",

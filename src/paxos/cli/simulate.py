@@ -35,12 +35,12 @@ from paxos.proof.sim.campaign import (
     dask_workers,
     known_faults,
     local_workers,
+    make_options,
     run_campaign,
     sometimes_of,
-    wish_for,
 )
 from paxos.proof.sim.finding import Finding, find, replay_line
-from paxos.proof.sim.log.plan import LogWish
+from paxos.proof.sim.log.plan import LogSimOptions
 from paxos.proof.sim.outcome import RunOutcome
 from paxos.proof.sim.outcome import simulate as run_seed
 from paxos.proof.sim.swarm import SimOptions
@@ -63,22 +63,22 @@ def simulate(options: argparse.Namespace, out: Output) -> Answer:
         return OK, {"faults": faults}
     min_nodes, max_nodes = options.nodes
     breaks = options.breaks and rule_named(options.breaks).id
-    wish = wish_for(min_nodes, max_nodes, options.faults, options.kind, breaks, options.own)
+    config = make_options(min_nodes, max_nodes, options.faults, options.kind, breaks, options.own)
     if options.parts is not None:
-        if not isinstance(wish, LogWish) or options.seed is None:
+        if not isinstance(config, LogSimOptions) or options.seed is None:
             raise MisuseError("--parts needs one seed of a log: add --kind log --seed N")
-        wish = replace(wish, parts=options.parts)
+        config = replace(config, parts=options.parts)
     if options.seed is not None:
-        return _run_one(options, wish, out)
-    return _run_many(options, wish, out)
+        return _run_one(options, config, out)
+    return _run_many(options, config, out)
 
 
 # One seed.
 
 
-def _run_one(options: argparse.Namespace, wish: SimOptions, out: Output) -> Answer:
+def _run_one(options: argparse.Namespace, config: SimOptions, out: Output) -> Answer:
     started = time.perf_counter()
-    outcome = run_seed(options.seed, wish)
+    outcome = run_seed(options.seed, config)
     seconds = time.perf_counter() - started
     faults = [fault.label for fault in outcome.plan.faults]
     kind, nodes, size = _describe(outcome)
@@ -103,13 +103,13 @@ def _run_one(options: argparse.Namespace, wish: SimOptions, out: Output) -> Answ
         answer["undecided"] = False  # kept for compatibility
     if outcome.broken is None:
         out.print("nothing is broken", style="green")
-        if wish.rule is None:
+        if config.rule is None:
             return OK, answer
-        return FAILED, answer | {"error": f"this seed does not fail without the rule {wish.rule}"}
-    finding = find(options.seed, wish)
+        return FAILED, answer | {"error": f"this seed does not fail without the rule {config.rule}"}
+    finding = find(options.seed, config)
     out.print(finding.text)
-    answer["failures"] = [_report(finding.failure, finding, wish, options, out)]
-    if wish.rule is not None:
+    answer["failures"] = [_report(finding.failure, finding, config, options, out)]
+    if config.rule is not None:
         return OK, answer
     return FAILED, answer | {"error": f"{outcome.broken.invariant} is broken"}
 
@@ -135,7 +135,7 @@ def _save_history(outcome: RunOutcome, directory: Path | None, out: Output) -> N
 # Many seeds.
 
 
-def _run_many(options: argparse.Namespace, wish: SimOptions, out: Output) -> Answer:
+def _run_many(options: argparse.Namespace, config: SimOptions, out: Output) -> Answer:
     seeds = range(options.first_seed, options.first_seed + options.seeds)
     if options.dask is not None and options.workers is not None:
         raise MisuseError("a Dask cluster has its own workers: omit --workers")
@@ -156,7 +156,7 @@ def _run_many(options: argparse.Namespace, wish: SimOptions, out: Output) -> Ans
 
     with workers as (executor, parallel), ProgressLine(out) as line:
         summary = run_campaign(
-            wish,
+            config,
             seeds,
             executor,
             parallel=parallel,
@@ -168,7 +168,7 @@ def _run_many(options: argparse.Namespace, wish: SimOptions, out: Output) -> Ans
     findings = _shrink_some(summary, options)
     failures = [
         _report(
-            failure, findings.get(failure.seed), wish, options, out, is_shown=number < MAX_SHOWN
+            failure, findings.get(failure.seed), config, options, out, is_shown=number < MAX_SHOWN
         )
         for number, failure in enumerate(summary.failures)
     ]
@@ -183,20 +183,20 @@ def _shrink_some(summary: Summary, options: argparse.Namespace) -> dict[int, Fin
     first_by_invariant = {failure.invariant: failure for failure in reversed(summary.failures)}
     chosen = [*first_by_invariant.values(), *summary.failures]
     seeds = list(dict.fromkeys(failure.seed for failure in chosen))[:limit]
-    return {seed: find(seed, summary.wish) for seed in seeds}
+    return {seed: find(seed, summary.options) for seed in seeds}
 
 
 def _report(
     failure: Failure,
     finding: Finding | None,
-    wish: SimOptions,
+    config: SimOptions,
     options: argparse.Namespace,
     out: Output,
     *,
     is_shown: bool = True,
 ) -> dict[str, Any]:
     """Print a failure, save its scenario if requested, and return its JSON form."""
-    replay_command, path = replay_line(failure.seed, wish), None
+    replay_command, path = replay_line(failure.seed, config), None
     if finding is not None and options.save is not None:
         name = f"{failure.invariant}-{failure.seed}{SUFFIX}"
         path = create_directory(options.save, exist_ok=True) / name
@@ -239,18 +239,18 @@ def _broken(summary: Summary) -> str:
 
 
 def _sometimes(summary: Summary) -> list[tuple[str, int]]:
-    known = sometimes_of(summary.wish)
+    known = sometimes_of(summary.options)
     reached = [(f"{id}: {sometimes}", summary.reached[id]) for id, sometimes in known]
     return reached + [
         (f"{fault.label}: {fault.what}", summary.happened[fault.label])
-        for fault in summary.wish.faults
+        for fault in summary.options.faults
     ]
 
 
 def _answer(
     summary: Summary, seconds: float, parallel: int, failures: list[dict[str, Any]]
 ) -> Answer:
-    wish = summary.wish
+    config = summary.options
     answer: dict[str, Any] = {
         "runs": summary.runs,
         "effects": summary.effects,
@@ -261,20 +261,20 @@ def _answer(
         "windows": {name: round(worst, 3) for name, worst in sorted(summary.slowest.items())},
         "reached": {name: summary.reached[name] for name in sorted(summary.reached)},
         "never_reached": summary.never_reached,
-        "happened": {fault.label: summary.happened[fault.label] for fault in wish.faults},
+        "happened": {fault.label: summary.happened[fault.label] for fault in config.faults},
         "never_happened": summary.never_happened,
         "undecided": 0,  # kept for compatibility
         "interrupted": summary.interrupted,
         "failures": failures,
     }
-    if summary.failures and wish.rule is None:
+    if summary.failures and config.rule is None:
         return FAILED, answer | {"error": _broken(summary)}
     if summary.lost is not None:
         return FAILED, answer | {
             "error": f"{summary.lost}. {plural(summary.runs, 'run')} had finished"
         }
-    if wish.rule is not None and not summary.failures and not summary.interrupted:
-        return FAILED, answer | {"error": f"no run failed without the rule {wish.rule}"}
+    if config.rule is not None and not summary.failures and not summary.interrupted:
+        return FAILED, answer | {"error": f"no run failed without the rule {config.rule}"}
     if summary.interrupted:
         return UNKNOWN, answer | {"error": f"interrupted after {plural(summary.runs, 'run')}"}
     return OK, answer

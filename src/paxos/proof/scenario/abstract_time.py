@@ -23,8 +23,8 @@ from paxos.proof.scenario.commands import Timer
 M = TypeVar("M")
 
 NOW = 0.0
-TO_COME = 1.0
-PASSED = -NEVER
+PENDING = 1.0
+EXPIRED = -NEVER
 
 CHALLENGE, ROUND, LEADER, PERSIST, SETTLE = "challenge", "round", "leader", "persist", "settle"
 ANSWER = "answer-of-"
@@ -35,7 +35,7 @@ def normalised(node: HeartbeatNode[str]) -> HeartbeatNode[str]:
     """Return the node with each deadline reduced to pending, expired or unset."""
     beats = node.heartbeats
     ballot, since, until = beats.followed
-    if PASSED < since < NEVER:
+    if EXPIRED < since < NEVER:
         since = NOW
     return replace(
         node,
@@ -46,7 +46,7 @@ def normalised(node: HeartbeatNode[str]) -> HeartbeatNode[str]:
             round_at=_class_of(beats.round_at),
             persist_due=_class_of(beats.persist_due),
             answers=tuple((member, _class_of(until)) for member, until in beats.answers),
-            heard=Heartbeat(beats.heard.leading, PASSED),
+            heard=Heartbeat(beats.heard.leading, EXPIRED),
             attempt=0,  # it only makes backoffs longer
         ),
     )
@@ -55,7 +55,7 @@ def normalised(node: HeartbeatNode[str]) -> HeartbeatNode[str]:
 def _class_of(instant: float) -> float:
     if instant == NEVER:
         return NEVER
-    return TO_COME if instant > NOW else PASSED
+    return PENDING if instant > NOW else EXPIRED
 
 
 def timers(node: HeartbeatNode[str]) -> tuple[str, ...]:
@@ -64,14 +64,14 @@ def timers(node: HeartbeatNode[str]) -> tuple[str, ...]:
     if node.chosen is not NOTHING_CHOSEN:
         return ()
     armed = {
-        CHALLENGE: beats.waits_until == TO_COME and beats.followed == NOBODY,
-        ROUND: beats.round_at == TO_COME,
-        LEADER: beats.followed.until == TO_COME,
-        PERSIST: beats.persist_due == TO_COME,
+        CHALLENGE: beats.waits_until == PENDING and beats.followed == NOBODY,
+        ROUND: beats.round_at == PENDING,
+        LEADER: beats.followed.until == PENDING,
+        PERSIST: beats.persist_due == PENDING,
         SETTLE: beats.followed.since == NOW,
     }
     for member, until in beats.answers:
-        armed[ANSWER + member] = until == TO_COME
+        armed[ANSWER + member] = until == PENDING
     return tuple(name for name, is_armed in armed.items() if is_armed)
 
 
@@ -111,7 +111,7 @@ def _due(beats: Heartbeats, name: str) -> Heartbeats:
     if name == LEADER:
         return replace(beats, followed=beats.followed._replace(until=NOW))
     if name == SETTLE:  # a scenario may fire it after the leader is gone
-        settled = beats.followed._replace(since=PASSED)
+        settled = beats.followed._replace(since=EXPIRED)
         return beats if beats.followed == NOBODY else replace(beats, followed=settled)
     member = name.removeprefix(ANSWER)
     return beats.count({**dict(beats.answers), member: NOW})

@@ -142,9 +142,7 @@ class ClusterModel:
             raise MisuseError(f"{name} fails: {text_of_error(error)}") from error
         if not (first and second):
             nodes = ", ".join(self.members)
-            raise MisuseError(
-                f"{name} has no quorums among {nodes}: pass --nodes, or fix the class"
-            )
+            raise MisuseError(f"{name} has no quorums among {nodes}: pass --nodes, or fix it")
         for promisers in first:
             others = [node for node in self.node_ids if node not in promisers]
             for voters in filter(second.__contains__, _subsets(others)):
@@ -181,18 +179,18 @@ def _subsets(nodes: Collection[str]) -> Iterator[tuple[str, ...]]:
     return (some for size in range(len(nodes) + 1) for some in combinations(nodes, size))
 
 
-def folder_of(node_id: str) -> Path:
+def data_dir_of(node_id: str) -> Path:
     """Return a node's data directory on its simulated disk."""
     return Path("/", node_id)
 
 
 def options_of(cluster: Any, *others: str) -> Iterator[str]:
     """Yield "name=value" for each field that differs from its default, skipping `others`."""
-    for each in fields(cluster):
-        value = getattr(cluster, each.name)
-        if each.name not in others and value != each.default:
-            is_list = isinstance(each.default, tuple)
-            yield f"{each.name}={','.join(value) if is_list else value}"
+    for spec in fields(cluster):
+        value = getattr(cluster, spec.name)
+        if spec.name not in others and value != spec.default:
+            is_list = isinstance(spec.default, tuple)
+            yield f"{spec.name}={','.join(value) if is_list else value}"
 
 
 Cluster = ClusterModel

@@ -239,13 +239,13 @@ class Crash(OfNode):
         return cls(parse_node_id(words[1]), _parse_ending(rest), **moment)
 
 
-_SPELT_OUT = {"kill written": Ending.KILL_WRITTEN, "power old": Ending.POWER_OLD}
+_SPELLED_OUT = {"kill written": Ending.KILL_WRITTEN, "power old": Ending.POWER_OLD}
 
 
 def _parse_ending(words: Sequence[str]) -> Ending:
     how = " ".join(words) or "kill"
     try:
-        return _SPELT_OUT.get(how) or Ending(how)
+        return _SPELLED_OUT.get(how) or Ending(how)
     except ValueError:
         raise MisuseError(
             f"{how!r} is not a crash: use kill, kill unwritten, power, power new or power torn"

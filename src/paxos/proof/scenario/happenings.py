@@ -16,8 +16,6 @@ from paxos.node import DurableState
 from paxos.proof.scenario.words import text_of_durable, text_of_envelope
 
 AnyEnvelope: TypeAlias = Envelope[Any]
-AnyState: TypeAlias = Any
-"""The state on a disk: a `DurableState`, or a `LogState`."""
 
 C = TypeVar("C")
 K = TypeVar("K")
@@ -73,7 +71,7 @@ class Left(TraceEvent):
 
     envelope: Envelope[Message[str]]
 
-    disk: AnyState | None = None
+    disk: Any | None = None
     """The sender's durable state at that moment, or None if it was not read."""
 
 
@@ -92,13 +90,13 @@ class Lost(TraceEvent):
 class SaveBegan(AtNode):
     """A node starts to persist its state."""
 
-    state: AnyState
+    state: Any
 
 
 class SaveEnded(AtNode):
     """The state is durable, and the messages that waited for it are sent."""
 
-    state: AnyState
+    state: Any
 
 
 class SaveFailed(AtNode):
@@ -170,7 +168,7 @@ class Damaged(AtNode):
 class Restarted(AtNode):
     """A node has restarted from the state on its disk."""
 
-    state: AnyState
+    state: Any
 
 
 class StayedDown(AtNode):
@@ -197,15 +195,15 @@ class Narrator:
 
         self._noted: list[TraceEvent] = []
         self._latest: list[TraceEvent] = []
-        self._old_news: set[tuple[type, object]] = set()
+        self._seen: set[tuple[type, object]] = set()
 
-    def __call__(self, happening: TraceEvent) -> None:
+    def __call__(self, event: TraceEvent) -> None:
         """Record an event."""
-        self._noted.append(happening)
-        if isinstance(happening, SaveBegan | SaveEnded | SaveFailed):
-            line: str | None = self._line_of_persist(happening)
+        self._noted.append(event)
+        if isinstance(event, SaveBegan | SaveEnded | SaveFailed):
+            line: str | None = self._line_of_persist(event)
         else:
-            line = self._line(happening)
+            line = self._line(event)
         if line is not None:
             self._lines.append(line)
 
@@ -215,40 +213,40 @@ class Narrator:
         self._latest, self._noted = self._noted, []
         return lines
 
-    def has_news(self) -> bool:
+    def is_notable(self) -> bool:
         """Whether the latest events include more than heartbeats and duplicate messages.
 
         An event counts as a duplicate only if an earlier call of this method saw it.
         """
-        news = [each for happening in self._latest if (each := _news(happening))]
-        is_new = not self._old_news.issuperset(news)
-        self._old_news.update(news)
+        keys = [key for event in self._latest if (key := _identity_of(event))]
+        is_new = not self._seen.issuperset(keys)
+        self._seen.update(keys)
         return is_new
 
-    def _line_of_persist(self, happening: SaveBegan | SaveEnded | SaveFailed) -> str:
+    def _line_of_persist(self, event: SaveBegan | SaveEnded | SaveFailed) -> str:
         """Describe a persist: in one line if it completes immediately, otherwise in two."""
-        node_id = happening.node_id
-        if isinstance(happening, SaveBegan):
-            what = text_of_durable(happening.state, self._on_disk.get(node_id))
+        node_id = event.node_id
+        if isinstance(event, SaveBegan):
+            what = text_of_durable(event.state, self._on_disk.get(node_id))
             self._begun[node_id] = what
             return f"{node_id} begins to save: {what}"
         what = self._begun.pop(node_id)
         ends_at_once = self._lines[-1:] == [f"{node_id} begins to save: {what}"]
         if ends_at_once:
             self._lines.pop()
-        if isinstance(happening, SaveFailed):
+        if isinstance(event, SaveFailed):
             return f"{node_id} fails to save: {what}"
-        self._on_disk[node_id] = happening.state
+        self._on_disk[node_id] = event.state
         return f"{node_id} {'saves' if ends_at_once else 'has saved'}: {what}"
 
-    def _line(self, happening: TraceEvent) -> str | None:
-        match happening:
+    def _line(self, event: TraceEvent) -> str | None:
+        match event:
             case Left(envelope):
                 return text_of_envelope(envelope)
             case Lost(envelope):
                 return f"{text_of_envelope(envelope)} is lost"
-            case Told(node_id, event):
-                return f"{node_id} {event}"
+            case Told(node_id, reported):
+                return f"{node_id} {reported}"
             case Crashed(node_id, how) if how.startswith("opening "):
                 return f"{node_id} is down again, amid opening its store"
             case Crashed(node_id):
@@ -273,13 +271,13 @@ class Narrator:
         return f"the disk of {node_id} is lost, and a new one is made"
 
 
-def _news(happening: TraceEvent) -> tuple[type, object] | None:
+def _identity_of(event: TraceEvent) -> tuple[type, object] | None:
     """Return the key by which duplicates of an event are recognized, or None for routine events."""
-    match happening:
+    match event:
         case Left(envelope) | Arrived(envelope) | Lost(envelope):
             is_heartbeat = isinstance(envelope.message, Heartbeat | HeartbeatAnswer)
-            return None if is_heartbeat else (type(happening), envelope)
+            return None if is_heartbeat else (type(event), envelope)
         case Commanded() | Ticked():
             return None
         case _:
-            return type(happening), object()
+            return type(event), object()

@@ -65,8 +65,8 @@ def _parse_nodes(word: str) -> tuple[str, ...]:
 def _numbers_of(options: type[Any]) -> Parsers:
     """Return a parser for each numeric field of a dataclass."""
     parsers: dict[Any, Callable[[str], Any]] = {int: parse_count, float: parse_seconds}
-    numbers = [each for each in fields(options) if type(each.default) in parsers]
-    return {each.name: parsers[type(each.default)] for each in numbers}
+    numbers = [field for field in fields(options) if type(field.default) in parsers]
+    return {field.name: parsers[type(field.default)] for field in numbers}
 
 
 _OF_TIMING = _numbers_of(Timing)

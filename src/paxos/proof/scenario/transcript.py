@@ -129,10 +129,10 @@ def write(opening: object, commands: Iterable[object], comment: str = "") -> str
 
 def shipped() -> dict[str, str]:
     """Return the text of each built-in scenario, by name, in reading order."""
-    folder = resources.files("paxos.proof.scenario") / "files"
+    directory = resources.files("paxos.proof.scenario") / "files"
     found = {
         entry.name.removesuffix(SUFFIX): entry.read_text(encoding="utf-8")
-        for entry in folder.iterdir()
+        for entry in directory.iterdir()
         if entry.name.endswith(SUFFIX)
     }
     return dict(sorted(found.items()))

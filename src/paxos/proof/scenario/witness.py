@@ -84,9 +84,9 @@ class Witness:
     """Checks the messages that nodes send, and the entries that they report as chosen."""
 
     def __init__(
-        self, configurations: Configurations, window: int, tell: Callable[[str, str], object]
+        self, configurations: Configurations, window: int, report: Callable[[str, str], object]
     ) -> None:
-        """Start with the members of slot 0. `tell` receives each violation's rule ID and text."""
+        """Start with the members of slot 0. `report` receives each violation's rule ID and text."""
         self.configurations = configurations
         """The configuration of each slot, as far as it is determined."""
 
@@ -100,7 +100,7 @@ class Witness:
         """The coverage conditions that the run has met."""
 
         self._window = window
-        self._tell = tell
+        self._report = report
         self._slots = defaultdict[int, _Slot](_Slot)
         self._promises = defaultdict[ProposalID, list[tuple[Voter, PromiseFrom[Any]]]](list)
         self._voters = defaultdict[Voter, _Voter](_Voter)
@@ -108,12 +108,12 @@ class Witness:
         """For each ballot, the slot below which its proposals are known to match the chosen ones.
         """
 
-    def hears(self, sender: Identity, message: Any) -> None:
+    def check_message(self, sender: Identity, message: Any) -> None:
         """Check a message as it is sent."""
         node_id, page = sender.node_id, message
         match message:
             case PrepareFrom(id) if id.node_id != node_id:
-                self._tell("one-value-an-id", f"{node_id} prepares {id}")
+                self._report("one-value-an-id", f"{node_id} prepares {id}")
             case PromiseFrom():
                 self._promise((node_id, sender.incarnation), page)
             case AcceptIn(slot, proposal):
@@ -127,11 +127,11 @@ class Witness:
             case Decisions(first, proposals):
                 self.reached.add("taught")
                 for slot, proposal in enumerate(proposals, first):
-                    self.believes(node_id, slot, proposal)
+                    self.check_chosen(node_id, slot, proposal)
             case _:
                 pass
 
-    def believes(self, node_id: str, slot: int, proposal: AnyProposal) -> None:
+    def check_chosen(self, node_id: str, slot: int, proposal: AnyProposal) -> None:
         """Check a proposal that a node, or its store, reports as chosen.
 
         Its ID may be higher than the chosen one: by P2b, the value is the same.
@@ -139,7 +139,7 @@ class Witness:
         chosen = self._slots[slot].chosen
         self.reached.add("learns-what-is-chosen")
         if chosen is None or chosen.value != proposal.value or proposal.id < chosen.id:
-            self._tell(
+            self._report(
                 "learns-what-is-chosen",
                 f"{node_id} believes that {text_of_entry(proposal.value)} is chosen in slot {slot} "
                 f"under {proposal.id}, and no quorum of those who decide there voted for that",
@@ -149,8 +149,8 @@ class Witness:
 
     def _agree(self, slot: int, one: AnyProposal, other: AnyProposal) -> None:
         if one.value != other.value:
-            values = [text_of_entry(each.value) for each in (one, other)]
-            self._tell(
+            values = [text_of_entry(proposal.value) for proposal in (one, other)]
+            self._report(
                 "agreement",
                 f"in slot {slot}, {values[0]!r} is chosen under {one.id}, and {values[1]!r} under"
                 f" {other.id}",
@@ -160,17 +160,17 @@ class Witness:
         """Check that a promise omits no vote, and reports only proposals that were made."""
         said, who = self._voters[voter], voter[0]
         if page.id < said.promised:
-            self._tell("promise-kept", f"{who} promised {said.promised}, and promises {page.id}")
+            self._report("promise-kept", f"{who} promised {said.promised}, and promises {page.id}")
         said.promised = max(said.promised, page.id)
         for slot, proposal in page.accepted:
             known = self._slots[slot].proposed.get(proposal.id)
             if known is None or known.value != proposal.value:
                 sentence = f"{who} tells of {proposal} in slot {slot}, and nobody proposed that"
-                self._tell("one-value-an-id", sentence)
+                self._report("one-value-an-id", sentence)
         accepted = {slot: proposal.id for slot, proposal in page.accepted}
         for slot, voted in said.voted.items():
             if page.slot <= slot < page.end and accepted.get(slot, NO_PROPOSAL) < voted:
-                self._tell(
+                self._report(
                     "promise-tells-all",
                     f"in slot {slot}, {who} voted for {voted}, and its promise of {page.id} does"
                     " not tell of it",
@@ -187,10 +187,8 @@ class Witness:
         if before is not None:
             if before.value != value:
                 values = f"{text_of_entry(before.value)!r} and {text_of_entry(value)!r}"
-                self._tell(
-                    "one-value-an-id",
-                    f"in slot {slot}, {values} are proposed under one ID, {proposal.id}",
-                )
+                sentence = f"in slot {slot}, {values} are proposed under one ID, {proposal.id}"
+                self._report("one-value-an-id", sentence)
             return
         found.proposed[proposal.id] = proposal
         if slot >= self._window:
@@ -198,18 +196,18 @@ class Witness:
         if value == NO_OP:
             self.reached.add("validity")
         if proposal.id.node_id != sender:
-            self._tell("one-value-an-id", f"{sender} proposes under {proposal.id}")
+            self._report("one-value-an-id", f"{sender} proposes under {proposal.id}")
         if slot >= self.chosen_below + self._window:
-            self._tell(
+            self._report(
                 "within-the-window",
                 f"{sender} proposes in slot {slot}, and slot {self.chosen_below} is not chosen: "
                 "nobody knows yet who decides there",
             )
         if isinstance(value, Change):
             self.proposed_changes.setdefault(slot, []).append(value.configuration)
-        self._judge_proposal(sender, slot, proposal)
+        self._check_proposal(sender, slot, proposal)
 
-    def _judge_proposal(self, sender: str, slot: int, proposal: AnyProposal) -> None:
+    def _check_proposal(self, sender: str, slot: int, proposal: AnyProposal) -> None:
         """Check P2c: a phase-1 quorum reported no vote, or its highest vote has this value."""
         quorums, proposed = self.configurations.at(slot).quorums, self._slots[slot].proposed
         reports: dict[str, ProposalID] = {}
@@ -230,14 +228,14 @@ class Witness:
         else:
             what, who = f"{sender} proposes in slot {slot}", " and ".join(reports)
             why = f"{who} alone promised it" if who else "nobody promised it"
-        self._tell("promises-allow-it", f"{what} under {proposal.id}, and {why}")
+        self._report("promises-allow-it", f"{what} under {proposal.id}, and {why}")
 
     def _accepted(self, voter: Voter, slot: int, id: ProposalID) -> None:
         said, found = self._voters[voter], self._slots[slot]
         self.reached.add("durable-first")
         if said.promised > id:
             sentence = f"{voter[0]} promised {said.promised}, and afterwards votes for {id}"
-            self._tell("promise-kept", f"in slot {slot}, {sentence}")
+            self._report("promise-kept", f"in slot {slot}, {sentence}")
         said.voted[slot] = max(id, said.voted.get(slot, NO_PROPOSAL))
         found.votes[id].add(voter)
         if len(found.votes[id]) > 1:
@@ -245,7 +243,7 @@ class Witness:
         if id in found.proposed:
             self._count(slot, id)
         else:
-            self._tell("one-value-an-id", f"{voter[0]} votes for {id}, that nobody proposed")
+            self._report("one-value-an-id", f"{voter[0]} votes for {id}, that nobody proposed")
 
     def _count(self, slot: int, id: ProposalID) -> None:
         """Check whether an entry is now chosen, which may determine the members of later slots."""
@@ -259,7 +257,7 @@ class Witness:
             self._advance()
         elif before.id != id:
             self.reached.add("agreement")
-            found.chosen, other = sorted((before, proposal), key=lambda each: each.id)
+            found.chosen, other = sorted((before, proposal), key=lambda chosen: chosen.id)
             self._agree(slot, found.chosen, other)
 
     def _advance(self) -> None:
@@ -279,7 +277,7 @@ class Witness:
         if below > 0:
             self.reached.add("chosen-below-is-chosen")
         if below > self.chosen_below:
-            self._tell(
+            self._report(
                 "chosen-below-is-chosen",
                 f"{sender} says that slot {self.chosen_below} is chosen, and no quorum voted there",
             )
@@ -288,7 +286,7 @@ class Witness:
             found = self._slots[slot]
             mine = found.proposed.get(ballot)
             if mine is not None and found.chosen is not None and mine.value != found.chosen.value:
-                self._tell(
+                self._report(
                     "chosen-below-is-chosen",
                     f"{sender} says that votes for {mine.id} in slot {slot} are for what is chosen,"
                     f" and they are for {text_of_entry(mine.value)}",

@@ -203,7 +203,7 @@ def parse_in_form(form: str, words: Sequence[str]) -> list[Any] | None:
     if not len(fields) - form.count("[") <= len(words) <= len(fields):
         return None
     found: list[Any] = []
-    for field, word in zip((each.strip("[]") for each in fields), words, strict=False):
+    for field, word in zip((part.strip("[]") for part in fields), words, strict=False):
         if field in _FIELDS:
             found.append(_FIELDS[field][1](word))
         elif word not in field.split("|"):

@@ -33,7 +33,7 @@ from paxos.proof.rules.own_code import PARTS, WITH_HEARTBEATS, adopt
 from paxos.proof.scenario.invariants import INVARIANTS
 from paxos.proof.sim.claims import OF_A_LOG, OF_ONE_DECISION
 from paxos.proof.sim.faults import ALL_FAULTS, LOG_FAULTS, Fault, format_faults, parse_faults
-from paxos.proof.sim.log.plan import LogWish
+from paxos.proof.sim.log.plan import LogSimOptions
 from paxos.proof.sim.outcome import RunOutcome, simulate
 from paxos.proof.sim.swarm import SimOptions
 
@@ -50,13 +50,13 @@ MAX_FAILURES = 1000
 DASK_TIMEOUT = 10.0
 """How many seconds to wait for a Dask scheduler, and then for its first worker."""
 
-LONGEST_SENTENCE = 500
+MAX_SENTENCE = 500
 """The maximum length of a failure's description, in characters."""
 
 
-def sometimes_of(wish: SimOptions) -> tuple[tuple[str, str], ...]:
+def sometimes_of(options: SimOptions) -> tuple[tuple[str, str], ...]:
     """Return the ID and the coverage condition ("sometimes") of each invariant."""
-    claims = OF_A_LOG if isinstance(wish, LogWish) else (*INVARIANTS, *OF_ONE_DECISION)
+    claims = OF_A_LOG if isinstance(options, LogSimOptions) else (*INVARIANTS, *OF_ONE_DECISION)
     return tuple((claim.id, claim.sometimes) for claim in claims)
 
 
@@ -65,7 +65,7 @@ def known_faults(kind: str | None) -> tuple[Fault, ...]:
     return LOG_FAULTS if kind == "log" else ALL_FAULTS
 
 
-def wish_for(
+def make_options(
     fewest: int,
     most: int,
     faults: str,
@@ -81,12 +81,12 @@ def wish_for(
     if own is not None:
         breaks = adopt(own, PARTS.get(kind, WITH_HEARTBEATS))
     if kind == "log":
-        return LogWish(fewest, most, wanted, breaks=breaks, own=own)
+        return LogSimOptions(fewest, most, wanted, breaks=breaks, own=own)
     return SimOptions(fewest, most, wanted, kind, breaks, own)
 
 
-class WorkerQuestion(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """A worker's task: the arguments of `wish_for`, and the seeds to run."""
+class WorkerRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    """A worker's task: the arguments of `make_options`, and the seeds to run."""
 
     version: int
     first: int
@@ -145,7 +145,7 @@ class Tally(msgspec.Struct, forbid_unknown_fields=True):
 class Summary(Tally, kw_only=True):
     """The results of a campaign so far."""
 
-    wish: SimOptions
+    options: SimOptions
     interrupted: bool = False
     lost: str | None = None
     """The reason, if the workers were lost before the campaign finished."""
@@ -153,16 +153,16 @@ class Summary(Tally, kw_only=True):
     @property
     def never_reached(self) -> list[str]:
         """The invariants that no run has exercised."""
-        return [each for each, _ in sometimes_of(self.wish) if not self.reached[each]]
+        return [id for id, _ in sometimes_of(self.options) if not self.reached[id]]
 
     @property
     def never_happened(self) -> list[str]:
         """The requested kinds of faults that occurred in no run."""
-        return [fault.label for fault in self.wish.faults if not self.happened[fault.label]]
+        return [fault.label for fault in self.options.faults if not self.happened[fault.label]]
 
 
 def run_campaign(
-    wish: SimOptions,
+    options: SimOptions,
     seeds: range,
     executor: Executor,
     *,
@@ -175,7 +175,7 @@ def run_campaign(
     After a `KeyboardInterrupt` or the death of a worker, the summary covers the runs so far.
 
     Args:
-        wish: The options that all runs share.
+        options: The options that all runs share.
         seeds: The seeds to run.
         executor: Runs chunks of seeds.
         parallel: The executor's number of workers.
@@ -185,15 +185,15 @@ def run_campaign(
     Raises:
         FaultError: The workers were lost before any run finished.
     """
-    summary = Summary(wish=wish)
-    questions = _questions(wish, seeds)
+    summary = Summary(options=options)
+    requests = _requests(options, seeds)
     try:
-        for tally in _answers(questions, executor, 2 * parallel):
+        for tally in _results(requests, executor, 2 * parallel):
             summary.add(tally)
             progress(summary)
             if until_failure and summary.failures:
                 # Let the chunks in flight finish: they may contain a lower failing seed.
-                questions.close()
+                requests.close()
     except KeyboardInterrupt:
         summary.interrupted = True
     except FaultError as error:
@@ -205,13 +205,13 @@ def run_campaign(
     return summary
 
 
-def _answers(questions: Iterator[str], executor: Executor, most: int) -> Generator[Tally]:
+def _results(requests: Iterator[str], executor: Executor, most: int) -> Generator[Tally]:
     """Submit all requests with limited concurrency, and yield each result as it arrives."""
     pending: set[Future[str]] = set()
     try:
         while True:
-            for question in islice(questions, most - len(pending)):
-                pending.add(executor.submit(answer, question))
+            for request in islice(requests, most - len(pending)):
+                pending.add(executor.submit(answer, request))
             if not pending:
                 return
             done, pending = wait(pending, return_when=FIRST_COMPLETED)
@@ -281,18 +281,21 @@ def _start_worker() -> None:
     gc.set_threshold(100_000)  # a run creates little cyclic garbage until it ends
 
 
-def answer(question: str) -> str:
-    """Run the seeds of one request, and return their tally. This is the workers' entry point."""
-    asked = msgspec.json.decode(question, type=WorkerQuestion)
-    if asked.version != VERSION:
+def answer(request: str) -> str:
+    """Run the seeds of one request, and return their tally.
+
+    Workers look this function up by name, so renaming it would defeat the version check.
+    """
+    task = msgspec.json.decode(request, type=WorkerRequest)
+    if task.version != VERSION:
         raise MisuseError(
             f"this worker supports campaign format version {VERSION}, but got version "
-            f"{asked.version}: install the same version of plain-paxos on all hosts"
+            f"{task.version}: install the same version of plain-paxos on all hosts"
         )
-    wish = wish_for(asked.fewest, asked.most, asked.faults, asked.kind, asked.breaks, asked.own)
+    options = make_options(task.fewest, task.most, task.faults, task.kind, task.breaks, task.own)
     tally = Tally()
-    for seed in range(asked.first, asked.first + asked.count):
-        tally.add(_counts(seed, simulate(seed, wish)))
+    for seed in range(task.first, task.first + task.count):
+        tally.add(_counts(seed, simulate(seed, options)))
     return msgspec.json.encode(tally).decode()
 
 
@@ -300,7 +303,7 @@ def _counts(seed: int, outcome: RunOutcome) -> Tally:
     broken, effects = outcome.broken, outcome.effects
     failures = list[Failure]()
     if broken is not None:
-        sentence = broken.sentence[:LONGEST_SENTENCE]
+        sentence = broken.sentence[:MAX_SENTENCE]
         failures.append(Failure(seed, broken.invariant, sentence, effects))
     return Tally(
         runs=1,
@@ -313,21 +316,21 @@ def _counts(seed: int, outcome: RunOutcome) -> Tally:
     )
 
 
-def _questions(wish: SimOptions, seeds: range) -> Generator[str]:
+def _requests(options: SimOptions, seeds: range) -> Generator[str]:
     for first in seeds[::CHUNK]:
         count = min(CHUNK, seeds.stop - first)
-        question = WorkerQuestion(
+        request = WorkerRequest(
             version=VERSION,
             first=first,
             count=count,
-            fewest=wish.fewest,
-            most=wish.most,
-            faults=format_faults(wish.faults, known_faults(wish.kind)),
-            kind=wish.kind,
-            breaks=wish.breaks,
-            own=wish.own,
+            fewest=options.fewest,
+            most=options.most,
+            faults=format_faults(options.faults, known_faults(options.kind)),
+            kind=options.kind,
+            breaks=options.breaks,
+            own=options.own,
         )
-        yield msgspec.json.encode(question).decode()
+        yield msgspec.json.encode(request).decode()
 
 
 def _result(future: Future[str]) -> Tally:

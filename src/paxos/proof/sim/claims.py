@@ -21,24 +21,24 @@ from paxos.proof.scenario.invariants import (
 class Verdicts:
     """Collects the invariants that one run has exercised, and those that it has violated."""
 
-    def __init__(self, tell: Callable[[Broke], object] = lambda broke: None) -> None:
-        """`tell` is called with each violation as soon as it is reported."""
+    def __init__(self, listen: Callable[[Broke], object] = lambda broke: None) -> None:
+        """`listen` is called with each violation as soon as it is reported."""
         self.broken: list[Broke] = []
         """The violations, in order."""
 
         self.reached: set[str] = set()
         """The IDs of the invariants whose coverage condition ("sometimes") was met."""
 
-        self._tell = tell
+        self._listen = listen
 
     def reach(self, claim: Invariant) -> None:
         """Record that an invariant was exercised."""
         self.reached.add(claim.id)
 
-    def find(self, claim: Invariant, sentence: str) -> None:
+    def report(self, claim: Invariant, sentence: str) -> None:
         """Report a violation."""
         self.broken.append(Broke(claim.id, sentence))
-        self._tell(self.broken[-1])
+        self._listen(self.broken[-1])
 
 
 # For both single-decree clusters and logs.

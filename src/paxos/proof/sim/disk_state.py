@@ -139,13 +139,13 @@ class SimulatedFile(NamedTuple):
         sectors.extend([settled(_ZEROS)] * (-(-end // SECTOR_BYTES) - len(sectors)))
         at = offset
         while at < end:
-            number, within = divmod(at, SECTOR_BYTES)
-            piece = data[at - offset : at - offset + SECTOR_BYTES - within]
+            number, partial = divmod(at, SECTOR_BYTES)
+            piece = data[at - offset : at - offset + SECTOR_BYTES - partial]
             cell = sectors[number]
             at += len(piece)
             if len(piece) < SECTOR_BYTES:
                 before = cell.cached
-                piece = before[:within] + piece + before[within + len(piece) :]
+                piece = before[:partial] + piece + before[partial + len(piece) :]
             sectors[number] = cell.write(piece)
         size = self.size if end <= self.size.cached else self.size.write(end)
         return SimulatedFile(tuple(sectors), size)
@@ -174,10 +174,10 @@ class SimulatedFile(NamedTuple):
 
 def _with_size(sectors: Sequence[Cell[bytes]], size: Cell[int]) -> SimulatedFile:
     """Return a file cut to this size. If it grows again, the new bytes are zeros."""
-    whole, within = divmod(size.cached, SECTOR_BYTES)
+    whole, partial = divmod(size.cached, SECTOR_BYTES)
     kept = tuple(sectors[:whole])
-    if within:
-        last = sectors[whole].cached[:within].ljust(SECTOR_BYTES, b"\0")
+    if partial:
+        last = sectors[whole].cached[:partial].ljust(SECTOR_BYTES, b"\0")
         kept += (settled(last),)
     return SimulatedFile(kept, size)
 
@@ -189,7 +189,7 @@ def file_of(content: bytes) -> SimulatedFile:
     return SimulatedFile(tuple(map(settled, padded)), settled(len(content)))
 
 
-FOLDER = -1
+DIRECTORY = -1
 """The target of an entry that names a directory. A file's entry holds the file number instead."""
 
 Names: TypeAlias = tuple[tuple[Path, Cell[int | None]], ...]
@@ -213,8 +213,8 @@ class DiskState(NamedTuple):
     files: tuple[SimulatedFile, ...] = ()
     """The files by number, including unlinked ones."""
 
-    names: Names = ((Path("/"), settled(FOLDER)),)
-    """The directory entries. Each target is a file number, `FOLDER` or None."""
+    names: Names = ((Path("/"), settled(DIRECTORY)),)
+    """The directory entries. Each target is a file number, `DIRECTORY` or None."""
 
     def __deepcopy__(self, _: object) -> DiskState:
         return self
@@ -233,10 +233,10 @@ class DiskState(NamedTuple):
         names[path] = names.get(path, settled(None)).write(target)
         return self._replace(names=tuple(names.items()))
 
-    def sync_names(self, folder: Path, *, fails: bool = False) -> DiskState:
+    def sync_names(self, directory: Path, *, fails: bool = False) -> DiskState:
         """Sync the entries of one directory."""
         names = tuple(
-            (path, cell.sync(fails=fails) if cell.dirty and path.parent == folder else cell)
+            (path, cell.sync(fails=fails) if cell.dirty and path.parent == directory else cell)
             for path, cell in self.names
         )
         return self._replace(names=names)
@@ -249,13 +249,13 @@ class DiskState(NamedTuple):
     @property
     def paths(self) -> tuple[Path, ...]:
         """The paths of all visible files, sorted."""
-        there = (path for path, cell in self.names if cell.cached not in {None, FOLDER})
+        there = (path for path, cell in self.names if cell.cached not in {None, DIRECTORY})
         return tuple(sorted(there))
 
-    def names_in(self, folder: Path) -> tuple[str, ...]:
+    def names_in(self, directory: Path) -> tuple[str, ...]:
         """Return the visible names in a directory, sorted."""
         there = (path for path, cell in self.names if cell.cached is not None)
-        return tuple(sorted(path.name for path in there if path.parent == folder != path))
+        return tuple(sorted(path.name for path in there if path.parent == directory != path))
 
     def content(self, path: Path) -> bytes:
         """Return the contents of a file. Raises `MisuseError` if it does not exist."""
@@ -351,7 +351,7 @@ class DiskState(NamedTuple):
 
     def _number(self, path: Path) -> int:
         number = self.lookup(path)
-        if number is None or number == FOLDER:
+        if number is None or number == DIRECTORY:
             raise MisuseError(f"there is no file {path} on this disk")
         return number
 

@@ -25,7 +25,7 @@ class Fault(enum.Enum):
     TEAR = "tear", "The power fails during a write; only some of its sectors survive."
     OPENING = "opening", "A crash or power cut interrupts a node while it opens its store."
     PAUSE = "pause", "A process is paused for a while, and then resumes."
-    SLOW = "slow", "All disks are slow: a persist takes up to several election timeouts."
+    SLOW = "slow", "All disks are slow: a persist may take several election timeouts."
     HANG = "hang", "A persist hangs for several election timeouts."
     IO = "io", "A persist fails with EIO, and the node stops."
     FULL = "full", "A persist fails with ENOSPC, and the node stops."
@@ -35,12 +35,9 @@ class Fault(enum.Enum):
     JUMP = "jump", "A clock jumps ahead by several election timeouts."
     WIPE = "wipe", "A node permanently loses its disk; another node may replace it."
     STOP = "stop", "A node shuts down gracefully, transferring leadership, and then restarts."
-    NO_HANDLES = (
-        "no-handles",
-        "A node runs out of file handles for a while, and restarts if it stops.",
-    )
+    NO_HANDLES = "no-handles", "A node runs out of file handles for a while, and may restart."
     BAD_COMMAND = "bad-command", "A command raises on every node after changing the state."
-    OLDER_FOLDER = "older-folder", "A node restarts from a stale data directory, and is rejected."
+    STALE_DATA_DIR = "older-folder", "A node restarts from a stale data directory, and is rejected."
 
     def __init__(self, label: str, what: str) -> None:
         self.label = label
@@ -53,13 +50,13 @@ class Fault(enum.Enum):
 LOG_FAULTS = tuple(Fault)
 """The faults that a log tolerates, given that its membership can change."""
 
-OF_A_LOG = (Fault.WIPE, Fault.STOP, Fault.NO_HANDLES, Fault.BAD_COMMAND, Fault.OLDER_FOLDER)
+OF_A_LOG = (Fault.WIPE, Fault.STOP, Fault.NO_HANDLES, Fault.BAD_COMMAND, Fault.STALE_DATA_DIR)
 """The faults that apply only to a log. A single-decree cluster has fixed members."""
 
 ALL_FAULTS = tuple(fault for fault in Fault if fault not in OF_A_LOG)
 """The faults that a single-decree cluster also tolerates."""
 
-WEATHER = (Fault.LATE, Fault.REORDER, Fault.LOSS, Fault.REPEAT, Fault.SLOW)
+CLUSTER_WIDE = (Fault.LATE, Fault.REORDER, Fault.LOSS, Fault.REPEAT, Fault.SLOW)
 """Intermittent faults that affect the whole cluster at the same time."""
 
 STORM = (Fault.LATE, Fault.REPEAT, Fault.KILL, Fault.POWER)

@@ -22,9 +22,9 @@ from paxos.proof.scenario.transcript import write
 from paxos.proof.sim.campaign import Failure, known_faults
 from paxos.proof.sim.claims import Verdicts, surprise
 from paxos.proof.sim.faults import format_faults
-from paxos.proof.sim.judge import JudgedStage
+from paxos.proof.sim.judge import CheckedStage
 from paxos.proof.sim.log.cluster import LogCluster
-from paxos.proof.sim.log.plan import LogPlan, LogWish, draw_log_plan
+from paxos.proof.sim.log.plan import LogPlan, LogSimOptions, draw_log_plan
 from paxos.proof.sim.outcome import simulate
 from paxos.proof.sim.player import play
 from paxos.proof.sim.subject import subject_of
@@ -40,18 +40,18 @@ WIDTH = 98
 """The width of a scenario's comments in columns, excluding the leading "# "."""
 
 
-def replay_line(seed: int, wish: SimOptions) -> str:
+def replay_line(seed: int, options: SimOptions) -> str:
     """Return the shell command that reproduces this seed's run exactly."""
-    words = ["paxos", "sim", "--seed", str(seed), "--nodes", f"{wish.fewest}..{wish.most}"]
-    words += ["--faults", format_faults(wish.faults, known_faults(wish.kind))]
-    if wish.kind is not None:
-        words += ["--kind", wish.kind]
-    if wish.own is not None:
-        words += ["--with", wish.own]
-    if wish.rule is not None:
-        words += ["--break", wish.rule]
-    if isinstance(wish, LogWish) and wish.parts is not None:
-        words += ["--parts", ",".join(map(str, wish.parts)) or "none"]
+    words = ["paxos", "sim", "--seed", str(seed), "--nodes", f"{options.fewest}..{options.most}"]
+    words += ["--faults", format_faults(options.faults, known_faults(options.kind))]
+    if options.kind is not None:
+        words += ["--kind", options.kind]
+    if options.own is not None:
+        words += ["--with", options.own]
+    if options.rule is not None:
+        words += ["--break", options.rule]
+    if isinstance(options, LogSimOptions) and options.parts is not None:
+        words += ["--parts", ",".join(map(str, options.parts)) or "none"]
     return shlex.join(words)
 
 
@@ -71,17 +71,17 @@ class Finding:
     """The scenario file, with the output of its commands."""
 
 
-def find(seed: int, wish: SimOptions, replays: int = MAX_REPLAYS) -> Finding:
+def find(seed: int, options: SimOptions, replays: int = MAX_REPLAYS) -> Finding:
     """Rerun a failing seed, and shrink its run. Raises `MisuseError` if it does not fail."""
-    outcome = simulate(seed, wish)
+    outcome = simulate(seed, options)
     broken, cluster, commands = outcome.broken, outcome.plan.cluster, outcome.commands
     if broken is None:
         raise MisuseError(f"seed {seed} violates no invariant: there is nothing to shrink")
     failure = Failure(seed, broken.invariant, broken.sentence, outcome.effects)
-    line = replay_line(seed, wish)
+    line = replay_line(seed, options)
     case = replay(cluster, commands, broken.invariant)
-    if case is None and isinstance(wish, LogWish):
-        return _find_parts(wish, failure, outcome.plan)
+    if case is None and isinstance(options, LogSimOptions):
+        return _find_parts(options, failure, outcome.plan)
     if case is None:
         how = f"It depends on timing, so these are all {len(commands)} commands"
     else:
@@ -96,53 +96,53 @@ def find(seed: int, wish: SimOptions, replays: int = MAX_REPLAYS) -> Finding:
     return Finding(failure, line, len(commands), len(outcome.commands), play(text).text)
 
 
-def _find_parts(wish: LogWish, failure: Failure, plan: LogPlan) -> Finding:
+def _find_parts(options: LogSimOptions, failure: Failure, plan: LogPlan) -> Finding:
     """Shrink a timing-dependent failure of a log by removing faults from its plan."""
-    kept = tuple(range(1, len(plan.parts) + 1)) if wish.parts is None else wish.parts
+    kept = tuple(range(1, len(plan.parts) + 1)) if options.parts is None else options.parts
     was, size, runs = len(kept), len(kept), MAX_RUNS
     while size:
         for first in range(len(kept) - size, -size, -size):
             fewer = kept[: max(first, 0)] + kept[first + size :]
             runs -= 1
-            broken = runs > 0 and simulate(failure.seed, replace(wish, parts=fewer)).broken
+            broken = runs > 0 and simulate(failure.seed, replace(options, parts=fewer)).broken
             if broken and broken.invariant == failure.invariant:
                 kept = fewer
         size //= 2
-    wish = replace(wish, parts=kept)
-    line = replay_line(failure.seed, wish)
+    options = replace(options, parts=kept)
+    line = replay_line(failure.seed, options)
     about = f"It depends on timing. Of {was} parts, {len(kept)} are enough: {line}"
-    parts = [str(part)[:WIDTH] for part in draw_log_plan(failure.seed, wish).parts]
+    parts = [str(part)[:WIDTH] for part in draw_log_plan(failure.seed, options).parts]
     story = _wrapped(f"{failure.invariant} is broken: {failure.sentence}.", about, *parts)
     text = play(write(plan.cluster, (), story)).text
     return Finding(failure, line, len(kept), was, text)
 
 
 def _wrapped(*paragraphs: str) -> str:
-    wrapped = (textwrap.wrap(each, WIDTH, break_on_hyphens=False) for each in paragraphs)
+    wrapped = (textwrap.wrap(paragraph, WIDTH, break_on_hyphens=False) for paragraph in paragraphs)
     return "\n".join(row for rows in wrapped for row in rows)
 
 
 # Shrinking.
+
+AnyCluster = ClusterModel | LogCluster
 
 
 @dataclass(frozen=True)
 class Case:
     """A cluster, a list of commands, and the violation that the last command causes."""
 
-    cluster: ClusterModel | LogCluster
+    cluster: AnyCluster
     commands: tuple[Instruction, ...]
     broken: Broke
 
 
-def replay(
-    cluster: ClusterModel | LogCluster, commands: Sequence[Instruction], invariant: str
-) -> Case | None:
+def replay(cluster: AnyCluster, commands: Sequence[Instruction], invariant: str) -> Case | None:
     """Play the commands, skipping impossible ones, until the given invariant is violated.
 
     Return a case with only the commands that were played, or None if the invariant holds.
     """
     verdicts = Verdicts()
-    stage = JudgedStage(subject_of(cluster), verdicts)
+    stage = CheckedStage(subject_of(cluster), verdicts)
     played: list[Instruction] = []
     for command in commands:
         try:
@@ -206,7 +206,7 @@ class _Shrinker:
                 softer[place] = replace(command, ending=Ending.KILL_WRITTEN, step=None)
                 self._try(self._best.cluster, softer)
 
-    def _try(self, cluster: ClusterModel | LogCluster, commands: Sequence[Instruction]) -> bool:
+    def _try(self, cluster: AnyCluster, commands: Sequence[Instruction]) -> bool:
         """Replay a candidate, and keep it as the best case if it still violates the invariant."""
         if self._replays <= 0:
             return False
@@ -218,15 +218,13 @@ class _Shrinker:
         return True
 
 
-def _without(
-    cluster: ClusterModel | LogCluster, node_id: str
-) -> Iterator[ClusterModel | LogCluster]:
+def _without(cluster: AnyCluster, node_id: str) -> Iterator[AnyCluster]:
     """Yield the cluster without a node: with majority quorums, then with the original sizes."""
     left: dict[str, Any] = {}
-    for each in fields(cluster):
-        if each.name in ("members", "proposers", "spares"):
-            nodes: tuple[str, ...] = getattr(cluster, each.name)
-            left[each.name] = tuple(other for other in nodes if other != node_id)
+    for field in fields(cluster):
+        if field.name in ("members", "proposers", "spares"):
+            nodes: tuple[str, ...] = getattr(cluster, field.name)
+            left[field.name] = tuple(other for other in nodes if other != node_id)
     majorities = {e.name: e.default for e in fields(cluster) if e.name in ("phase1", "phase2")}
     for changes in (left | majorities, left):
         try:

@@ -17,7 +17,7 @@ from paxos.proof.sim.subject import Subject
 from paxos.proof.sim.watchers import Disks, Handlers, Leaders
 
 
-class JudgedStage(Stage):
+class CheckedStage(Stage):
     """A stage with the invariant checkers for its kind of cluster."""
 
     def __init__(
@@ -30,25 +30,25 @@ class JudgedStage(Stage):
         """`listen` receives each event before the checkers and the other handlers do."""
         self._verdicts = verdicts
         self.leaders = Leaders(self, subject.nodes.cluster.timing.window, verdicts)
-        self.judge = subject.judge(self, self.leaders, verdicts)
-        disks = Disks(self, self.judge, verdicts)
+        self.checker = subject.checker(self, self.leaders, verdicts)
+        disks = Disks(self, self.checker, verdicts)
         self._listen = listen
         self._watchers = defaultdict[type, list[Callable[..., object]]](list)
-        for handlers in (self.leaders.handlers, disks.handlers, self.judge.handlers, *others):
+        for handlers in (self.leaders.handlers, disks.handlers, self.checker.handlers, *others):
             for kind, handler in handlers.items():
                 self._watchers[kind].append(handler)
         super().__init__(subject.nodes, self._report)
 
-    def _report(self, happening: TraceEvent) -> None:
+    def _report(self, event: TraceEvent) -> None:
         if self._listen is not None:
-            self._listen(happening)
-        for watcher in self._watchers[type(happening)]:
-            watcher(happening)
+            self._listen(event)
+        for watcher in self._watchers[type(event)]:
+            watcher(event)
 
     @property
     def reached(self) -> frozenset[str]:
         """The IDs of the invariants that were exercised."""
-        return frozenset(self._verdicts.reached | self.judge.reached)
+        return frozenset(self._verdicts.reached | self.checker.reached)
 
     def perform(self, command: Instruction) -> None:
         """Perform a command, and then check the node that acted."""
@@ -56,4 +56,4 @@ class JudgedStage(Stage):
         if command.about and not self.cluster.abstract_time:
             node_id = command.about[-1]
             if not self.servers[node_id].is_performing:  # otherwise, more events will follow
-                self.judge.check(node_id)
+                self.checker.check(node_id)

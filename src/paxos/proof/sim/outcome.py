@@ -15,7 +15,7 @@ from paxos.proof.sim.claims import TALK_ENDS, surprise
 from paxos.proof.sim.decision.application import Application
 from paxos.proof.sim.faults import Fault
 from paxos.proof.sim.log.life import LogWorkload
-from paxos.proof.sim.log.plan import LogWish, draw_log_plan
+from paxos.proof.sim.log.plan import LogSimOptions, draw_log_plan
 from paxos.proof.sim.run import Run
 from paxos.proof.sim.swarm import SimOptions, draw_plan
 
@@ -60,7 +60,7 @@ class RunOutcome:
 
 def simulate(
     seed: int,
-    wish: SimOptions,
+    options: SimOptions,
     listen: Callable[[TraceEvent], object] | None = None,
     mutants: Breakage = UNBROKEN,
 ) -> RunOutcome:
@@ -68,26 +68,27 @@ def simulate(
 
     `listen` receives every event. In a log, all nodes use the `mutants`.
     """
-    life: Application | LogWorkload
-    if isinstance(wish, LogWish):
-        log_plan = draw_log_plan(seed, wish, mutants)
+    driver: Application | LogWorkload
+    if isinstance(options, LogSimOptions):
+        log_plan = draw_log_plan(seed, options, mutants)
         run = Run(log_plan)
-        life = LogWorkload(run, log_plan)
+        driver = LogWorkload(run, log_plan)
     else:
-        plan = draw_plan(seed, wish)
+        plan = draw_plan(seed, options)
         run = Run(plan)
-        life = Application(run, plan)
+        driver = Application(run, plan)
     broken = run.verdicts.broken
     try:
-        run.begin(life, listen)
-        run.time.go_on(run.plan.lasts)
+        run.begin(driver, listen)
+        run.time.run_until(run.plan.lasts)
         if not broken:
-            life.check_progress()
+            driver.check_progress()
     except Exception as error:  # noqa: BLE001 - any exception is a violation
         broken.append(surprise(error))
     if run.stage.effects > 1000:
         run.verdicts.reach(TALK_ENDS)
-    histories = life.histories.events if isinstance(life, LogWorkload) else dict[str, list[Event]]()
+    log = driver if isinstance(driver, LogWorkload) else None
+    histories = log.histories.events if log else dict[str, list[Event]]()
     return RunOutcome(
         plan=run.plan,
         commands=tuple(run.commands),
@@ -98,5 +99,5 @@ def simulate(
         took=run.took,
         events=tuple(histories.get("kv", ())),
         histories={model: tuple(events) for model, events in histories.items()},
-        slots=life.members.judge.witness.chosen_below if isinstance(life, LogWorkload) else None,
+        slots=log.members.checker.witness.chosen_below if log else None,
     )

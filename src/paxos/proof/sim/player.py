@@ -35,7 +35,7 @@ from paxos.proof.scenario.happenings import (
 from paxos.proof.scenario.opening import parse_opening
 from paxos.proof.scenario.transcript import NO_EFFECT, Block, Line, numbered, parse, render, rewrite
 from paxos.proof.sim.claims import Verdicts, surprise
-from paxos.proof.sim.judge import JudgedStage
+from paxos.proof.sim.judge import CheckedStage
 from paxos.proof.sim.log import commands as of_a_log
 from paxos.proof.sim.log.cluster import LogCluster
 from paxos.proof.sim.server import Server
@@ -135,7 +135,7 @@ class Player:
         self._cut: set[Link] = set()
         self._subject = subject_of(cluster)
         self._narrator = self._subject.narrator()
-        self._stage = JudgedStage(self._subject, Verdicts(self._break), listen=self._watch)
+        self._stage = CheckedStage(self._subject, Verdicts(self._break), listen=self._watch)
         self._macros: dict[type, Callable[[Any], list[str]]] = {
             commands.RunUntilQuiet: self._run,
             commands.DeliverAll: self._deliver_all_to,
@@ -229,7 +229,7 @@ class Player:
             state += [disk.state, disk.fault, disk.taken_by_a_write, disk.refused]
             if process is not None:
                 state += [process.machine.node, len(process.works), len(process.connected)]
-                state += [process.is_stopping, len(process.unheard)]
+                state += [process.is_stopping, len(process.unreported)]
             if not isinstance(self.cluster, LogCluster) and machine is not None:
                 state.append(machine.snapshot().waiting)
         return state
@@ -263,11 +263,11 @@ class Player:
         """Name a message as commands do: `A>B prepare 1.A`, or `A>B AcceptIn` in a log."""
         return str(self.delivery_of(envelope)).partition(" ")[2]
 
-    def _watch(self, happening: TraceEvent) -> None:
-        self.happenings.append(happening)
-        self._narrator(happening)
-        self._outputs += isinstance(happening, Left | Heard)
-        match happening:
+    def _watch(self, event: TraceEvent) -> None:
+        self.happenings.append(event)
+        self._narrator(event)
+        self._outputs += isinstance(event, Left | Heard)
+        match event:
             case Left(envelope):
                 self._undelivered.append(envelope)
             case Arrived(envelope) | Lost(envelope) if envelope in self._undelivered:
@@ -296,7 +296,7 @@ class Player:
                 break
             self._pass_time(journal, instant)
             for node_id in [n for n, at in due.items() if at == instant]:
-                self._journalled(journal, commands.TickNode(node_id))
+                self._journaled(journal, commands.TickNode(node_id))
             self._deliver_all(journal, lambda _: True)
         self._pass_time(journal, end)
 
@@ -328,14 +328,14 @@ class Player:
             if link not in self._cut and self._stage.servers[envelope.recipient].is_up:
                 command = self.delivery_of(envelope)
                 if command is not None:
-                    self._journalled(journal, command)
+                    self._journaled(journal, command)
                     continue
             self._drop(envelope)
-            journal.add(self._narrator.take(), is_new=self._narrator.has_news())
+            journal.add(self._narrator.take(), is_new=self._narrator.is_notable())
 
-    def _journalled(self, journal: _Journal, command: Instruction) -> None:
+    def _journaled(self, journal: _Journal, command: Instruction) -> None:
         lines = [f"  {line}" for line in self._step(command)]
-        journal.add([str(command), *lines], is_new=self._narrator.has_news())
+        journal.add([str(command), *lines], is_new=self._narrator.is_notable())
 
     def _lose(self, lose: commands.Lose | of_a_log.LoseNewest) -> list[str]:
         envelope = self._find(lose)

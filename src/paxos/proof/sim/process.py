@@ -38,8 +38,8 @@ class Memory(Protocol):
         """Save a state or run a job. Raises `FaultError` if the disk fails."""
         ...
 
-    def start(self, now: float, tell: Callable[[TraceEvent], object], /) -> Serving:
-        """Start the node at time `now` on its own clock. `tell` receives its internal events."""
+    def start(self, now: float, emit: Callable[[TraceEvent], object], /) -> Serving:
+        """Start the node at time `now` on its own clock. `emit` receives its internal events."""
         ...
 
 
@@ -59,7 +59,7 @@ class Process:
     works: deque[Work] = field(default_factory=deque[Work])
     """The queued disk work. The first item is in progress."""
 
-    unheard: deque[Finished] = field(default_factory=deque[Finished])
+    unreported: deque[Finished] = field(default_factory=deque[Finished])
     """Completed disk work that has not been reported to the node yet."""
 
     asked_to_save_at: float | None = None

@@ -22,24 +22,24 @@ from paxos.proof.scenario.commands import Instruction
 from paxos.proof.scenario.happenings import AnyEnvelope, TraceEvent
 from paxos.proof.sim.claims import TALK_ENDS, Verdicts
 from paxos.proof.sim.faults import CRASHES, FAILURES, Fault
-from paxos.proof.sim.judge import JudgedStage
+from paxos.proof.sim.judge import CheckedStage
 from paxos.proof.sim.log.commands import SetHandles, StopNode
 from paxos.proof.sim.log.plan import LogPlan
 from paxos.proof.sim.process import Process
 from paxos.proof.sim.server import Server
 from paxos.proof.sim.subject import subject_of
-from paxos.proof.sim.swarm import Plan, Strike, Unwell, between, dice
-from paxos.proof.sim.timeline import Timeline, What
+from paxos.proof.sim.swarm import Injection, Outage, Plan, between, rng_for
+from paxos.proof.sim.timeline import Action, Timeline
 from paxos.proof.sim.watchers import Handlers
 from paxos.store.jobs import FinishSnapshot, InstallFetched
 
 
-class Life(Protocol):
+class Driver(Protocol):
     """The actors that drive the nodes of a run: clients and, for a log, an administrator."""
 
     handlers: Handlers
 
-    def begin(self) -> tuple[What, ...]:
+    def begin(self) -> tuple[Action, ...]:
         """Schedule the first actions. Return the actions to cancel when the faults end."""
         ...
 
@@ -65,12 +65,12 @@ BETWEEN_INTERRUPTS = (math.inf, math.inf, 500, 50)
 class Run:
     """The run of one seed. It stops at the first violation."""
 
-    stage: JudgedStage
+    stage: CheckedStage
 
     def __init__(self, plan: Plan | LogPlan) -> None:
         self.plan = plan
-        draw = dice(plan.seed, "network")
-        self.time = Timeline(draw, self._is_over, self.deliver, self.tick, self.end_work)
+        rng = rng_for(plan.seed, "network")
+        self.time = Timeline(rng, self._is_over, self.deliver, self.tick, self.end_work)
         self.verdicts = Verdicts()
         self.took: dict[str, float] = {}
         """The time to reach each liveness goal after healing, in election timeouts."""
@@ -88,22 +88,22 @@ class Run:
         """Nodes that are permanently down."""
 
         self._stopping: set[str] = set()
-        self._hostile: tuple[What, ...] = ()
-        self._at_effects: list[Strike] = []
-        self._dice = dice(plan.seed, "interrupts")
-        self._rarely = self._dice.choice(BETWEEN_INTERRUPTS)
+        self._fault_actions: tuple[Action, ...] = ()
+        self._at_effects: list[Injection] = []
+        self._rng = rng_for(plan.seed, "interrupts")
+        self._interrupt_interval = self._rng.choice(BETWEEN_INTERRUPTS)
         self._next_interrupt = 0.0
         self._began = 0, 0
         """The index of the current command, and the effect count when it started."""
 
-        self._life: Life
+        self._driver: Driver
 
-    def begin(self, life: Life, listen: Callable[[TraceEvent], object] | None = None) -> None:
+    def begin(self, driver: Driver, listen: Callable[[TraceEvent], object] | None = None) -> None:
         """Start all nodes, and schedule the faults and the workload.
 
         `listen` receives every event.
         """
-        self._life, cluster = life, self.plan.cluster
+        self._driver, cluster = driver, self.plan.cluster
         own: Handlers = {
             happenings.Left: self._left,
             happenings.SaveBegan: lambda began: self.time.begin_work(began.node_id),
@@ -113,19 +113,19 @@ class Run:
             happenings.Ended: self._stayed_down,
         }
         subject = subject_of(cluster)
-        self.stage = JudgedStage(subject, self.verdicts, life.handlers, own, listen=listen)
-        for spell in self.plan.spells:
-            self.time.put(spell.at, self.time.begin_spell, spell)
-        self._hostile = (
-            self._strike, self.restart, self.time.free, self._regain_handles, *life.begin()
+        self.stage = CheckedStage(subject, self.verdicts, driver.handlers, own, listen=listen)
+        for period in self.plan.periods:
+            self.time.put(period.at, self.time.begin_period, period)
+        self._fault_actions = (
+            self._inject, self.restart, self.time.free, self._regain_handles, *driver.begin()
         )  # fmt: skip
         for node_id in cluster.node_ids:
             self.do(node_id, commands.Hang(node_id))  # persists then take a random time
-        for strike in self.plan.strikes:
-            if strike.at is not None:
-                self.time.put(strike.at, self._strike, strike)
-        at_effects = [strike for strike in self.plan.strikes if strike.at is None]
-        self._at_effects = sorted(at_effects, key=lambda strike: -strike.effect)
+        for planned in self.plan.injections:
+            if planned.at is not None:
+                self.time.put(planned.at, self._inject, planned)
+        at_effects = [planned for planned in self.plan.injections if planned.at is None]
+        self._at_effects = sorted(at_effects, key=lambda planned: -planned.effect)
         for node_id in cluster.node_ids:
             self._wake(node_id)
         self.stage.around.ring = self._interrupt
@@ -133,13 +133,13 @@ class Run:
 
     def _is_over(self) -> bool:
         if self.stage.effects > MAX_EFFECTS:
-            self.verdicts.find(TALK_ENDS, f"the run exceeds {MAX_EFFECTS} effects")
+            self.verdicts.report(TALK_ENDS, f"the run exceeds {MAX_EFFECTS} effects")
         return bool(self.verdicts.broken)
 
     def heal(self, down: Sequence[str] = ()) -> None:
         """End all faults, and restart all nodes except those in `down`."""
         self._at_effects.clear()
-        self.time.calm(self._hostile)
+        self.time.calm(self._fault_actions)
         for node_id, server in self.stage.servers.items():
             self.time.schedules[node_id].paused_until = 0.0
             self.time.free(node_id)
@@ -161,22 +161,22 @@ class Run:
         The elapsed time is recorded in `took[what]`.
         """
         began, window = self.time.now, self.plan.cluster.timing.window
-        is_done = self.time.go_on(began + windows * window, done)
+        is_done = self.time.run_until(began + windows * window, done)
         if is_done:
             self.took[what] = (self.time.now - began) / window
         return is_done
 
-    def leave_unwell(self, node_id: str, what: Unwell) -> None:
+    def inject_permanent(self, node_id: str, what: Outage) -> None:
         """Give a node this permanent fault."""
-        if what is Unwell.DOWN:
+        if what is Outage.DOWN:
             self.crash(node_id)
-        elif what is Unwell.HUNG:
+        elif what is Outage.HUNG:
             self.time.schedules[node_id].hangs = True
         else:
-            links = between([node_id], [each for each in self.stage.servers if each != node_id])
-            end = {Unwell.MUTE: 0, Unwell.DEAF: 1}.get(what)
+            links = between([node_id], [other for other in self.stage.servers if other != node_id])
+            end = {Outage.MUTE: 0, Outage.DEAF: 1}.get(what)
             cut = [link for link in links if end is None or link[end] == node_id]
-            self.time.weather.cut(cut, None)
+            self.time.network.cut(cut, None)
 
     def process(self, node_id: str) -> Process | None:
         """Return the node's process, or None if it is down or only finishing its disk work."""
@@ -188,16 +188,16 @@ class Run:
         process = self.process(node_id)
         return None if process is None else process.machine.node
 
-    def put_for(self, node_id: str, seconds: float, what: What, *about: Any) -> None:
+    def put_for(self, node_id: str, seconds: float, action: Action, *args: Any) -> None:
         """Schedule an action after a delay. It is canceled if the node's process exits first."""
         starts = self.time.schedules[node_id].starts
-        self.time.put_in(seconds, self._happen, node_id, starts, what, *about)
+        self.time.put_in(seconds, self._happen, node_id, starts, action, *args)
 
-    def _happen(self, node_id: str, starts: int, what: What, *about: Any) -> None:
+    def _happen(self, node_id: str, starts: int, action: Action, *args: Any) -> None:
         if starts == self.time.schedules[node_id].starts and not self.time.waits(
-            node_id, self._happen, node_id, starts, what, *about
+            node_id, self._happen, node_id, starts, action, *args
         ):
-            what(*about)
+            action(*args)
 
     # Events.
 
@@ -211,12 +211,12 @@ class Run:
 
     def _job_began(self, began: happenings.JobBegan) -> None:
         if isinstance(began.job, Restore):
-            self.put_for(began.node_id, self.time.draw_sync(), self._hear_disk, began.node_id)
+            self.put_for(began.node_id, self.time.draw_sync(), self._report_work, began.node_id)
         else:
             self.time.begin_work(began.node_id)
 
     def _restarted(self, restarted: happenings.Restarted) -> None:
-        self.time.schedules[restarted.node_id].begin_anew()
+        self.time.schedules[restarted.node_id].invalidate()
         self._stopping.discard(restarted.node_id)
 
     def _stayed_down(self, stayed: happenings.StayedDown | happenings.Ended) -> None:
@@ -230,7 +230,7 @@ class Run:
     def deliver(self, envelope: AnyEnvelope) -> None:
         """Deliver a message, if its recipient is up."""
         if self.process(envelope.recipient) is not None:
-            command = self._life.arrival(envelope)
+            command = self._driver.arrival(envelope)
             if command is not None:
                 self.do(envelope.recipient, command)
 
@@ -245,31 +245,31 @@ class Run:
         if process is None or not process.works:
             return
         late = self.time.rng.choice(LATE)
-        if late or process.unheard:
+        if late or process.unreported:
             self.do(node_id, commands.Finish(node_id))
-            self.put_for(node_id, late, self._hear_disk, node_id)
+            self.put_for(node_id, late, self._report_work, node_id)
         else:
             self.do(node_id, commands.Persist(node_id))
 
-    def _hear_disk(self, node_id: str) -> None:
+    def _report_work(self, node_id: str) -> None:
         process = self.process(node_id)
-        if process is not None and process.unheard:
+        if process is not None and process.unreported:
             self.do(node_id, commands.Persist(node_id))
 
     # Faults.
 
-    def _due_strike(self, node_id: str, *faults: Fault) -> Strike | None:
+    def _pop_due_fault(self, node_id: str, *faults: Fault) -> Injection | None:
         """Pop the next effect-triggered fault that is due and applies to this node.
 
         If `faults` is not empty, only those kinds are considered.
         """
         effects, waiting = self.stage.effects, self._at_effects
         for place in range(len(waiting) - 1, -1, -1):
-            strike = waiting[place]
-            if strike.effect > effects:
+            planned = waiting[place]
+            if planned.effect > effects:
                 return None
-            if (not faults or strike.fault in faults) and self._can_strike(
-                strike, self.stage.servers[node_id]
+            if (not faults or planned.fault in faults) and self._can_inject(
+                planned, self.stage.servers[node_id]
             ):
                 return waiting.pop(place)
         return None
@@ -279,22 +279,22 @@ class Run:
     def _set_alarm(self) -> None:
         effects = self.stage.effects
         if self._next_interrupt <= effects:
-            self._next_interrupt = effects + self._rarely * self._dice.uniform(0.1, 1.9)
-        strikes = [strike.effect for strike in self._at_effects if strike.effect > effects]
-        self.stage.around.alarm = min([self._next_interrupt, *strikes[-1:]])
+            self._next_interrupt = effects + self._interrupt_interval * self._rng.uniform(0.1, 1.9)
+        later = [planned.effect for planned in self._at_effects if planned.effect > effects]
+        self.stage.around.alarm = min([self._next_interrupt, *later[-1:]])
 
     def _interrupt(self, node_id: str) -> None:
         """Interrupt a node between two effects with a crash, a tick or an incoming message."""
         around = self.stage.around
         around.alarm = math.inf
-        strike = self._due_strike(node_id, *CRASHES)
-        if strike is not None:
-            self._do_amid(commands.Crash(node_id, strike.ending, step=strike.step))
-            self.time.happened[strike.fault] += 1
-            self.time.put_in(strike.lasts, self.restart, node_id)
+        planned = self._pop_due_fault(node_id, *CRASHES)
+        if planned is not None:
+            self._do_amid(commands.Crash(node_id, planned.ending, step=planned.step))
+            self.time.happened[planned.fault] += 1
+            self.time.put_in(planned.lasts, self.restart, node_id)
         elif around.effects >= self._next_interrupt and self.process(node_id) is not None:
             envelope = self.time.take_arrival(node_id)
-            arrival = None if envelope is None else self._life.arrival(envelope)
+            arrival = None if envelope is None else self._driver.arrival(envelope)
             self._do_amid(arrival or commands.TickNode(node_id))
         self._set_alarm()
 
@@ -305,23 +305,23 @@ class Run:
         self._began = place + 1, effects
         self.stage.perform(command)
 
-    def _can_strike(self, strike: Strike, server: Server) -> bool:
+    def _can_inject(self, planned: Injection, server: Server) -> bool:
         """Whether a fault applies now. Only in-flight writes can fail, and unsynced ones tear."""
-        if strike.amid_a_job:
+        if planned.amid_a_job:
             works = [] if server.process is None else list(server.process.works)[:1]
             return any(isinstance(work, FinishSnapshot | InstallFetched) for work in works)
-        if strike.fault is Fault.TEAR:
+        if planned.fault is Fault.TEAR:
             return server.can_be_torn
-        if strike.fault in FAILURES:
+        if planned.fault in FAILURES:
             return server.is_saving
         return server.is_up
 
-    def _strike(self, strike: Strike, at_node: str | None = None) -> None:
+    def _inject(self, planned: Injection, at_node: str | None = None) -> None:
         """Inject a fault at its planned node, or at `at_node` if an effect triggered it."""
-        node_id = strike.node if at_node is None else at_node
-        if strike.at_leader:
+        node_id = planned.node if at_node is None else at_node
+        if planned.at_leader:
             node_id = self.stage.leaders.newest or node_id
-        fault, over_at = strike.fault, round(self.time.now + strike.lasts, 6)
+        fault, over_at = planned.fault, round(self.time.now + planned.lasts, 6)
         schedule = self.time.schedules[node_id]
         if fault is Fault.PAUSE:
             schedule.paused_until = max(schedule.paused_until, over_at)
@@ -334,29 +334,29 @@ class Run:
             self.do(node_id, SetHandles(node_id, "none"))
             self.time.put(over_at, self._regain_handles, node_id)
         elif fault is Fault.DRIFT:
-            self._set_clock(node_id, strike.rate)
+            self._set_clock(node_id, planned.rate)
             self.time.happened[fault] += 1
         elif fault is Fault.JUMP:
             clock = self.stage.servers[node_id].clock
-            ahead = clock.reading(self.time.now) - self.time.now + strike.ahead
+            ahead = clock.reading(self.time.now) - self.time.now + planned.ahead
             self._set_clock(node_id, clock.rate, round(ahead, 6))
             self.time.happened[fault] += 1
         elif fault in (Fault.ROT, Fault.WIPE):
-            self._spoil_disk(node_id, strike)
+            self._damage_disk(node_id, planned)
         else:
-            self._end(node_id, strike)
+            self._end(node_id, planned)
             self.time.put(over_at, self.restart, node_id)
 
-    def _end(self, node_id: str, strike: Strike) -> None:
+    def _end(self, node_id: str, planned: Injection) -> None:
         """Inject a fault after which the process must restart."""
-        fault, server = strike.fault, self.stage.servers[node_id]
+        fault, server = planned.fault, self.stage.servers[node_id]
         if fault in FAILURES:
             self.time.happened[fault] += server.is_saving
             self.do(node_id, commands.Fail(node_id, fault.label))
         elif fault is Fault.OPENING:  # crash the node, then crash it again during startup
             self.crash(node_id)
             if node_id not in self.rotten:  # otherwise, opening fails before any write
-                self.do(node_id, commands.Crash(node_id, strike.ending, strike.write))
+                self.do(node_id, commands.Crash(node_id, planned.ending, planned.write))
                 self.time.happened[fault] += 1
         elif fault is Fault.STOP:
             if self.process(node_id) is not None:
@@ -364,21 +364,21 @@ class Run:
                 self.do(node_id, StopNode(node_id))
                 self.time.happened[fault] += 1
         else:
-            self.crash(node_id, fault, strike.ending, strike.step)
+            self.crash(node_id, fault, planned.ending, planned.step)
 
-    def _spoil_disk(self, node_id: str, strike: Strike) -> None:
+    def _damage_disk(self, node_id: str, planned: Injection) -> None:
         """Crash a node, then damage its disk. A running process could overwrite the damage."""
         disk = self.stage.servers[node_id].disk
-        if disk.newest is None or node_id in self.lost or not self._life.may_lose(node_id):
+        if disk.newest is None or node_id in self.lost or not self._driver.may_lose(node_id):
             return  # `newest` is None if a mutant has never synced anything
         self.crash(node_id, ending=commands.Ending.KILL_UNWRITTEN)
-        if strike.fault is Fault.WIPE:
+        if planned.fault is Fault.WIPE:
             self.do(node_id, commands.Wipe(node_id))
             self.lost.add(node_id)
             self.time.happened[Fault.WIPE] += 1
             return
         try:
-            self.do(node_id, commands.Rot(node_id, strike.step or 0))
+            self.do(node_id, commands.Rot(node_id, planned.step or 0))
         except MisuseError:  # a crash discarded the data that was synced last
             self.commands.pop()
         else:
@@ -436,9 +436,9 @@ class Run:
         self.commands.append(command)
         stage.perform(command)
         self._wake(node_id)
-        strike = self._due_strike(node_id)
-        if strike is not None:
-            self._strike(strike, node_id)
+        planned = self._pop_due_fault(node_id)
+        if planned is not None:
+            self._inject(planned, node_id)
 
     def _wake(self, node_id: str) -> None:
         process = self.process(node_id)

@@ -23,7 +23,7 @@ from paxos.proof.rules.breakage import Perform
 from paxos.proof.scenario import happenings
 from paxos.proof.scenario.cluster import ClusterModel
 from paxos.proof.scenario.commands import Ending, Instruction
-from paxos.proof.scenario.happenings import AnyEnvelope, AnyState, TraceEvent
+from paxos.proof.scenario.happenings import AnyEnvelope, TraceEvent
 from paxos.proof.sim.clock import Clock
 from paxos.proof.sim.disk_state import (
     SECTOR_BYTES,
@@ -138,7 +138,7 @@ class Server(World[State]):
         self.process: Process | None = None
         """None while the node is down."""
 
-        self.acknowledged: AnyState = around.nodes.nothing
+        self.acknowledged: Any = around.nodes.nothing
         """The latest state that the store has acknowledged as durable."""
 
         self.cut_off: tuple[Work, ...] = ()
@@ -154,7 +154,7 @@ class Server(World[State]):
         """The number of the stale copy that the node runs from, or 0 for its own data directory."""
 
         self._copies = 0
-        self._own_folder: tuple[Identity, DiskState, AnyState, tuple[Work, ...]]
+        self._own_data_dir: tuple[Identity, DiskState, Any, tuple[Work, ...]]
         """The node's own data directory, while it runs from a copy."""
 
         self.hangs = False
@@ -192,8 +192,8 @@ class Server(World[State]):
     @property
     def has_failed(self) -> bool:
         """Whether the disk has failed, and the process has not been notified yet."""
-        unheard = () if self.process is None else self.process.unheard
-        return any(done.error is not None for done in unheard)
+        unreported = () if self.process is None else self.process.unreported
+        return any(done.error is not None for done in unreported)
 
     @property
     def can_be_torn(self) -> bool:
@@ -216,7 +216,7 @@ class Server(World[State]):
         self.process = Process(self.memory.start(self.now(), self.watch))
         self.feed()
 
-    def hear(self, envelope: AnyEnvelope) -> None:
+    def deliver(self, envelope: AnyEnvelope) -> None:
         """Deliver a message to the node, if it is up."""
         if self.process is not None:
             self.feed(self._around.nodes.inputs(self, self.process, envelope))
@@ -238,10 +238,10 @@ class Server(World[State]):
         if process is None:
             return
         try:
-            for each in inputs:
+            for item in inputs:
                 if process.machine.stopped is None:
                     self._around.effects += 1
-                    process.machine.receive(each, self.now())
+                    process.machine.receive(item, self.now())
             if at_once and process is not self._performing:  # else the outer call continues
                 self._perform(process, from_disk=from_disk)
         except StorageError as error:
@@ -249,9 +249,9 @@ class Server(World[State]):
         except _EndedError:
             pass
 
-    def end_what_hung(self) -> None:
+    def finish_hung_work(self) -> None:
         """Complete any disk work that was held up by a hang."""
-        if self.process is not None and (self.process.works or self.process.unheard):
+        if self.process is not None and (self.process.works or self.process.unreported):
             self.feed(from_disk=True)
 
     def _perform(self, process: Process, *, from_disk: bool) -> None:
@@ -259,14 +259,14 @@ class Server(World[State]):
         before, self._performing = self._performing, process
         try:
             while True:
-                saved = self._hear_disk(process) if from_disk else None
+                saved = self._report_work(process) if from_disk else None
                 if not process.is_closed:
                     self._around.perform(process.machine, self, saved)
                 self._begin_work(process)
-                from_disk = not self.hangs and bool(process.works or process.unheard)
+                from_disk = not self.hangs and bool(process.works or process.unreported)
                 if not from_disk:
                     break
-            self._see_to_its_end(process)
+            self._exit_if_stopped(process)
         finally:
             self._performing = before
 
@@ -281,7 +281,7 @@ class Server(World[State]):
             result = self._do(work)
         except FaultError as error:
             failure = error
-        process.unheard.append(Finished(work, result, failure))
+        process.unreported.append(Finished(work, result, failure))
         process.has_begun = False
         self._begin_work(process)
         if process.is_closed and not process.works:
@@ -321,7 +321,7 @@ class Server(World[State]):
         if self.process is None:
             return
         if isinstance(job, Restore):  # this job needs no disk
-            self.process.unheard.append(_restored(job))
+            self.process.unreported.append(_restored(job))
             self.watch(happenings.JobBegan(self.node_id, job))
         else:
             self.process.works.append(job)
@@ -358,15 +358,15 @@ class Server(World[State]):
                 else happenings.JobBegan(self.node_id, work)
             )
 
-    def _hear_disk(self, process: Process) -> Save[State] | None:
+    def _report_work(self, process: Process) -> Save[State] | None:
         """Report the oldest completed disk work to the node. Return it if it is a save."""
-        if not process.unheard:
+        if not process.unreported:
             self.finish_work()
         if process.is_closed:
-            process.unheard.clear()
+            process.unreported.clear()
             return None
         node_id, watch = self.node_id, self.watch
-        work, result, error = process.unheard.popleft()
+        work, result, error = process.unreported.popleft()
         if not isinstance(work, Save):
             done = JobDone(work, result, error)
             watch(happenings.JobEnded(node_id, done))
@@ -392,7 +392,7 @@ class Server(World[State]):
             raise
         finally:
             self.acknowledged = self.memory.state
-            self.mend()
+            self.repair_disk()
         if isinstance(work, Save):  # a save supersedes all interrupted earlier work
             self.cut_off = ()
         elif isinstance(work, CloseStore):  # it does not report how much it saved
@@ -401,7 +401,7 @@ class Server(World[State]):
 
     # Process exit.
 
-    def _see_to_its_end(self, process: Process) -> None:
+    def _exit_if_stopped(self, process: Process) -> None:
         """Exit the process if its node has stopped. On a graceful stop, close the store first."""
         machine = process.machine = self._around.nodes.at_rest(process.machine)
         if machine.stopped is not None:
@@ -428,7 +428,7 @@ class Server(World[State]):
         try:
             self.memory = self._open()
         finally:
-            self.mend()
+            self.repair_disk()
         self.before_start = self.acknowledged, self.cut_off
         self.acknowledged, self.cut_off = self.memory.state, ()
         self.backups.append(Backup(self.identity, self.disk.state, self.memory, self.acknowledged))
@@ -438,7 +438,7 @@ class Server(World[State]):
 
         Raises `FaultError`, without writing anything, if the store is damaged.
         """
-        with self._mended(), self.disk.recorded() as record:
+        with self._without_failures(), self.disk.recorded() as record:
             self._open()
         is_write = [method == "write_at" for method in record.methods]
         places = [place for place, yes in enumerate(is_write) if yes]
@@ -461,7 +461,7 @@ class Server(World[State]):
             work = self.process.works[0]
             self.cut_off += (work,)
             if ending is not Ending.KILL_UNWRITTEN:
-                self._work_in_part(work, step)
+                self._do_partly(work, step)
         if ending.is_power_cut:
             self.disk.power_cut(_survivor(ending, step))
         self._lose_process(why)
@@ -476,7 +476,7 @@ class Server(World[State]):
             case _:
                 self.disk.taken_by_a_write = SECTOR_BYTES
 
-    def mend(self) -> None:
+    def repair_disk(self) -> None:
         """Clear any injected disk failure."""
         self.disk.fault = None
         self.disk.taken_by_a_write = None
@@ -490,7 +490,7 @@ class Server(World[State]):
     def put_back(self, start: int) -> None:
         """Restore the data directory as it was at the given start (from 1). 0 undoes this."""
         if not self.copy:
-            self._own_folder = self.identity, self.disk.state, self.acknowledged, self.cut_off
+            self._own_data_dir = self.identity, self.disk.state, self.acknowledged, self.cut_off
         if start:
             self._copies += 1
             self.copy = self._copies
@@ -498,7 +498,7 @@ class Server(World[State]):
             self.cut_off = ()
         else:
             self.copy = 0
-            self.identity, self.disk.state, self.acknowledged, self.cut_off = self._own_folder
+            self.identity, self.disk.state, self.acknowledged, self.cut_off = self._own_data_dir
 
     def _open(self) -> Memory:
         try:
@@ -507,20 +507,20 @@ class Server(World[State]):
             self._lose_process(str(error))
             raise
 
-    def _work_in_part(self, work: Work, step: int | None) -> None:
+    def _do_partly(self, work: Work, step: int | None) -> None:
         # A job may run out of file handles. Only mutants keep using a failed store, or never sync.
-        with self._mended(), self.disk.recorded() as record, suppress(FaultError):
+        with self._without_failures(), self.disk.recorded() as record, suppress(FaultError):
             self.memory.perform(work.state if isinstance(work, Save) else work)
         if step is None:  # written, but not synced yet
             step = -2 if record.methods[-1:] == ["sync"] else -1
         self.disk.state = record.moments[step % len(record.moments)]
 
     @contextmanager
-    def _mended(self) -> Generator[None]:
+    def _without_failures(self) -> Generator[None]:
         """Suspend injected failures during a block whose disk calls will be rolled back."""
         disk = self.disk
         newest, fault, taken = disk.newest, disk.fault, disk.taken_by_a_write
-        self.mend()
+        self.repair_disk()
         try:
             yield
         finally:

@@ -22,7 +22,7 @@ from typing import NamedTuple, TypeAlias
 
 from paxos.errors import MisuseError
 from paxos.proof.sim.disk_state import (
-    FOLDER,
+    DIRECTORY,
     SECTOR_BYTES,
     DiskState,
     SimulatedFile,
@@ -92,9 +92,9 @@ class _Handle(NamedTuple):
     target: int
     writable: bool
 
-    def is_of_the_same(self, other: _Handle) -> bool:
+    def is_same_target(self, other: _Handle) -> bool:
         """Whether both handles refer to the same file or directory."""
-        return self.target == other.target and (self.target != FOLDER or self.path == other.path)
+        return self.target == other.target and (self.target != DIRECTORY or self.path == other.path)
 
 
 class SimulatedDisk:
@@ -194,23 +194,23 @@ class SimulatedDisk:
         content = file.sectors[sector].cached
         rotten = settled(bytes([content[0] ^ 0xFF]) + content[1:])
         sectors_after = (*file.sectors[:sector], rotten, *file.sectors[sector + 1 :])
-        self._become(self.state.with_file(number, SimulatedFile(sectors_after, file.size)))
+        self._set_state(self.state.with_file(number, SimulatedFile(sectors_after, file.size)))
 
     def make_folder(self, path: Path) -> None:
         """Create a directory, unless it exists."""
         self._call("make_folder", path)
-        self._require_folder(path.parent)
+        self._require_directory(path.parent)
         target = self.state.lookup(path)
         if target is None:
-            self._become(self.state.point(path, FOLDER))
-        elif target != FOLDER:
+            self._set_state(self.state.point(path, DIRECTORY))
+        elif target != DIRECTORY:
             raise _os_error(errno.EEXIST)
 
     def open_folder(self, path: Path) -> int:
         """Open a directory, and return its handle."""
         self._call("open_folder", path)
-        self._require_folder(path)
-        return self._hold(_Handle(path, FOLDER, writable=False))
+        self._require_directory(path)
+        return self._hold(_Handle(path, DIRECTORY, writable=False))
 
     def lock(self, folder: int, *, shared: bool) -> bool:
         """Try to lock an open directory without blocking, and return whether it succeeded."""
@@ -218,7 +218,7 @@ class SimulatedDisk:
         self._call("lock", handle.path)
         self._locks.pop(folder, None)  # like flock(2), release the old lock first
         for holder, is_shared in self._locks.items():
-            if self._held(holder).is_of_the_same(handle) and not (shared and is_shared):
+            if self._held(holder).is_same_target(handle) and not (shared and is_shared):
                 return False
         self._locks[folder] = shared
         return True
@@ -230,23 +230,23 @@ class SimulatedDisk:
     def create_file(self, path: Path) -> int:
         """Create or truncate a file, and return a writable handle."""
         self._call("create_file", path)
-        self._require_folder(path.parent)
+        self._require_directory(path.parent)
         target = self.state.lookup(path)
-        if target == FOLDER:
+        if target == DIRECTORY:
             raise _os_error(errno.EISDIR)
         if target is None:
             target = len(self.state.files)
-            self._become(self.state.with_file(target, SimulatedFile()).point(path, target))
+            self._set_state(self.state.with_file(target, SimulatedFile()).point(path, target))
         else:
-            self._become(self.state.with_file(target, self.state.files[target].truncate()))
+            self._set_state(self.state.with_file(target, self.state.files[target].truncate()))
         return self._hold(_Handle(path, target, writable=True))
 
     def open_file(self, path: Path, *, writable: bool) -> int:
         """Open an existing file, and return its handle."""
         self._call("open_file", path)
-        self._require_folder(path.parent)
+        self._require_directory(path.parent)
         target = self._require(path)
-        if target == FOLDER and writable:
+        if target == DIRECTORY and writable:
             raise _os_error(errno.EISDIR)
         return self._hold(_Handle(path, target, writable))
 
@@ -284,24 +284,24 @@ class SimulatedDisk:
         """Rename a file within its directory, replacing any file with the new name."""
         self._call("rename", old)
         target = self._require(old)
-        if target == FOLDER or old.parent != new.parent:
+        if target == DIRECTORY or old.parent != new.parent:
             raise MisuseError(f"cannot rename {old} to {new}: expected a file and one directory")
-        if self.state.lookup(new) == FOLDER:
+        if self.state.lookup(new) == DIRECTORY:
             raise _os_error(errno.EISDIR)
         if old != new:
-            self._become(self.state.point(new, target).point(old, None))
+            self._set_state(self.state.point(new, target).point(old, None))
 
     def remove_file(self, path: Path) -> None:
         """Delete a file."""
         self._call("remove_file", path)
-        if self._require(path) == FOLDER:
+        if self._require(path) == DIRECTORY:
             raise _os_error(errno.EISDIR)
-        self._become(self.state.point(path, None))
+        self._set_state(self.state.point(path, None))
 
     def names(self, path: Path) -> tuple[str, ...]:
         """Return the names in a directory, sorted."""
         self._call("names", path)
-        self._require_folder(path)
+        self._require_directory(path)
         return self.state.names_in(path)
 
     def close(self, handle: int) -> None:
@@ -322,7 +322,7 @@ class SimulatedDisk:
             if error is not None:
                 raise _os_error(error)
 
-    def _become(self, state: DiskState) -> None:
+    def _set_state(self, state: DiskState) -> None:
         self.state = state
         if self._record is not None:
             self._record.moments.append(state)
@@ -335,23 +335,23 @@ class SimulatedDisk:
             ends[:0] = range(SECTOR_BYTES - offset % SECTOR_BYTES, len(data), SECTOR_BYTES)
         for end in ends:
             written = before.write(offset, data[:end])
-            self._become(self.state.with_file(handle.target, written))
+            self._set_state(self.state.with_file(handle.target, written))
 
     def _sync(self, method: str, handle: _Handle) -> None:
         try:
             self._call(method, handle.path)
         except OSError:
-            self._become(self._synced(handle, fails=True))
+            self._set_state(self._synced(handle, fails=True))
             raise
-        if handle.target != FOLDER:
+        if handle.target != DIRECTORY:
             sectors = self.state.files[handle.target].sectors
             brought = tuple([number for number, cell in enumerate(sectors) if cell.dirty])
             if brought:
                 self.newest = handle.target, brought
-        self._become(self._synced(handle, fails=False))
+        self._set_state(self._synced(handle, fails=False))
 
     def _synced(self, handle: _Handle, *, fails: bool) -> DiskState:
-        if handle.target == FOLDER:
+        if handle.target == DIRECTORY:
             return self.state.sync_names(handle.path, fails=fails)
         synced = self.state.files[handle.target].sync(fails=fails)
         return self.state.with_file(handle.target, synced)
@@ -360,12 +360,12 @@ class SimulatedDisk:
         target = self.state.lookup(path)
         if target is None:
             above = [self.state.lookup(parent) for parent in path.parents]
-            is_below_a_file = any(each not in {None, FOLDER} for each in above)
+            is_below_a_file = any(parent not in {None, DIRECTORY} for parent in above)
             raise _os_error(errno.ENOTDIR if is_below_a_file else errno.ENOENT)
         return target
 
-    def _require_folder(self, path: Path) -> None:
-        if self._require(path) != FOLDER:
+    def _require_directory(self, path: Path) -> None:
+        if self._require(path) != DIRECTORY:
             raise _os_error(errno.ENOTDIR)
 
     def _hold(self, handle: _Handle) -> int:
@@ -380,7 +380,7 @@ class SimulatedDisk:
             raise _os_error(errno.EBADF) from None
 
     def _file(self, handle: _Handle) -> SimulatedFile:
-        if handle.target == FOLDER:
+        if handle.target == DIRECTORY:
             raise _os_error(errno.EISDIR)
         return self.state.files[handle.target]
 

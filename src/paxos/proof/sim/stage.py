@@ -64,9 +64,7 @@ class Stage:
     def known(self, node_id: str) -> Server:
         """Return the server with this node ID. Raises `MisuseError` if there is none."""
         if node_id not in self.servers:
-            raise MisuseError(
-                f"there is no node {node_id}: the nodes are {', '.join(self.servers)}"
-            )
+            raise MisuseError(f"there is no node {node_id}: use one of {', '.join(self.servers)}")
         return self.servers[node_id]
 
     def perform(self, command: Instruction) -> None:
@@ -111,7 +109,7 @@ class Stage:
         envelope = self.nodes.find(command)
         server, _ = self._up(envelope.recipient)
         self._watch(happenings.Commanded(command))
-        server.hear(envelope)
+        server.deliver(envelope)
 
     _arrive = _deliver
 
@@ -192,7 +190,7 @@ class Stage:
     def _persist(self, command: commands.Persist | commands.Finish) -> None:
         node_id = command.node_id
         process = self.known(node_id).process or self._up(node_id)[1]
-        if not (process.works or process.unheard):
+        if not (process.works or process.unreported):
             raise MisuseError(
                 f"{node_id} has no persist in flight: hang it first, since persists otherwise"
                 " complete immediately"
@@ -212,12 +210,12 @@ class Stage:
     def _free(self, command: commands.Free) -> None:
         server = self._begin(command)
         server.hangs = False
-        server.end_what_hung()
+        server.finish_hung_work()
 
     def _fail(self, command: commands.Fail) -> None:
         server = self._begin(command)
         server.break_disk(command.failure)
-        server.end_what_hung()
+        server.finish_hung_work()
 
     def _handles(self, command: of_a_log.SetHandles) -> None:
         self._begin(command).disk.refused = None if command.left == "enough" else 0

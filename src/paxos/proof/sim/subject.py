@@ -13,11 +13,11 @@ from paxos.proof.scenario import commands
 from paxos.proof.scenario.cluster import ClusterModel
 from paxos.proof.scenario.happenings import Narrator
 from paxos.proof.sim.claims import Verdicts
-from paxos.proof.sim.decision.judge import DecisionJudge
+from paxos.proof.sim.decision.judge import DecisionChecker
 from paxos.proof.sim.decision.nodes import DecisionNodes, text_of_server
 from paxos.proof.sim.log import commands as of_a_log
 from paxos.proof.sim.log.cluster import LogCluster
-from paxos.proof.sim.log.judge import LogJudge
+from paxos.proof.sim.log.judge import LogChecker
 from paxos.proof.sim.log.nodes import LogNodes
 from paxos.proof.sim.log.sentences import LogNarrator, text_of_log_server
 from paxos.proof.sim.server import Nodes, Server
@@ -30,7 +30,7 @@ class Subject:
     """The simulator components for one kind of cluster."""
 
     nodes: Nodes
-    judge: Callable[[Stage, Leaders, Verdicts], Checker]
+    checker: Callable[[Stage, Leaders, Verdicts], Checker]
     forms: Mapping[str, type[commands.Instruction]]
     """The commands and macros, by keyword."""
 
@@ -44,14 +44,14 @@ def subject_of(cluster: ClusterModel | LogCluster) -> Subject:
     if isinstance(cluster, LogCluster):
         return Subject(
             LogNodes(cluster),
-            partial(LogJudge, cluster),
+            partial(LogChecker, cluster),
             of_a_log.FORMS,
             LogNarrator,
             text_of_log_server,
         )
     return Subject(
         DecisionNodes(cluster),
-        partial(DecisionJudge, cluster.real_quorums),
+        partial(DecisionChecker, cluster.real_quorums),
         commands.FORMS,
         Narrator,
         text_of_server,

@@ -29,7 +29,7 @@ from paxos.heartbeat import Timing
 from paxos.messages import MESSAGES, Accept, Chosen
 from paxos.proof.scenario.cluster import ClusterModel, Kind, has_quorums
 from paxos.proof.scenario.commands import Ending, Link
-from paxos.proof.sim.faults import ALL_FAULTS, CRASHES, CUTS, FAILURES, STORM, WEATHER, Fault
+from paxos.proof.sim.faults import ALL_FAULTS, CLUSTER_WIDE, CRASHES, CUTS, FAILURES, STORM, Fault
 
 WINDOW = Timing().window
 """The election timeout of all simulated clusters, in seconds."""
@@ -37,7 +37,7 @@ WINDOW = Timing().window
 MAX_NODES = 15
 """The maximum cluster size. Larger clusters are slow to simulate, and reveal nothing new."""
 
-OF_THEIR_OWN = (Fault.OPENING,)
+WITH_OWN_RNG = (Fault.OPENING,)
 """Faults with a separate random generator, so that they do not affect the rest of a plan."""
 
 MAX_WRITES = 3
@@ -49,13 +49,13 @@ never happens occurs at the end of opening.
 
 VALUES = ("tea", "coffee", "milk", "water")
 
-STRIKING = (*CRASHES, *FAILURES, Fault.PAUSE, Fault.HANG, Fault.JUMP, Fault.STOP)
+TRANSIENT = (*CRASHES, *FAILURES, Fault.PAUSE, Fault.HANG, Fault.JUMP, Fault.STOP)
 """Transient faults that can start at any time."""
 
 Span: TypeAlias = tuple[float, float]
 """A range of seconds."""
 
-Shares: TypeAlias = Mapping[type, float]
+Probabilities: TypeAlias = Mapping[type, float]
 """A probability for each message type."""
 
 
@@ -99,16 +99,16 @@ class Conditions:
     repeats: float = 0.0
     """The probability that a message is duplicated."""
 
-    loss: Shares = field(default_factory=dict[type, float])
+    loss: Probabilities = field(default_factory=dict[type, float])
     """The probability of loss, by message type."""
 
     bad_links: Mapping[Link, float] = field(default_factory=dict[Link, float])
     """An additional probability of loss on some links."""
 
-    late: Shares = field(default_factory=dict[type, float])
+    late: Probabilities = field(default_factory=dict[type, float])
     """The probability of a long delay, by message type."""
 
-    held_up: Span = (0.0, 0.0)
+    delay: Span = (0.0, 0.0)
 
 
 CALM = Conditions()
@@ -116,7 +116,7 @@ CALM = Conditions()
 
 
 @dataclass(frozen=True, slots=True)
-class Spell:
+class Period:
     """A period with fixed conditions, which starts at time `at`."""
 
     at: float
@@ -127,7 +127,7 @@ class Spell:
 
 
 @dataclass(frozen=True, slots=True)
-class Strike:
+class Injection:
     """A fault at one node, triggered by the time or by the effect count."""
 
     fault: Fault
@@ -164,7 +164,7 @@ class Strike:
 
 
 @dataclass(frozen=True, slots=True)
-class Demand:
+class ValueRequest:
     """A scheduled request that a node propose a value."""
 
     at: float
@@ -172,7 +172,7 @@ class Demand:
     value: str
 
 
-class Unwell(enum.Enum):
+class Outage(enum.Enum):
     """A permanent fault at a node that the quorums do not need."""
 
     DOWN = "it is down"
@@ -190,10 +190,10 @@ class AnyPlan:
     faults: tuple[Fault, ...]
     """The kinds of faults in this run."""
 
-    spells: tuple[Spell, ...]
+    periods: tuple[Period, ...]
     """The periods in order. The first starts at time 0."""
 
-    strikes: tuple[Strike, ...]
+    injections: tuple[Injection, ...]
     lasts: float
     """The duration of the fault phase, in seconds."""
 
@@ -203,8 +203,8 @@ class Plan(AnyPlan):
     """The plan of a single-decree run."""
 
     cluster: ClusterModel
-    demands: tuple[Demand, ...]
-    patience: float
+    requests: tuple[ValueRequest, ...]
+    resend_interval: float
     """The interval in seconds at which the application makes a node without timers retransmit."""
 
     retry: float
@@ -218,53 +218,53 @@ class Plan(AnyPlan):
     healed: tuple[str, ...]
     """The nodes that are healthy after the last fault. They include a quorum for each phase."""
 
-    unwell: tuple[tuple[str, Unwell], ...]
+    unhealthy: tuple[tuple[str, Outage], ...]
     """The other nodes, each with a permanent fault."""
 
     afterwards: tuple[str, ...]
     """The healed nodes that are asked to propose immediately after healing."""
 
 
-def draw_plan(seed: int, wish: SimOptions) -> Plan:
+def draw_plan(seed: int, options: SimOptions) -> Plan:
     """Generate the plan for a seed. The same seed and options always give the same plan."""
-    cluster = _draw_cluster(dice(seed, "cluster"), seed, wish)
-    rng = dice(seed, "faults")
+    cluster = _draw_cluster(rng_for(seed, "cluster"), seed, options)
+    rng = rng_for(seed, "faults")
     is_storm = cluster.kind is Kind.NODE and rng.random() < 0.5
-    faults = _draw_kinds(rng, wish.faults, is_storm=is_storm)
+    faults = _draw_kinds(rng, options.faults, is_storm=is_storm)
     lasts = instant(WINDOW * rng.choice((2, 4, 8)) * rng.uniform(0.5, 1.5))
-    spells = (
-        _draw_storm(rng, faults) if is_storm else draw_spells(rng, cluster.node_ids, faults, lasts)
+    periods = (
+        _draw_storm(rng, faults) if is_storm else draw_periods(rng, cluster.node_ids, faults, lasts)
     )
-    strikes = (
+    injections = (
         *draw_drifts(rng, cluster.node_ids, faults),
         *_draw_rot(rng, cluster, faults, lasts),
-        *draw_blows(rng, cluster.node_ids, faults, lasts),
+        *draw_transient_faults(rng, cluster.node_ids, faults, lasts),
     )
-    rotten = [strike.node for strike in strikes if strike.fault is Fault.ROT]
+    rotten = [planned.node for planned in injections if planned.fault is Fault.ROT]
     healed = _draw_healed(rng, cluster, faults, rotten)
-    if Fault.OPENING in wish.faults and not is_storm:
-        crashes = draw_crashes_in_openings(dice(seed, "openings"), cluster.node_ids, lasts)
-        faults, strikes = faults + (Fault.OPENING,) * bool(crashes), strikes + crashes
-    rng = dice(seed, "values")
-    demands = _draw_demands(rng, cluster, lasts, is_storm=is_storm)
+    if Fault.OPENING in options.faults and not is_storm:
+        crashes = draw_crashes_in_openings(rng_for(seed, "openings"), cluster.node_ids, lasts)
+        faults, injections = faults + (Fault.OPENING,) * bool(crashes), injections + crashes
+    rng = rng_for(seed, "values")
+    requests = _draw_requests(rng, cluster, lasts, is_storm=is_storm)
     return Plan(
         seed=seed,
         cluster=cluster,
         faults=faults,
-        spells=spells,
-        strikes=strikes,
-        demands=demands,
-        patience=instant(WINDOW * rng.uniform(0.1, 1.0)),
+        periods=periods,
+        injections=injections,
+        requests=requests,
+        resend_interval=instant(WINDOW * rng.uniform(0.1, 1.0)),
         retry=rng.choice((0.0, 0.05, 0.1)),
         impatient=Fault.KILL in faults and not is_storm,
         lasts=lasts,
         healed=healed,
-        unwell=_draw_unwell(rng, cluster, healed, rotten),
+        unhealthy=_draw_unhealthy(rng, cluster, healed, rotten),
         afterwards=rng.choice(((), (rng.choice(healed),), healed)),
     )
 
 
-def dice(seed: int, purpose: str) -> random.Random:
+def rng_for(seed: int, purpose: str) -> random.Random:
     """Return a separate random generator for each purpose, so that their draws are independent.
 
     The generator is seeded with a string, which does not depend on hash randomization. Changing
@@ -273,9 +273,9 @@ def dice(seed: int, purpose: str) -> random.Random:
     return random.Random(f"{seed}/{purpose}")  # noqa: S311 - it must be reproducible
 
 
-def _draw_cluster(rng: random.Random, seed: int, wish: SimOptions) -> ClusterModel:
-    total = rng.randint(wish.fewest, wish.most)
-    kind = rng.choice(tuple(Kind)) if wish.kind is None else Kind(wish.kind)
+def _draw_cluster(rng: random.Random, seed: int, options: SimOptions) -> ClusterModel:
+    total = rng.randint(options.fewest, options.most)
+    kind = rng.choice(tuple(Kind)) if options.kind is None else Kind(options.kind)
     phase1 = phase2 = None
     if rng.random() < 0.4:
         phase1 = rng.randint(1, total)
@@ -287,7 +287,7 @@ def _draw_cluster(rng: random.Random, seed: int, wish: SimOptions) -> ClusterMod
         proposers=tuple(names[total:]) if rng.random() < 0.15 else (),
         phase1=phase1,
         phase2=phase2,
-        breaks=wish.breaks,
+        breaks=options.breaks,
         timing=Timing(seed=seed),
     )
 
@@ -295,7 +295,7 @@ def _draw_cluster(rng: random.Random, seed: int, wish: SimOptions) -> ClusterMod
 def _draw_kinds(
     rng: random.Random, faults: Sequence[Fault], *, is_storm: bool
 ) -> tuple[Fault, ...]:
-    """Choose each kind of fault independently, except those in `OF_THEIR_OWN`.
+    """Choose each kind of fault independently, except those in `WITH_OWN_RNG`.
 
     In a storm, the network is at its worst, but the hosts work apart from a few crashes. The
     deepest bugs need many concurrent ballots, and those need running nodes.
@@ -304,50 +304,50 @@ def _draw_kinds(
         share = {Fault.LOSS: 1.0, Fault.REORDER: 1.0, **dict.fromkeys(STORM, 0.25)}
     else:
         share = dict.fromkeys(Fault, rng.choice((0.05, 0.2, 0.4, 0.6)))
-    drawn = (fault for fault in faults if fault not in OF_THEIR_OWN)
+    drawn = (fault for fault in faults if fault not in WITH_OWN_RNG)
     return tuple(fault for fault in drawn if rng.random() < share.get(fault, 0.0))
 
 
-def _draw_storm(rng: random.Random, faults: Sequence[Fault]) -> tuple[Spell, ...]:
+def _draw_storm(rng: random.Random, faults: Sequence[Fault]) -> tuple[Period, ...]:
     """Generate conditions in which few members accept, and even fewer learn the decision."""
-    words: Sequence[type] = MESSAGES
+    types: Sequence[type] = MESSAGES
     some: dict[type, float] = {Accept: rng.choice((0.4, 0.7)), Chosen: 0.9}
-    loss: Shares = rng.choice((some, dict.fromkeys(words, rng.choice((0.3, 0.5)))))
+    loss: Probabilities = rng.choice((some, dict.fromkeys(types, rng.choice((0.3, 0.5)))))
     conditions = Conditions(
         latency=(0.001, WINDOW if Fault.REORDER in faults else 0.05),
         in_order=Fault.REORDER not in faults,
         repeats=0.1 if Fault.REPEAT in faults else 0.0,
         loss=loss if Fault.LOSS in faults else {},
-        late=dict.fromkeys(words, 0.1) if Fault.LATE in faults else {},
-        held_up=(WINDOW, 4.0 * WINDOW),
+        late=dict.fromkeys(types, 0.1) if Fault.LATE in faults else {},
+        delay=(WINDOW, 4.0 * WINDOW),
     )
-    return (Spell(0.0, conditions, None, ()),)
+    return (Period(0.0, conditions, None, ()),)
 
 
-def draw_spells(
+def draw_periods(
     rng: random.Random,
     nodes: Sequence[str],
     faults: Sequence[Fault],
     lasts: float,
-    words: Sequence[type] = MESSAGES,
-) -> tuple[Spell, ...]:
+    types: Sequence[type] = MESSAGES,
+) -> tuple[Period, ...]:
     """Generate periods of bad conditions, mixed with good ones that allow some progress."""
-    spells: list[Spell] = []
+    periods: list[Period] = []
     cuts = [fault for fault in faults if fault in CUTS]
     badness, span = rng.choice((0.4, 0.7, 1.0)), rng.choice((0.5, 1.0, 2.0))
     at = 0.0
     while at < lasts:
-        luckless = [fault for fault in faults if fault not in WEATHER or rng.random() < badness]
-        conditions = _draw_conditions(rng, luckless, nodes, words)
+        active = [fault for fault in faults if fault not in CLUSTER_WIDE or rng.random() < badness]
+        conditions = _draw_conditions(rng, active, nodes, types)
         cut = rng.choice(cuts) if cuts and rng.random() < 0.6 else None
         links = () if cut is None else _draw_links(rng, cut, nodes)
-        spells.append(Spell(at, conditions, cut, links))
+        periods.append(Period(at, conditions, cut, links))
         at = instant(at + WINDOW * span * rng.uniform(0.5, 1.5))
-    return tuple(spells)
+    return tuple(periods)
 
 
 def _draw_conditions(
-    rng: random.Random, faults: Sequence[Fault], nodes: Sequence[str], words: Sequence[type]
+    rng: random.Random, faults: Sequence[Fault], nodes: Sequence[str], types: Sequence[type]
 ) -> Conditions:
     slowest = rng.choice((0.005, 0.02, 0.1))
     if Fault.REORDER in faults:
@@ -360,18 +360,18 @@ def _draw_conditions(
         sync=sync,
         in_order=Fault.REORDER not in faults,
         repeats=rng.choice((0.05, 0.2, 0.5)) if Fault.REPEAT in faults else 0.0,
-        loss=_draw_shares(rng, words) if Fault.LOSS in faults else {},
+        loss=_draw_probabilities(rng, types) if Fault.LOSS in faults else {},
         bad_links=_draw_bad_links(rng, nodes) if Fault.LOSS in faults else {},
-        late=_draw_shares(rng, words) if Fault.LATE in faults else {},
-        held_up=(0.5 * WINDOW, WINDOW * rng.choice((1, 4, 10))),
+        late=_draw_probabilities(rng, types) if Fault.LATE in faults else {},
+        delay=(0.5 * WINDOW, WINDOW * rng.choice((1, 4, 10))),
     )
 
 
-def _draw_shares(rng: random.Random, words: Sequence[type]) -> dict[type, float]:
+def _draw_probabilities(rng: random.Random, types: Sequence[type]) -> dict[type, float]:
     """Choose one probability for all message types, or a high one for a few types."""
     if rng.random() < 0.4:
-        return dict.fromkeys(words, rng.choice((0.05, 0.3, 0.5)))
-    return dict.fromkeys(rng.sample(words, rng.randint(1, 5)), rng.choice((0.5, 0.8, 0.95)))
+        return dict.fromkeys(types, rng.choice((0.05, 0.3, 0.5)))
+    return dict.fromkeys(rng.sample(types, rng.randint(1, 5)), rng.choice((0.5, 0.8, 0.95)))
 
 
 def _draw_bad_links(rng: random.Random, nodes: Sequence[str]) -> dict[Link, float]:
@@ -381,39 +381,43 @@ def _draw_bad_links(rng: random.Random, nodes: Sequence[str]) -> dict[Link, floa
     }
 
 
-def draw_drifts(rng: random.Random, nodes: Sequence[str], faults: Sequence[Fault]) -> list[Strike]:
+def draw_drifts(
+    rng: random.Random, nodes: Sequence[str], faults: Sequence[Fault]
+) -> list[Injection]:
     """Choose a rate for each node's clock."""
     if Fault.DRIFT not in faults:
         return []
     rates = [round(2.0 ** rng.uniform(-1.0, 1.0), 2) for _ in nodes]
     drifts = zip(nodes, rates, strict=True)
-    return [Strike(Fault.DRIFT, node, 0.0, 0, 0.0, rate=rate) for node, rate in drifts]
+    return [Injection(Fault.DRIFT, node, 0.0, 0, 0.0, rate=rate) for node, rate in drifts]
 
 
-def draw_blows(
+def draw_transient_faults(
     rng: random.Random,
     nodes: Sequence[str],
     faults: Sequence[Fault],
     lasts: float,
     effects: Span = (0.5, 2.7),
-) -> list[Strike]:
+) -> list[Injection]:
     """Generate transient faults.
 
     `effects` is the range of effect counts that trigger them, as powers of ten.
     """
-    striking = [fault for fault in faults if fault in STRIKING]
-    if not striking:
+    transient = [fault for fault in faults if fault in TRANSIENT]
+    if not transient:
         return []
     total = 1 + int(lasts / WINDOW * rng.choice((0.3, 1.0, 3.0)))
-    return [_draw_blow(rng, nodes, rng.choice(striking), lasts, effects) for _ in range(total)]
+    return [
+        _draw_transient(rng, nodes, rng.choice(transient), lasts, effects) for _ in range(total)
+    ]
 
 
-def _draw_blow(
+def _draw_transient(
     rng: random.Random, nodes: Sequence[str], fault: Fault, lasts: float, effects: Span
-) -> Strike:
+) -> Injection:
     node = rng.choice(nodes)
     at_effect = fault is Fault.TEAR or rng.random() < 0.6
-    return Strike(
+    return Injection(
         fault=fault,
         node=node,
         at=None if at_effect else instant(rng.uniform(0.0, lasts)),
@@ -426,12 +430,12 @@ def _draw_blow(
 
 def draw_crashes_in_openings(
     rng: random.Random, nodes: Sequence[str], lasts: float
-) -> tuple[Strike, ...]:
+) -> tuple[Injection, ...]:
     """In some runs, generate a few crashes that occur while a store is being opened."""
     total = rng.randint(1, 6) if rng.random() < 0.3 else 0
     return tuple(
         replace(
-            draw_strike(rng, Fault.OPENING, nodes, lasts, (0.0, 0.2, 1.0)),
+            draw_fault(rng, Fault.OPENING, nodes, lasts, (0.0, 0.2, 1.0)),
             ending=rng.choice(tuple(Ending)),
             write=rng.randint(1, MAX_WRITES),
         )
@@ -439,12 +443,12 @@ def draw_crashes_in_openings(
     )
 
 
-def draw_strike(
+def draw_fault(
     rng: random.Random, fault: Fault, nodes: Sequence[str], lasts: float, windows: tuple[float, ...]
-) -> Strike:
+) -> Injection:
     """Choose a fault's node, start time and duration. `windows` lists the possible durations."""
     node, at = rng.choice(nodes), instant(rng.uniform(0.0, lasts))
-    return Strike(fault, node, at, 0, instant(WINDOW * rng.choice(windows)))
+    return Injection(fault, node, at, 0, instant(WINDOW * rng.choice(windows)))
 
 
 def _draw_ending(rng: random.Random, fault: Fault) -> Ending:
@@ -459,7 +463,7 @@ def _draw_ending(rng: random.Random, fault: Fault) -> Ending:
 
 def _draw_rot(
     rng: random.Random, cluster: ClusterModel, faults: Sequence[Fault], lasts: float
-) -> list[Strike]:
+) -> list[Injection]:
     """Choose disks to corrupt, leaving a quorum for each phase."""
     if Fault.ROT not in faults:
         return []
@@ -467,7 +471,7 @@ def _draw_rot(
     victims = rng.sample(cluster.members, rng.randint(0, spare))
     if not has_quorums(cluster.real_quorums, {*cluster.members} - {*victims}):
         return []  # user-defined quorums may depend on more than their size
-    return [Strike(Fault.ROT, v, instant(rng.uniform(0.0, lasts)), 0, 0.0) for v in victims]
+    return [Injection(Fault.ROT, v, instant(rng.uniform(0.0, lasts)), 0, 0.0) for v in victims]
 
 
 def _needed(cluster: ClusterModel) -> int:
@@ -511,18 +515,18 @@ def _draw_healed(
     return (*sound, *cluster.proposers)
 
 
-def _draw_unwell(
+def _draw_unhealthy(
     rng: random.Random, cluster: ClusterModel, healed: Sequence[str], rotten: Sequence[str]
-) -> tuple[tuple[str, Unwell], ...]:
+) -> tuple[tuple[str, Outage], ...]:
     rest = [node for node in cluster.node_ids if node not in healed]
     return tuple(
-        (node, Unwell.DOWN if node in rotten else rng.choice(tuple(Unwell))) for node in rest
+        (node, Outage.DOWN if node in rotten else rng.choice(tuple(Outage))) for node in rest
     )
 
 
-def _draw_demands(
+def _draw_requests(
     rng: random.Random, cluster: ClusterModel, lasts: float, *, is_storm: bool
-) -> tuple[Demand, ...]:
+) -> tuple[ValueRequest, ...]:
     """Generate the proposal requests. Without heartbeats, they must be repeated often."""
     nodes, until = cluster.node_ids, lasts
     if not is_storm:
@@ -533,12 +537,12 @@ def _draw_demands(
         total, until = rng.randint(1, 2 * len(nodes)), lasts * rng.choice((0.1, 0.5, 1.0))
     values = VALUES[: rng.randint(1, len(VALUES))]
     wanted = {node: VALUES[place % len(VALUES)] for place, node in enumerate(nodes)}
-    demands: list[Demand] = []
+    requests: list[ValueRequest] = []
     for _ in range(total):
         node = rng.choice(nodes)
         value = wanted[node] if is_storm else rng.choice(values)
-        demands.append(Demand(instant(rng.uniform(0.0, until)), node, value))
-    return tuple(demands)
+        requests.append(ValueRequest(instant(rng.uniform(0.0, until)), node, value))
+    return tuple(requests)
 
 
 def instant(seconds: float) -> float:

@@ -17,10 +17,10 @@ from paxos.proof.scenario.commands import Link
 from paxos.proof.scenario.happenings import AnyEnvelope
 from paxos.proof.sim.clock import Clock
 from paxos.proof.sim.faults import Fault
-from paxos.proof.sim.swarm import CALM, Conditions, Spell
+from paxos.proof.sim.swarm import CALM, Conditions, Period
 
-What: TypeAlias = Callable[..., None]
-Entry: TypeAlias = tuple[float, int, What, tuple[Any, ...]]
+Action: TypeAlias = Callable[..., None]
+Entry: TypeAlias = tuple[float, int, Action, tuple[Any, ...]]
 """An entry of the event queue: time, tiebreaker, action and arguments."""
 
 
@@ -42,7 +42,7 @@ class Schedule:
     is_held: bool = False
     """Whether a disk completion is being held back by a hang."""
 
-    def begin_anew(self) -> None:
+    def invalidate(self) -> None:
         """Invalidate the scheduled actions, because a process has started or exited."""
         self.starts += 1
         self.is_held = False
@@ -68,109 +68,109 @@ class Timeline:
         self.happened: Counter[Fault] = Counter()
         """How many faults of each kind occurred."""
 
-        self.news = 0
-        """Increment this after a change that could make the `done` predicate of `go_on` true."""
+        self.changes = 0
+        """Incremented after anything that could satisfy the `done` predicate of `run_until`."""
 
         self.rng = rng
-        self.weather = Weather(CALM, rng, self.happened)
+        self.network = Network(CALM, rng, self.happened)
         self.schedules: defaultdict[str, Schedule] = defaultdict(Schedule)
         self._is_over = is_over
         self._deliver = deliver
         self._tick_node = tick
         self._end_work_of = end_work
-        self._agenda: list[Entry] = []
+        self._queue: list[Entry] = []
         self._serial = 0
         self._is_calm = False
 
-    def go_on(self, until: float, done: Callable[[], bool] = lambda: False) -> bool:
+    def run_until(self, until: float, done: Callable[[], bool] = lambda: False) -> bool:
         """Run until time `until` or until `done()` is true, and return whether it is done.
 
-        `done` is evaluated at the start, and then whenever `news` has changed.
+        `done` is evaluated at the start, and then whenever `changes` has changed.
         """
-        agenda, news = self._agenda, -1
+        queue, changes = self._queue, -1
         while not self._is_over():
-            if news != self.news:
-                news = self.news
+            if changes != self.changes:
+                changes = self.changes
                 if done():
                     return True
-            if not agenda or agenda[0][0] > until:
+            if not queue or queue[0][0] > until:
                 break
-            self.now, _, what, about = heapq.heappop(agenda)
-            what(*about)
+            self.now, _, action, args = heapq.heappop(queue)
+            action(*args)
         self.now = self.now if self._is_over() else max(self.now, until)
         return False
 
-    def put(self, at: float, what: What, *about: Any, first: bool = False) -> None:
+    def put(self, at: float, action: Action, *args: Any, first: bool = False) -> None:
         """Schedule an action at time `at`: after others at that time, or before them if `first`."""
         self._serial += 1
-        heapq.heappush(self._agenda, (at, -self._serial if first else self._serial, what, about))
+        heapq.heappush(self._queue, (at, -self._serial if first else self._serial, action, args))
 
-    def put_in(self, seconds: float, what: What, *about: Any) -> None:
+    def put_in(self, seconds: float, action: Action, *args: Any) -> None:
         """Schedule an action after a delay."""
-        self.put(round(self.now + seconds, 6), what, *about)
+        self.put(round(self.now + seconds, 6), action, *args)
 
-    def calm(self, hostile: Sequence[What]) -> None:
-        """End all transient faults, and cancel the `hostile` actions.
+    def calm(self, fault_actions: Sequence[Action]) -> None:
+        """End all transient faults, and cancel the `fault_actions` actions.
 
         Each message in flight either arrives promptly or is lost.
         """
         self._is_calm = True
-        self.weather.turn(CALM)
-        self.weather.forget_order()
-        old, self._agenda[:] = sorted(self._agenda, key=lambda entry: entry[:2]), []
-        draw, pauses = self.rng.uniform, {each.paused_until for each in self.schedules.values()}
-        for planned, _, what, about in old:
+        self.network.set_conditions(CALM)
+        self.network.forget_order()
+        old, self._queue[:] = sorted(self._queue, key=lambda entry: entry[:2]), []
+        pauses = {schedule.paused_until for schedule in self.schedules.values()}
+        for planned, _, action, args in old:
             at = self.now if planned in pauses else planned
-            if what == self.arrive:
+            if action == self.arrive:
                 if self.rng.random() < 0.5:
-                    self.put_in(draw(*CALM.latency), what, *about)
-            elif what == self._end_work:
-                self.put(min(at, round(self.now + draw(*CALM.sync), 6)), what, *about)
-            elif what != self.begin_spell and what not in hostile:
-                self.put(at, what, *about)
+                    self.put_in(self.rng.uniform(*CALM.latency), action, *args)
+            elif action == self._end_work:
+                self.put(min(at, round(self.now + self.rng.uniform(*CALM.sync), 6)), action, *args)
+            elif action != self.begin_period and action not in fault_actions:
+                self.put(at, action, *args)
 
     # The network.
 
-    def begin_spell(self, spell: Spell) -> None:
+    def begin_period(self, period: Period) -> None:
         """Switch to the conditions of a new period."""
-        self.weather.turn(spell.conditions)
-        self.weather.cut(spell.links, spell.cut)
+        self.network.set_conditions(period.conditions)
+        self.network.cut(period.links, period.cut)
 
     def leave(self, envelope: AnyEnvelope) -> None:
         """Schedule the arrival of a message that is sent to another node."""
-        for at in self.weather.arrivals(envelope, self.now):
+        for at in self.network.arrivals(envelope, self.now):
             self.put(at, self.arrive, envelope)
 
     def arrive(self, envelope: AnyEnvelope) -> None:
         """Deliver a message, unless its link is cut."""
         recipient = envelope.recipient
-        if not self.waits(recipient, self.arrive, envelope) and self.weather.lets_through(
+        if not self.waits(recipient, self.arrive, envelope) and self.network.is_connected(
             (envelope.sender.node_id, recipient)
         ):
             self._deliver(envelope)
 
     def take_arrival(self, recipient: str) -> AnyEnvelope | None:
         """Remove the next message in flight to this node. Return it unless its link is cut."""
-        coming = [each for each in self._agenda if each[2] == self.arrive]
-        coming = [each for each in coming if each[3][0].recipient == recipient]
+        coming = [entry for entry in self._queue if entry[2] == self.arrive]
+        coming = [entry for entry in coming if entry[3][0].recipient == recipient]
         if not coming:
             return None
         first = min(coming, key=lambda entry: entry[:2])
-        self._agenda.remove(first)
-        heapq.heapify(self._agenda)
+        self._queue.remove(first)
+        heapq.heapify(self._queue)
         envelope: AnyEnvelope = first[3][0]
-        is_through = self.weather.lets_through((envelope.sender.node_id, recipient))
+        is_through = self.network.is_connected((envelope.sender.node_id, recipient))
         return envelope if is_through else None
 
     # Processes.
 
-    def waits(self, node_id: str, what: What, *about: Any) -> bool:
+    def waits(self, node_id: str, action: Action, *args: Any) -> bool:
         """If the node is paused, postpone the action until it resumes and return True."""
         paused_until = self.schedules[node_id].paused_until
         if self.now >= paused_until:
             return False
         self.happened[Fault.PAUSE] += 1
-        self.put(paused_until, what, *about)
+        self.put(paused_until, action, *args)
         return True
 
     def wake(self, node_id: str, clock: Clock, deadline: float | None) -> None:
@@ -196,7 +196,7 @@ class Timeline:
 
     def draw_sync(self) -> float:
         """Return a random duration for one save or job, in seconds."""
-        low, high = self.weather.conditions.sync
+        low, high = self.network.conditions.sync
         if low > CALM.sync[1]:
             self.happened[Fault.SLOW] += 1
         return self.rng.uniform(low, high)
@@ -224,7 +224,7 @@ class Timeline:
             self.put(self.now, self._end_work, node_id, schedule.starts)
 
 
-class Weather:
+class Network:
     """Decides when each message arrives. A message is lost if its link is cut at that time."""
 
     def __init__(
@@ -234,7 +234,7 @@ class Weather:
         self.conditions = conditions
         self._rng = rng
         self._happened = happened
-        self.apart: set[Link] = set()
+        self.partitioned: set[Link] = set()
         """Links that stay cut across periods, until they are removed from this set."""
 
         self._cuts: dict[Link, list[Fault | None]] = {}
@@ -243,9 +243,9 @@ class Weather:
     def arrivals(self, envelope: AnyEnvelope, now: float) -> list[float]:
         """Return a message's arrival times: none if it is lost, and two if it is duplicated."""
         conditions, rng = self.conditions, self._rng
-        word = type(cast("object", envelope.message))
+        kind = type(cast("object", envelope.message))
         link = (envelope.sender.node_id, envelope.recipient)
-        loss, late = conditions.loss.get(word, 0.0), conditions.late.get(word, 0.0)
+        loss, late = conditions.loss.get(kind, 0.0), conditions.late.get(kind, 0.0)
         if conditions.bad_links:
             loss = max(loss, conditions.bad_links.get(link, 0.0))
         copies = 1
@@ -273,21 +273,21 @@ class Weather:
         self._latest[link] = max(at, latest)
         if late and rng.random() < late:
             # A delayed message does not hold up later ones, as if it took another route.
-            at += rng.uniform(*conditions.held_up)
+            at += rng.uniform(*conditions.delay)
             self._happened[Fault.LATE] += 1
         return round(at, 6)
 
-    def lets_through(self, link: Link) -> bool:
+    def is_connected(self, link: Link) -> bool:
         """Whether a message that arrives on this link now gets through."""
         cuts = self._cuts.get(link)
         if not cuts:
-            return link not in self.apart
+            return link not in self.partitioned
         for fault in cuts:
             if fault is not None:
                 self._happened[fault] += 1
         return False
 
-    def turn(self, conditions: Conditions) -> None:
+    def set_conditions(self, conditions: Conditions) -> None:
         """Change the conditions, and restore all links."""
         self.conditions = conditions
         self._cuts.clear()

@@ -125,15 +125,15 @@ class Leaders:
     def newest(self) -> str | None:
         """The leader with the highest ballot, if there is one."""
         leading = [
-            (each.ballot, n) for n, each in self._nodes.items() if each.ballot != NO_PROPOSAL
+            (node.ballot, n) for n, node in self._nodes.items() if node.ballot != NO_PROPOSAL
         ]
         return max(leading)[1] if leading else None
 
     def below(self, id: ProposalID) -> list[str]:
         """Return the nodes that still believe they lead with a ballot lower than `id`."""
-        return [n for n, each in self._nodes.items() if NO_PROPOSAL != each.ballot < id]
+        return [n for n, node in self._nodes.items() if NO_PROPOSAL != node.ballot < id]
 
-    def judge(self, node_id: str, quorums: Quorums, deadline: float | None) -> None:
+    def check(self, node_id: str, quorums: Quorums, deadline: float | None) -> None:
         """Check a node after a command."""
         leading, reading = self._nodes[node_id], self._reading(node_id)
         if leading.ballot == NO_PROPOSAL:
@@ -144,7 +144,7 @@ class Leaders:
             return  # it will step down at its next tick
         began = self._persist_began(node_id)
         if began is not None and began + self._window + leading.disk_lag <= reading:
-            self._verdicts.find(
+            self._verdicts.report(
                 claims.LEADER_CAN_COMMIT,
                 f"{node_id} leads with {leading.ballot}, and its persist began"
                 f" {reading - began:.3f} s ago",
@@ -154,7 +154,7 @@ class Leaders:
         limit = reading - self._window
         followers = [name for name, at in leading.answered.items() if at > limit]
         if not quorums.has_phase2(followers):
-            self._verdicts.find(
+            self._verdicts.report(
                 claims.LEADER_CAN_COMMIT,
                 f"{node_id} leads with {leading.ballot}, and within {self._window} s only"
                 f" {', '.join(sorted(followers)) or 'nobody'} answered that it follows",
@@ -164,9 +164,9 @@ class Leaders:
 class Disks:
     """Checks that stores recover all acknowledged state, and report only real corruption."""
 
-    def __init__(self, stage: Stage, judge: Checker, verdicts: claims.Verdicts) -> None:
+    def __init__(self, stage: Stage, checker: Checker, verdicts: claims.Verdicts) -> None:
         self._stage = stage
-        self._judge = judge
+        self._checker = checker
         self._verdicts = verdicts
         self._rotten: dict[str, bool] = {}
         """The nodes with a corrupted disk. False if a newer state may have replaced the damage."""
@@ -201,11 +201,11 @@ class Disks:
         acknowledged, cut_off = self._stage.servers[node_id].before_start
         if cut_off:
             self._verdicts.reach(claims.NOTHING_LOST)
-        if self._judge.needs_every_byte and self._rotten.get(node_id):
+        if self._checker.needs_every_byte and self._rotten.get(node_id):
             sentence = f"{node_id} starts from a disk that decayed"
-            self._verdicts.find(claims.DECAY_IS_FOUND, sentence)
-        for what in self._judge.lost(found, acknowledged, cut_off):
-            self._verdicts.find(claims.NOTHING_LOST, f"{node_id} acknowledged {what}")
+            self._verdicts.report(claims.DECAY_IS_FOUND, sentence)
+        for what in self._checker.lost(found, acknowledged, cut_off):
+            self._verdicts.report(claims.NOTHING_LOST, f"{node_id} acknowledged {what}")
 
     def _stayed_down(self, stayed: happenings.StayedDown | happenings.Ended) -> None:
         if stayed.error is None:
@@ -213,5 +213,5 @@ class Disks:
         is_damage = isinstance(stayed.error, CorruptError)
         if is_damage and stayed.node_id not in self._rotten:
             sentence = f"the disk of {stayed.node_id} did not decay: {stayed.error}"
-            self._verdicts.find(claims.DECAY_IS_FOUND, sentence)
+            self._verdicts.report(claims.DECAY_IS_FOUND, sentence)
         self._verdicts.reach(claims.DECAY_IS_FOUND if is_damage else claims.NO_SURPRISE)

@@ -157,6 +157,6 @@ def _order(fact: AnyFact) -> tuple[bool, int]:
 
 def _show(witness: Witness, fact: AnyFact) -> None:
     if isinstance(fact, LearnedIn):
-        witness.believes(fact.node_id, fact.slot, fact.proposal)
+        witness.check_chosen(fact.node_id, fact.slot, fact.proposal)
     else:
-        witness.hears(identity_of(fact.sender), fact.message)
+        witness.check_message(identity_of(fact.sender), fact.message)

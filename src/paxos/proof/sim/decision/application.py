@@ -30,8 +30,8 @@ from paxos.proof.scenario.happenings import Restarted, Told
 from paxos.proof.sim.claims import LEADER_EXISTS, PROGRESS, SILENCE
 from paxos.proof.sim.faults import Fault
 from paxos.proof.sim.run import Run
-from paxos.proof.sim.swarm import Demand, Plan, Unwell
-from paxos.proof.sim.timeline import What
+from paxos.proof.sim.swarm import Outage, Plan, ValueRequest
+from paxos.proof.sim.timeline import Action
 from paxos.proof.sim.watchers import Handlers
 
 WINDOWS_ONCE_ASKED = 20.0
@@ -56,14 +56,14 @@ Each ballot gets one election timeout. Several may be needed, because old messag
 first, and a restarted proposer starts below the other nodes' promises.
 """
 
-WINDOWS_OF_ECHO = 1.0
+WINDOWS_TO_DRAIN = 1.0
 """How long old messages may still arrive and get replies after all nodes learn the decision."""
 
 WINDOWS_OF_SILENCE = 10.0
 
 
 class Application:
-    """The `Life` of a single-decree run, which asks nodes to propose values."""
+    """The `Driver` of a single-decree run, which asks nodes to propose values."""
 
     def __init__(self, run: Run, plan: Plan) -> None:
         self.plan = plan
@@ -88,18 +88,18 @@ class Application:
         if self._run.node(node_id) is not None:
             self._run.do(node_id, ProposeValue(node_id, value))
 
-    def start_anew(self, node_id: str, fault: Fault | None = None) -> None:
+    def restart(self, node_id: str, fault: Fault | None = None) -> None:
         """Restart a node's process, which abandons its ballot."""
         self._run.crash(node_id, fault)
         self._run.restart(node_id)
 
-    # The `Life` interface.
+    # The `Driver` interface.
 
-    def begin(self) -> tuple[What, ...]:
+    def begin(self) -> tuple[Action, ...]:
         """Schedule the proposal requests. Return the actions to cancel when the faults end."""
-        for demand in self.plan.demands:
-            self._run.time.put(demand.at, self._demand, demand)
-        return self._demand, self._resend
+        for request in self.plan.requests:
+            self._run.time.put(request.at, self._request, request)
+        return self._request, self._resend
 
     def arrival(self, envelope: Envelope[Message[str]]) -> Deliver:
         return Deliver(envelope)
@@ -111,30 +111,30 @@ class Application:
     def _told(self, told: Told) -> None:
         event: Event[str] = told.event
         if isinstance(event, ValueChosen | LeaderChanged | BallotLost):
-            self._run.time.news += 1
+            self._run.time.changes += 1
         if isinstance(event, BallotLost):
             self._lost_ballot(told.node_id)
 
     # Scheduled actions.
 
-    def _demand(self, demand: Demand) -> None:
-        run, node_id = self._run, demand.node
-        if run.time.waits(node_id, self._demand, demand):
+    def _request(self, request: ValueRequest) -> None:
+        run, node_id = self._run, request.node
+        if run.time.waits(node_id, self._request, request):
             return
         node: AnyNode | None = run.node(node_id)
         if self.plan.impatient and isinstance(node, Node) and node.proposer.phase is not Phase.IDLE:
-            self.start_anew(node_id, Fault.KILL)
-        self.propose(node_id, demand.value)
+            self.restart(node_id, Fault.KILL)
+        self.propose(node_id, request.value)
         if self.plan.cluster.kind is Kind.NODE and node_id not in self._resending:
             self._resending.add(node_id)
-            run.time.put_in(self.plan.patience, self._resend, node_id)
+            run.time.put_in(self.plan.resend_interval, self._resend, node_id)
 
     def _lost_ballot(self, node_id: str) -> None:
         """Propose again after a lost ballot. Without heartbeats, this causes dueling proposers."""
         retry, time = self.plan.retry, self._run.time
         if retry and self.plan.cluster.kind is Kind.NODE and time.now < self.plan.lasts:
-            demand = Demand(round(time.now + time.rng.uniform(0.0, retry), 6), node_id, "again")
-            time.put(demand.at, self._demand, demand)
+            at = round(time.now + time.rng.uniform(0.0, retry), 6)
+            time.put(at, self._request, ValueRequest(at, node_id, "again"))
 
     def _resend(self, node_id: str) -> None:
         run = self._run
@@ -143,16 +143,16 @@ class Application:
             self._resending.discard(node_id)
         elif not run.time.waits(node_id, self._resend, node_id):
             run.tick(node_id)
-            run.time.put_in(self.plan.patience, self._resend, node_id)
+            run.time.put_in(self.plan.resend_interval, self._resend, node_id)
 
     # Liveness checks at the end of a run.
 
     def check_progress(self) -> None:
         """Heal part of the cluster, and run until all liveness goals are met."""
         run, plan = self._run, self.plan
-        run.heal([node_id for node_id, what in plan.unwell if what is Unwell.DOWN])
-        for node_id, what in plan.unwell:
-            run.leave_unwell(node_id, what)
+        run.heal([node_id for node_id, what in plan.unhealthy if what is Outage.DOWN])
+        for node_id, what in plan.unhealthy:
+            run.inject_permanent(node_id, what)
         for number, node_id in enumerate(plan.afterwards):
             self.propose(node_id, f"late{number}")
         knew = self._all_know()
@@ -162,7 +162,7 @@ class Application:
             self._check_by_asking()
         if not run.verdicts.broken and not knew:
             run.verdicts.reach(PROGRESS)
-        if not run.verdicts.broken and not plan.unwell:
+        if not run.verdicts.broken and not plan.unhealthy:
             self._check_silence()
 
     def _check_by_heartbeats(self) -> None:
@@ -170,17 +170,15 @@ class Application:
         if not self.plan.afterwards:
             if not run.within("leader", WINDOWS_TO_SETTLE, self._is_settled):
                 sentence = f"no leader has a quorum after {WINDOWS_TO_SETTLE:.0f} election timeouts"
-                run.verdicts.find(LEADER_EXISTS, sentence)
+                run.verdicts.report(LEADER_EXISTS, sentence)
                 return
             if not self._all_know():
                 run.verdicts.reach(LEADER_EXISTS)
                 self.propose(run.time.rng.choice(self._healed), "last")
         if not run.within("decision", WINDOWS_ONCE_ASKED, self._all_know):
             undecided = ", ".join(n for n in self._healed if not self.knows(n))
-            sentence = (
-                f"no decision at {undecided} after {WINDOWS_ONCE_ASKED:.0f} election timeouts"
-            )
-            run.verdicts.find(PROGRESS, sentence)
+            sentence = f"{undecided}: undecided for {WINDOWS_ONCE_ASKED:.0f} election timeouts"
+            run.verdicts.report(PROGRESS, sentence)
 
     def _check_by_asking(self) -> None:
         """Let the proposers start ballots one at a time, so that they do not duel.
@@ -194,10 +192,10 @@ class Application:
             while not run.verdicts.broken and not knows():
                 if run.time.now >= began + WINDOWS_FOR_ONE * self._window:
                     sentence = f"{node_id} is undecided for {WINDOWS_FOR_ONE:.0f} election timeouts"
-                    run.verdicts.find(PROGRESS, sentence)
+                    run.verdicts.report(PROGRESS, sentence)
                     return
                 self._ask(node_id)
-                run.time.go_on(run.time.now + self._window / 10, knows)
+                run.time.run_until(run.time.now + self._window / 10, knows)
             took = (run.time.now - began) / self._window
             run.took["answer"] = max(took, run.took.get("answer", 0.0))
 
@@ -213,21 +211,21 @@ class Application:
             return self.knows(node_id) or self._is_idle(node_id)
 
         if not ended():
-            self.start_anew(node_id)
+            self.restart(node_id)
         self.propose(node_id, f"last{node_id}")
         for _ in range(3):
-            if run.time.go_on(run.time.now + self._window / 3, ended):
+            if run.time.run_until(run.time.now + self._window / 3, ended):
                 return
             run.tick(node_id)
 
     def _check_silence(self) -> None:
         run = self._run
-        run.time.go_on(run.time.now + WINDOWS_OF_ECHO * self._window)
+        run.time.run_until(run.time.now + WINDOWS_TO_DRAIN * self._window)
         before = run.messages
-        run.time.go_on(run.time.now + WINDOWS_OF_SILENCE * self._window)
+        run.time.run_until(run.time.now + WINDOWS_OF_SILENCE * self._window)
         if not (run.messages == before and self._is_quiet()):
             sentence = f"{run.messages - before} messages were sent after all nodes had decided"
-            run.verdicts.find(SILENCE, sentence)
+            run.verdicts.report(SILENCE, sentence)
         run.verdicts.reach(SILENCE)
 
     def _is_quiet(self) -> bool:

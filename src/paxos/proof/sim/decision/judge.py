@@ -36,11 +36,11 @@ from paxos.proof.sim.watchers import Handlers, Leaders
 from paxos.quorum import Quorums
 from paxos.service import Save
 
-_DECIDE_NOTHING = (Heartbeat, HeartbeatAnswer, Request)
+_LIVENESS_ONLY = (Heartbeat, HeartbeatAnswer, Request)
 """Messages that only affect liveness. They are numerous, and no safety invariant uses them."""
 
 
-class DecisionJudge:
+class DecisionChecker:
     """The `Checker` for a single-decree cluster."""
 
     needs_every_byte = True
@@ -54,7 +54,7 @@ class DecisionJudge:
         self._leaders = leaders
         self._quorums = quorums
         self._verdicts = verdicts
-        self._judge_fact = FactJudge(quorums, verdicts)
+        self._check_fact = FactChecker(quorums, verdicts)
         self._ticked: float | None = None
         """The node's clock reading at the current tick. `check` clears it."""
 
@@ -62,8 +62,8 @@ class DecisionJudge:
         """The first vote that each node has received."""
 
         self.handlers: Handlers = {
-            happenings.Left: self._judge_fact,
-            happenings.Asked: self._judge_fact,
+            happenings.Left: self._check_fact,
+            happenings.Asked: self._check_fact,
             happenings.Ticked: self._tick,
             happenings.Arrived: self._arrived,
             happenings.Told: self._told,
@@ -76,10 +76,10 @@ class DecisionJudge:
             return
         # A leader whose tick is due will step down at that tick.
         due = machine.deadline if ticked is None else None
-        self._leaders.judge(node_id, self._quorums, due)
+        self._leaders.check(node_id, self._quorums, due)
         if ticked is not None and machine.deadline is not None and machine.deadline <= ticked:
             sentence = f"at {ticked} {node_id} is ticked, and still waits for {machine.deadline}"
-            self._verdicts.find(claims.TICK_MOVES_ON, sentence)
+            self._verdicts.report(claims.TICK_MOVES_ON, sentence)
 
     def lost(
         self,
@@ -92,28 +92,28 @@ class DecisionJudge:
                 f"{text_of_durable(acknowledged)}, and its disk gives back {text_of_durable(found)}"
             )
 
-    def _tick(self, happening: happenings.Ticked) -> None:
-        self._ticked = happening.now
-        machine = self._stage.servers[happening.node_id].machine
-        if machine and machine.deadline is not None and machine.deadline <= happening.now:
+    def _tick(self, event: happenings.Ticked) -> None:
+        self._ticked = event.now
+        machine = self._stage.servers[event.node_id].machine
+        if machine and machine.deadline is not None and machine.deadline <= event.now:
             self._verdicts.reach(claims.TICK_MOVES_ON)
 
-    def _arrived(self, happening: happenings.Arrived) -> None:
-        envelope = happening.envelope
+    def _arrived(self, event: happenings.Arrived) -> None:
+        envelope = event.envelope
         message = envelope.message
         if isinstance(message, Accepted):
             voted = self._votes.setdefault(envelope.recipient, message.proposal)
             if voted.id != message.proposal.id and voted.value == message.proposal.value:
                 self._verdicts.reach(NO_CONFLICT)
 
-    def _told(self, happening: happenings.Told) -> None:
-        self._judge_fact(happening)
-        node_id, event = happening.node_id, happening.event
+    def _told(self, told: happenings.Told) -> None:
+        self._check_fact(told)
+        node_id, event = told.node_id, told.event
         if isinstance(event, Stopped) and isinstance(event.error, ConflictError):
-            self._verdicts.find(NO_CONFLICT, f"{node_id} stops: {event.error}")
+            self._verdicts.report(NO_CONFLICT, f"{node_id} stops: {event.error}")
 
 
-class FactJudge:
+class FactChecker:
     """Collects the facts of one run, and applies the invariants to each new one.
 
     Each fact is checked once, since a duplicate message or decision cannot cause a new violation.
@@ -126,9 +126,9 @@ class FactJudge:
         self._verdicts = verdicts
         self._facts = happenings.Values[Fact, None]()
 
-    def __call__(self, happening: happenings.TraceEvent) -> None:
+    def __call__(self, event: happenings.TraceEvent) -> None:
         """Check the fact that an event establishes, if any."""
-        fact = _fact_in(happening)
+        fact = _fact_in(event)
         if fact is None:
             return
         verdicts, moment = self._verdicts, Moment(self._quorums, self._facts, fact)
@@ -139,15 +139,15 @@ class FactJudge:
                 if sentence is not None and (
                     is_new or happenings.Broke(invariant.id, sentence) not in verdicts.broken
                 ):
-                    verdicts.find(invariant, sentence)
+                    verdicts.report(invariant, sentence)
                 if invariant.id not in verdicts.reached and invariant.reached_by(moment):
                     verdicts.reach(invariant)
         self._facts[fact] = None
 
 
-def _fact_in(happening: happenings.TraceEvent) -> Fact | None:
-    match happening:
-        case happenings.Left(envelope, disk) if not isinstance(envelope.message, _DECIDE_NOTHING):
+def _fact_in(event: happenings.TraceEvent) -> Fact | None:
+    match event:
+        case happenings.Left(envelope, disk) if not isinstance(envelope.message, _LIVENESS_ONLY):
             return Sent(_member(envelope.sender), envelope.message, disk)
         case happenings.Told(node_id, ValueChosen(proposal)):
             return Learned(node_id, proposal)

@@ -15,7 +15,7 @@ from paxos.errors import MisuseError
 from paxos.messages import NOTHING_ACCEPTED, Identity, Proposal
 from paxos.node import DurableState
 from paxos.proof.scenario.abstract_time import at_rest
-from paxos.proof.scenario.cluster import ClusterModel, folder_of
+from paxos.proof.scenario.cluster import ClusterModel, data_dir_of
 from paxos.proof.scenario.commands import Deliver, Lose
 from paxos.proof.scenario.happenings import AnyEnvelope, TraceEvent, Values
 from paxos.proof.scenario.words import text_of_durable, text_of_envelope, text_of_node
@@ -41,7 +41,7 @@ class DecisionNodes(Nodes):
 
     def open(self, identity: Identity, disk: SimulatedDisk) -> StateFile:
         store = durable.open(
-            folder_of(identity.node_id),
+            data_dir_of(identity.node_id),
             cluster=identity.cluster,
             node_id=identity.node_id,
             disk=self._own.breakage.disk(disk),
@@ -88,7 +88,7 @@ def _fresh_disk(identity: Identity) -> DiskState:
     disk = SimulatedDisk()
     owner = durable.Owner(identity.cluster, identity.node_id, identity.incarnation)
     initial = encode_state(DurableState())
-    durable.init(folder_of(identity.node_id), owner, initial=initial, disk=disk)
+    durable.init(data_dir_of(identity.node_id), owner, initial=initial, disk=disk)
     return disk.state
 
 

@@ -113,7 +113,7 @@ class LogCluster:
     def initial(self) -> Configurations:
         """The initial membership."""
         known = INCARNATION if self.disks else ""
-        members = tuple(Member(each, known) for each in self.members)
+        members = tuple(Member(node_id, known) for node_id in self.members)
         return Configurations.fixed(Configuration(members, self.phase1, self.phase2))
 
     @property
@@ -129,7 +129,5 @@ class LogCluster:
 def mutants_of_a_log(rule: str) -> Breakage:
     """Return the mutants that break a rule. Raises `MisuseError` if a log has no such rule."""
     if rule not in LOG_MUTANTS:
-        raise MisuseError(
-            f"a log has no rule {rule!r}: use one of {', '.join(sorted(LOG_MUTANTS))}"
-        )
+        raise MisuseError(f"a log has no rule {rule!r}: it has {', '.join(sorted(LOG_MUTANTS))}")
     return LOG_MUTANTS[rule]

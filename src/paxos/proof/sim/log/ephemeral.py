@@ -37,11 +37,11 @@ class EphemeralKeys(Activity):
     def act(self, program: Program) -> None:
         """Register the process's ephemeral key, or overwrite another process's key."""
         self._programs[program.number] = program
-        luck, key = self.rng.random(), KEYS[program.number]
-        if luck < 0.2 and program.holder not in self._values:
+        roll, key = self.rng.random(), KEYS[program.number]
+        if roll < 0.2 and program.holder not in self._values:
             value = self._values[program.holder] = msgpack.encode(f"process {len(self._values)}")
             program.holder.keep(DICT[0], key, partial(Objects.put_under.call, *DICT, key, value))
-        elif luck > 0.98:
+        elif roll > 0.98:
             call = Objects.put.call(*DICT, KEYS[program.number - 1], msgpack.encode("permanent"))
             program.line.begin(operation_of(call))
 
@@ -53,7 +53,7 @@ class EphemeralKeys(Activity):
             elif name == Objects.put_under.name and outcome.answer == msgpack.encode(True):
                 _, _, key, value, lease, earlier = arguments
                 if earlier and self._written[key][1] is None:
-                    self.verdicts.find(self.claim, f"setting {key!r} again overwrites a new value")
+                    self.verdicts.report(self.claim, f"renewing {key!r} overwrites a newer value")
                 self._written[key] = value, lease
         expected = {
             key: value
@@ -62,14 +62,14 @@ class EphemeralKeys(Activity):
         }
         found = {key: value for key, value in entries_of(objects, DICT[0]).items() if key in KEYS}
         if found != expected:
-            self.verdicts.find(self.claim, f"the leases imply {expected}, but the keys are {found}")
+            self.verdicts.report(self.claim, f"the leases imply {expected}, not {found}")
         elif len(expected) < len(self._written):
             self.verdicts.reach(self.claim)
 
     def unmet(self, program: Program, objects: Objects) -> str | None:
         """Check that the keys of dead processes are gone, and that this process's key is back."""
         entries = entries_of(objects, DICT[0])
-        living = {each.holder for each in self._programs.values()}
+        living = {other.holder for other in self._programs.values()}
         for holder, value in self._values.items():
             if holder not in living and value in entries.values():
                 return f"the key of the dead {msgpack.decode(value)} is still there"

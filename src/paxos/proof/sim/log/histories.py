@@ -47,7 +47,7 @@ class Histories:
             }
             flaw = flaw_in_order(MODELS[model](), history_of(events).operations, positions)
             if flaw is not None:
-                verdicts.find(LINEARIZABLE, flaw)
+                verdicts.report(LINEARIZABLE, flaw)
 
 
 def flaw_in_order(

@@ -34,7 +34,7 @@ from paxos.state_machine.sessions import Outcome, SessionID, Verdict
 from paxos.store.jobs import CloseStore, FinishSnapshot, InstallFetched, Job
 
 
-class LogJudge:
+class LogChecker:
     """The `Checker` for one run of a log."""
 
     needs_every_byte = False
@@ -53,13 +53,13 @@ class LogJudge:
 
         self._has_leases = cluster.terms is not None
         self._verdicts = verdicts
-        self.heeded: set[str] = set()
+        self.accepted_stale: set[str] = set()
         """The nodes with a stale data directory whose messages a member has accepted."""
 
-        self._older: set[Identity] = set()
+        self._stale: set[Identity] = set()
         """The nodes that restarted from a stale data directory."""
 
-        self._unheard: dict[int, AnyEnvelope] = {}
+        self._from_stale: dict[int, AnyEnvelope] = {}
         """The undelivered messages of those nodes, by `id()`."""
 
         self._saved_below = defaultdict[str, int](int)
@@ -85,7 +85,7 @@ class LogJudge:
         }
 
     def _witnessed(self, rule: str, sentence: str) -> None:
-        self._verdicts.find(claims.WITNESSED[rule], sentence)
+        self._verdicts.report(claims.WITNESSED[rule], sentence)
 
     def _copy_refused(self, _: commands.CopyRefused) -> None:
         self._verdicts.reach(claims.OLDER_IS_REFUSED)
@@ -93,26 +93,26 @@ class LogJudge:
     @property
     def reached(self) -> set[str]:
         known = claims.TESTED_BY
-        return {known[each].id for each in self.witness.reached if each in known}
+        return {known[name].id for name in self.witness.reached if name in known}
 
     def check(self, node_id: str) -> None:
         process = self._stage.servers[node_id].process
         if process is not None and not process.is_closed:
             node = process.machine.node
             if node.heartbeats.leads:
-                self._leaders.judge(node_id, node.heartbeats.quorums, node.deadline)
+                self._leaders.check(node_id, node.heartbeats.quorums, node.deadline)
 
     def lost(
         self, found: LogState[bytes], acknowledged: LogState[bytes], cut_off: Sequence[Work]
     ) -> Iterator[str]:
         saved = [
-            each.state for each in cut_off if isinstance(each, Save | FinishSnapshot | CloseStore)
+            work.state for work in cut_off if isinstance(work, Save | FinishSnapshot | CloseStore)
         ]
         allowed = [acknowledged, *cast("list[LogState[bytes]]", saved)]
-        if (found.ballot, found.promised) not in [(each.ballot, each.promised) for each in allowed]:
+        if (found.ballot, found.promised) not in [(one.ballot, one.promised) for one in allowed]:
             yield f"{acknowledged.ballot}, {acknowledged.promised}, and finds {found}"
         for slot, vote in enumerate(acknowledged.votes, acknowledged.first):
-            kept = found.vote(slot) in [each.vote(slot) for each in allowed] or slot < found.first
+            kept = found.vote(slot) in [state.vote(slot) for state in allowed] or slot < found.first
             if vote is not NOTHING_ACCEPTED and not kept:
                 yield f"the vote for {vote} in slot {slot}, and finds {found.vote(slot)}"
 
@@ -125,24 +125,24 @@ class LogJudge:
         self._saved_below[node_id] = max(disk.chosen_below, self._saved_below[node_id])
         sentence = too_early(node_id, envelope.message, disk)
         if sentence is not None:
-            self._verdicts.find(DURABLE_FIRST, sentence)
-        if sender in self._older:
-            self._unheard[id(envelope)] = envelope
+            self._verdicts.report(DURABLE_FIRST, sentence)
+        if sender in self._stale:
+            self._from_stale[id(envelope)] = envelope
         else:
-            self.witness.hears(sender, envelope.message)
+            self.witness.check_message(sender, envelope.message)
 
-    def _hears_older(self, envelope: AnyEnvelope) -> None:
+    def _accepted_from_stale(self, envelope: AnyEnvelope) -> None:
         sender, recipient = envelope.sender, envelope.recipient
         members = [member.node_id for member in self.witness.configurations.members]
-        is_older = self._stage.servers[recipient].identity in self._older
-        if recipient in members and recipient != sender.node_id and not is_older:
-            self.heeded.add(sender.node_id)
-            self.witness.hears(sender, envelope.message)
+        is_stale = self._stage.servers[recipient].identity in self._stale
+        if recipient in members and recipient != sender.node_id and not is_stale:
+            self.accepted_stale.add(sender.node_id)
+            self.witness.check_message(sender, envelope.message)
 
     def _arrived(self, arrived: happenings.Arrived) -> None:
         envelope = arrived.envelope
-        if id(envelope) in self._unheard:
-            self._hears_older(self._unheard.pop(id(envelope)))
+        if id(envelope) in self._from_stale:
+            self._accepted_from_stale(self._from_stale.pop(id(envelope)))
         if isinstance(envelope.message, TakeOver):
             self._handed_to.add(envelope.recipient)
 
@@ -150,14 +150,14 @@ class LogJudge:
         node_id = told.node_id
         match cast("LogEvent[bytes]", told.event):
             case EntryChosen(slot, proposal):
-                self.witness.believes(node_id, slot, proposal)
+                self.witness.check_chosen(node_id, slot, proposal)
             case LeadershipAcquired() if node_id in self._handed_to:
                 self._handed_to.discard(node_id)
                 self._verdicts.reach(claims.HANDED_OVER)
             case Removed():
                 self._removed(node_id)
             case Stopped(error) if not isinstance(error, StorageError):
-                self._verdicts.find(claims.NO_SURPRISE, f"{node_id} stops: {error}")
+                self._verdicts.report(claims.NO_SURPRISE, f"{node_id} stops: {error}")
             case _:
                 pass
 
@@ -166,11 +166,11 @@ class LogJudge:
         self._verdicts.reach(claims.REMOVED_IS_FREE)
         for start, configuration in self.witness.configurations.steps:
             quorums = configuration.quorums
-            saved = [each for each, below in self._saved_below.items() if below >= start]
+            saved = [name for name, below in self._saved_below.items() if below >= start]
             if not quorums.is_member(node_id) and quorums.blocks_phase1(saved):
                 return
         sentence = f"{node_id} says that it is free, and the present members may still need it"
-        self._verdicts.find(claims.REMOVED_IS_FREE, sentence)
+        self._verdicts.report(claims.REMOVED_IS_FREE, sentence)
 
     # Disks.
 
@@ -185,15 +185,15 @@ class LogJudge:
         node_id = crashed.node_id
         if any(isinstance(work, Job) for work in self._stage.servers[node_id].cut_off):
             self._verdicts.reach(claims.CRASH_IN_A_CHORE)
-        for question in [each for each in self.waiting if each.node_id == node_id]:
+        for question in [call for call in self.waiting if call.node_id == node_id]:
             del self.waiting[question]
 
     def _damaged(self, damaged: happenings.Damaged) -> None:
         identity = self._stage.servers[damaged.node_id].identity
         if damaged.how == "older copy":
-            self._older.add(identity)
+            self._stale.add(identity)
         elif damaged.how == "own folder":
-            self._older.discard(identity)
+            self._stale.discard(identity)
 
     def _restarted(self, restarted: happenings.Restarted) -> None:
         """Check that every entry the store reports as chosen really is chosen."""
@@ -202,7 +202,7 @@ class LogJudge:
             self._verdicts.reach(claims.ACKNOWLEDGED_STAYS)
         for slot in range(store.first_kept, store.chosen_below):
             (proposal,) = store.entries(slot, 1, at_most=1)
-            self.witness.believes(restarted.node_id, slot, proposal)
+            self.witness.check_chosen(restarted.node_id, slot, proposal)
 
     # Clients.
 
@@ -219,7 +219,7 @@ class LogJudge:
         question, reply = replied.question, replied.reply
         node_id = question.node_id
         if question not in self.waiting:
-            self._verdicts.find(claims.CALLS_ARE_ANSWERED, f"{node_id} answers again: {reply}")
+            self._verdicts.report(claims.CALLS_ARE_ANSWERED, f"{node_id} answers again: {reply}")
             return
         _, needed, rounds = self.waiting.pop(question)
         match question.call, reply:
@@ -269,20 +269,20 @@ class Ledger:
         """Record that a node has definitely rejected a command."""
         self._refused[data] += 1
         self._verdicts.reach(claims.REFUSED_IS_REFUSED)
-        self._judge_count(data)
+        self._check_count(data)
 
     def applied(self, applied: commands.Applied) -> None:
         """Check a slot that a node has applied."""
         node_id, slot, entry = applied.node_id, applied.slot, applied.entry
         if slot != applied.expected:
             sentence = f"{node_id} applies slot {slot}, and {applied.expected} is next"
-            self._verdicts.find(IN_ORDER, sentence)
+            self._verdicts.report(IN_ORDER, sentence)
         if slot == self.applied_below:
             self.applied_below = slot + 1
             if isinstance(entry, Commands):
                 self._applied_first(slot, entry, applied.outcomes)
         if self._digests.setdefault(slot + 1, applied.digest) != applied.digest:
-            self._verdicts.find(
+            self._verdicts.report(
                 claims.SAME_STATE,
                 f"{node_id} has applied slot {slot}, {entry}, with another outcome than the first"
                 f" node that did: {applied.outcomes}",
@@ -292,7 +292,7 @@ class Ledger:
         """Check the state that a node has restored from a snapshot."""
         if self._digests.get(on.applied_below, on.digest) != on.digest:
             sentence = f"{on.node_id} takes on another state at slot {on.applied_below}"
-            self._verdicts.find(claims.SAME_STATE, sentence)
+            self._verdicts.report(claims.SAME_STATE, sentence)
 
     def whole_state(self, node_id: str, applied_below: int, digest: bytes) -> None:
         """Check the digest of a node's whole state at this slot."""
@@ -300,7 +300,7 @@ class Ledger:
         if known is not digest:
             self._verdicts.reach(claims.SAME_STATE)
         if known != digest:
-            self._verdicts.find(
+            self._verdicts.report(
                 claims.SAME_STATE,
                 f"the state of {node_id} below slot {applied_below} is not that of another node",
             )
@@ -311,7 +311,7 @@ class Ledger:
         `needed` is the value that `applied_below` had when the read was requested.
         """
         if slot < needed:
-            self._verdicts.find(
+            self._verdicts.report(
                 claims.READS_ARE_FRESH,
                 f"{node_id} answers a read from slot {slot}, and all below {needed} was applied"
                 " somewhere when it was asked",
@@ -322,7 +322,7 @@ class Ledger:
     ) -> None:
         for data in entry.commands:
             self._chosen[data] += 1
-            self._judge_count(data)
+            self._check_count(data)
         for index, outcome in enumerate(outcomes):
             if outcome.repeated:
                 self._verdicts.reach(claims.EXACTLY_ONCE)
@@ -330,21 +330,19 @@ class Ledger:
                 request = outcome.session, outcome.sequence
                 before, _ = self.positions.setdefault(request, (slot, index))
                 if before != slot:
-                    self._verdicts.find(
+                    self._verdicts.report(
                         claims.EXACTLY_ONCE,
                         f"request {outcome.sequence} of session {outcome.session} is applied in"
                         f" slot {before} and in slot {slot}",
                     )
 
-    def _judge_count(self, data: bytes) -> None:
+    def _check_count(self, data: bytes) -> None:
         """Check that a command is chosen no more often than it was submitted and not rejected."""
-        if self._chosen[data] <= self._asked[data] - self._refused[data]:
+        asked, refused, chosen = self._asked[data], self._refused[data], self._chosen[data]
+        if chosen <= asked - refused:
             return
-        count = f"{data!r} was asked for {self._asked[data]} times, and is chosen"
-        if self._refused[data]:
-            refused = f"was refused {self._refused[data]} times"
-            self._verdicts.find(
-                claims.REFUSED_IS_REFUSED, f"{count} {self._chosen[data]} times, and {refused}"
-            )
-        else:
-            self._verdicts.find(claims.EXACTLY_ONCE, f"{count} {self._chosen[data]} times")
+        sentence = f"{data!r} was asked for {asked} times, and is chosen {chosen} times"
+        if refused:
+            sentence += f", and was refused {refused} times"
+        claim = claims.REFUSED_IS_REFUSED if refused else claims.EXACTLY_ONCE
+        self._verdicts.report(claim, sentence)

@@ -27,11 +27,11 @@ from paxos.proof.sim.log.key_value import KeyValueAsk, encode_ask
 from paxos.proof.sim.log.members import Administrator
 from paxos.proof.sim.log.nodes import service_of
 from paxos.proof.sim.log.plan import LogPlan
-from paxos.proof.sim.log.sharing import SharedLife
+from paxos.proof.sim.log.sharing import SharedObjectsWorkload
 from paxos.proof.sim.log.workloads import KeyValueWorkload
 from paxos.proof.sim.run import Run
-from paxos.proof.sim.swarm import CALM, Unwell, dice
-from paxos.proof.sim.timeline import What
+from paxos.proof.sim.swarm import CALM, Outage, rng_for
+from paxos.proof.sim.timeline import Action
 from paxos.proof.sim.watchers import Handlers
 from paxos.state_machine.sessions import ClientRequest, encode_request
 
@@ -42,18 +42,18 @@ Backoffs may have doubled six times (`Timing.delay`: at most 5 s, or 16 election
 leader must be elected, and a new member may have to catch up.
 """
 
-WINDOWS_TO_GO_ON = 80.0
+WINDOWS_TO_REPLY = 80.0
 """The limit for each client to get a reply. It may first try nodes that are down or hung."""
 
 WINDOWS_TO_APPLY = 20.0
 """The limit for all healthy nodes to catch up, including a snapshot sent in small chunks."""
 
-WINDOWS_OF_ECHO = WINDOWS_TO_READ + 1.0
+WINDOWS_TO_DRAIN = WINDOWS_TO_READ + 1.0
 """The limit for nodes to reply to all earlier calls."""
 
 
 class LogWorkload:
-    """The `Life` of a log's run, which keeps the nodes busy."""
+    """The `Driver` of a log's run, which keeps the nodes busy."""
 
     def __init__(self, run: Run, plan: LogPlan) -> None:
         self.plan = plan
@@ -64,19 +64,19 @@ class LogWorkload:
         self.calls = Calls(run, plan.turn)
         self.members = Administrator(run, plan, self.calls)
         self.may_lose = self.members.may_lose
-        luck, habits, happened = dice(plan.seed, "clients"), plan.habits, run.time.happened
+        rng, profile, happened = rng_for(plan.seed, "clients"), plan.profile, run.time.happened
         self.clients = [
             SimulatedClient(
                 f"{number}",
                 plan,
-                luck,
+                rng,
                 self.calls,
-                KeyValueWorkload(number, habits, luck, happened),
+                KeyValueWorkload(number, profile, rng, happened),
                 self.histories,
             )
-            for number in range(habits.clients)
+            for number in range(profile.clients)
         ]
-        self.sharing = None if plan.sharing is None else SharedLife(self, plan.sharing)
+        self.sharing = None if plan.sharing is None else SharedObjectsWorkload(self, plan.sharing)
         self.handlers: Handlers = {
             **self.calls.handlers,
             Told: self._told,
@@ -86,9 +86,9 @@ class LogWorkload:
             **({} if self.sharing is None else self.sharing.handlers),
         }
 
-    # The `Life` interface.
+    # The `Driver` interface.
 
-    def begin(self) -> tuple[What, ...]:
+    def begin(self) -> tuple[Action, ...]:
         """Start the clients, and schedule the membership changes.
 
         Return the actions to cancel when the faults end.
@@ -112,8 +112,8 @@ class LogWorkload:
 
     def check_progress(self) -> None:
         """End all faults, check that the log makes progress, and check the histories."""
-        LogHealing(self).demand()
-        self.histories.check(self.members.judge.ledger.positions, self.run.verdicts)
+        LogHealing(self).check_progress()
+        self.histories.check(self.members.checker.ledger.positions, self.run.verdicts)
 
     # Events.
 
@@ -121,11 +121,11 @@ class LogWorkload:
         event: Any = told.event
         match event:
             case EntryChosen(proposal=proposal):
-                self.time.news += 1
+                self.time.changes += 1
                 for deposed in self.run.stage.leaders.below(proposal.id):
                     self._probe(deposed)
             case LeadershipAcquired() | LeadershipLost() | LeaderChanged():
-                self.time.news += 1
+                self.time.changes += 1
                 if isinstance(event, LeadershipAcquired):
                     self._probe(told.node_id)
             case Removed():
@@ -135,18 +135,18 @@ class LogWorkload:
 
     def _retire(self, node_id: str) -> None:
         """Shut down a removed node for good, unless a pending change adds it again."""
-        deciding = self.members.deciding_from(self.members.judge.witness.chosen_below)
+        deciding = self.members.deciding_from(self.members.checker.witness.chosen_below)
         if self.plan.retires and not any(
-            each.incarnation_of(node_id) is not None for each in deciding
+            config.incarnation_of(node_id) is not None for config in deciding
         ):
             self.run.crash(node_id)
             self.run.lost.add(node_id)
-            self.time.news += 1
+            self.time.changes += 1
 
     def _crashed(self, crashed: Crashed | Ended) -> None:
         """Break the node's connections to its clients and peers."""
         node_id, run = crashed.node_id, self.run
-        run.time.schedules[node_id].begin_anew()
+        run.time.schedules[node_id].invalidate()
         self.calls.node_ended(node_id)
         users = [*self.clients, *(() if self.sharing is None else self.sharing.programs)]
         for user in users:
@@ -162,7 +162,7 @@ class LogWorkload:
             self.run.do(command.link[1], command)
 
     def _job_ended(self, ended: JobEnded) -> None:
-        self.time.news += 1
+        self.time.changes += 1
         self.members.job_ended(ended)
 
     def _probe(self, node_id: str) -> None:
@@ -181,66 +181,67 @@ class LogWorkload:
 class LogHealing:
     """The last phase of a run: the faults end, quorums are healthy, and the log must recover."""
 
-    def __init__(self, life: LogWorkload) -> None:
-        self.well: list[str] = []
-        self.unwell: dict[str, Unwell] = {}
-        self._run = life.run
-        self._life = life
-        self._judge = life.members.judge
-        self._window = life.plan.cluster.timing.window
+    def __init__(self, driver: LogWorkload) -> None:
+        self.healthy: list[str] = []
+        self.unhealthy: dict[str, Outage] = {}
+        self._run = driver.run
+        self._driver = driver
+        self._checker = driver.members.checker
+        self._window = driver.plan.cluster.timing.window
         self._writes = 0
         self._written: int | None = None
 
-    def demand(self) -> None:
+    def check_progress(self) -> None:
         """Run until all liveness goals are met. Exceeding a limit is a violation."""
-        self._life.hang_ups = 0.0
+        self._driver.hang_ups = 0.0
         self._run.heal()
-        self._draw_unwell()
+        self._draw_unhealthy()
         self._write()
         if not self._run.within("write", WINDOWS_TO_WRITE, lambda: self._written is not None):
             self._miss(f"no write is acknowledged within {WINDOWS_TO_WRITE:.0f} election timeouts")
             return
-        if not self._run.within("client", WINDOWS_TO_GO_ON, self._clients_that_go_on()):
-            sentence = f"a client gets no reply within {WINDOWS_TO_GO_ON:.0f} election timeouts"
-            self._run.verdicts.find(CLIENTS_GO_ON, sentence)
+        if not self._run.within("client", WINDOWS_TO_REPLY, self._clients_get_replies()):
+            sentence = f"a client gets no reply within {WINDOWS_TO_REPLY:.0f} election timeouts"
+            self._run.verdicts.report(CLIENTS_GO_ON, sentence)
             return
-        for client in self._life.clients:
+        for client in self._driver.clients:
             client.is_stopped = True
-        if self._life.sharing is not None and not self._life.sharing.demand(self._members_well()):
+        sharing = self._driver.sharing
+        if sharing is not None and not sharing.check_progress(self._healthy_members()):
             return
         if not self._run.within("apply", WINDOWS_TO_APPLY, self._all_have_applied):
-            behind = {n: self._applied(n) for n in self._members_well()}
+            behind = {n: self._applied(n) for n in self._healthy_members()}
             who = f"some members have not applied {self._written} slots: {behind}"
             self._miss(f"{who}, {WINDOWS_TO_APPLY:.0f} election timeouts after the write")
             return
         self._run.verdicts.reach(PROGRESS)
         self._check_answers()
         self._compare()
-        for node_id in self._judge.heeded:
+        for node_id in self._checker.accepted_stale:
             sentence = f"{node_id} restarted from a stale data directory, and was not rejected"
-            self._run.verdicts.find(OLDER_IS_REFUSED, sentence)
+            self._run.verdicts.report(OLDER_IS_REFUSED, sentence)
 
-    def _draw_unwell(self) -> None:
+    def _draw_unhealthy(self) -> None:
         """Inject permanent faults that leave healthy quorums."""
         run, rng = self._run, self._run.time.rng
-        up = [n for n in self._life.plan.node_ids if run.process(n) is not None]
-        self.well = sound = [n for n in up if n not in run.rotten]
-        if not self._life.plan.faults or rng.random() < 0.5:
+        up = [n for n in self._driver.plan.node_ids if run.process(n) is not None]
+        self.healthy = sound = [n for n in up if n not in run.rotten]
+        if not self._driver.plan.faults or rng.random() < 0.5:
             return
         for node_id in rng.sample(sound, rng.randint(0, len(sound))):
-            rest = [each for each in self.well if each != node_id]
+            rest = [other for other in self.healthy if other != node_id]
             if self._are_quorums(rest):
-                self.well = rest
-                self.unwell[node_id] = rng.choice(tuple(Unwell))
-                run.leave_unwell(node_id, self.unwell[node_id])
+                self.healthy = rest
+                self.unhealthy[node_id] = rng.choice(tuple(Outage))
+                run.inject_permanent(node_id, self.unhealthy[node_id])
 
     def _are_quorums(self, nodes: list[str]) -> bool:
         """Whether these nodes contain quorums of all current and future configurations."""
         logs = [node.log for n in nodes if (node := self._run.node(n)) is not None]
         if not logs:
             return False
-        deciding = self._life.members.deciding_from(max(log.chosen_below for log in logs))
-        return all(has_quorums(each.quorums, nodes) for each in deciding)
+        deciding = self._driver.members.deciding_from(max(log.chosen_below for log in logs))
+        return all(has_quorums(config.quorums, nodes) for config in deciding)
 
     # Liveness goals.
 
@@ -250,40 +251,41 @@ class LogHealing:
         if self._written is not None:
             return
         run.time.put(round(run.time.now + self._window / 3, 6), self._write)
-        run.time.news += 1
-        for node_id in self._life.plan.node_ids:
+        run.time.changes += 1
+        for node_id in self._driver.plan.node_ids:
             node = run.node(node_id)
-            if node is not None and node_id not in self.unwell and node.heartbeats.leads:
+            if node is not None and node_id not in self.unhealthy and node.heartbeats.leads:
                 self._writes += 1
                 ask = encode_ask(KeyValueAsk("put", "last", str(self._writes)))
                 data = encode_request(ClientRequest(None, self._writes, 0, ask))
-                self._life.calls.ask(node_id, calls.Submit(self._writes, data), self._answered)
+                self._driver.calls.ask(node_id, calls.Submit(self._writes, data), self._answered)
 
     def _answered(self, reply: LogReply) -> None:
         if isinstance(reply, Answered) and self._written is None:
-            self._written = self._judge.ledger.applied_below
-            self._run.time.news += 1
+            self._written = self._checker.ledger.applied_below
+            self._run.time.changes += 1
 
-    def _clients_that_go_on(self) -> Callable[[], bool]:
+    def _clients_get_replies(self) -> Callable[[], bool]:
         """Return a predicate for whether every client that knows a healthy member got a reply.
 
         A membership change may still be in progress. A client cannot continue if all the nodes that
         it knows are shut down before it learns of others.
         """
-        members = {*self._members_well()}
-        clients = [(each, each.answers) for each in self._life.clients if each.line.known & members]
-        if clients and members.isdisjoint(self._life.plan.cluster.members):
+        members = {*self._healthy_members()}
+        clients = [(c, c.answers) for c in self._driver.clients if c.line.known & members]
+        if clients and members.isdisjoint(self._driver.plan.cluster.members):
             self._run.verdicts.reach(CLIENTS_GO_ON)
         return lambda: all(
-            client.answers > before or client.line.known.isdisjoint({*self.well} - self._run.lost)
+            client.answers > before
+            or client.line.known.isdisjoint({*self.healthy} - self._run.lost)
             for client, before in clients
         )
 
-    def _members_well(self) -> list[str]:
+    def _healthy_members(self) -> list[str]:
         """Return the healthy members of the configuration for the first unchosen slot."""
-        witness = self._judge.witness
+        witness = self._checker.witness
         configuration = witness.configurations.at(witness.chosen_below)
-        return [m.node_id for m in configuration.members if m.node_id in self.well]
+        return [m.node_id for m in configuration.members if m.node_id in self.healthy]
 
     def _applied(self, node_id: str) -> int:
         service = service_of(self._run.stage.servers[node_id])
@@ -291,25 +293,25 @@ class LogHealing:
 
     def _all_have_applied(self) -> bool:
         written = self._written or 0
-        return all(self._applied(node_id) >= written for node_id in self._members_well())
+        return all(self._applied(node_id) >= written for node_id in self._healthy_members())
 
     def _check_answers(self) -> None:
         run, began = self._run, self._run.time.now
-        run.time.go_on(began + WINDOWS_OF_ECHO * self._window)
-        for question, (since, _, _) in self._judge.waiting.items():
-            if question.node_id in self.well and since < began:
+        run.time.run_until(began + WINDOWS_TO_DRAIN * self._window)
+        for question, (since, _, _) in self._checker.waiting.items():
+            if question.node_id in self.healthy and since < began:
                 sentence = f"{question.node_id} never replies to {question.call}"
-                run.verdicts.find(CALLS_ARE_ANSWERED, sentence)
+                run.verdicts.report(CALLS_ARE_ANSWERED, sentence)
 
     def _compare(self) -> None:
         """Compare the full states of all healthy nodes that have applied the same slots."""
-        for node_id in self.well:
+        for node_id in self.healthy:
             service = service_of(self._run.stage.servers[node_id])
             if service is None:
                 continue
             with suppress(MisuseError):  # a snapshot is in progress, and is compared when done
                 digest = service.replica.state_digest()
-                self._judge.ledger.whole_state(node_id, service.replica.applied_below, digest)
+                self._checker.ledger.whole_state(node_id, service.replica.applied_below, digest)
 
     def _miss(self, what: str) -> None:
-        self._run.verdicts.find(PROGRESS, f"{what}, although {', '.join(self.well)} are healthy")
+        self._run.verdicts.report(PROGRESS, f"{what} (healthy: {', '.join(self.healthy)})")

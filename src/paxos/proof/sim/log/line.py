@@ -16,7 +16,7 @@ from paxos.engine.client import Caller, PendingOperation
 from paxos.engine.rpc import Answered, LogCall, LogReply, LogStatus
 from paxos.proof.sim.log.calls import Calls
 from paxos.proof.sim.log.plan import LogPlan
-from paxos.proof.sim.timeline import What
+from paxos.proof.sim.timeline import Action
 
 LATENCY = 0.002
 """The maximum one-way latency between a client and a node, in seconds."""
@@ -32,7 +32,7 @@ class ClientConnection:
     """The arrival times of the latest call and of the latest reply."""
 
 
-class ClientLine:
+class ClientTransport:
     """Sends the operations of one client, and reports their completion."""
 
     def __init__(
@@ -46,15 +46,15 @@ class ClientLine:
         self.known = {*plan.cluster.members}
         """The members that this client has learned about."""
 
-        self._habits = plan.habits
+        self._profile = plan.profile
         self._rng = rng
         self._calls = calls
         self._ended = ended
         self._caller = plan.cluster.breakage.part(Caller)(
-            {each: each for each in plan.cluster.members},
+            {node_id: node_id for node_id in plan.cluster.members},
             rng.choice(plan.cluster.members),
             pinned=False,
-            silence=plan.habits.silence,
+            silence=plan.profile.silence,
             rng=rng,
         )
         self._connection: ClientConnection | None = None
@@ -118,14 +118,14 @@ class ClientLine:
         connection = self._connection
         if connection is None:
             return
-        if self._rng.random() < self._habits.loss:
+        if self._rng.random() < self._profile.loss:
             self._put_soon(self._lost, connection)
             return
 
         def reply(reply: LogReply) -> None:
-            if isinstance(reply, Answered) and self._rng.random() < self._habits.unread:
+            if isinstance(reply, Answered) and self._rng.random() < self._profile.unread:
                 reply = calls.Unclear(reply.number)
-            self._travel(connection, 1, self._hear, connection, reply)
+            self._travel(connection, 1, self._on_reply, connection, reply)
 
         def arrive() -> None:
             if self._calls.run_of(connection.node_id) == connection.process:
@@ -133,7 +133,7 @@ class ClientLine:
 
         self._travel(connection, 0, arrive)
 
-    def _hear(self, connection: ClientConnection, reply: LogReply) -> None:
+    def _on_reply(self, connection: ClientConnection, reply: LogReply) -> None:
         if connection is self._connection:
             if isinstance(reply, LogStatus):
                 self.known.update(node_id for node_id, _, _ in reply.members)
@@ -152,12 +152,12 @@ class ClientLine:
         return self._rng.uniform(0.0, LATENCY)
 
     def _travel(
-        self, connection: ClientConnection, way: Literal[0, 1], what: What, *about: Any
+        self, connection: ClientConnection, way: Literal[0, 1], action: Action, *args: Any
     ) -> None:
         """Schedule an arrival on a connection, preserving the order of its messages."""
         at = max(connection.latest[way], round(self._calls.time.now + self._latency(), 6))
         connection.latest[way] = at
-        self._calls.time.put(at, what, *about)
+        self._calls.time.put(at, action, *args)
 
-    def _put_soon(self, what: What, *about: Any) -> None:
-        self._calls.time.put_in(self._latency(), what, *about)
+    def _put_soon(self, action: Action, *args: Any) -> None:
+        self._calls.time.put_in(self._latency(), action, *args)

@@ -28,12 +28,12 @@ class Holding(Protocol):
     rate: float
     """The rate of the process's clock."""
 
-    def goes_on(self) -> bool:
+    def is_held(self) -> bool:
         """Whether the process still believes that it holds the lock."""
         ...
 
 
-class LockJudge:
+class LockChecker:
     """Checks all locks of one run."""
 
     def __init__(self, time: Timeline, verdicts: Verdicts) -> None:
@@ -62,17 +62,17 @@ class LockJudge:
 
     def enters(self, holding: Holding) -> None:
         """Check a process that has just acquired a lock."""
-        self._time.news += 1
+        self._time.changes += 1
         lock, token = holding.lock, holding.token
         first = self._tokens.setdefault(token, holding)
         if first is not holding:
             sentence = f"token {token} was granted twice, for {first.lock!r} and {lock!r}"
-            self._verdicts.find(TOKENS_RISE, sentence)
-        others = [each for each in self._inside[lock] if each.goes_on()]
+            self._verdicts.report(TOKENS_RISE, sentence)
+        others = [other for other in self._inside[lock] if other.is_held()]
         for other in others:
             if self._may_rely_on(other):
                 sentence = f"{lock!r} is held with both token {token} and token {other.token}"
-                self._verdicts.find(LOCKS_EXCLUDE, sentence)
+                self._verdicts.report(LOCKS_EXCLUDE, sentence)
         if len(self._tokens) > 1 and not others:
             self._verdicts.reach(LOCKS_EXCLUDE)
         self._inside[lock] = [*others, holding]
@@ -84,9 +84,9 @@ class LockJudge:
             self._accepted[lock] = token
             return
         self._verdicts.reach(TOKENS_RISE)
-        if holding.goes_on() and self._may_rely_on(holding):
+        if holding.is_held() and self._may_rely_on(holding):
             sentence = f"a resource rejects token {token} as stale, although it holds {lock!r}"
-            self._verdicts.find(TOKENS_RISE, sentence)
+            self._verdicts.report(TOKENS_RISE, sentence)
 
     def _may_rely_on(self, holding: Holding) -> bool:
         return holding.rate >= self._fastest
@@ -101,6 +101,6 @@ class LockJudge:
                 self._verdicts.reach(OLD_TOKENS_FAIL)
             elif token < self._chosen[lock]:
                 sentence = f"a write with token {token} of {lock!r} succeeds after a higher one"
-                self._verdicts.find(OLD_TOKENS_FAIL, sentence)
+                self._verdicts.report(OLD_TOKENS_FAIL, sentence)
             else:
                 self._chosen[lock] = token

@@ -28,13 +28,13 @@ from paxos.proof.scenario.happenings import JobEnded
 from paxos.proof.sim.faults import Fault
 from paxos.proof.sim.log.calls import Calls
 from paxos.proof.sim.log.commands import PutBack
-from paxos.proof.sim.log.judge import LogJudge
+from paxos.proof.sim.log.judge import LogChecker
 from paxos.proof.sim.log.key_value import KeyValueMachine
-from paxos.proof.sim.log.nodes import KeptLog
+from paxos.proof.sim.log.nodes import LogMemory
 from paxos.proof.sim.log.plan import PUT_BACK, LogPlan
 from paxos.proof.sim.run import Run
 from paxos.proof.sim.server import Backup
-from paxos.proof.sim.swarm import dice
+from paxos.proof.sim.swarm import rng_for
 from paxos.state_machine.sessions import ActivateVersion, encode_request
 from paxos.store.jobs import KeepNote
 
@@ -51,7 +51,7 @@ class Administrator:
         self._run = run
         self._plan = plan
         self._ask = calls.ask
-        self._rng = dice(plan.seed, "members")
+        self._rng = rng_for(plan.seed, "members")
         self._notes: dict[str, bytes] = {}
         """The peer disk positions that each node has saved in its own data directory."""
 
@@ -59,33 +59,33 @@ class Administrator:
         """The nodes that currently have a stale data directory, whether they are up or down."""
 
     @property
-    def judge(self) -> LogJudge:
+    def checker(self) -> LogChecker:
         """The checker of this run."""
-        return cast("LogJudge", self._run.stage.judge)
+        return cast("LogChecker", self._run.stage.checker)
 
     @property
     def configurations(self) -> list[Configuration]:
         """All configurations that were ever in effect, or may still take effect."""
-        witness = self.judge.witness
+        witness = self.checker.witness
         proposed = chain.from_iterable(witness.proposed_changes.values())
         known = [configuration for _, configuration in witness.configurations.steps]
         return [*known, *proposed, *self.asked]
 
     def deciding_from(self, slot: int) -> list[Configuration]:
         """Return all configurations for this slot and later ones, including requested ones."""
-        witness = self.judge.witness
-        deciding = [each for _, each in witness.configurations.from_slot(slot).steps]
+        witness = self.checker.witness
+        deciding = [config for _, config in witness.configurations.from_slot(slot).steps]
         for changed_in, changes in witness.proposed_changes.items():
             deciding += changes if changed_in >= slot else ()
         nodes = [self._run.node(node_id) for node_id in self._plan.node_ids]
-        deciding += [each for n in nodes if n is not None for each in n.log.proposer.changes]
+        deciding += [config for n in nodes if n is not None for config in n.log.proposer.changes]
         wanted = [
             [node_id for node_id, _, _ in question.call.members]
-            for question in self.judge.waiting
+            for question in self.checker.waiting
             if isinstance(question.call, calls.AskForMembers)
         ]
         return deciding + [
-            each for each in self.asked if [member.node_id for member in each.members] in wanted
+            config for config in self.asked if [m.node_id for m in config.members] in wanted
         ]
 
     def leaves_quorum(self, configuration: Configuration, without: str | None = None) -> bool:
@@ -96,8 +96,8 @@ class Administrator:
 
     def may_lose(self, node_id: str) -> bool:
         """Whether all configurations would keep their quorums, and no stale node is running."""
-        return not self.runs_an_older_folder and all(
-            self.leaves_quorum(each, without=node_id) for each in self.configurations
+        return not self.runs_a_stale_node and all(
+            self.leaves_quorum(config, without=node_id) for config in self.configurations
         )
 
     # Changes.
@@ -151,35 +151,35 @@ class Administrator:
             phase1 = self._rng.randint(1, total)
             phase2 = self._rng.randint(total + 1 - phase1, total)
         servers = self._run.stage.servers
-        members = tuple((each, servers[each].identity.incarnation, "") for each in sorted(names))
+        members = tuple((name, servers[name].identity.incarnation, "") for name in sorted(names))
         try:
             configuration = latest.with_members(
-                [Member(*each) for each in members], phase1=phase1, phase2=phase2
+                [Member(*member) for member in members], phase1=phase1, phase2=phase2
             )
         except MisuseError:
             return
-        if self.runs_an_older_folder or not self.leaves_quorum(configuration):
+        if self.runs_a_stale_node or not self.leaves_quorum(configuration):
             return
         self.asked.append(configuration)
         seen = self._rng.choice((latest, node.log.configurations.newest, None))
         before = () if seen is None else seen.members
-        instead_of = tuple((each.node_id, each.incarnation, each.address) for each in before)
+        instead_of = tuple((m.node_id, m.incarnation, m.address) for m in before)
         self._ask(node_id, calls.AskForMembers(0, members, instead_of, phase1, phase2))
 
     def _draw(self, present: list[str], what: str) -> list[str]:
         rng = self._rng
         there = [n for n in self._plan.node_ids if n not in self._run.lost]
-        others = [each for each in there if each not in present]
-        lost = [each for each in present if each not in there]
+        others = [name for name in there if name not in present]
+        lost = [name for name in present if name not in there]
         match what:
             case "add" if others and len(present) < MAX_MEMBERS:
                 return [*present, rng.choice(others)]
             case "remove" if len(present) > 1:
                 gone = rng.choice(lost or present)
-                return [each for each in present if each != gone]
+                return [name for name in present if name != gone]
             case "replace" if others:
                 gone = rng.choice(lost or present)
-                return [*(each for each in present if each != gone), rng.choice(others)]
+                return [*(name for name in present if name != gone), rng.choice(others)]
             case "renew":
                 return others
             case "shuffle" if there:
@@ -191,7 +191,7 @@ class Administrator:
     # Stale data directories.
 
     @property
-    def runs_an_older_folder(self) -> bool:
+    def runs_a_stale_node(self) -> bool:
         """Whether any node is running from a stale data directory."""
         return any(self._run.process(node_id) is not None for node_id in self._run.lost)
 
@@ -210,39 +210,39 @@ class Administrator:
         """
         run, rng, is_alone = self._run, self._rng, len(nodes) == 1
         starts = [self.noticed(node_id) for node_id in nodes]
-        spoilt = run.lost | run.rotten
-        if self._with_copies or not all(starts) or not spoilt.isdisjoint(nodes):
+        damaged = run.lost | run.rotten
+        if self._with_copies or not all(starts) or not damaged.isdisjoint(nodes):
             return False
         if is_alone and not self.may_lose(nodes[0]):
             return False
         self._with_copies = nodes
-        run.time.weather.apart = {*permutations(nodes, 2)}
+        run.time.network.partitioned = {*permutations(nodes, 2)}
         for node_id, possible in zip(nodes, starts, strict=True):
             run.do(node_id, PutBack(node_id, rng.choice(possible)))
             run.lost.add(node_id)
         for node_id in nodes:
             run.do(node_id, Restart(node_id))
-        run.time.happened[Fault.OLDER_FOLDER] += self.runs_an_older_folder
+        run.time.happened[Fault.STALE_DATA_DIR] += self.runs_a_stale_node
         self._introduce(nodes)
-        goes_on = rng.random() < 0.7 or not is_alone
-        run.time.put_in(rng.uniform(0.3, 2.0), self._end_copies, nodes, goes_on)
+        resumes = rng.random() < 0.7 or not is_alone
+        run.time.put_in(rng.uniform(0.3, 2.0), self._end_copies, nodes, resumes)
         return True
 
     def _introduce(self, nodes: Sequence[str]) -> None:
         """Reconnect these nodes with each other once all of them have been rejected."""
-        weather, processes = self._run.time.weather, map(self._run.process, nodes)
+        network, processes = self._run.time.network, map(self._run.process, nodes)
         if all(process is not None and process.is_refused for process in processes):
-            weather.apart.clear()
-        elif weather.apart:
+            network.partitioned.clear()
+        elif network.partitioned:
             self._run.time.put_in(0.02, self._introduce, nodes)
 
-    def _end_copies(self, nodes: Sequence[str], goes_on: bool) -> None:
-        """Shut down the stale nodes. If `goes_on`, restart them from their own data directories."""
+    def _end_copies(self, nodes: Sequence[str], resumes: bool) -> None:
+        """Shut down the stale nodes. If `resumes`, restart them from their own data directories."""
         for node_id in nodes:
             self._run.crash(node_id)
         self._with_copies = ()
-        self._run.time.weather.apart.clear()
-        for node_id in nodes if goes_on else ():
+        self._run.time.network.partitioned.clear()
+        for node_id in nodes if resumes else ():
             self._run.do(node_id, PutBack(node_id, 0))
             self._run.lost.discard(node_id)
             self._run.restart(node_id)
@@ -253,7 +253,7 @@ class Administrator:
         This includes a second stale node, which may receive delayed messages after it resumes from
         its own data directory.
         """
-        members = {m.node_id for each in self.configurations for m in each.members}
+        members = {m.node_id for config in self.configurations for m in config.members}
         others = members - self._run.lost - {node_id}
         if not others:
             return []
@@ -269,7 +269,7 @@ class Administrator:
         sender, known = backup.identity, PeerDisks(self._notes.get(node_id, b""))
         try:
             known.check(
-                sender.node_id, sender.incarnation, cast("KeptLog", backup.memory).report(run=0)
+                sender.node_id, sender.incarnation, cast("LogMemory", backup.memory).report(run=0)
             )
         except MalformedError:
             return True

@@ -30,7 +30,7 @@ from paxos.log.slots import LogState
 from paxos.messages import Envelope, Identity
 from paxos.proof.rules.mutants import log_node_without
 from paxos.proof.scenario import happenings
-from paxos.proof.scenario.cluster import folder_of
+from paxos.proof.scenario.cluster import data_dir_of
 from paxos.proof.scenario.commands import Link
 from paxos.proof.scenario.happenings import AnyEnvelope, TraceEvent
 from paxos.proof.sim.disk_state import DiskState
@@ -95,20 +95,20 @@ class LogNodes(Nodes):
     def fresh_disk(self, identity: Identity) -> DiskState:
         return _fresh_disk(identity, self._own.initial, self._own.window)
 
-    def open(self, identity: Identity, disk: SimulatedDisk) -> KeptLog:
+    def open(self, identity: Identity, disk: SimulatedDisk) -> LogMemory:
         cluster, broken = self._own, self._own.breakage
         store = open_log_store(
-            folder_of(identity.node_id),
+            data_dir_of(identity.node_id),
             cluster=identity.cluster,
             node_id=identity.node_id,
             disk=broken.disk(disk),
         )
         archive = broken.part(Archive)(store, kept=cluster.keep, page_bytes=PAGE_BYTES)
         if not cluster.notes:
-            return KeptLog(cluster, identity, archive)
+            return LogMemory(cluster, identity, archive)
         own = identity.node_id, identity.incarnation
         disks = broken.part(PeerDisks)(store.note(), own, interval=cluster.notes)
-        return KeptLog(cluster, identity, archive, disks)
+        return LogMemory(cluster, identity, archive, disks)
 
     def leave(self, server: Server, envelope: AnyEnvelope) -> None:
         self._sent[_kind_of(envelope)].appendleft(envelope)
@@ -194,7 +194,7 @@ class LogNodes(Nodes):
 
 
 @dataclass(slots=True)
-class KeptLog:
+class LogMemory:
     """The open store of a log's node."""
 
     cluster: LogCluster
@@ -219,7 +219,7 @@ class KeptLog:
         return self.archive.perform(work)
 
     def start(
-        self, now: float, tell: Callable[[TraceEvent], object]
+        self, now: float, emit: Callable[[TraceEvent], object]
     ) -> LogService[KeyValueMachine]:
         """Start a service. Raises `StorageError` if its store turns out to be damaged."""
         cluster, store, broken = self.cluster, self.archive.store, self.cluster.breakage
@@ -229,7 +229,7 @@ class KeptLog:
             limits=SessionLimits(cluster.sessions, 8, VALUE_BYTES, 1 << 20),
             window=store.window,
         )
-        replica.watch(self.identity.node_id, tell)
+        replica.watch(self.identity.node_id, emit)
         catch_up(replica, store, self.archive.stored_chunks(CHUNK_BYTES))
         limits = Limits[bytes](
             window=cluster.window,
@@ -257,9 +257,9 @@ class KeptLog:
         )
 
 
-def store_of(server: Server) -> KeptLog:
+def store_of(server: Server) -> LogMemory:
     """Return the store of a log's node."""
-    return cast("KeptLog", server.memory)
+    return cast("LogMemory", server.memory)
 
 
 def service_of(server: Server) -> LogService[KeyValueMachine] | None:
@@ -274,19 +274,19 @@ def _kind_of(envelope: AnyEnvelope) -> tuple[Link, str]:
 class WatchedReplica(Replica[KeyValueMachine]):
     """A replica that reports each applied entry, and the slot that each query result reflects."""
 
-    def watch(self, node_id: str, tell: Callable[[Any], object]) -> None:
-        """Send trace events to `tell` from now on."""
-        self._node_id, self._tell = node_id, tell
+    def watch(self, node_id: str, emit: Callable[[Any], object]) -> None:
+        """Send trace events to `emit` from now on."""
+        self._node_id, self._emit = node_id, emit
 
     def apply(self, slot: int, entry: Entry[bytes]) -> list[Outcome]:
         expected = self.applied_below
         outcomes = super().apply(slot, entry)
-        self._tell(Applied(self._node_id, slot, expected, entry, outcomes, self.digest))
+        self._emit(Applied(self._node_id, slot, expected, entry, outcomes, self.digest))
         return outcomes
 
     def take_on(self, restored: Restored[KeyValueMachine]) -> None:
         super().take_on(restored)
-        self._tell(TookOn(self._node_id, self.applied_below, self.digest))
+        self._emit(TookOn(self._node_id, self.applied_below, self.digest))
 
     def query(self, query: bytes) -> Outcome:
         """Run a query, and store `applied_below` in the outcome's otherwise unused `sequence`."""
@@ -311,7 +311,7 @@ def _fresh_disk(identity: Identity, initial: Configurations, window: int) -> Dis
     disk = SimulatedDisk()
     name = f"{identity.node_id}/{identity.incarnation}"
     create_log_store(
-        folder_of(identity.node_id),
+        data_dir_of(identity.node_id),
         Owner(identity.cluster, identity.node_id, identity.incarnation),
         initial,
         window=window,

@@ -25,7 +25,7 @@ class _Process:
     next_at: float = -NEVER
 
 
-class TimeKeepers:
+class Tickers:
     """The tickers of all nodes. Each reads its own node's replica of the objects."""
 
     def __init__(self, run: Run, calls: Calls) -> None:
@@ -38,13 +38,13 @@ class TimeKeepers:
         """Start polling on every node."""
         time = self._run.time
         for node_id in self._run.plan.cluster.node_ids:
-            time.put_in(time.rng.uniform(0.0, TICK / 2), self._look, node_id)
+            time.put_in(time.rng.uniform(0.0, TICK / 2), self._poll, node_id)
 
-    def _look(self, node_id: str) -> None:
+    def _poll(self, node_id: str) -> None:
         run = self._run
-        if run.time.waits(node_id, self._look, node_id):
+        if run.time.waits(node_id, self._poll, node_id):
             return
-        run.time.put_in(TICK / 2, self._look, node_id)
+        run.time.put_in(TICK / 2, self._poll, node_id)
         service = service_of(run.stage.servers[node_id])
         if service is None:
             return

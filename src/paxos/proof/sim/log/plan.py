@@ -21,25 +21,25 @@ from paxos.proof.sim.log.cluster import LogCluster, mutants_of_a_log
 from paxos.proof.sim.log.key_value import WITH_OBJECTS
 from paxos.proof.sim.swarm import WINDOW
 
-WORDS: tuple[type, ...] = (*LOG_MESSAGES, *get_args(Part))
+MESSAGE_TYPES: tuple[type, ...] = (*LOG_MESSAGES, *get_args(Part))
 """The message types. Each can have its own probability of loss."""
 
 CHANGES = ("add", "remove", "replace", "renew", "shuffle", "several", "transfer", "activate")
 PUT_BACK = ("put-back", "put-two-back")
 
-AT_WORK = (*CRASHES, *FAILURES)
+DURING_INSTALL = (*CRASHES, *FAILURES)
 """Faults that can occur while a disk is installing a snapshot."""
 
-OF_THEIR_OWN = (Fault.NO_HANDLES, Fault.BAD_COMMAND, Fault.OLDER_FOLDER)
+WITH_OWN_RNG = (Fault.NO_HANDLES, Fault.BAD_COMMAND, Fault.STALE_DATA_DIR)
 """Faults with a separate random generator, so that they do not affect the rest of a plan."""
 
 SHARE_WITH_OBJECTS = 0.3
 """The fraction of runs whose log has shared objects."""
 
-LONGER = 2.0
+STRETCH = 2.0
 """The factor by which such a run is stretched if its leases are long."""
 
-LEISURE = 0.2
+PACE_WITH_OBJECTS = 0.2
 """The mean time between a client's requests in such a run, in seconds."""
 
 SPARES = "XYZ"
@@ -47,7 +47,7 @@ SPARES = "XYZ"
 
 
 @dataclass(frozen=True)
-class LogWish(swarm.SimOptions):
+class LogSimOptions(swarm.SimOptions):
     """The options for simulating a log."""
 
     faults: tuple[Fault, ...] = LOG_FAULTS
@@ -88,7 +88,7 @@ class ClientProfile:
     silence: float
     """How long a client waits for a reply before it tries another node, in seconds."""
 
-    patience: float
+    timeout: float
     """How long a client waits before it abandons an operation, in seconds."""
 
     reads: float
@@ -100,7 +100,7 @@ class ClientProfile:
     unread: float
     """The probability that a client is too slow to read a reply, and must retry."""
 
-    mistakes: float
+    bad_commands: float
     """The fraction of commands that raise after changing the state."""
 
 
@@ -136,7 +136,7 @@ class LogPlan(swarm.AnyPlan):
     """Whether a removed node is shut down for good once it reports that it is not needed."""
 
     turns: tuple[Turn, ...]
-    habits: ClientProfile
+    profile: ClientProfile
     sharing: Sharing | None = None
     """None if the log has no shared objects."""
 
@@ -146,17 +146,17 @@ class LogPlan(swarm.AnyPlan):
         return self.cluster.node_ids
 
     @property
-    def parts(self) -> tuple[swarm.Spell | swarm.Strike | Turn, ...]:
+    def parts(self) -> tuple[swarm.Period | swarm.Injection | Turn, ...]:
         """The faults and operations that shrinking can remove. The first period is always kept."""
-        return (*self.spells[1:], *self.strikes, *self.turns)
+        return (*self.periods[1:], *self.injections, *self.turns)
 
 
-def draw_log_plan(seed: int, wish: LogWish, mutants: Breakage = UNBROKEN) -> LogPlan:
+def draw_log_plan(seed: int, options: LogSimOptions, mutants: Breakage = UNBROKEN) -> LogPlan:
     """Generate the plan for a seed. The same seed and options always give the same plan."""
-    rng = swarm.dice(seed, "log")
-    faults = _draw_kinds(rng, seed, wish.faults)
-    habits = _draw_habits(rng, faults)
-    cluster = _draw_cluster(rng, seed, wish, habits.clients, faults, mutants)
+    rng = swarm.rng_for(seed, "log")
+    faults = _draw_kinds(rng, seed, options.faults)
+    profile = _draw_profile(rng, faults)
+    cluster = _draw_cluster(rng, seed, options, profile.clients, faults, mutants)
     lasts = swarm.instant(WINDOW * rng.choice((4, 8, 12)) * rng.uniform(0.5, 1.5))
     plan = LogPlan(
         seed=seed,
@@ -165,22 +165,22 @@ def draw_log_plan(seed: int, wish: LogWish, mutants: Breakage = UNBROKEN) -> Log
         hang_ups=rng.choice((0.0, 0.0, 0.001, 0.02)),
         retires=rng.random() < 0.5,
         faults=faults,
-        spells=swarm.draw_spells(rng, cluster.node_ids, faults, lasts, WORDS),
-        strikes=(
-            *_draw_strikes(rng, cluster, faults, lasts),
-            *_draw_lacks_of_handles(swarm.dice(seed, "handles"), cluster, faults, lasts),
+        periods=swarm.draw_periods(rng, cluster.node_ids, faults, lasts, MESSAGE_TYPES),
+        injections=(
+            *_draw_faults(rng, cluster, faults, lasts),
+            *_draw_handle_shortages(swarm.rng_for(seed, "handles"), cluster, faults, lasts),
         ),
         turns=(
             *_draw_turns(rng, lasts),
-            *_draw_older_folders(swarm.dice(seed, "folders"), faults, lasts),
+            *_draw_stale_data_dirs(swarm.rng_for(seed, "folders"), faults, lasts),
         ),
-        habits=habits,
+        profile=profile,
         lasts=lasts,
     )
-    sharing = _draw_sharing(swarm.dice(seed, "sharing"))
+    sharing = _draw_sharing(swarm.rng_for(seed, "sharing"))
     if sharing is not None:
         plan = _with_objects(plan, sharing)
-    return plan if wish.parts is None else _with_parts(plan, wish.parts)
+    return plan if options.parts is None else _with_parts(plan, options.parts)
 
 
 def _draw_sharing(rng: random.Random) -> Sharing | None:
@@ -201,19 +201,19 @@ def _draw_sharing(rng: random.Random) -> Sharing | None:
 
 def _with_objects(plan: LogPlan, sharing: Sharing) -> LogPlan:
     """Add shared objects. Leases are long, so stretch the run and slow down the clients."""
-    longer = LONGER if sharing.length > 0.5 else LONGER / 2
-    spells = [replace(each, at=swarm.instant(longer * each.at)) for each in plan.spells]
-    strikes = [
-        each if each.at is None else replace(each, at=swarm.instant(longer * each.at))
-        for each in plan.strikes
+    longer = STRETCH if sharing.length > 0.5 else STRETCH / 2
+    periods = [replace(period, at=swarm.instant(longer * period.at)) for period in plan.periods]
+    injections = [
+        planned if planned.at is None else replace(planned, at=swarm.instant(longer * planned.at))
+        for planned in plan.injections
     ]
     return replace(
         plan,
         cluster=replace(plan.cluster, typed=WITH_OBJECTS, changes=(0, 2, 4, 16)[plan.seed % 4]),
-        habits=replace(plan.habits, pace=LEISURE),
-        spells=tuple(spells),
-        strikes=tuple(strikes),
-        turns=tuple(replace(each, at=swarm.instant(longer * each.at)) for each in plan.turns),
+        profile=replace(plan.profile, pace=PACE_WITH_OBJECTS),
+        periods=tuple(periods),
+        injections=tuple(injections),
+        turns=tuple(replace(turn, at=swarm.instant(longer * turn.at)) for turn in plan.turns),
         lasts=swarm.instant(longer * plan.lasts),
         sharing=sharing,
     )
@@ -223,16 +223,16 @@ def _with_parts(plan: LogPlan, parts: tuple[int, ...]) -> LogPlan:
     kept = [part for number, part in enumerate(plan.parts, start=1) if number in parts]
     return replace(
         plan,
-        spells=(plan.spells[0], *(each for each in kept if isinstance(each, swarm.Spell))),
-        strikes=tuple(each for each in kept if isinstance(each, swarm.Strike)),
-        turns=tuple(each for each in kept if isinstance(each, Turn)),
+        periods=(plan.periods[0], *(part for part in kept if isinstance(part, swarm.Period))),
+        injections=tuple(part for part in kept if isinstance(part, swarm.Injection)),
+        turns=tuple(part for part in kept if isinstance(part, Turn)),
     )
 
 
 def _draw_cluster(
     rng: random.Random,
     seed: int,
-    wish: LogWish,
+    options: LogSimOptions,
     clients: int,
     faults: tuple[Fault, ...],
     mutants: Breakage,
@@ -243,14 +243,14 @@ def _draw_cluster(
     run at half to double speed, and all others are within 10%. So no clock is more than (1 + drift)
     / (1 - drift) times as fast as another.
     """
-    total = rng.randint(wish.fewest, wish.most)
+    total = rng.randint(options.fewest, options.most)
     phase1 = 0 if rng.random() < 0.7 else rng.randint(1, total)
     lease = WINDOW * rng.choice((0.5, 0.9, 1.0)) if rng.random() < 0.3 else 0.0
     spares = max(rng.choice((0, 1, 2, 3)), Fault.WIPE in faults)
     return LogCluster(
         members=tuple(string.ascii_uppercase[:total]),
         spares=tuple(SPARES[:spares]),
-        breaks=wish.breaks,
+        breaks=options.breaks,
         seed=seed,
         phase1=phase1,
         phase2=rng.randint(total + 1 - phase1, total) if phase1 else 0,
@@ -267,19 +267,19 @@ def _draw_cluster(
         keep=rng.choice((0, 0, 4, 20)),
         piece=rng.choice((64, 256, 4096)),
         waiting=rng.choice((2, 8, 8192, 8192)),
-        typed=swarm.dice(seed, "machine").randint(0, 1),
-        notes=0.1 if Fault.OLDER_FOLDER in faults else 0.0,
+        typed=swarm.rng_for(seed, "machine").randint(0, 1),
+        notes=0.1 if Fault.STALE_DATA_DIR in faults else 0.0,
         mutants=mutants,
     )
 
 
 def _draw_kinds(rng: random.Random, seed: int, faults: tuple[Fault, ...]) -> tuple[Fault, ...]:
     share = rng.choice((0.05, 0.2, 0.4, 0.6))
-    own = {fault: swarm.dice(seed, fault.label) for fault in OF_THEIR_OWN}
+    own = {fault: swarm.rng_for(seed, fault.label) for fault in WITH_OWN_RNG}
     return tuple(fault for fault in faults if own.get(fault, rng).random() < share)
 
 
-def _draw_habits(rng: random.Random, faults: tuple[Fault, ...]) -> ClientProfile:
+def _draw_profile(rng: random.Random, faults: tuple[Fault, ...]) -> ClientProfile:
     return ClientProfile(
         clients=rng.randint(2, 4),
         pipeline=rng.choice((1, 2, 3)),
@@ -287,46 +287,48 @@ def _draw_habits(rng: random.Random, faults: tuple[Fault, ...]) -> ClientProfile
         padding=rng.choice((0, 300, 1000)),
         pace=rng.choice((0.01, 0.03, 0.1)),
         silence=rng.choice((0.1, 0.3, 0.6)),
-        patience=rng.choice((0.3, 1.0, 3.0)),
+        timeout=rng.choice((0.3, 1.0, 3.0)),
         reads=rng.choice((0.3, 0.7)),
         loss=rng.choice((0.0, 0.01, 0.1)),
         unread=rng.choice((0.0, 0.0, 0.1)),
-        mistakes=0.1 if Fault.BAD_COMMAND in faults else 0.0,
+        bad_commands=0.1 if Fault.BAD_COMMAND in faults else 0.0,
     )
 
 
-def _draw_strikes(
+def _draw_faults(
     rng: random.Random, cluster: LogCluster, faults: tuple[Fault, ...], lasts: float
-) -> tuple[swarm.Strike, ...]:
+) -> tuple[swarm.Injection, ...]:
     """Generate the faults. A crash can follow any disk step, and some wait for a snapshot job.
 
     Pauses target the leader, which may then resume without knowing that it was deposed.
     """
-    strikes = swarm.draw_drifts(rng, cluster.node_ids, faults)
+    injections = swarm.draw_drifts(rng, cluster.node_ids, faults)
     for fault in (Fault.ROT, Fault.WIPE):
         for _ in range(rng.randint(1, 2) if fault in faults else 0):
             at = swarm.instant(rng.uniform(0.0, lasts))
-            strikes.append(swarm.Strike(fault, rng.choice(cluster.node_ids), at, 0, 0.0))
-    strikes += swarm.draw_blows(rng, cluster.node_ids, faults, lasts, (1.0, 3.5))
+            injections.append(swarm.Injection(fault, rng.choice(cluster.node_ids), at, 0, 0.0))
+    injections += swarm.draw_transient_faults(rng, cluster.node_ids, faults, lasts, (1.0, 3.5))
     if Fault.OPENING in faults:
-        strikes += swarm.draw_crashes_in_openings(rng, cluster.node_ids, lasts)
+        injections += swarm.draw_crashes_in_openings(rng, cluster.node_ids, lasts)
     return tuple(
         replace(
-            each,
+            planned,
             step=rng.randrange(1 << 16),
-            at_leader=each.fault is Fault.PAUSE,
-            amid_a_job=each.at is None and each.fault in AT_WORK and rng.random() < 0.5,
+            at_leader=planned.fault is Fault.PAUSE,
+            amid_a_job=planned.at is None
+            and planned.fault in DURING_INSTALL
+            and rng.random() < 0.5,
         )
-        for each in strikes
-        if not (cluster.lease and each.fault is Fault.JUMP)  # a jump exceeds any drift bound
+        for planned in injections
+        if not (cluster.lease and planned.fault is Fault.JUMP)  # a jump exceeds any drift bound
     )
 
 
-def _draw_lacks_of_handles(
+def _draw_handle_shortages(
     rng: random.Random, cluster: LogCluster, faults: tuple[Fault, ...], lasts: float
-) -> tuple[swarm.Strike, ...]:
+) -> tuple[swarm.Injection, ...]:
     return tuple(
-        swarm.draw_strike(rng, Fault.NO_HANDLES, cluster.node_ids, lasts, (0.2, 1.0, 4.0))
+        swarm.draw_fault(rng, Fault.NO_HANDLES, cluster.node_ids, lasts, (0.2, 1.0, 4.0))
         for _ in range(rng.randint(1, 4) if Fault.NO_HANDLES in faults else 0)
     )
 
@@ -340,10 +342,10 @@ def _draw_turns(rng: random.Random, lasts: float) -> tuple[Turn, ...]:
     )
 
 
-def _draw_older_folders(
+def _draw_stale_data_dirs(
     rng: random.Random, faults: tuple[Fault, ...], lasts: float
 ) -> tuple[Turn, ...]:
-    total = rng.randint(1, 2) if Fault.OLDER_FOLDER in faults else 0
+    total = rng.randint(1, 2) if Fault.STALE_DATA_DIR in faults else 0
     return tuple(
         Turn(swarm.instant(rng.uniform(0.0, lasts)), rng.choice(PUT_BACK)) for _ in range(total)
     )

@@ -23,14 +23,14 @@ from paxos.objects.machine import Objects
 from paxos.proof.sim.clock import Clock
 from paxos.proof.sim.log.activity import Activity
 from paxos.proof.sim.log.calls import Calls
-from paxos.proof.sim.log.line import ClientLine
-from paxos.proof.sim.log.locks import LockJudge
+from paxos.proof.sim.log.line import ClientTransport
+from paxos.proof.sim.log.locks import LockChecker
 from paxos.proof.sim.log.plan import LogPlan, Sharing
-from paxos.proof.sim.log.tasks import TASKS, TaskJudge
+from paxos.proof.sim.log.tasks import TASKS, TaskChecker
 from paxos.proof.sim.log.workloads import DICT, operation_of
 from paxos.state_machine.sessions import Verdict
 
-LONGEST_PAUSE = 4.0
+MAX_PAUSE = 4.0
 """The longest pause of a process, in seconds. The log expires a 1 s lease after 2 to 3 s."""
 
 KEY, VALUE = map(msgpack.encode, ("owner", "me"))
@@ -61,7 +61,7 @@ class LockedBlock:
         self._clock = clock
         self._time = calls.time
 
-    def goes_on(self) -> bool:
+    def is_held(self) -> bool:
         """Whether the process still believes that it holds the lock, even if it is paused."""
         return self._clock.reading(self._time.now) < self.good_until
 
@@ -79,8 +79,8 @@ class Program:
         plan: LogPlan,
         sharing: Sharing,
         calls: Calls,
-        judge: LockJudge,
-        tasks: TaskJudge,
+        checker: LockChecker,
+        tasks: TaskChecker,
         activities: Sequence[Activity],
     ) -> None:
         self.number = number
@@ -88,7 +88,7 @@ class Program:
         self._sharing = sharing
         self._calls = calls
         self._time = calls.time
-        self._judge = judge
+        self._checker = checker
         self._tasks = tasks
         self._activities = activities
         self._items = 0
@@ -105,7 +105,7 @@ class Program:
     def _start(self) -> None:
         """Start a process that holds no locks. Each process has its own `holder`."""
         self.holder = self._plan.cluster.breakage.part(Holder)(self._sharing.length, self._rng)
-        self.line = ClientLine(self._plan, self._rng, self._calls, self._ended)
+        self.line = ClientTransport(self._plan, self._rng, self._calls, self._ended)
         self._blocks: list[LockedBlock] = []
         self._orders: dict[PendingOperation, tuple[Order, bytes | None]] = {}
         self._tokens = b""
@@ -115,7 +115,7 @@ class Program:
         """Take one step, unless the process pauses, and schedule the next step."""
         sharing, rng, time = self._sharing, self._rng, self._time
         if not self.is_stopped and rng.random() < sharing.pauses:
-            self._paused_until = round(time.now + rng.uniform(0.0, LONGEST_PAUSE), 6)
+            self._paused_until = round(time.now + rng.uniform(0.0, MAX_PAUSE), 6)
         if not self.is_stopped and rng.random() < sharing.deaths:
             self._die()
         time.put(max(round(time.now + RETRY_DELAY, 6), self._paused_until), self.act)
@@ -156,7 +156,7 @@ class Program:
         now = self._clock.reading(self._time.now)
         orders = self.holder.orders(now)
         for block in tuple(self._blocks):
-            self._see_to(block, now)
+            self._update(block, now)
         for order in orders:
             self.send(order, self._tokens if order.call.name == Objects.tokens.name else None)
 
@@ -167,10 +167,10 @@ class Program:
             query = when_changed(MARK + order.call.payload, unless or None)
             operation = PendingOperation(Ask(0, query, False), changes=False)
         self._orders[operation] = order, unless
-        self._time.put_in(self._plan.habits.patience, self._give_up, operation)
+        self._time.put_in(self._plan.profile.timeout, self._give_up, operation)
         self.line.begin(operation)
 
-    def _see_to(self, block: LockedBlock, now: float) -> None:
+    def _update(self, block: LockedBlock, now: float) -> None:
         """Enter a block once it has its lock. Leave it when it is done or has lost the lock."""
         wanted, good_until = block.wanted, self.holder.good_until
         has_entered = block.token > 0
@@ -188,7 +188,7 @@ class Program:
             self._ask_for_item(block)
         elif wanted.token:
             block.token, block.good_until = wanted.token, good_until
-            self._judge.enters(block)
+            self._checker.enters(block)
             self._write(block)
 
     def _leave(self, block: LockedBlock) -> None:
@@ -201,8 +201,8 @@ class Program:
     def _write(self, block: LockedBlock) -> None:
         """Write to the log and to an external resource. Some writes are delayed for a long time."""
         late = self._rng.choice((0.0, 0.0, 0.5, 2.0)) * self._sharing.length
-        self._judge.writes(block)
-        self._time.put_in(late, self._judge.writes, block)
+        self._checker.writes(block)
+        self._time.put_in(late, self._checker.writes, block)
         if block.item:
             return
         write = Objects.put.call(*DICT, KEY, VALUE)
@@ -263,10 +263,10 @@ class Program:
         if operation in self._orders:
             at = max(self._time.now, self._paused_until)
             self._time.put(
-                at, self._hear, self.holder, *self._orders.pop(operation), operation.reply
+                at, self._on_reply, self.holder, *self._orders.pop(operation), operation.reply
             )
 
-    def _hear(self, holder: Holder, order: Order, unless: bytes | None, reply: Any) -> None:
+    def _on_reply(self, holder: Holder, order: Order, unless: bytes | None, reply: Any) -> None:
         if holder is not self.holder:
             return  # that process has died
         now = self._clock.reading(self._time.now)

@@ -21,7 +21,7 @@ from paxos.proof.sim.log.nodes import service_of
 from paxos.proof.sim.server import Server
 from paxos.state_machine.sessions import Verdict
 
-LONGEST_WORD = 24
+MAX_WORD_LENGTH = 24
 """The maximum number of characters shown for a value."""
 
 
@@ -30,54 +30,52 @@ class LogNarrator(Narrator):
 
     def __init__(self) -> None:
         super().__init__()
-        self._has_news = False
+        self._is_notable = False
         self._arrival = ""
-        self._answers: list[str] = []
+        self._results: list[str] = []
         """Replies are printed after the events that explain them, though they are sent first."""
 
         self._has_explained = False
         self._refusals: set[CopyRefused] = set()
 
-    def __call__(self, happening: object) -> None:
+    def __call__(self, event: object) -> None:
         """Record an event."""
-        if isinstance(happening, happenings.Arrived):
-            envelope = happening.envelope
+        if isinstance(event, happenings.Arrived):
+            envelope = event.envelope
             if envelope.sender.node_id != envelope.recipient:
                 self._arrival = _text_of_message(envelope.message)
-        elif isinstance(happening, CopyRefused):
-            if happening not in self._refusals:  # report each once, as a node's log does
-                self._refusals.add(happening)
-                self._lines.append(
-                    f"{happening.node_id} refuses the older copy of {happening.other}"
-                )
-        elif isinstance(happening, happenings.Replied):
+        elif isinstance(event, CopyRefused):
+            if event not in self._refusals:  # report each once, as a node's log does
+                self._refusals.add(event)
+                self._lines.append(f"{event.node_id} refuses the older copy of {event.other}")
+        elif isinstance(event, happenings.Replied):
             if self._has_explained:
                 self._end_answers()
-            replied = cast("happenings.Replied[calls.LogCall, calls.LogReply]", happening)
-            self._answers.append(_text_of_answer(replied))
+            replied = cast("happenings.Replied[calls.LogCall, calls.LogReply]", event)
+            self._results.append(_text_of_answer(replied))
         else:
-            if isinstance(happening, happenings.Told):
-                self._has_explained = bool(self._answers)
-            elif type(happening) in _LINES:
+            if isinstance(event, happenings.Told):
+                self._has_explained = bool(self._results)
+            elif type(event) in _LINES:
                 self._end_answers()
-            text = _LINES.get(type(happening))
-            self._lines += text(happening).splitlines() if text else []
+            text = _LINES.get(type(event))
+            self._lines += text(event).splitlines() if text else []
 
     def take(self) -> list[str]:
         """Return the new lines since the last call."""
         self._end_answers()
-        self._has_news = bool(self._lines)
+        self._is_notable = bool(self._lines)
         lines = [self._arrival, *self._lines] if self._arrival else self._lines
         self._arrival, self._lines = "", []
         return lines
 
     def _end_answers(self) -> None:
-        self._lines += self._answers
-        self._answers, self._has_explained = [], False
+        self._lines += self._results
+        self._results, self._has_explained = [], False
 
-    def has_news(self) -> bool:
+    def is_notable(self) -> bool:
         """Whether the latest lines describe more than the arrival of a message."""
-        return self._has_news
+        return self._is_notable
 
 
 def _text_of_event(told: happenings.Told) -> str:
@@ -112,7 +110,7 @@ _LINES: dict[type[Any], Callable[[Any], str]] = {
 
 
 def _short(word: str) -> str:
-    return word if len(word) <= LONGEST_WORD else f"{word[:LONGEST_WORD]}..."
+    return word if len(word) <= MAX_WORD_LENGTH else f"{word[:MAX_WORD_LENGTH]}..."
 
 
 def _text_of_reply(call: calls.LogCall, reply: calls.LogReply) -> str:
@@ -163,7 +161,7 @@ def text_of_entry(entry: Any) -> str:
         case NoOp():
             return "a no-op"
         case Change(configuration):
-            return f"members {' '.join(each.node_id for each in configuration.members)}"
+            return f"members {' '.join(member.node_id for member in configuration.members)}"
         case _:
             return " + ".join(map(_text_of_command, entry.commands))
 
@@ -182,7 +180,7 @@ def text_of_log_server(server: Server) -> str:
         return f"{server.node_id} is down ({server.why_down})"
     log, beats = service.node.log, service.node.heartbeats
     stance = f"leads with {log.ballot}" if beats.leads else f"promised {log.promised}"
-    members = " ".join(each.node_id for each in log.configurations.newest.members)
+    members = " ".join(member.node_id for member in log.configurations.newest.members)
     values = service.replica.machine.values
     held = " ".join(f"{key}={_short(value)}" for key, value in sorted(values.items()))
     return (

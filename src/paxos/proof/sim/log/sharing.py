@@ -14,15 +14,15 @@ from paxos.proof.sim.log.activity import Activity, AppliedCall
 from paxos.proof.sim.log.clients import SimulatedClient
 from paxos.proof.sim.log.commands import Applied
 from paxos.proof.sim.log.ephemeral import EphemeralKeys
-from paxos.proof.sim.log.locks import LockJudge
+from paxos.proof.sim.log.locks import LockChecker
 from paxos.proof.sim.log.nodes import store_of
-from paxos.proof.sim.log.objects import TimeKeepers
+from paxos.proof.sim.log.objects import Tickers
 from paxos.proof.sim.log.plan import Sharing
 from paxos.proof.sim.log.programs import Program
-from paxos.proof.sim.log.tasks import TaskJudge
+from paxos.proof.sim.log.tasks import TaskChecker
 from paxos.proof.sim.log.watches import Watches
 from paxos.proof.sim.log.workloads import ObjectWorkload
-from paxos.proof.sim.swarm import dice
+from paxos.proof.sim.swarm import rng_for
 from paxos.proof.sim.watchers import Handlers
 from paxos.state_machine.sessions import ClientRequest, Verdict, decode_request
 
@@ -37,17 +37,17 @@ s lease, and the client may first try nodes that are down.
 """
 
 
-class SharedLife:
+class SharedObjectsWorkload:
     """The users of a log's shared objects. `LogWorkload` drives it."""
 
-    def __init__(self, life: LogWorkload, sharing: Sharing) -> None:
-        run, plan, calls = life.run, life.plan, life.calls
+    def __init__(self, driver: LogWorkload, sharing: Sharing) -> None:
+        run, plan, calls = driver.run, driver.plan, driver.calls
         self._run = run
         self._sharing = sharing
-        self._time = TimeKeepers(run, calls)
-        self._judge = LockJudge(run.time, run.verdicts)
-        self._tasks = TaskJudge(run.verdicts)
-        rngs = {kind: dice(plan.seed, kind.__name__) for kind in ACTIVITIES}
+        self._time = Tickers(run, calls)
+        self._checker = LockChecker(run.time, run.verdicts)
+        self._tasks = TaskChecker(run.verdicts)
+        rngs = {kind: rng_for(plan.seed, kind.__name__) for kind in ACTIVITIES}
         self.activities = [
             kind(run.time, run.verdicts, rng) for kind, rng in rngs.items() if rng.random() < 0.5
         ]
@@ -55,19 +55,19 @@ class SharedLife:
         self._objects = Objects()
         """The objects of the node that has applied the most slots."""
 
-        self.handlers: Handlers = {**self._judge.handlers, Applied: self._applied}
+        self.handlers: Handlers = {**self._checker.handlers, Applied: self._applied}
         self.programs = [
-            Program(number, plan, sharing, calls, self._judge, self._tasks, self.activities)
+            Program(number, plan, sharing, calls, self._checker, self._tasks, self.activities)
             for number in range(sharing.programs)
         ]
-        luck = dice(plan.seed, "users")
+        rng = rng_for(plan.seed, "users")
         users = [
             SimulatedClient(
-                f"user{number}", plan, luck, calls, ObjectWorkload(number, luck), life.histories
+                f"user{number}", plan, rng, calls, ObjectWorkload(number, rng), driver.histories
             )
             for number in range(2)
         ]
-        life.clients += users
+        driver.clients += users
 
     def begin(self) -> None:
         """Start the tickers and the client processes."""
@@ -75,26 +75,24 @@ class SharedLife:
         for program in self.programs:
             program.act()
 
-    def demand(self, well: list[str]) -> bool:
+    def check_progress(self, healthy: list[str]) -> bool:
         """Release all locks, and return whether one process can then acquire each of them.
 
-        `well` lists the healthy members. The check is skipped if no process knows any of them.
+        `healthy` lists the healthy members. The check is skipped if no process knows any of them.
         """
         for program in self.programs:
             program.stop()
-        able = [program for program in self.programs if not program.line.known.isdisjoint(well)]
+        able = [program for program in self.programs if not program.line.known.isdisjoint(healthy)]
         if not able:
             return True
         blocks = [able[0].want(f"lock {n}", float("inf")) for n in range(self._sharing.locks)]
         if not self._run.within("lock", WINDOWS_TO_LOCK, lambda: all(b.token for b in blocks)):
             taken = ", ".join(repr(block.lock) for block in blocks if not block.token)
-            sentence = (
-                f"{taken} is still held {WINDOWS_TO_LOCK:.0f} election timeouts after release"
-            )
-            self._run.verdicts.find(LOCKS_COME_FREE, sentence)
+            sentence = f"cannot acquire {taken} within {WINDOWS_TO_LOCK:.0f} election timeouts"
+            self._run.verdicts.report(LOCKS_COME_FREE, sentence)
             return False
         self._run.verdicts.reach(LOCKS_COME_FREE)
-        self._tasks.look_at(self._objects)
+        self._tasks.check_none_lost(self._objects)
         return all(self._settles(activity, able[0]) for activity in self.activities)
 
     def _settles(self, activity: Activity, program: Program) -> bool:
@@ -104,7 +102,7 @@ class SharedLife:
         is_met = self._run.within(activity.claim.id, WINDOWS_TO_LOCK, lambda: unmet() is None)
         if not is_met:
             sentence = f"{unmet()}, {WINDOWS_TO_LOCK:.0f} election timeouts after the last fault"
-            self._run.verdicts.find(activity.claim, sentence)
+            self._run.verdicts.report(activity.claim, sentence)
         return is_met
 
     def _applied(self, applied: Applied) -> None:
@@ -112,7 +110,7 @@ class SharedLife:
         if applied.slot < self._applied_below:
             return
         self._applied_below = applied.slot + 1
-        self._run.time.news += 1
+        self._run.time.changes += 1
         machine: Any = store_of(self._run.stage.servers[applied.node_id]).replica.machine
         self._objects, calls = machine.objects, list[AppliedCall]()
         commands = applied.entry.commands if isinstance(applied.entry, Commands) else ()
@@ -123,6 +121,6 @@ class SharedLife:
             if is_run and isinstance(request, ClientRequest) and request.command[:1] == MARK:
                 name, *arguments = msgpack.decode(request.command[1:])
                 calls.append(AppliedCall(name, arguments, outcome))
-        self._judge.applied(calls)
+        self._checker.applied(calls)
         for activity in self.activities:
             activity.applied(calls, self._objects)

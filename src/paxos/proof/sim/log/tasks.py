@@ -11,7 +11,7 @@ TASKS = "tasks", "queue[str]"
 """The name and the type of the queue."""
 
 
-class TaskJudge:
+class TaskChecker:
     """Tracks all queue items of one run."""
 
     def __init__(self, verdicts: Verdicts) -> None:
@@ -32,7 +32,7 @@ class TaskJudge:
         if item in self._taken:
             self._verdicts.reach(ITEMS_ARE_KEPT)
         if item in self._finished:
-            self._verdicts.find(ITEMS_ARE_KEPT, f"item {item} was finished, and is taken again")
+            self._verdicts.report(ITEMS_ARE_KEPT, f"item {item} was finished, and is taken again")
         self._taken.add(item)
 
     def finishes(self, item: str) -> None:
@@ -42,10 +42,10 @@ class TaskJudge:
     def finished(self, item: str) -> None:
         """Check an item that the log has marked as finished."""
         if item in self._finished:
-            self._verdicts.find(ITEMS_ARE_KEPT, f"item {item} is finished twice")
+            self._verdicts.report(ITEMS_ARE_KEPT, f"item {item} is finished twice")
         self._finished.add(item)
 
-    def look_at(self, objects: Objects) -> None:
+    def check_none_lost(self, objects: Objects) -> None:
         """Check that no item is lost."""
         name, _ = TASKS
         queue = objects.objects.get(name)
@@ -56,4 +56,4 @@ class TaskJudge:
         lost = self._put - there - self._perhaps_finished
         if lost:
             sentence = f"unfinished items are lost: {', '.join(sorted(lost))}"
-            self._verdicts.find(ITEMS_ARE_KEPT, sentence)
+            self._verdicts.report(ITEMS_ARE_KEPT, sentence)

@@ -19,7 +19,7 @@ from paxos.proof.sim.timeline import Timeline
 from paxos.state_machine.application import Call
 
 WATCHERS = 2
-NO_NEWS = msgpack.encode({})
+NO_CHANGES = msgpack.encode({})
 
 
 class Watches(Activity):
@@ -49,8 +49,8 @@ class Watches(Activity):
                     copy.pop(key, None) if value is None else copy.update({key: value})
             if isinstance(step, Watched) and self._states.get(step.number, copy) != copy:
                 true = f"{self._states[step.number]} after change {step.number}"
-                self.verdicts.find(self.claim, f"a watcher has {copy}, but the dict was {true}")
-            self.time.news += 1
+                self.verdicts.report(self.claim, f"a watcher has {copy}, but the dict was {true}")
+            self.time.changes += 1
             self._perform(program, holder, step, resume)
 
         resume()
@@ -67,14 +67,14 @@ class Watches(Activity):
             return
         if isinstance(step, Watched):
 
-            def answered(news: dict[int, list[RawChange] | None], _: float) -> None:
-                if not news:
+            def answered(changes: dict[int, list[RawChange] | None], _: float) -> None:
+                if not changes:
                     self._perform(program, holder, step, resume)
                     return
-                self._check_changes(step.number, news[0])
-                resume(news[0])
+                self._check_changes(step.number, changes[0])
+                resume(changes[0])
 
-            program.send(Order(Objects.news.call([step]), answered, retry), unless=NO_NEWS)
+            program.send(Order(Objects.news.call([step]), answered, retry), unless=NO_CHANGES)
         elif isinstance(step, Call):
             program.send(Order(step, lambda answer, _: resume(answer), retry))
         elif isinstance(step, float):
@@ -91,7 +91,7 @@ class Watches(Activity):
             sentence = (
                 f"a watcher gets the changes {numbers[1:]} after {after}, not {sorted(known)}"
             )
-            self.verdicts.find(self.claim, sentence)
+            self.verdicts.report(self.claim, sentence)
 
     def applied(self, calls: list[AppliedCall], objects: Objects) -> None:
         """Record the state of the dict."""

@@ -58,10 +58,10 @@ class KeyValueWorkload:
     """Operations on the log's own key-value state machine."""
 
     def __init__(
-        self, number: int, habits: ClientProfile, rng: random.Random, happened: Counter[Fault]
+        self, number: int, profile: ClientProfile, rng: random.Random, happened: Counter[Fault]
     ) -> None:
         self._letter = "abcdefgh"[number]
-        self._habits = habits
+        self._profile = profile
         self._rng = rng
         self._happened = happened
         self._values = 0
@@ -70,7 +70,7 @@ class KeyValueWorkload:
     def draw(self) -> Task:
         ask = self._draw()
         value = (ask.expected, ask.value) if ask.f == "cas" else ask.value
-        if ask.f == "get" and self._rng.random() < self._habits.reads:
+        if ask.f == "get" and self._rng.random() < self._profile.reads:
             operation = PendingOperation(Ask(0, encode_ask(ask), False), changes=False)
         else:
             operation = PendingOperation(Submit(0, b""), encode_ask(ask))
@@ -87,16 +87,16 @@ class KeyValueWorkload:
         return Task("kv", f, ask.key, UNSET if value is None else value, operation, answered)
 
     def _draw(self) -> KeyValueAsk:
-        rng, habits = self._rng, self._habits
-        key, f = f"k{rng.randrange(habits.keys)}", rng.choice(ASKS)
-        if habits.mistakes and rng.random() < habits.mistakes:
+        rng, profile = self._rng, self._profile
+        key, f = f"k{rng.randrange(profile.keys)}", rng.choice(ASKS)
+        if profile.bad_commands and rng.random() < profile.bad_commands:
             f = "fail"
         if f in ("get", "delete"):
             return KeyValueAsk(f, key)
         self._values += 1
         value = f"{self._letter}{self._values}"
         if f != "append":
-            value += "." * habits.padding
+            value += "." * profile.padding
         return KeyValueAsk(f, key, value, self._seen.get(key) if f == "cas" else None)
 
     def _remember(self, ask: KeyValueAsk, answer: str | bool | None) -> None:
