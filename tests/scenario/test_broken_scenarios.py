@@ -1,4 +1,4 @@
-"""Each scenario of a broken rule shows what goes wrong without the rule, and not with it."""
+"""Each scenario of a broken rule fails without the rule, and passes with it."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ SHOWN = [rule for rule in RULES if rule.scenario]
 
 
 def with_all_rules(text: str) -> Player | None:
-    """The same played by real nodes; None if they do not come that far."""
+    """Play the scenario with real nodes. Return None if they cannot complete it."""
     text, found = re.subn(r"(?m)^(cluster .*) breaks=\S+", r"\1", text)
     assert found == 1
     try:
@@ -29,13 +29,13 @@ def with_all_rules(text: str) -> Player | None:
 
 
 def told(played: Player, kind: type) -> list[str]:
-    """Who tells of such an event, each time."""
+    """Return the node that reports each event of this type."""
     events = [each for each in played.happenings if isinstance(each, Told)]
     return [each.node_id for each in events if isinstance(each.event, kind)]
 
 
 @pytest.mark.parametrize("rule", SHOWN, ids=[rule.id for rule in SHOWN])
-def test_without_the_rule_it_goes_wrong_and_with_the_rule_it_does_not(rule: Rule) -> None:
+def test_a_scenario_fails_without_its_rule_and_passes_with_it(rule: Rule) -> None:
     text = SCENARIOS[f"break-{rule.id}"]
     without, real = play(text), with_all_rules(text)
     broken = {each.invariant for each in without.broken}
@@ -59,7 +59,7 @@ def test_without_the_rule_it_goes_wrong_and_with_the_rule_it_does_not(rule: Rule
 
 
 @pytest.mark.parametrize("rule", SHOWN, ids=[rule.id for rule in SHOWN])
-def test_its_comments_name_the_rule_first_and_the_place_where_it_goes_wrong(rule: Rule) -> None:
+def test_the_comments_name_the_rule_and_the_point_of_failure(rule: Rule) -> None:
     blocks = parse(SCENARIOS[f"break-{rule.id}"])
     comments = [
         " ".join(line.text.removeprefix("#").strip() for line in block.lines if "#" in line.text)

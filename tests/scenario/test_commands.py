@@ -1,4 +1,4 @@
-"""Each command and macro is one line, and each line the same command again."""
+"""Each command and macro round-trips through its line of text."""
 
 from __future__ import annotations
 
@@ -140,7 +140,7 @@ REFUSED = {
 
 
 @pytest.mark.parametrize("line", REFUSED)
-def test_a_line_that_is_no_command_is_refused_with_what_could_stand_there(line: str) -> None:
+def test_an_invalid_line_is_refused_with_the_valid_alternatives(line: str) -> None:
     with pytest.raises(MisuseError) as refused:
         parse(line)
     assert REFUSED[line] in str(refused.value)
@@ -150,6 +150,6 @@ def test_every_form_begins_with_its_verb() -> None:
     assert all(form.form.split()[0] == verb for verb, form in FORMS.items())
 
 
-def test_only_power_cuts_take_what_was_not_synced() -> None:
+def test_only_power_cuts_lose_unsynced_data() -> None:
     cuts = [ending for ending in Ending if ending.is_power_cut]
     assert cuts == [Ending.POWER_OLD, Ending.POWER_NEW, Ending.POWER_TORN]

@@ -126,12 +126,12 @@ def test_a_node_without_a_rule_is_otherwise_real(kind: Kind) -> None:
             assert type(part) is cluster.breakage.part(real), rule
 
 
-def test_nothing_stands_between_a_real_node_and_its_disk() -> None:
+def test_a_real_node_uses_its_disk_directly() -> None:
     disk = object()
     assert UNBROKEN.disk(disk) is disk
 
 
-def test_without_a_mutant_of_memory_nothing_stands_there_either() -> None:
+def test_a_node_without_a_storage_mutant_uses_its_disk_directly() -> None:
     disk = object()
     assert MUTANTS["vote-survives"].disk(disk) is disk
     assert isinstance(MUTANTS["saved-means-synced"].disk(disk), DiskBetween)

@@ -1,4 +1,4 @@
-"""The first line of a scenario: which cluster plays."""
+"""The first line of a scenario, which declares the cluster."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ OPENINGS = {
 
 
 @pytest.mark.parametrize("line", OPENINGS)
-def test_an_opening_is_one_line_and_the_line_the_same_opening(line: str) -> None:
+def test_a_cluster_round_trips_through_its_line(line: str) -> None:
     assert parse_opening(line) == OPENINGS[line]
     assert str(OPENINGS[line]) == line
 
@@ -61,7 +61,7 @@ def test_options_may_come_in_any_order_and_the_usual_ones_be_left_out() -> None:
         ("cluster node A breaks=nothing", "there is no rule 'nothing'"),
     ],
 )
-def test_what_opens_nothing_is_refused_with_what_could_stand_there(
+def test_an_invalid_declaration_is_refused_with_the_valid_alternatives(
     line: str, complaint: str
 ) -> None:
     with pytest.raises(MisuseError) as refused:

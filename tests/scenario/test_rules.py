@@ -1,4 +1,4 @@
-"""Every rule of the algorithm has all its faces, and they fit together."""
+"""Every rule of the algorithm has a text, a test and a mutant, and they are consistent."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def test_bounds_belong_to_what_the_explorer_finds() -> None:
     assert all_but(lambda rule: not rule.bounds or rule.found_by is by or rule.way) == []
 
 
-def test_what_no_world_finds_says_why() -> None:
+def test_a_rule_that_neither_simulator_nor_explorer_finds_says_why() -> None:
     quietly = (FoundBy.TEST, FoundBy.EXACT_COUNT)
     assert all_but(lambda rule: rule.found_by not in quietly or rule.note) == []
 
@@ -88,7 +88,7 @@ def test_every_broken_scenario_is_that_of_a_rule() -> None:
     assert broken == {rule.scenario for rule in RULES if rule.scenario}
 
 
-# What many believe.
+# Misconceptions.
 
 
 def test_there_are_22_beliefs_each_in_the_same_words_wherever_it_is_contradicted() -> None:

@@ -48,7 +48,7 @@ def test_blank_lines_and_spaces_at_the_end_mean_nothing() -> None:
     assert difference(sloppy, FILE) == ""
 
 
-def test_rewriting_puts_the_output_of_now_under_the_commands() -> None:
+def test_rewriting_puts_the_current_output_under_the_commands() -> None:
     rewritten = render(rewrite(parse(FILE), echo))
     assert rewritten == FILE.replace("they are up", "did cluster node A B C").replace(
         "A saves\nB saves", "did propose A x\ndid run"
@@ -59,7 +59,7 @@ def test_commands_without_a_rule_get_one() -> None:
     assert render(rewrite(parse("run\n"), echo)) == "run\n----\ndid run\n"
 
 
-def test_a_mistake_names_its_line() -> None:
+def test_an_error_names_its_line() -> None:
     def refuse(line: Line) -> list[str]:
         raise MisuseError(f"no {line.text}")
 
@@ -67,12 +67,12 @@ def test_a_mistake_names_its_line() -> None:
         rewrite(parse(FILE), refuse)
 
 
-def test_an_output_without_a_command_is_a_mistake() -> None:
+def test_output_without_a_command_is_an_error() -> None:
     with pytest.raises(MisuseError, match=r"^line 3: there is no command above this ----$"):
         parse("\n# only a comment\n----\nwhat?\n")
 
 
-def test_a_difference_shows_both_sides_and_what_is_around() -> None:
+def test_a_diff_shows_both_sides_with_context() -> None:
     shown = difference(FILE, FILE.replace("B saves", "B has saved"))
     assert "--- as checked in\n+++ as played now" in shown
     assert "-B saves\n+B has saved" in shown

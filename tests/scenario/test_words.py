@@ -1,4 +1,4 @@
-"""What is written in words is read back as the very same object; what is no word is refused."""
+"""Formatted objects parse back to equal objects, and invalid text is refused."""
 
 from __future__ import annotations
 
@@ -82,7 +82,7 @@ envelopes = st.builds(Envelope[Message[str]], identities, node_ids, messages)
 
 @settings(max_examples=50)
 @given(envelopes, values, seconds)
-def test_what_is_written_is_read_back(
+def test_formatted_objects_parse_back(
     envelope: Envelope[Message[str]], value: str, instant: float
 ) -> None:
     text = text_of_envelope(envelope)
@@ -117,7 +117,7 @@ def test_a_message_has_a_line_and_says_what_a_person_would_say(text: str) -> Non
     assert says(message) == said
 
 
-def test_plain_values_stand_bare_and_others_in_quotes() -> None:
+def test_plain_values_are_bare_and_others_are_quoted() -> None:
     for value in ("x", "a-b.c/d+1", "größe"):
         assert text_of_value(value) == value
     quoted = {"": '""', "two words": '"two words"', "a=b": '"a=b"', "line\nbreak": '"line\\nbreak"'}
@@ -140,7 +140,7 @@ def test_an_accepted_proposal_may_be_nothing() -> None:
     assert text_of_accepted(X) == text_of_proposal(X) == "1.A=x"
 
 
-def test_a_sender_on_another_disk_is_told_apart() -> None:
+def test_a_sender_with_a_replaced_disk_is_distinguished() -> None:
     first = Envelope(Identity(CLUSTER_NAME, "A", "1"), "B", Prepare(A1))
     second = Envelope(Identity(CLUSTER_NAME, "A", "2"), "B", Prepare(A1))
     assert text_of_envelope(first) == "A>B prepare 1.A"
@@ -182,7 +182,7 @@ REFUSED: dict[Callable[[str], object], dict[str, str]] = {
 
 
 @pytest.mark.parametrize("parse", REFUSED)
-def test_what_has_no_meaning_is_refused_with_what_could_stand_there(
+def test_invalid_text_is_refused_with_the_valid_alternatives(
     parse: Callable[[str], object],
 ) -> None:
     for text, complaint in REFUSED[parse].items():
@@ -197,7 +197,7 @@ QUORUMS = Quorums.majority("ABC")
 SELF = Identity(CLUSTER_NAME, "A", "1")
 
 
-def test_a_disk_is_told_by_what_has_changed() -> None:
+def test_a_disk_is_described_by_its_changes() -> None:
     before = DurableState[str](1, A1)
     after = DurableState(1, B2, X)
     assert text_of_durable(DurableState[str]()) == "nothing"
@@ -205,7 +205,7 @@ def test_a_disk_is_told_by_what_has_changed() -> None:
     assert text_of_durable(after, before) == "promised 2.B, accepted 1.A=x"
 
 
-def test_a_node_is_told_by_its_roles() -> None:
+def test_a_node_is_described_by_its_roles() -> None:
     fresh = Node[str].recover(SELF, QUORUMS)
     assert text_of_node(fresh) == "promised none, accepted nothing"
     preparing = fresh.propose("x").node
@@ -220,7 +220,7 @@ def test_a_node_is_told_by_its_roles() -> None:
     assert text_of_node(knowing).endswith("wants x, knows that 1.A=x is chosen")
 
 
-def test_a_leader_without_a_value_is_told() -> None:
+def test_a_leader_without_a_value_is_described() -> None:
     node = Node[str].recover(SELF, QUORUMS).prepare().node
     for member in "BC":
         node = node.handle(member, Promise(A1, NOTHING_ACCEPTED)).node
@@ -229,7 +229,7 @@ def test_a_leader_without_a_value_is_told() -> None:
     assert text_of_node(node).endswith("leads 1.A and has nothing to propose")
 
 
-def test_a_node_with_heartbeats_is_told_by_its_stance_too() -> None:
+def test_a_node_with_heartbeats_is_also_described_by_its_stance() -> None:
     timing = Timing()
     node = HeartbeatNode[str].recover(SELF, QUORUMS, timing=timing, now=0.0)
     beats = node.heartbeats

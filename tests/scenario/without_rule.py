@@ -3,10 +3,9 @@
 Run as a program, it prints one line of JSON: by the ID of the rule that is missing, pytest's exit
 code; under "", that of all these tests with no rule missing.
 
-A mutant derives from a real class. While it is in force, whoever makes an object of the real class
-gets one of the mutant. A mutant disk stands in front of every disk that a store is opened with. A
-rule that a log inherits from one decision names a test of one decision, so there it is that mutant
-which is in force.
+A mutant derives from a real class. While it is active, instantiating the real class gives an
+instance of the mutant. A mutant disk wraps every disk that a store is opened with. A rule that a
+log inherits from single-decree Paxos names a single-decree test, which runs with that mutant.
 """
 
 from __future__ import annotations
@@ -53,7 +52,7 @@ REAL: tuple[type[Any], ...] = (
 
 
 class InForce:
-    """Which rule is missing just now."""
+    """The rule that is currently broken."""
 
     breakage: Breakage = UNBROKEN
     perform: Any = staticmethod(UNBROKEN.perform)
@@ -92,7 +91,7 @@ def put_in_force(breakage: Breakage) -> None:
 
 
 def replace_everywhere(present: object, wanted: object) -> None:
-    """Give what is present to nobody any more, under whatever name."""
+    """Replace every reference to the current object, under any name."""
     for name, module in tuple(sys.modules.items()):
         if name == __name__ or name.startswith("paxos.proof.rules"):
             continue
@@ -113,7 +112,7 @@ def replace_reads() -> None:
 
 
 def replace_disks() -> None:
-    """From now on, a mutant disk stands before each disk."""
+    """From now on, a mutant disk wraps each disk."""
     original = Directory.__init__
 
     def initialise(self: Directory, disk: Any, path: Any) -> None:
@@ -141,7 +140,7 @@ def run_without(rule: Rule) -> int:
 
 
 def mutant_of(rule: Rule) -> Breakage:
-    """What drops it."""
+    """Return the mutants that break the rule."""
     return MUTANTS[rule.id] if rule.id in MUTANTS else LOG_MUTANTS[rule.id]
 
 

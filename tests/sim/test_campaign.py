@@ -1,4 +1,4 @@
-"""Seeds by the thousand: merged, interrupted, told in words and in JSON."""
+"""Campaigns of many seeds: merging, interruption, and text and JSON output."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def test_each_seed_is_run_once(executor: Executor) -> None:
 
 
 @pytest.mark.long
-def test_the_summary_does_not_depend_on_who_ran_what(executor: Executor) -> None:
+def test_the_summary_does_not_depend_on_the_workers(executor: Executor) -> None:
     there = run_campaign(SimOptions(), range(60), executor, parallel=2)
     with local_workers(1) as (one, parallel):
         here = run_campaign(SimOptions(), range(60), one, parallel=parallel)
@@ -44,7 +44,7 @@ def test_the_summary_does_not_depend_on_who_ran_what(executor: Executor) -> None
 
 
 @pytest.mark.long
-def test_progress_is_told_as_it_comes(executor: Executor) -> None:
+def test_progress_is_reported_after_each_chunk(executor: Executor) -> None:
     told: list[int] = []
     run_campaign(
         SimOptions(), range(2 * CHUNK), executor, parallel=1, progress=lambda s: told.append(s.runs)
@@ -81,7 +81,7 @@ def test_a_campaign_can_end_with_its_first_failure(executor: Executor) -> None:
 
 
 class Interrupted(ThreadPoolExecutor):
-    """The user presses Ctrl-C after the first answer."""
+    """The user presses Ctrl-C after the first reply."""
 
     def __init__(self) -> None:
         super().__init__(1)
@@ -95,7 +95,7 @@ class Interrupted(ThreadPoolExecutor):
 
 
 @pytest.mark.long
-def test_an_interrupted_campaign_says_what_it_knows() -> None:
+def test_an_interrupted_campaign_returns_its_partial_results() -> None:
     with Interrupted() as executor:
         summary = run_campaign(SimOptions(), range(100 * CHUNK), executor, parallel=1)
     assert summary.interrupted
@@ -103,7 +103,7 @@ def test_an_interrupted_campaign_says_what_it_knows() -> None:
 
 
 class Dying(ThreadPoolExecutor):
-    """Answers so many questions, and then fails."""
+    """Handles a given number of requests, and then fails."""
 
     def __init__(self, answers: int, error: Exception) -> None:
         super().__init__(1)
@@ -126,12 +126,12 @@ class Dying(ThreadPoolExecutor):
         (CancelledError(), "has lost its scheduler or all workers"),
     ],
 )
-def test_workers_that_are_lost_are_a_fault_with_a_name(error: Exception, reason: str) -> None:
+def test_losing_the_workers_raises_a_fault_error(error: Exception, reason: str) -> None:
     with Dying(0, error) as executor, pytest.raises(FaultError, match=reason):
         run_campaign(SimOptions(), range(10), executor, parallel=1)
 
 
-def test_what_lost_workers_have_answered_is_kept(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_results_from_lost_workers_are_kept(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(campaign, "CHUNK", 1)
     with Dying(2, CancelledError()) as executor:
         summary = run_campaign(SimOptions(), range(9), executor, parallel=1)
@@ -139,19 +139,19 @@ def test_what_lost_workers_have_answered_is_kept(monkeypatch: pytest.MonkeyPatch
     assert summary.lost is not None
 
 
-def test_a_worker_of_another_version_refuses() -> None:
+def test_a_worker_rejects_a_request_of_another_version() -> None:
     question = next(campaign._requests(SimOptions(), range(1)))
     other = msgspec.json.decode(question) | {"version": 99}
     with pytest.raises(MisuseError, match="install the same version"):
         campaign.answer(json.dumps(other))
 
 
-def test_an_answer_that_makes_no_sense_is_a_fault_with_a_name() -> None:
+def test_an_undecodable_reply_raises_a_fault_error() -> None:
     with pytest.raises(FaultError, match="cannot decode a worker's reply"):
         campaign._read('{"runs": "many"}')
 
 
-def test_what_was_never_reached_is_told() -> None:
+def test_unexercised_invariants_are_reported() -> None:
     summary = Summary(options=SimOptions())
     assert {"agreement", "progress", "no-surprise"} <= set(summary.never_reached)
     assert "loss" in summary.never_happened
@@ -191,7 +191,7 @@ def test_the_replay_line_fails_in_the_same_way(capsys: Capture) -> None:
 
 
 @pytest.mark.long
-def test_a_mutant_that_nobody_finds_is_no_success(capsys: Capture) -> None:
+def test_an_undetected_mutant_fails_the_command(capsys: Capture) -> None:
     code, said = run_sim(capsys, "--seeds", "1", "--faults", "none", "--break", "vote-survives",
                          "--kind", "heartbeat", "--nodes", "1")  # fmt: skip
     assert code == (0 if said["failures"] else 1)
@@ -205,7 +205,7 @@ def test_the_summary_names_each_invariant_and_each_fault(capsys: Capture) -> Non
         assert word in said
 
 
-def test_all_faults_are_told_by_name(capsys: Capture) -> None:
+def test_the_help_lists_all_faults_by_name(capsys: Capture) -> None:
     assert main(["sim", "--faults", "help"]) == 0
     assert "rot        Acknowledged data on a disk is corrupted" in capsys.readouterr().out
 
@@ -216,6 +216,6 @@ def test_impossible_numbers_of_nodes_are_refused(capsys: Capture, nodes: str) ->
     assert "expected 1 to 15 nodes" in capsys.readouterr().err
 
 
-def test_workers_of_ones_own_and_of_dask_do_not_go_together(capsys: Capture) -> None:
+def test_local_workers_and_dask_are_mutually_exclusive(capsys: Capture) -> None:
     assert main(["sim", "--workers", "2", "--dask", "tcp://127.0.0.1:1"]) == 1
     assert "omit --workers" in capsys.readouterr().err

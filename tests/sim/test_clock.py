@@ -1,4 +1,4 @@
-"""A node's own clock."""
+"""The simulated clock of a node."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from paxos.proof.sim.clock import Clock
 instants = st.floats(0.0, 1e6)
 
 
-def test_a_new_clock_shows_the_time_of_the_world() -> None:
+def test_a_new_clock_reads_the_simulated_time() -> None:
     assert Clock().reading(5.0) == 5.0
 
 
-def test_a_change_of_speed_keeps_what_it_shows() -> None:
+def test_a_change_of_rate_keeps_the_reading() -> None:
     clock = Clock()
     clock.set(10.0, rate=2.0)
     assert clock.reading(10.0) == 10.0

@@ -24,11 +24,11 @@ needs_dask = pytest.mark.skipif(
 )
 
 TIMEOUT = 300.0
-"""Seconds until a process must have ended that was told to."""
+"""How long a process may take to exit after it is terminated, in seconds."""
 
 
 def address_told_by(scheduler: subprocess.Popen[str]) -> str:
-    """The address at which it listens: it writes that into its log."""
+    """Return the scheduler's address, which it writes to its log."""
     assert scheduler.stderr is not None
     for line in scheduler.stderr:
         found = re.search(r"Scheduler at:\s+(tcp://\S+)", line)
@@ -92,7 +92,7 @@ def test_the_command_runs_on_dask(address: str, capsys: pytest.CaptureFixture[st
 
 @pytest.mark.long
 @needs_dask
-def test_where_no_scheduler_answers_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_unreachable_scheduler_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(campaign, "DASK_TIMEOUT", 0.3)
     with (
         pytest.raises(FaultError, match=r"cannot reach a Dask scheduler at tcp://127.0.0.1:1"),
@@ -101,7 +101,7 @@ def test_where_no_scheduler_answers_is_told(monkeypatch: pytest.MonkeyPatch) -> 
         pass
 
 
-def test_without_dask_it_is_told_what_to_install(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_missing_dask_names_the_package_to_install(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "distributed", None)
     with (
         pytest.raises(MisuseError, match=r"pip install 'plain-paxos\[dask\]'"),
@@ -112,10 +112,10 @@ def test_without_dask_it_is_told_what_to_install(monkeypatch: pytest.MonkeyPatch
 
 @pytest.mark.long
 @needs_dask
-def test_without_any_worker_left_a_campaign_ends(
+def test_a_campaign_stops_when_no_worker_is_left(
     address: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The last test of this file, because it ends the workers."""
+    """This test must come last in the file, because it kills the workers."""
     monkeypatch.setattr(campaign, "DASK_TIMEOUT", 2.0)
     with campaign.dask_workers(address) as (executor, parallel):
         executor._client.retire_workers(list(executor._client.nthreads()))

@@ -1,4 +1,4 @@
-"""What a power cut, a failed sync and rot can make of a disk."""
+"""The effects of a power cut, a failed sync and bit rot on a disk."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ PATH = Path("/file")
 
 
 def disk_with(file: SimulatedFile) -> DiskState:
-    """A disk with this file, under a name that is on it for good."""
+    """Return a disk with this file under a durable name."""
     names = ((Path("/"), settled(DIRECTORY)), (PATH, settled(0)))
     return DiskState((file,), names)  # type: ignore[arg-type] - each int may be None as well
 
@@ -44,7 +44,7 @@ def after_power_cuts(file: SimulatedFile) -> set[str]:
     return {letters(state.content(PATH)) for state in disk_with(file).power_cuts()}
 
 
-def test_each_unsynced_sector_survives_or_not_whatever_the_others_do() -> None:
+def test_each_unsynced_sector_survives_independently() -> None:
     assert after_power_cuts(file_of(sectors("aa")).write(0, sectors("bb"))) == {
         "aa",
         "ab",
@@ -59,12 +59,12 @@ def test_any_content_since_the_last_sync_may_survive() -> None:
     assert after_power_cuts(file.sync()) == {"c"}
 
 
-def test_what_was_written_back_to_what_it_was_is_still_uncertain() -> None:
+def test_a_sector_rewritten_with_its_old_content_is_still_unsettled() -> None:
     file = file_of(sectors("a")).write(0, sectors("b")).write(0, sectors("a"))
     assert after_power_cuts(file) == {"a", "b"}
 
 
-def test_a_failed_sync_makes_later_ones_do_nothing_until_it_is_written_again() -> None:
+def test_a_sync_after_a_failed_sync_does_nothing_until_the_next_write() -> None:
     file = file_of(sectors("a")).write(0, sectors("b")).sync(fails=True)
     assert letters(file.content) == "b"
     assert after_power_cuts(file.sync()) == {"a", "b"}
@@ -77,7 +77,7 @@ def test_a_file_may_keep_its_old_size_or_get_the_new_one() -> None:
     assert cuts == {b"ab", b"ab\0\0", b"abcd"}
 
 
-def test_what_stood_behind_a_lost_end_is_zeros_when_the_file_grows_again() -> None:
+def test_a_lost_tail_reads_as_zeros_when_the_file_grows_again() -> None:
     (shortest,) = {cut for cut in file_of(b"ab").write(2, b"cd").power_cuts() if cut.size[0] == 2}
     assert shortest.write(4, b"e").content == b"ab\0\0e"
 
@@ -90,12 +90,12 @@ def test_a_file_that_was_emptied_may_come_back() -> None:
     assert emptied.write(600, b"x").content == bytes(600) + b"x"
 
 
-def test_a_write_of_nothing_changes_nothing() -> None:
+def test_an_empty_write_changes_nothing() -> None:
     file = file_of(b"ab")
     assert file.write(1000, b"") == file
 
 
-def test_a_name_survives_or_not_and_a_lost_folder_takes_its_files_along() -> None:
+def test_an_unsynced_entry_may_be_lost_and_a_lost_directory_loses_its_files() -> None:
     state = DiskState().point(Path("/folder"), DIRECTORY).with_file(0, SimulatedFile())
     state = state.point(Path("/folder/file"), 0)
     left = {tuple(str(path) for path, _ in cut.names) for cut in state.power_cuts()}
@@ -104,7 +104,7 @@ def test_a_name_survives_or_not_and_a_lost_folder_takes_its_files_along() -> Non
     assert [cut.paths for cut in synced.power_cuts()] == [(Path("/folder/file"),)]
 
 
-def test_a_name_that_is_lost_takes_what_is_below_it_along() -> None:
+def test_losing_an_entry_loses_everything_below_it() -> None:
     state = DiskState().point(Path("/folder"), DIRECTORY).with_file(0, SimulatedFile())
     state = state.point(Path("/folder/file"), 0)
     assert state.without(Path("/folder")).paths == ()
@@ -114,29 +114,29 @@ def test_a_name_that_is_lost_takes_what_is_below_it_along() -> None:
 @pytest.mark.parametrize(
     "survivor", [old, new, Mixture(TORN), Mixture([False, True]), Drawn(Random(0))]
 )
-def test_one_power_cut_is_one_of_all(survivor: object) -> None:
+def test_a_single_power_cut_is_among_the_enumerated_ones(survivor: object) -> None:
     state = disk_with(file_of(sectors("aaaa")).write(0, sectors("bbb"))).point(Path("/x"), 0)
     one = state.power_cut(survivor)  # type: ignore[arg-type] - pytest's parameters have no types
     assert one in set(state.power_cuts())
 
 
-def test_a_mixture_takes_new_and_old_in_turn() -> None:
+def test_a_mixture_alternates_new_and_old_contents() -> None:
     state = disk_with(file_of(sectors("aaaaa")).write(0, sectors("bbbb")))
     assert letters(state.power_cut(Mixture(TORN)).content(PATH)) == "babaa"
     assert letters(state.power_cut(Mixture([False, False, True])).content(PATH)) == "aabaa"
 
 
-def test_what_a_failed_sync_left_is_new_even_if_it_never_reached_the_disk() -> None:
+def test_data_from_a_failed_sync_counts_as_new_even_if_never_written() -> None:
     file = file_of(sectors("a")).write(0, sectors("b")).sync(fails=True)
     assert letters(disk_with(file).power_cut(new).content(PATH)) == "b"
 
 
-def test_some_power_cuts_are_all_of_them_if_there_are_no_more() -> None:
+def test_a_large_enough_sample_contains_all_power_cuts() -> None:
     state = disk_with(file_of(sectors("aaa")).write(0, sectors("bbb")))
     assert list(state.some_power_cuts(8, Random(0))) == list(state.power_cuts())
 
 
-def test_some_power_cuts_begin_with_the_likeliest_to_matter() -> None:
+def test_a_sample_starts_with_the_most_important_power_cuts() -> None:
     state = disk_with(file_of(sectors("aaaa")).write(0, sectors("bbbb")))
     some = [letters(cut.content(PATH)) for cut in state.some_power_cuts(15, Random(0))]
     assert len(some) == 15
@@ -144,14 +144,14 @@ def test_some_power_cuts_begin_with_the_likeliest_to_matter() -> None:
     assert {"bbaa", "bbba", "aabb", "abaa", "babb"} <= set(some)
 
 
-def test_some_power_cuts_are_filled_up_with_drawn_ones() -> None:
+def test_a_sample_is_padded_with_random_power_cuts() -> None:
     state = disk_with(file_of(sectors("a" * 20)).write(0, sectors("b" * 20)))
     some = list(state.some_power_cuts(500, Random(0)))
     assert len(some) == 500
     assert len(set(some)) > 400
 
 
-def test_a_flush_leaves_nothing_to_a_power_cut() -> None:
+def test_a_power_cut_after_a_flush_changes_nothing() -> None:
     state = disk_with(file_of(sectors("aa")).write(0, sectors("b"))).point(Path("/x"), 0)
     assert list(state.flush().power_cuts()) == [state.flush()]
     assert letters(state.flush().content(PATH)) == "ba"
@@ -165,12 +165,12 @@ def test_crash_states_are_each_moment_and_all_its_power_cuts_each_once() -> None
     assert set(states) >= {before, after}
 
 
-def test_a_file_that_nobody_reads_keeps_all() -> None:
+def test_an_unread_file_keeps_all_its_sectors() -> None:
     state = disk_with(file_of(sectors("aa")).write(0, sectors("bb")))
     assert [letters(cut.content(PATH)) for cut in state.power_cuts({"file"})] == ["bb"]
 
 
-def test_rot_is_on_the_disk_and_for_readers_and_hits_nothing_else() -> None:
+def test_rot_affects_disk_and_cache_and_only_the_given_bytes() -> None:
     state = disk_with(file_of(sectors("aaa")).write(0, sectors("bbb")))
     rotten = state.damage(PATH, SECTOR_BYTES - 1, b"xy")
     assert rotten.content(PATH)[SECTOR_BYTES - 1 : SECTOR_BYTES + 1] == b"xy"
@@ -192,5 +192,5 @@ def test_only_a_file_has_content(path: Path) -> None:
         disk_with(SimulatedFile()).content(path)
 
 
-def test_a_file_can_be_given_exactly_these_bytes() -> None:
+def test_the_contents_of_a_file_can_be_replaced() -> None:
     assert disk_with(SimulatedFile()).with_content(PATH, b"abc").content(PATH) == b"abc"

@@ -1,4 +1,4 @@
-"""The judge notices each kind of violation when it happens, and what was put to the test."""
+"""The checker detects each kind of violation as it happens, and tracks coverage."""
 
 from __future__ import annotations
 
@@ -91,7 +91,7 @@ def test_every_invariant_has_its_violation_here() -> None:
     assert list(VIOLATIONS) == [invariant.id for invariant in INVARIANTS]
 
 
-def test_whoever_listens_is_told_at_once() -> None:
+def test_a_listener_is_notified_of_a_violation_immediately() -> None:
     heard: list[Broke] = []
     verdicts = Verdicts(heard.append)
     FactChecker(QUORUMS, verdicts)(left("A", Accept(X)))
@@ -99,12 +99,12 @@ def test_whoever_listens_is_told_at_once() -> None:
     assert heard[0].sentence == "A sends 'x', which nobody proposed"
 
 
-def test_what_is_said_again_is_no_new_violation() -> None:
+def test_a_duplicate_message_is_not_a_new_violation() -> None:
     once = VIOLATIONS["promise-kept"]
     assert len(judged(*once, once[-1], once[-1]).broken) == 1
 
 
-def test_what_is_said_again_must_still_be_on_the_disk() -> None:
+def test_a_duplicate_message_must_still_be_backed_by_the_disk() -> None:
     promise = Promise(B1, NOTHING_ACCEPTED)
     verdicts = judged(left("C", promise), left("C", promise, DurableState(promised=A1)))
     (broke,) = verdicts.broken
@@ -112,13 +112,13 @@ def test_what_is_said_again_must_still_be_on_the_disk() -> None:
     assert broke.sentence == "C promises 1.B, and its disk holds a promise of 1.A"
 
 
-def test_what_is_said_too_early_again_is_told_once() -> None:
+def test_a_repeated_premature_message_is_reported_once() -> None:
     early = left("A", Prepare(A1), DurableState())
     assert len(judged(early, early, early).broken) == 1
 
 
 class Parrot(AnyMachine):
-    """Says at once what any of its processes has said before, whatever is on its disk by now."""
+    """Immediately resends any message that an earlier process sent, regardless of its disk."""
 
     __slots__ = ()
     said: ClassVar[set[object]] = set()
@@ -160,7 +160,7 @@ def test_heartbeats_and_crashes_break_nothing() -> None:
     assert verdicts.reached == set()
 
 
-def test_what_was_put_to_the_test_is_noted() -> None:
+def test_exercised_invariants_are_recorded() -> None:
     x, again = Proposal(B1, "x"), Proposal(B2, "x")
     verdicts = judged(
         *ASKED,
@@ -178,7 +178,7 @@ def test_what_was_put_to_the_test_is_noted() -> None:
     assert verdicts.reached == {invariant.id for invariant in INVARIANTS}
 
 
-def test_the_second_disk_of_a_node_is_no_member() -> None:
+def test_a_node_with_a_replaced_disk_is_not_a_member() -> None:
     """It has made no promise that it could break, and its votes make no quorum."""
     promise = left("C", Promise(B2, NOTHING_ACCEPTED))
     vote = left("C", Accepted(X), incarnation="2")

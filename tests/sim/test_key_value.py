@@ -1,4 +1,4 @@
-"""The machine that simulated servers replicate does what its commands say, and goes by no more."""
+"""The key-value state machine of simulated servers depends only on its snapshotted state."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ COMMANDS = [
 ]
 
 
-def test_a_machine_from_a_snapshot_goes_on_as_the_one_that_made_it() -> None:
+def test_a_restored_machine_behaves_like_the_original() -> None:
     for taken_at in range(len(COMMANDS)):
         first, second = KeyValueMachine(), KeyValueMachine()
         for command in COMMANDS[:taken_at]:

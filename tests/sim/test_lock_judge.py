@@ -1,4 +1,4 @@
-"""What the judge of locks objects to."""
+"""The violations that the lock checker detects."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ PUT = Objects.put.call("stock", "dict[str, int]", b"bolt", b"3").payload
 
 @dataclass(eq=False)
 class Held:
-    """A program that has a lock."""
+    """A client process that holds a lock."""
 
     token: int
     rate: float = 1.0
@@ -33,7 +33,7 @@ class Held:
 
 
 class Court:
-    """A judge, and the invariants that it found broken."""
+    """A checker, and the violations that it found."""
 
     def __init__(self) -> None:
         self.verdicts = Verdicts()
@@ -50,7 +50,7 @@ class Court:
         self.checker.applied([call])
 
 
-def test_one_holder_after_the_other_is_right() -> None:
+def test_successive_holders_are_allowed() -> None:
     court, first = Court(), Held(1)
     court.checker.enters(first)
     first.check_chosen = False
@@ -59,7 +59,7 @@ def test_one_holder_after_the_other_is_right() -> None:
     assert court.verdicts.reached == {"locks-exclude"}
 
 
-def test_two_holders_at_once_are_seen() -> None:
+def test_two_concurrent_holders_are_detected() -> None:
     court = Court()
     court.checker.enters(Held(1))
     court.checker.enters(Held(2))
@@ -67,7 +67,7 @@ def test_two_holders_at_once_are_seen() -> None:
 
 
 @pytest.mark.parametrize("ahead", [None, 5.0])
-def test_whose_clock_is_slower_than_a_nodes_has_no_promise(ahead: float | None) -> None:
+def test_a_holder_whose_clock_is_slower_than_a_nodes_has_no_guarantee(ahead: float | None) -> None:
     court = Court()
     court.checker.handlers[Commanded](Commanded(SetClock("A", 1.5, ahead)))
     court.checker.enters(Held(1, rate=1.4))

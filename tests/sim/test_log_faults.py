@@ -1,4 +1,4 @@
-"""Faults that only a log has: a seed draws each of them, and the log survives it."""
+"""Faults that are specific to a log: some seed injects each of them, and the log survives it."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def drawn_with(fault: Fault, mutants: Breakage = UNBROKEN) -> RunOutcome:
 
 
 class KeepsHalfAChange(KeyValueMachine):
-    """A command that fails leaves what it has changed until then."""
+    """A failing command keeps its partial changes."""
 
     undoes_failures = True  # it says so
 
@@ -48,13 +48,13 @@ def test_half_a_change_is_noticed() -> None:
     assert broken.invariant == "linearizable"
 
 
-def test_a_lack_of_handles_passes() -> None:
+def test_a_log_recovers_from_a_shortage_of_file_handles() -> None:
     outcome = drawn_with(Fault.NO_HANDLES)
     assert outcome.happened[Fault.NO_HANDLES]
     assert outcome.broken is None
 
 
-def test_a_node_without_handles_lives_on_until_its_segment_is_full() -> None:
+def test_a_node_without_handles_runs_until_its_segment_is_full() -> None:
     put = f"ask A put k {'x' * 1000}\n"
     lacking = f"cluster log A\n\ntimeout A\nhandles A none\n{3 * put}"
     assert "A does not run" not in play(f"{lacking}handles A enough\n{9 * put}").text
@@ -63,7 +63,7 @@ def test_a_node_without_handles_lives_on_until_its_segment_is_full() -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("turn", PUT_BACK)
-def test_nodes_with_older_copies_of_their_folders_are_refused(turn: str) -> None:
+def test_nodes_with_stale_data_directories_are_rejected(turn: str) -> None:
     options = LogSimOptions(2, 3, faults=(Fault.STALE_DATA_DIR,))
     plans = [draw_log_plan(seed, options) for seed in range(50)]
     plans = [plan for plan in plans if plan.turns and plan.turns[-1].what == turn]
@@ -90,14 +90,14 @@ run 1
 """Only A and B know a write, and B forgets it."""
 
 
-def test_without_a_comparison_of_disks_an_older_copy_loses_a_write() -> None:
+def test_without_rollback_detection_a_stale_directory_loses_a_write() -> None:
     played = play(f"cluster log A B C\n{FORGETS}")
     assert "A answers put k v: done" in played.text
     assert "C answers get k: done" in played.text  # there is no such key
     assert "one-value-a-slot" in {each.invariant for each in played.broken}
 
 
-def test_nodes_that_compare_their_disks_refuse_an_older_copy() -> None:
+def test_rollback_detection_rejects_a_stale_directory() -> None:
     played = play(f"cluster log A B C notes=1\n{FORGETS}")
     assert "C refuses the older copy of B" in played.text
     assert "C answers get k: nobody leads" in played.text
@@ -120,10 +120,10 @@ run 2
 ask A get k
 ask B get k stale
 """
-"""A and B forget a write. C tells them before they hear each other."""
+"""A and B forget a write. C rejects them before they can reach each other."""
 
 
-def test_a_majority_with_older_folders_serves_nothing_once_a_node_has_told_them() -> None:
+def test_a_stale_majority_serves_nothing_once_it_is_rejected() -> None:
     played = play(f"cluster log A B C notes=0.1\n{TWO_FORGET}")
     assert "A answers get k: nobody leads" in played.text
     assert "B answers get k stale: done" in played.text
@@ -145,18 +145,18 @@ isolate C
 ask A put k w
 run 1
 """
-"""A copy of B's folder is started for a while. Then B's vote is needed."""
+"""B runs from a stale data directory for a while. Later, its vote is needed."""
 
 
 @pytest.mark.long
-def test_a_node_goes_on_after_a_copy_of_its_folder_was_refused() -> None:
+def test_a_node_resumes_after_its_stale_copy_was_rejected() -> None:
     played = play(f"cluster log A B C notes=0.1\n{A_DRILL}")
     assert "A refuses the older copy of B" in played.text
     assert "A answers put k w: done" in played.text
     assert played.broken == []
 
 
-def test_a_node_that_is_told_to_stop_as_soon_as_it_has_started_is_started_once() -> None:
+def test_a_node_that_is_stopped_right_after_starting_is_started_once() -> None:
     plan = draw_log_plan(0, LogSimOptions(faults=()))
     at_the_next_effect = Injection(Fault.STOP, "", None, 0, lasts=0.1)
     run = Run(replace(plan, injections=(at_the_next_effect,)))
@@ -167,7 +167,7 @@ def test_a_node_that_is_told_to_stop_as_soon_as_it_has_started_is_started_once()
     assert run.time.run_until(1.0, lambda: run.process("A") is not None)
 
 
-def test_a_change_of_members_that_waits_in_a_node_may_still_decide() -> None:
+def test_a_membership_change_queued_in_a_node_may_still_take_effect() -> None:
     plan = draw_log_plan(0, LogSimOptions(3, 3, faults=()))
     plan = replace(plan, turns=5 * (Turn(1.0, "remove"),))
     run = Run(plan)
@@ -182,7 +182,7 @@ def test_a_change_of_members_that_waits_in_a_node_may_still_decide() -> None:
     assert all([each[0] for each in call.members] in possible for call in waiting)
 
 
-def test_a_node_whose_disk_has_failed_is_healed_although_it_does_not_know_yet() -> None:
+def test_a_node_with_an_unreported_disk_failure_is_healed() -> None:
     plan = draw_log_plan(0, LogSimOptions(3, 3, faults=()))
     run = Run(plan)
     run.begin(LogWorkload(run, plan))
@@ -194,7 +194,7 @@ def test_a_node_whose_disk_has_failed_is_healed_although_it_does_not_know_yet() 
     assert "restart B" in map(str, run.commands)
 
 
-def test_what_waits_for_a_paused_node_happens_when_the_faults_end() -> None:
+def test_actions_postponed_by_a_pause_run_when_the_faults_end() -> None:
     plan = draw_log_plan(0, LogSimOptions(3, 3, faults=()))
     run, heard = Run(plan), list[float]()
     run.begin(LogWorkload(run, plan))

@@ -1,4 +1,4 @@
-"""Each rule of a log is needed: without it, the simulator finds a run that goes wrong."""
+"""Each rule of a log is necessary: without it, the simulator finds a failing run."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from paxos.proof.sim.outcome import simulate
 pytestmark = pytest.mark.long
 
 SEEDS = 400
-"""In so many each of these is found; most within ten."""
+"""Each mutant is found within this many seeds, and most within ten."""
 
 NOT_FOUND = {rule.id for rule in RULES if rule.is_of_a_log and rule.found_by is FoundBy.TEST}
 """Their entries in the table of rules say why."""

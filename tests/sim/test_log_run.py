@@ -1,4 +1,4 @@
-"""One run of a log: the same each time, judged at every effect; its history is kept."""
+"""One run of a log: it is deterministic, every effect is checked, and its history is kept."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ Capture = pytest.CaptureFixture[str]
 SEEDS = range(100)
 
 
-def test_a_hundred_seeds_break_nothing_and_put_all_to_the_test() -> None:
+def test_a_hundred_seeds_pass_and_exercise_all_invariants() -> None:
     outcomes = [simulate(seed, LogSimOptions()) for seed in SEEDS]
     reached = Counter(id for o in outcomes for id in o.reached)
     happened = Counter(fault for o in outcomes for fault in o.happened.elements())
@@ -76,7 +76,7 @@ def test_one_node_is_a_cluster_too() -> None:
     assert simulate(1, LogSimOptions(1, 1)).broken is None
 
 
-def test_what_clients_saw_can_be_checked_by_anybody(tmp_path: Path) -> None:
+def test_the_client_history_passes_the_standalone_checker(tmp_path: Path) -> None:
     path = tmp_path / "history.jsonl"
     path.write_bytes(b"".join(encode_history(simulate(3, LogSimOptions()).events)))
     with path.open("rb") as file:
@@ -110,7 +110,7 @@ def test_a_failure_is_shrunk_to_a_short_scenario_that_shows_it_too() -> None:
     assert main(finding.replay.split()[1:]) == 0
 
 
-def test_of_what_shows_only_in_time_parts_are_left_out() -> None:
+def test_a_timing_dependent_failure_is_shrunk_by_removing_parts() -> None:
     options = LogSimOptions(breaks="begins-at-the-first-unchosen")
     seeds = (s for s in SEEDS if simulate(s, options).broken is not None)
     finding = find(next(seeds), options)
@@ -125,7 +125,7 @@ def test_too_few_or_too_many_nodes_are_refused(nodes: tuple[int, int]) -> None:
         LogSimOptions(*nodes)
 
 
-def test_a_rule_that_a_log_has_not_is_refused() -> None:
+def test_an_unknown_rule_is_refused() -> None:
     with pytest.raises(MisuseError, match="a log has no rule 'gravity'"):
         LogSimOptions(breaks="gravity")
 
@@ -138,19 +138,19 @@ def test_a_worker_runs_a_log_when_it_is_asked_to() -> None:
     assert told["failures"] == []
 
 
-def test_the_words_of_a_wish_and_its_line_are_one() -> None:
+def test_the_replay_line_matches_the_options() -> None:
     options = make_options(3, 5, "loss,wipe", "log", None)
     assert isinstance(options, LogSimOptions)
     line = replay_line(7, replace(options, parts=(1, 4)))
     assert line == ("paxos sim --seed 7 --nodes 3..5 --faults loss,wipe --kind log --parts 1,4")
 
 
-def test_one_decision_knows_no_wiped_disk() -> None:
+def test_a_single_decree_cluster_has_no_wipe_fault() -> None:
     with pytest.raises(MisuseError, match="there is no fault 'wipe'"):
         make_options(3, 5, "wipe", None, None)
 
 
-def test_a_campaign_tells_of_a_log_what_was_never_reached() -> None:
+def test_a_log_campaign_reports_unexercised_invariants() -> None:
     assert [id for id, _ in sometimes_of(LogSimOptions())] == [claim.id for claim in OF_A_LOG]
 
 

@@ -1,4 +1,4 @@
-"""Runs of a log with objects: programs share a dict, a counter and a queue, and want locks."""
+"""Runs of a log with objects: clients share a dict, a counter and a queue, and take locks."""
 
 from __future__ import annotations
 
@@ -33,14 +33,14 @@ def outcomes(count: int, options: LogSimOptions = WISH) -> list[RunOutcome]:
     return [simulate(seed, options) for seed in seeds[:count]]
 
 
-def test_programs_never_share_a_lock_whatever_happens() -> None:
+def test_clients_never_hold_the_same_lock_under_any_fault() -> None:
     runs = outcomes(35)
     reached = Counter(claim for run in runs for claim in run.reached)
     assert {run.plan.seed: run.broken for run in runs if run.broken is not None} == {}
     assert [claim for claim in CLAIMS if not reached[claim]] == []
 
 
-def test_what_users_of_objects_saw_can_be_checked_by_anybody(tmp_path: Path) -> None:
+def test_the_object_histories_pass_the_standalone_checker(tmp_path: Path) -> None:
     (run,) = outcomes(1)
     assert run.histories.keys() == {"kv", "counter", "queue"}
     for model, events in run.histories.items():

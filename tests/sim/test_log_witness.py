@@ -1,4 +1,4 @@
-"""What the witness of a log objects to, message by message."""
+"""The violations that the witness of a log detects, message by message."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def members(*names: str) -> Configuration:
 
 
 class Told:
-    """A witness, and what it said."""
+    """A witness, and the violations that it reported."""
 
     def __init__(self) -> None:
         self.broken: list[str] = []
@@ -46,7 +46,7 @@ class Told:
     def says(
         self, sender: str, message: Any, disk: LogState[bytes] | None = None, disk_of: str = "1"
     ) -> None:
-        """A message leaves; unless given, its sender's disk holds all that it says."""
+        """Send a message. By default, its sender's disk backs everything that it says."""
         if too_early(sender, message, full_disk(message) if disk is None else disk):
             self.broken.append("durable-first")
         self.witness.check_message(Identity("simulated", sender, disk_of), message)
@@ -61,7 +61,7 @@ class Told:
 
 
 def full_disk(message: Any) -> LogState[bytes]:
-    """A disk that holds whatever a message may rest on."""
+    """Return a durable state that backs this message."""
     id = getattr(message, "id", FIRST)
     slot = getattr(message, "slot", 0)
     count = 10 if isinstance(slot, int) else 0
@@ -135,7 +135,7 @@ def test_a_witness_notices(what: str) -> None:
     assert told.broken == broken
 
 
-def test_who_calls_its_own_lost_proposal_chosen_is_seen() -> None:
+def test_reporting_a_lost_proposal_as_chosen_is_detected() -> None:
     told = Told()
     for name in "AB":
         told.says(name, PROMISE)
@@ -145,7 +145,7 @@ def test_who_calls_its_own_lost_proposal_chosen_is_seen() -> None:
     assert told.broken == ["chosen-below-is-chosen"]
 
 
-def test_an_entry_that_is_chosen_again_under_a_lower_id_may_be_known_under_that() -> None:
+def test_an_entry_chosen_again_under_a_lower_id_may_be_learned_under_that_id() -> None:
     told = Told()
     for sender, message in (
         *(("A", PROMISE), ("B", PROMISE), ("A", AcceptIn(0, OF_TEA)), ("A", AcceptedIn(0, FIRST))),
@@ -157,7 +157,7 @@ def test_an_entry_that_is_chosen_again_under_a_lower_id_may_be_known_under_that(
     assert told.broken == []
 
 
-def test_a_change_governs_from_the_window_on_and_old_members_count_no_more() -> None:
+def test_a_change_takes_effect_after_the_window_and_old_members_stop_counting() -> None:
     told = Told()
     told.choose(0, Change(members("C", "D", "E")))
     assert told.witness.configurations.at(WINDOW - 1) == members("A", "B", "C")

@@ -1,4 +1,4 @@
-"""One seed: the same run each time, a scenario that can be played again, and real faults."""
+"""One seed: its run is deterministic, can be replayed as a scenario, and has real faults."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def test_the_same_seed_gives_the_same_commands_under_any_hash_seed() -> None:
 
 
 @pytest.mark.parametrize("seed", first_quick(range(4), 2))
-def test_a_run_written_down_and_played_again_gives_the_same_happenings(seed: int) -> None:
+def test_replaying_a_run_gives_the_same_events(seed: int) -> None:
     """So it is a scenario file, and the text of its commands loses nothing."""
     seen: list[TraceEvent] = []
     outcome = simulate(seed, SimOptions(), seen.append)
@@ -93,7 +93,7 @@ def test_clusters_of_any_size_hold(total: int) -> None:
 
 @pytest.mark.long
 def test_a_leader_that_is_no_member_gets_the_values_of_its_followers() -> None:
-    """They went to the members alone, and it led for ever with nothing to propose."""
+    """Values were once sent only to members, so such a leader had nothing to propose."""
     options = SimOptions(kind=Kind.HEARTBEAT, faults=())
     led = 0
     for seed in range(150):

@@ -1,4 +1,4 @@
-"""Judges wait for a node or a client as long as its promise allows, and no longer."""
+"""The checkers wait for a node or a client as long as its guarantee allows, and no longer."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ run 0.4
 """The disk of the leader hangs in a job, so a save must wait longer than a window."""
 
 
-def test_a_save_that_waits_behind_a_job_of_the_disk_is_late_too() -> None:
+def test_a_save_queued_behind_a_disk_job_counts_as_late() -> None:
     played = play(f"cluster log A B C notes=0.1 breaks=hung-disk-is-silence\n{BEHIND_A_JOB}")
     assert {broken.invariant for broken in played.broken} == {"leader-can-commit"}
 
@@ -38,7 +38,7 @@ def test_a_node_whose_save_had_to_wait_gives_its_disk_more_time() -> None:
 
 
 def broken_for_cut_off_clients(*new_members: str) -> list[str]:
-    """The broken claims of a run whose clients hear nothing, and whose log gets these members."""
+    """Return the violations of a run with unreachable clients and these new members."""
     plan = draw_log_plan(0, LogSimOptions(3, 3, faults=()))
     profile = replace(plan.profile, loss=1.0, pace=1.0)
     run = Run(replace(plan, profile=profile, turns=(), retires=True))
@@ -58,5 +58,5 @@ def test_a_client_that_knows_a_working_member_must_be_answered() -> None:
     assert broken_for_cut_off_clients() == ["clients-go-on"]
 
 
-def test_a_client_cannot_go_on_if_all_nodes_that_it_knows_are_switched_off() -> None:
+def test_a_client_is_excused_if_all_nodes_that_it_knows_are_shut_down() -> None:
     assert broken_for_cut_off_clients("X") == []

@@ -1,4 +1,4 @@
-"""Scenario files are played: commands and macros, and what comes of them in words."""
+"""Playing scenario files: commands, macros and their transcripts."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def test_a_file_is_played_and_its_output_written_under_its_commands() -> None:
     assert str(played.cluster) == "cluster node A B"
 
 
-def test_what_was_played_plays_to_itself() -> None:
+def test_replaying_a_transcript_reproduces_it() -> None:
     text = play(f"{OPENING}\n\nrun\n{PHASE_1}\nshow\n").text
     assert difference(text, play(text).text) == ""
 
@@ -52,7 +52,7 @@ def test_a_command_that_is_impossible_leaves_no_trace() -> None:
     assert there.commands == [commands.ProposeValue("A", "x")]
 
 
-def test_a_crash_in_an_opening_has_a_line_of_its_own() -> None:
+def test_a_crash_while_opening_the_store_has_its_own_line() -> None:
     there = player("crash A")
     assert there.perform("crash A opening 1") == ["A is down again, amid opening its store"]
 
@@ -61,7 +61,7 @@ def test_one_node_is_up() -> None:
     assert "A is up; a quorum is 1 of 1" in play("cluster node A\n").text
 
 
-def test_quorums_of_two_sizes_are_told() -> None:
+def test_different_quorum_sizes_are_shown() -> None:
     played = play("cluster node A B C D phase1=3 phase2=2\n")
     assert "A, B, C, D are up; 3 of 4 must promise, 2 of 4 accept" in played.text
 
@@ -94,15 +94,13 @@ def test_quorums_of_two_sizes_are_told() -> None:
         ("cluster heartbeat A time=abstract\n\nrun 1\n", "line 3: with time=abstract"),
     ],
 )
-def test_what_cannot_be_played_names_its_line_and_what_is_possible(
-    text: str, complaint: str
-) -> None:
+def test_an_error_names_the_line_and_the_valid_alternatives(text: str, complaint: str) -> None:
     with pytest.raises(MisuseError) as refused:
         play(text)
     assert complaint in str(refused.value)
 
 
-def test_of_many_messages_an_error_lists_the_first_few() -> None:
+def test_an_error_lists_only_the_first_few_pending_messages() -> None:
     many = player(*(f"propose {n} x" for n in "ABCD"), opening="cluster node A B C D")
     with pytest.raises(MisuseError, match=r"C>D prepare 1\.C, \.\.\.$"):
         many.perform("deliver A>B prepare 2.A")
@@ -128,10 +126,10 @@ deliver A:2>C prepare 1.A
 deliver all to A
 deliver A:2>C accept 1.A=y
 """
-"""Whoever wipes a proposer's disk makes it use its number again."""
+"""Wiping a proposer's disk makes it reuse a ballot number."""
 
 
-def test_a_broken_invariant_is_told_of_in_the_output_and_by_its_step() -> None:
+def test_a_violation_is_reported_in_the_output_with_its_step() -> None:
     played = play(TWO_VOTES_UNDER_ONE_ID)
     assert "BROKEN one-value-an-id: 'x' and 'y' are proposed under one ID, 1.A" in played.text
     broken = played.broken[0]
@@ -139,7 +137,7 @@ def test_a_broken_invariant_is_told_of_in_the_output_and_by_its_step() -> None:
     assert str(played.commands[broken.step]) == "deliver C>A promise 1.A nothing"
 
 
-def test_a_broken_invariant_is_among_the_happenings_right_after_its_cause() -> None:
+def test_a_violation_event_directly_follows_its_cause() -> None:
     played = play(TWO_VOTES_UNDER_ONE_ID)
     kinds = [type(happening).__name__ for happening in played.happenings]
     assert kinds[kinds.index("Broke") - 1] == "Left"
@@ -147,20 +145,20 @@ def test_a_broken_invariant_is_among_the_happenings_right_after_its_cause() -> N
     assert told == [(broken.invariant, broken.sentence) for broken in played.broken]
 
 
-def test_what_was_put_to_the_test_is_told() -> None:
+def test_exercised_invariants_are_reported() -> None:
     reached = {"one-value-an-id", "learns-what-is-chosen", "durable-first"}
     assert play(f"{OPENING}\n\npropose A x\nrun\n").reached == reached
     cut_off = play(f"{OPENING}\n\nhang A\npropose A x\ncrash A kill\nrestart A\n")
     assert cut_off.reached == {"nothing-lost"}
 
 
-def test_what_only_a_disk_can_show_is_judged_too() -> None:
+def test_disk_invariants_are_checked() -> None:
     played = play(f"{OPENING} breaks=saved-means-synced\n\npropose A x\ncrash A power\nrestart A\n")
     assert [broken.invariant for broken in played.broken] == ["nothing-lost"]
     assert str(played.commands[played.broken[0].step]) == "restart A"
 
 
-def test_what_only_time_can_show_is_judged_too() -> None:
+def test_timing_invariants_are_checked() -> None:
     opening = "cluster heartbeat A B C seed=21 breaks=leader-needs-followers"
     played = play(f"{opening}\n\nrun 0.5\nisolate A\nrun 0.5\n")
     assert {broken.invariant for broken in played.broken} == {"leader-can-commit"}
@@ -191,7 +189,7 @@ def test_run_delivers_all_first_sent_first_and_shows_each_step() -> None:
     ]
 
 
-def test_a_run_comes_to_primitive_commands_that_make_the_same_happenings() -> None:
+def test_run_expands_to_primitive_commands_with_the_same_events() -> None:
     text = "cluster heartbeat A B C\n\npropose A x\ncut A>B\nrun 0.2\ncrash A power\nrun 2\n"
     played = play(text)
     primitives = "\n".join(["cluster heartbeat A B C", *map(str, played.commands)])
@@ -200,7 +198,7 @@ def test_a_run_comes_to_primitive_commands_that_make_the_same_happenings() -> No
     assert [h for h in played.happenings if not isinstance(h, Lost)] == list(again.happenings)
 
 
-def test_run_loses_what_cannot_arrive() -> None:
+def test_run_drops_undeliverable_messages() -> None:
     there = player("cut A>B", "crash C kill", "propose A x")
     lines = there.perform("run")
     assert "A>B prepare 1.A is lost" in lines
@@ -208,18 +206,18 @@ def test_run_loses_what_cannot_arrive() -> None:
     assert there.perform("run") == []
 
 
-def test_what_is_lost_may_yet_arrive_if_told_to() -> None:
+def test_a_lost_message_can_still_be_delivered_explicitly() -> None:
     there = player("propose A x", "lose A>B prepare 1.A")
     assert there.perform("deliver A>B prepare 1.A")[-1] == "B>A promise 1.A nothing"
 
 
-def test_with_seconds_timers_run_out_while_time_passes() -> None:
+def test_run_with_seconds_fires_timers_as_time_passes() -> None:
     lines = player(opening="cluster heartbeat A B C seed=21").perform("run 0.4")
     assert lines[0] == "at 0.335"
     assert "  A leads with ballot 1.A" in lines
 
 
-def test_whoever_has_no_timer_lets_time_pass() -> None:
+def test_time_passes_for_nodes_without_timers() -> None:
     there = player("run 5.0")
     assert there.commands == [commands.At(5.0)]
 
@@ -243,7 +241,7 @@ def test_a_run_that_never_ends_is_refused(monkeypatch: pytest.MonkeyPatch) -> No
         player(opening="cluster heartbeat A B C").perform("run 10000")
 
 
-def test_deliver_all_delivers_also_what_comes_of_it() -> None:
+def test_deliver_all_also_delivers_the_resulting_messages() -> None:
     there = player("propose A x", "deliver A>B prepare 1.A")
     lines = there.perform("deliver all to A")
     assert [line for line in lines if not line.startswith(" ")] == [
@@ -256,7 +254,7 @@ def test_deliver_all_delivers_also_what_comes_of_it() -> None:
 
 
 def arrives(*lines: str) -> str:
-    """Whom A's Prepare reaches, after these lines."""
+    """Return the nodes that A's Prepare reaches after these lines."""
     there = player(*lines, "propose A x")
     there.perform("run")
     delivered = [c.envelope for c in there.commands if isinstance(c, commands.Deliver)]
@@ -299,7 +297,7 @@ def test_messages_are_lost_one_by_one_or_many(line: str, lost: list[str]) -> Non
     assert sorted(said) == sorted(f"{link} prepare 1.{link[0]} is lost" for link in lost)
 
 
-def test_show_tells_what_nodes_have_in_mind_and_on_disk() -> None:
+def test_show_prints_the_state_in_memory_and_on_disk() -> None:
     there = player("hang B", "propose A x", "deliver A>B prepare 1.A", "crash C kill")
     mind = "A promised none, accepted nothing, wants x, prepares 1.A, promised by nobody yet"
     assert there.perform("show") == [
@@ -366,7 +364,7 @@ def test_an_undelivered_message_arrives_by_its_command(opening: str, line: str) 
         ),
     ],
 )
-def test_a_copy_goes_on_as_the_original_does_and_neither_notices_the_other(
+def test_a_copy_continues_independently_of_the_original(
     opening: str, before: str, after: str
 ) -> None:
     original = player(*before.split(", "), opening=opening)
@@ -409,7 +407,7 @@ def test_a_command_says_that_it_has_no_effect_only_when_it_is_repeated(
     assert again == f"{last}\n----\nno effect: {last}\n"
 
 
-def test_a_file_that_is_silent_about_a_command_without_effect_still_matches() -> None:
+def test_a_file_without_no_effect_lines_still_matches() -> None:
     played = play("cluster node A\n\ntick A\n").text
     assert "no effect: tick A\n" in played
     assert difference(played.replace("no effect: tick A\n", ""), played) == ""

@@ -1,4 +1,4 @@
-"""The administrator of a simulated log puts back only older folders that all must notice."""
+"""The simulated administrator restores only stale data directories that all peers can detect."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from paxos.proof.sim.run import Run
 
 
 def comparing(members: int, seed: int = 0) -> LogPlan:
-    """A plan without faults, whose nodes compare their disks."""
+    """Return a plan without faults, with rollback detection enabled."""
     plan = draw_log_plan(seed, LogSimOptions(members, members, faults=()))
     return replace(plan, cluster=replace(plan.cluster, notes=0.1))
 
@@ -33,7 +33,7 @@ def begun(plan: LogPlan) -> LogWorkload:
 
 
 @pytest.mark.long
-def test_what_a_copy_has_heard_is_unknown_to_the_nodes_own_folder() -> None:
+def test_positions_saved_by_a_copy_are_unknown_to_the_nodes_own_directory() -> None:
     driver = begun(comparing(3))
     run = driver.run
     assert driver.members.noticed("A") == [1]
@@ -50,7 +50,7 @@ def test_what_a_copy_has_heard_is_unknown_to_the_nodes_own_folder() -> None:
 
 
 @pytest.mark.long
-def test_no_folder_is_put_back_while_the_copy_of_another_one_is_only_down() -> None:
+def test_no_directory_is_restored_while_another_stale_node_is_merely_down() -> None:
     driver = begun(comparing(5))
     run = driver.run
 
@@ -81,10 +81,10 @@ put-back B 0
 restart B
 arrive A>B Refusal
 """
-"""A refuses a copy of B's folder. B runs from its own one again when it would hear of that."""
+"""A rejects a stale copy of B. When the refusal arrives, B runs from its own directory again."""
 
 
-def test_a_refusal_ends_with_the_run_that_was_refused() -> None:
+def test_a_refusal_applies_only_to_the_process_that_was_refused() -> None:
     happenings = play(A_LATE_REFUSAL).happenings
     lost = [each.envelope.message for each in happenings if isinstance(each, Lost)]
     assert isinstance(lost[-1], Refusal)
@@ -92,7 +92,7 @@ def test_a_refusal_ends_with_the_run_that_was_refused() -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", [40, 42])
-def test_older_folders_are_refused_again_and_again(seed: int) -> None:
+def test_stale_directories_are_rejected_repeatedly(seed: int) -> None:
     plan = draw_log_plan(seed, LogSimOptions(4, 5, faults=(Fault.STALE_DATA_DIR,)))
     kinds = 3 * ("put-back", "put-two-back")
     turns = tuple(Turn(0.3 * number, what) for number, what in enumerate(kinds, start=1))

@@ -1,4 +1,4 @@
-"""Any run whatever, written down as text and played again, is the identical run."""
+"""Any run, saved as text and played again, gives the identical run."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ def draw_command(data: st.DataObject, stage: Stage) -> Command:
 @pytest.mark.long
 @settings(max_examples=60, deadline=None)
 @given(clusters(), st.integers(0, 60), st.data())
-def test_any_run_written_down_and_played_again_is_the_identical_run(
+def test_replaying_any_run_gives_the_identical_run(
     cluster: ClusterModel, steps: int, data: st.DataObject
 ) -> None:
     happened: list[TraceEvent] = []

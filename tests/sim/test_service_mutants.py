@@ -1,17 +1,17 @@
-"""Each guard of a node's service is needed: without it, the simulator finds a run that goes wrong.
+"""Each guard of a node's service is necessary: without it, the simulator finds a failing run.
 
-Each class drops one guard that was missing once, or that a reader might take for needless. Some
-guards have only tests of their own. No run can show that these are missing:
+Each class drops one guard that was once missing, or that a reader might think unnecessary. Some
+guards have only unit tests, because no run can show that they are missing:
 
-- Of two administrators who change the members at once, one is told no. A run has only one.
-- A client that gives up while its session is opened closes it. One session more breaks nothing.
-- A service says when it has no room for more inputs. No run brings so many at once.
-- Entries are kept for a node that fetches a snapshot. Else it begins anew, until clients are quiet.
+- Of two concurrent membership changes, one is refused. A run has only one administrator.
+- A client that gives up while opening a session closes it. A leaked session violates nothing.
+- A service applies backpressure when it has too many inputs. No run sends that many at once.
+- Entries are kept for a node that fetches a snapshot. Otherwise it starts over until writes stop.
 
-And the first seeds did not show these, which need several rare things at once:
+The first seeds did not reveal the following, which need several rare events to coincide:
 
 - Two runs of a node number their reads differently.
-- A query waits no longer for slots that were lost with their leader.
+- A query stops waiting for slots that were lost with their leader.
 - A snapshot is installed with the newest state.
 """
 
@@ -53,7 +53,7 @@ class AnswersQueriesAtOnce(Service[Any]):
 
 
 class SaysThatNothingWasDone(Service[Any]):
-    """Once leadership is lost, what was proposed is taken for refused."""
+    """After leadership is lost, proposed commands are reported as refused."""
 
     def _give_up_calls(self) -> None:
         if self._lost_leadership:
@@ -62,7 +62,7 @@ class SaysThatNothingWasDone(Service[Any]):
 
 
 class KeepsCallsOfItsLeadership(Service[Any]):
-    """Calls wait on after leadership is lost, and their places are never free again."""
+    """Calls keep waiting after leadership is lost, and never free their capacity."""
 
     def _hear_rare(self, event: LogEvent[bytes]) -> None:
         if not isinstance(event, LeadershipLost):
@@ -70,7 +70,7 @@ class KeepsCallsOfItsLeadership(Service[Any]):
 
 
 class AppliesDuringSnapshots(Service[Any]):
-    """What is chosen while a snapshot is taken is applied at once."""
+    """Entries chosen during a snapshot are applied immediately."""
 
     def __init__(self, *parts: Any, **limits: Any) -> None:
         super().__init__(*parts, **limits)

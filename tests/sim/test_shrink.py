@@ -1,4 +1,4 @@
-"""A failing run becomes a short one that breaks the same invariant."""
+"""A failing run is shrunk to a short one that violates the same invariant."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def case_of(rule: str) -> Case:
     return case
 
 
-def test_a_failing_run_played_again_breaks_the_same_with_its_last_command() -> None:
+def test_replaying_a_failing_run_fails_at_its_last_command() -> None:
     outcome, case = failing(RULES[0]), case_of(RULES[0])
     assert case.broken == outcome.broken
     assert [c for c in case.commands if not isinstance(c, Amid)] == [
@@ -79,7 +79,7 @@ def test_a_crash_that_need_not_be_a_power_cut_becomes_a_kill() -> None:
     assert not [c for c in softened.commands if isinstance(c, Crash) and c.ending.is_power_cut]
 
 
-def test_what_breaks_nothing_is_no_case_and_has_no_finding() -> None:
+def test_a_passing_run_has_no_case_and_no_finding() -> None:
     outcome = simulate(0, SimOptions(3, 3, faults=()))
     assert replay(outcome.plan.cluster, outcome.commands, "agreement") is None
     with pytest.raises(MisuseError, match="seed 0 violates no invariant"):
@@ -102,7 +102,7 @@ def test_a_finding_is_a_scenario_file_with_the_line_that_replays_it() -> None:
 
 
 @pytest.mark.long
-def test_a_failure_in_time_is_kept_whole() -> None:
+def test_a_timing_dependent_failure_is_not_shrunk() -> None:
     options = SimOptions(breaks="late-comers-are-told", kind=Kind.NODE)
     for seed in range(100):
         broken = simulate(seed, options).broken
@@ -113,7 +113,7 @@ def test_a_failure_in_time_is_kept_whole() -> None:
     assert "It depends on timing" in finding.text
 
 
-def test_the_replay_line_names_all_that_was_wished_for() -> None:
+def test_the_replay_line_includes_all_options() -> None:
     options = SimOptions(2, 4, (Fault.LOSS, Fault.ROT), Kind.NODE, "quorum-of-votes")
     assert replay_line(7, options) == (
         "paxos sim --seed 7 --nodes 2..4 --faults loss,rot --kind node --break quorum-of-votes"

@@ -1,4 +1,4 @@
-"""The simulated disk answers as the real one does, and fails, ends and damages as it is told."""
+"""The simulated disk behaves like a real one, and injects the faults that it is given."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ OLD, NEW = b"o" * SECTOR_BYTES, b"n" * SECTOR_BYTES
 
 
 def with_file(content: bytes = OLD) -> SimulatedDisk:
-    """A disk with a file that is on it for good, content and name."""
+    """Return a disk with a file whose content and name are durable."""
     disk = SimulatedDisk()
     disk.create_file(FILE)
     return SimulatedDisk(disk.state.flush().with_content(FILE, content))
@@ -37,7 +37,7 @@ NO_HANDLE = (999_999, 999_999)
 
 
 class Both:
-    """The simulated disk and the real one, of which the same is asked."""
+    """The simulated disk and the real one, which receive the same calls."""
 
     def __init__(self, root: Path, random: Random) -> None:
         self.disks: tuple[tuple[Disk, Path], ...] = (
@@ -48,7 +48,7 @@ class Both:
         self.handles: list[tuple[int, int]] = []
 
     def ask(self, what: Callable[[Disk, Path, int], object], handle: tuple[int, int]) -> None:
-        """Demand the same answer of both."""
+        """Assert that both disks give the same result."""
         answers = [
             answer(lambda: what(disk, root, number))  # noqa: B023 - called at once
             for (disk, root), number in zip(self.disks, handle, strict=True)
@@ -56,7 +56,7 @@ class Both:
         assert answers[0] == answers[1]
 
     def open(self, what: Callable[[Disk, Path], int]) -> None:
-        """Demand that both open it, or both fail in the same way."""
+        """Assert that both disks open it, or that both fail in the same way."""
         answers = [answer(lambda: what(disk, root)) for disk, root in self.disks]  # noqa: B023 - as above
         if any(isinstance(each, str) for each in answers):
             assert answers[0] == answers[1]
@@ -64,7 +64,7 @@ class Both:
             self.handles.append((answers[0], answers[1]))  # type: ignore[arg-type] - no str here
 
     def step(self) -> None:
-        """Ask something at random."""
+        """Make a random call."""
         draw = self.random
         name = draw.choice(["a", "b", "folder", "folder/a", "folder/b", "a/x/y", "nowhere/a"])
         folder = draw.choice(["folder", "folder", "a/x/y", "nowhere/a"])
@@ -109,7 +109,7 @@ class Both:
                 self.ask(lambda disk, _, number: disk.close(number), handle)
 
     def compare_files(self) -> None:
-        """Demand that both hold the same files of the same content."""
+        """Assert that both disks hold the same files with the same content."""
         (simulated, _), (_, root) = self.disks
         assert isinstance(simulated, SimulatedDisk)
         files = [path for path in root.rglob("*") if path.is_file() and path.name != LOCK_FILE]
@@ -120,7 +120,7 @@ class Both:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_it_answers_as_the_real_disk_does(tmp_path: Path, seed: int) -> None:
+def test_the_simulated_disk_behaves_like_the_real_one(tmp_path: Path, seed: int) -> None:
     both = Both(tmp_path, Random(seed))
     for _ in range(300):
         both.step()
@@ -129,18 +129,18 @@ def test_it_answers_as_the_real_disk_does(tmp_path: Path, seed: int) -> None:
         both.close_one()
 
 
-def test_it_knows_the_size_of_a_file() -> None:
+def test_the_disk_reports_the_size_of_a_file() -> None:
     disk = with_file(b"1234567")
     assert disk.size(disk.open_file(FILE, writable=False)) == 7
 
 
-def test_a_folder_has_no_size_and_no_content() -> None:
+def test_a_directory_has_no_size_and_no_content() -> None:
     disk = SimulatedDisk()
     with pytest.raises(IsADirectoryError):
         disk.size(disk.open_folder(Path("/")))
 
 
-def test_only_files_are_renamed_and_within_their_folder() -> None:
+def test_only_files_are_renamed_and_only_within_their_directory() -> None:
     disk = with_file()
     disk.make_folder(Path("/folder"))
     for before, after in ((Path("/folder"), Path("/other")), (FILE, Path("/folder/file"))):
@@ -148,7 +148,7 @@ def test_only_files_are_renamed_and_within_their_folder() -> None:
             disk.rename(before, after)
 
 
-def test_a_kill_gives_back_what_the_process_held_and_keeps_what_it_wrote() -> None:
+def test_a_kill_releases_handles_and_keeps_written_data() -> None:
     disk = with_file()
     file = disk.open_file(FILE, writable=True)
     folder = disk.open_folder(Path("/"))
@@ -163,7 +163,9 @@ def test_a_kill_gives_back_what_the_process_held_and_keeps_what_it_wrote() -> No
 
 
 @pytest.mark.parametrize(("survivor", "left"), [(old, OLD), (new, NEW), (Mixture(TORN), NEW)])
-def test_a_power_cut_leaves_of_the_unsynced_what_it_is_told(survivor: object, left: bytes) -> None:
+def test_a_power_cut_keeps_the_unsynced_data_that_the_survivor_picks(
+    survivor: object, left: bytes
+) -> None:
     disk = with_file()
     disk.write_at(disk.open_file(FILE, writable=True), 0, NEW)
     disk.power_cut(survivor)  # type: ignore[arg-type] - pytest's parameters have no types
@@ -180,14 +182,14 @@ def test_a_power_cut_leaves_what_was_synced() -> None:
     assert disk.state.content(FILE) == NEW
 
 
-def test_the_same_dice_cut_the_power_in_the_same_way() -> None:
+def test_the_same_seed_gives_the_same_power_cut() -> None:
     disk = with_file(OLD * 50)
     disk.write_at(disk.open_file(FILE, writable=True), 0, NEW * 50)
     cuts = [disk.state.power_cut(Drawn(Random(seed))) for seed in (1, 1, 2)]
     assert cuts[0] == cuts[1] != cuts[2]
 
 
-def test_a_fault_comes_before_the_call_and_a_failed_sync_is_not_made_good() -> None:
+def test_a_fault_precedes_the_call_and_a_failed_sync_is_not_retried() -> None:
     disk = with_file()
     file = disk.open_file(FILE, writable=True)
     disk.write_at(file, 0, NEW)
@@ -198,7 +200,7 @@ def test_a_fault_comes_before_the_call_and_a_failed_sync_is_not_made_good() -> N
     assert {state.content(FILE) for state in disk.state.power_cuts()} == {OLD, NEW}
 
 
-def test_names_whose_sync_failed_are_not_made_good_either() -> None:
+def test_a_failed_directory_sync_is_not_retried_either() -> None:
     disk = SimulatedDisk()
     folder = disk.open_folder(Path("/"))
     disk.create_file(FILE)
@@ -209,7 +211,7 @@ def test_names_whose_sync_failed_are_not_made_good_either() -> None:
     assert {state.lookup(FILE) for state in disk.state.power_cuts()} == {None, 0}
 
 
-def test_a_write_may_take_less_and_a_read_give_less() -> None:
+def test_writes_and_reads_may_be_short() -> None:
     disk = with_file()
     file = disk.open_file(FILE, writable=True)
     disk.taken_by_a_write = 2
@@ -234,7 +236,7 @@ def test_only_one_call_fails_and_each_is_counted() -> None:
     assert [fault("sync") for _ in range(5)] == [None, None, errno.EIO, None, None]
 
 
-def test_rot_hits_what_was_synced_last_and_leaves_nothing_that_ever_was() -> None:
+def test_rot_corrupts_the_last_synced_data_with_new_contents() -> None:
     disk = with_file(OLD * 3)
     file = disk.open_file(FILE, writable=True)
     disk.write_at(file, SECTOR_BYTES, NEW * 2)
@@ -264,7 +266,7 @@ def test_a_store_notices_rot() -> None:
         durable.open(folder, disk=disk)
 
 
-def test_a_record_has_the_calls_and_each_moment_also_amid_a_write() -> None:
+def test_a_record_has_every_call_and_moment_including_partial_writes() -> None:
     disk = with_file(OLD * 3)
     file = disk.open_file(FILE, writable=True)
     with disk.recorded() as record:
@@ -277,7 +279,7 @@ def test_a_record_has_the_calls_and_each_moment_also_amid_a_write() -> None:
     assert record.after == [0, 1, 1, 1, 2]
 
 
-def test_only_what_is_asked_for_is_recorded() -> None:
+def test_calls_are_recorded_only_inside_the_block() -> None:
     disk = with_file()
     with disk.recorded() as first, pytest.raises(MisuseError, match="being recorded"):
         disk.moments_of(lambda: None)

@@ -48,7 +48,7 @@ def test_all_nodes_are_up_at_first_and_nothing_has_happened() -> None:
     assert theatre.stage.effects == 0
 
 
-def test_a_proposal_is_told_of_step_by_step() -> None:
+def test_a_proposal_is_traced_step_by_step() -> None:
     theatre = Theatre("cluster node A B")
     theatre.play("propose A x")
     state = DurableState[str](ballot=1)
@@ -82,7 +82,7 @@ def test_members_and_others_propose_and_learn(proposer: str) -> None:
 # In the middle of a command.
 
 
-def test_a_crash_in_the_middle_of_a_command_ends_what_it_does() -> None:
+def test_a_crash_in_the_middle_of_a_command_cancels_its_effects() -> None:
     theatre = Theatre("cluster node A B C")
     theatre.play("amid 5 crash A kill", "propose A x")
     assert [str(left.envelope.recipient) for left in theatre.of(Left)] == ["A"]
@@ -99,7 +99,7 @@ def test_a_message_in_the_middle_of_a_command_is_handled_with_it() -> None:
     assert len(theatre.of(SaveEnded)) == 3
 
 
-def test_what_has_become_impossible_in_the_middle_of_a_command_is_left_out() -> None:
+def test_an_amid_command_that_has_become_impossible_is_skipped() -> None:
     theatre = Theatre("cluster node A B C")
     theatre.play("amid 2 restart A", "propose A x")
     assert len(theatre.of(Left)) == 3
@@ -108,7 +108,7 @@ def test_what_has_become_impossible_in_the_middle_of_a_command_is_left_out() -> 
 # Time.
 
 
-def test_time_passes_only_when_told() -> None:
+def test_time_passes_only_on_command() -> None:
     theatre = Theatre("cluster heartbeat A B C")
     theatre.play("at 1.5")
     assert theatre.stage.now == 1.5
@@ -167,7 +167,7 @@ def test_with_a_hung_disk_nothing_leaves_until_the_persist_is_done() -> None:
 
 
 @pytest.mark.parametrize("end", [["persist A", "persist A"], ["free A"]])
-def test_what_comes_while_the_disk_hangs_is_in_the_next_persist(end: list[str]) -> None:
+def test_changes_during_a_hang_are_in_the_next_persist(end: list[str]) -> None:
     theatre = Theatre("cluster node A B")
     theatre.play("hang A", "propose A x", "propose B y", "deliver B>A prepare 1.B", *end)
     ended = [h.state for h in theatre.of(SaveEnded) if h.node_id == "A"]
@@ -179,7 +179,7 @@ def test_what_comes_while_the_disk_hangs_is_in_the_next_persist(end: list[str]) 
     ("how", "error"), [("io", DiskError), ("full", FullError), ("short", DiskError)]
 )
 @pytest.mark.parametrize("hangs", [True, False], ids=["under-way", "the-next"])
-def test_a_disk_that_fails_stops_its_node_but_once(
+def test_a_disk_failure_stops_its_node_only_once(
     how: str, error: type[Exception], *, hangs: bool
 ) -> None:
     theatre = Theatre("cluster node A B")
@@ -206,7 +206,7 @@ def test_an_accept_leaves_before_its_sender_has_voted() -> None:
 # Wiped disks.
 
 
-def test_a_wiped_node_has_another_incarnation_and_an_empty_disk_and_is_not_listened_to() -> None:
+def test_a_wiped_node_has_a_new_incarnation_and_an_empty_disk_and_is_ignored() -> None:
     theatre = Theatre("cluster node A B C")
     theatre.play("propose A x", "deliver A>B prepare 1.A", "deliver B>A promise 1.A nothing")
     theatre.play("wipe B", "restart B", "deliver A>B prepare 1.A")
@@ -221,7 +221,7 @@ def test_a_wiped_node_has_another_incarnation_and_an_empty_disk_and_is_not_liste
 
 
 def test_a_node_that_finds_proof_of_damage_stops() -> None:
-    """Two wiped acceptors promise anew, so a second value comes under another ID, and is told."""
+    """Two wiped acceptors promise again, so a second value is chosen and reported."""
     theatre = Theatre("cluster node A B C")
     theatre.decide("A", "AB")
     theatre.play("wipe B", "restart B", "propose C z", "deliver C>C prepare 1.C")
@@ -261,7 +261,7 @@ def test_a_node_that_finds_proof_of_damage_stops() -> None:
         ("wipe A", "rot A", "nothing was ever synced"),
     ],
 )
-def test_what_is_impossible_is_refused_and_nothing_happens(
+def test_an_impossible_command_is_refused_without_effect(
     before: str, command: str, complaint: str
 ) -> None:
     theatre = Theatre("cluster node A B C")
@@ -283,7 +283,7 @@ def test_what_is_impossible_is_refused_and_nothing_happens(
         ("node", "timer A round", r"A has no timer 'round': it has ()"),
     ],
 )
-def test_where_time_is_abstract_no_instant_has_a_number(
+def test_abstract_time_refuses_commands_about_clocks(
     kind: str, command: str, complaint: str
 ) -> None:
     with pytest.raises(MisuseError) as refused:
@@ -291,7 +291,7 @@ def test_where_time_is_abstract_no_instant_has_a_number(
     assert complaint in str(refused.value)
 
 
-def test_a_decided_node_waits_for_no_instant() -> None:
+def test_a_decided_node_has_no_timer() -> None:
     theatre = Theatre("cluster heartbeat A")
     theatre.play("propose A x", "deliver A>A heartbeat none round 0.0")
     theatre.play("deliver A>A answer none round 0.0", "deliver A>A prepare 1.A")

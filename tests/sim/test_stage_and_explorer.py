@@ -1,4 +1,4 @@
-"""Both worlds drive the same machines, so one command does the same in each: any walk shows it."""
+"""The stage and the explorer drive the same machines, so random walks must agree on both."""
 
 from __future__ import annotations
 

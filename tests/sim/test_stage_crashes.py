@@ -1,4 +1,4 @@
-"""What a crash leaves: the memory is real, its disk may lose what was not synced."""
+"""The state after a crash: the store is real, and its disk may lose unsynced data."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ FOUND = {
 
 
 @pytest.mark.parametrize("what", FOUND)
-def test_a_crash_leaves_what_it_leaves(what: str) -> None:
+def test_each_kind_of_crash_leaves_the_expected_state(what: str) -> None:
     lines, left = FOUND[what]
     theatre = on_its_way(*lines, "restart C")
     assert theatre.of(Restarted)[-1] == Restarted("C", left)
@@ -65,7 +65,7 @@ def test_a_crash_leaves_what_it_leaves(what: str) -> None:
     assert theatre.stage.servers["C"].memory.store.report.torn == ("torn" in last)
 
 
-def test_what_waited_for_the_disk_dies_with_the_process() -> None:
+def test_messages_waiting_for_the_disk_die_with_the_process() -> None:
     theatre = on_its_way("crash C kill", "restart C")
     assert not theatre.stage.servers["C"].is_saving
     theatre.play("deliver B>C prepare 1.B")
@@ -93,11 +93,11 @@ def test_a_node_stays_down_if_its_store_is_damaged_or_its_disk_fails(
     assert [type(stayed.error) for stayed in theatre.of(StayedDown)] == errors
 
 
-def test_after_a_failed_sync_either_state_may_be_there_and_it_is_one_of_them() -> None:
+def test_after_a_failed_sync_the_disk_holds_the_old_or_the_new_state() -> None:
     assert on_its_way("fail C io", "restart C").of(Restarted)[0].state in (FIRST, SECOND)
 
 
-def test_a_vote_with_any_text_for_a_value_comes_back() -> None:
+def test_a_vote_for_any_string_survives_a_restart() -> None:
     value = '"größe = 10 µm"'
     theatre = Theatre("cluster node A")
     theatre.play(f"propose A {value}", "deliver A>A prepare 1.A")
@@ -124,7 +124,7 @@ def test_a_mutant_loses_what_it_never_synced(rule: str, lines: str, found: list[
     assert [each.state for each in theatre.of(Restarted)] == found
 
 
-def test_a_mutant_that_goes_on_with_a_broken_store_can_be_ended() -> None:
+def test_a_mutant_that_keeps_using_a_broken_store_can_be_crashed() -> None:
     theatre = Theatre("cluster node A B C breaks=failed-persist-stops")
     theatre.play("fail A io", "propose A x", "hang A", "propose B y", "deliver B>A prepare 1.B")
     assert theatre.stage.servers["A"].is_saving

@@ -1,4 +1,4 @@
-"""What a seed draws: always the same, within what was asked for, no more than can be survived."""
+"""A seed's plan is deterministic, respects the options, and has only tolerable faults."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def test_a_seed_always_draws_the_same_plan_and_another_seed_another_one() -> Non
     assert len({(plan.cluster.members, plan.lasts) for plan in PLANS}) > 250
 
 
-def test_a_wish_bounds_what_is_drawn() -> None:
+def test_the_options_bound_the_plan() -> None:
     options = SimOptions(2, 4, (Fault.LOSS, Fault.KILL), Kind.NODE)
     plans = [draw_plan(seed, options) for seed in range(50)]
     assert {len(plan.cluster.members) for plan in plans} == {2, 3, 4}
@@ -30,20 +30,20 @@ def test_a_wish_bounds_what_is_drawn() -> None:
     assert {fault for plan in plans for fault in plan.faults} == set(options.faults)
 
 
-def test_without_a_wish_every_kind_of_node_quorum_and_fault_is_drawn_and_left_out_by_some() -> None:
+def test_by_default_each_kind_of_node_quorum_and_fault_is_in_some_plans_but_not_all() -> None:
     assert {plan.cluster.kind for plan in PLANS} == set(Kind)
     assert {plan.cluster.phase1 for plan in PLANS} > {None, 1, 2}
     for fault in ALL_FAULTS:
         assert {fault in plan.faults for plan in PLANS} == {True, False}
 
 
-def test_all_strikes_are_of_the_kinds_that_were_drawn() -> None:
+def test_all_injected_faults_are_of_the_chosen_kinds() -> None:
     for plan in PLANS:
         assert {planned.fault for planned in plan.injections} <= set(plan.faults)
         assert {period.cut for period in plan.periods} - {None} <= set(plan.faults)
 
 
-def test_crashes_in_openings_change_nothing_else_that_a_seed_draws() -> None:
+def test_crashes_while_opening_do_not_change_the_rest_of_a_plan() -> None:
     others = tuple(fault for fault in ALL_FAULTS if fault is not Fault.OPENING)
     for seed, plan in zip(range(100), PLANS, strict=False):
         injections = tuple(
@@ -54,13 +54,13 @@ def test_crashes_in_openings_change_nothing_else_that_a_seed_draws() -> None:
         assert replace(plan, injections=injections, faults=faults) == without
 
 
-def test_a_crash_may_fall_into_any_write_of_an_opening_and_end_in_any_way() -> None:
+def test_a_crash_may_interrupt_any_write_of_opening_in_any_way() -> None:
     injections = [planned for plan in PLANS for planned in plan.injections]
     drawn = {(each.write, each.ending) for each in injections if each.fault is Fault.OPENING}
     assert drawn == set(product(range(1, MAX_WRITES + 1), Ending))
 
 
-def test_quorums_of_both_phases_are_healed_and_all_others_are_unwell() -> None:
+def test_quorums_of_both_phases_are_healed_and_all_other_nodes_have_an_outage() -> None:
     rotten = 0
     for plan in PLANS:
         quorums, unhealthy = plan.cluster.real_quorums, dict(plan.unhealthy)

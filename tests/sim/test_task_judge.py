@@ -1,4 +1,4 @@
-"""What the judge of a queue's items objects to."""
+"""The violations that the work queue checker detects."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from paxos.proof.sim.log.tasks import TASKS, TaskChecker
 
 
 class Court:
-    """A judge, and what it found broken."""
+    """A checker, and the violations that it found."""
 
     def __init__(self) -> None:
         self.verdicts = Verdicts()
@@ -22,7 +22,7 @@ class Court:
 
 
 def queue(*items: str) -> Objects:
-    """Objects with a queue of these items, the first of which a program has taken."""
+    """Return objects with a queue of these items, the first of which is taken."""
     objects = Objects()
     objects.active_version = objects.version
     for item in items:
@@ -32,7 +32,7 @@ def queue(*items: str) -> Objects:
     return objects
 
 
-def test_items_that_are_there_taken_or_finished_are_not_lost() -> None:
+def test_queued_taken_and_finished_items_are_not_lost() -> None:
     court = Court()
     for item in ("taken", "there", "finished"):
         court.checker.put(item)
@@ -41,7 +41,7 @@ def test_items_that_are_there_taken_or_finished_are_not_lost() -> None:
     assert court.broken == []
 
 
-def test_an_item_that_nobody_has_is_lost() -> None:
+def test_a_missing_unfinished_item_is_lost() -> None:
     court = Court()
     court.checker.put("gone")
     court.checker.check_none_lost(queue("another"))

@@ -1,7 +1,6 @@
-"""Every scenario that comes with the library plays to the output that is checked in with it.
+"""Every built-in scenario produces the output that is checked in with it.
 
-After a change that is meant, write the outputs anew by `paxos replay FILE --rewrite`, and read the
-difference.
+After an intended change, regenerate it with `paxos replay FILE --rewrite`, and review the diff.
 """
 
 from __future__ import annotations
@@ -36,7 +35,7 @@ def test_a_scenario_plays_to_its_checked_in_output(name: str) -> None:
     assert is_broken_on_purpose or played(name).broken == []
 
 
-def test_the_stories_put_every_claim_to_the_test() -> None:
+def test_the_stories_exercise_every_invariant() -> None:
     reached = {claim for name in STORIES for claim in played(name).reached}
     assert reached >= {invariant.id for invariant in INVARIANTS}
     assert reached >= {"leader-can-commit", "tick-moves-on", "nothing-lost", "decay-is-found"}

@@ -1,4 +1,4 @@
-"""A stage for tests: commands are lines, and all that happens is kept."""
+"""A stage for tests, which takes commands as text and records all events."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ class Theatre:
             self.play(*(f"deliver {member}>{proposer} {answer}" for member in members))
 
     def of(self, kind: type[H]) -> list[H]:
-        """All happenings of this kind."""
+        """Return all events of this type."""
         return [happening for happening in self.seen if isinstance(happening, kind)]
 
     def envelope(self, text: str) -> Envelope[Message[str]]:
