@@ -22,7 +22,9 @@ from pathlib import Path
 MAX_FUNCTION_LINES = 70
 MAX_MODULE_LINES = 600
 
-LONG_MODULES: dict[str, str] = {}
+LONG_MODULES: dict[str, str] = {
+    "src/paxos/state_machine/replica.py": "one class, whose methods share all its state",
+}
 """The modules that may be longer, each with the reason why it is not split."""
 
 PUBLIC_API = Path(__file__).parents[1] / "tests/docs/public-api.json"

@@ -45,6 +45,6 @@ def test_a_store_that_holds_no_state_of_a_node_is_refused(tmp_path: Path) -> Non
     durable.init(tmp_path / "A", OWNER, initial=b"something else")
     with (
         durable.open(tmp_path / "A") as store,
-        pytest.raises(MalformedError, match="do not fit the format"),
+        pytest.raises(MalformedError, match="cannot decode"),
     ):
         recover_machine(store, MEMBERS, now=0.0)

@@ -124,7 +124,7 @@ def test_linux_has_a_real_disk() -> None:
 
 
 def test_windows_has_none_and_says_why() -> None:
-    with pytest.raises(MisuseError, match="Windows cannot sync a folder"):
+    with pytest.raises(MisuseError, match="Windows cannot sync a directory"):
         real_disk("win32")
 
 

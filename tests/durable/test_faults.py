@@ -139,7 +139,7 @@ def test_a_write_that_takes_less_than_all_is_a_failure() -> None:
     disk = SimulatedDisk(store_with(OLD))
     store = durable.open(FOLDER, disk=disk)
     disk.taken_by_a_write = 1024
-    with pytest.raises(durable.DiskError, match="write took 1024 of 4096 bytes at byte 8192"):
+    with pytest.raises(durable.DiskError, match="wrote only 1024 of 4096 bytes at byte 8192"):
         store.save(NEW)
     with pytest.raises(durable.BrokenError):
         store.save(NEW)
@@ -159,7 +159,7 @@ def test_a_read_that_gives_less_than_the_file_has_is_a_failure() -> None:
         def read_at(self, file: int, offset: int, length: int) -> bytes:
             return super().read_at(file, offset, length - 1)
 
-    with pytest.raises(durable.DiskError, match="read gave 12287 of 12288 bytes"):
+    with pytest.raises(durable.DiskError, match="read returned 12287 of 12288 bytes"):
         durable.open(FOLDER, disk=ShortReads(store_with(OLD)))
 
 

@@ -88,7 +88,7 @@ def test_the_whole_of_a_store_is_what_it_was_in_the_first_release() -> None:
 def test_a_store_with_a_later_format_is_foreign() -> None:
     state = patched(12, b"\0\2")
     assert inspected(state).answer is Answer.FOREIGN
-    with pytest.raises(durable.ForeignError, match="format 2, and we read 1"):
+    with pytest.raises(durable.ForeignError, match="format 2, but this release reads 1"):
         durable.open(FOLDER, disk=SimulatedDisk(state))
 
 

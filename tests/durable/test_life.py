@@ -141,7 +141,7 @@ def test_the_longest_and_the_strangest_names_come_back(tmp_path: Path, name: str
 
 
 def test_a_missing_folder_is_lost_and_stays_missing(tmp_path: Path) -> None:
-    with pytest.raises(durable.LostError, match="init is only for a new node"):
+    with pytest.raises(durable.LostError, match="init only for a new node"):
         durable.open(tmp_path / "missing")
     assert durable.inspect(tmp_path / "missing").answer is Answer.LOST
     assert not (tmp_path / "missing").exists()

@@ -93,7 +93,7 @@ def test_a_share_without_locks_is_refused(folder: Path, monkeypatch: pytest.Monk
         raise OSError(errno.ENOLCK, "No locks available")
 
     monkeypatch.setattr(fcntl, "flock", without_locks)
-    with pytest.raises(durable.UnsupportedError, match="a network share that has locks"):
+    with pytest.raises(durable.UnsupportedError, match="a network file system that supports locks"):
         durable.open(folder)
 
 
@@ -104,7 +104,7 @@ def test_a_missing_feature_of_a_file_system_is_not_blamed_on_the_disk(
 ) -> None:
     disk = SimulatedDisk()
     disk.fault = lambda called: number if called == method else None
-    with pytest.raises(durable.UnsupportedError, match="can sync directories"):
+    with pytest.raises(durable.UnsupportedError, match="directory syncs"):
         init_log(disk, sectors=16)
 
 

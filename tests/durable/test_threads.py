@@ -23,7 +23,7 @@ def test_a_second_call_during_a_save_is_refused_and_the_save_goes_on(call: str) 
 
     def meanwhile(method: str) -> None:
         if method == "sync":
-            with pytest.raises(MisuseError, match="is under way"):
+            with pytest.raises(MisuseError, match="is in progress"):
                 store.save(OTHER) if call == "save" else store.close()
 
     disk = SimulatedDisk(store_with(OLD))

@@ -81,7 +81,7 @@ def test_a_write_or_read_in_part_is_named_with_its_path() -> None:
     with pytest.raises(durable.DiskError) as caught:
         store.save(NEW)
     assert caught.value.path == STATE
-    assert f"{STATE}: write took 512 of {SLOT_BYTES} bytes at byte " in str(caught.value)
+    assert f"{STATE}: wrote only 512 of {SLOT_BYTES} bytes at byte " in str(caught.value)
 
     class ShortReads(SimulatedDisk):
         def read_at(self, file: int, offset: int, length: int) -> bytes:
@@ -117,16 +117,20 @@ def header(data: bytes) -> DiskState:
 @pytest.mark.parametrize(
     ("state", "answer", "what"),
     [
-        (DiskState(), Answer.LOST, "/store: open failed (No such file or directory). Is this"),
+        (
+            DiskState(),
+            Answer.LOST,
+            "/store: open failed (No such file or directory). Check the path",
+        ),
         (
             header(b"\xff" * 4),
             Answer.CORRUPT,
-            "/store/state: damaged at byte 0: the header is not what init wrote. This node",
+            "/store/state: damaged at byte 0: the header is corrupt. This node",
         ),
         (
             header(bytes(BLOCK_BYTES)).damage(STATE, BLOCK_BYTES, bytes(512)),
             Answer.FOREIGN,
-            "/store/state: this is not a store, or nothing of it is left. Nothing was changed",
+            "/store/state: this is not a store, or it is completely destroyed. Nothing was changed",
         ),
     ],
     ids=["lost", "corrupt", "foreign"],
@@ -172,11 +176,11 @@ def test_an_open_store_is_not_reported_as_in_use_by_another() -> None:
         (lambda: closed_store().save(NEW), "this store is closed: open it again"),
         (
             lambda: real_disk("win32"),
-            "Windows cannot sync a folder, so a store could vanish after a power cut. Run this",
+            "Windows cannot sync a directory, so a store could vanish after a power cut. Run this",
         ),
         (
             lambda: durable.init(FOLDER, OWNER, initial=OLD, disk=SimulatedDisk(store_with(OLD))),
-            "/store holds a store: open it, or init another folder",
+            "/store already holds a store: open it, or use another directory",
         ),
     ],
     ids=["closed", "windows", "init-twice"],
@@ -197,10 +201,10 @@ def closed_store() -> durable.Store:
     ("state", "words"),
     [
         (patched(4, b"PaxosLog"), "this is not a store. Nothing"),
-        (patched(12, b"\0\2"), "this store has format 2, and we read 1. Nothing"),
+        (patched(12, b"\0\2"), "this store has format 2, but this release reads 1. Nothing"),
         (
             patched(20, b"\0"),
-            "damaged at byte 0: init never writes such a header. This node",
+            "damaged at byte 0: the header has invalid fields. This node",
         ),
         (with_file(content(store_with(OLD))[:-512]), "damaged at byte 11776: the file should end"),
     ],

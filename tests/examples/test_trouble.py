@@ -78,7 +78,7 @@ def test_a_client_gets_the_decision_whatever_it_orders(http) -> None:
     [
         ("/order", '{"drink": ', "Expecting value"),
         ("/order", json.dumps("x" * 3200), "an order of 3202 bytes: at most 3136 are allowed"),
-        ("/envelope", "[]", "do not fit the format"),
+        ("/envelope", "[]", "cannot decode"),
         (
             "/envelope",
             envelope_to_json(prepare("stranger", "B", HIGH)).decode(),
@@ -102,7 +102,7 @@ def test_a_body_of_impossible_size_is_not_waited_for(http, size: str) -> None:
     ("command", "reason"),
     [
         ("init.py", "python init.py 7001"),
-        ("udp.py {free} tea", "Is this the right folder?"),
+        ("udp.py {free} tea", "Check the path of the data directory"),
         pytest.param("init.py none/A", "none/A", marks=pytest.mark.long),
         pytest.param("udp.py 7001", "python udp.py 7001", marks=pytest.mark.long),
         pytest.param("threads.py A B tea", "python threads.py 7001", marks=pytest.mark.long),

@@ -81,7 +81,7 @@ def test_a_sound_store_of_something_else_is_no_memory_of_a_node(tmp_path: Path) 
     found = inspect_store(tmp_path / "A")
     assert found.report.answer is durable.Answer.FRESH
     assert not found.is_sound
-    assert "7 bytes that do not fit the format" in (found.problem or "")
+    assert "cannot decode 7 bytes" in (found.problem or "")
 
 
 def test_a_store_that_is_refused_is_unlocked_again(alone: Loopback) -> None:

@@ -281,8 +281,8 @@ def compare_with_model(seed, monkeypatch):
     rng, commands, snapshots = Random(seed), [], []
     if seed % 2:  # small states take the paths of large ones
         monkeypatch.setattr(undo, "SMALL_DICT", 0)
-        monkeypatch.setattr(chunking, "ITEMS_A_PART", rng.randint(1, 3))
-        monkeypatch.setattr(chunking, "NESTED_ITEMS_A_PART", rng.randint(3, 9))
+        monkeypatch.setattr(chunking, "ITEMS_PER_PART", rng.randint(1, 3))
+        monkeypatch.setattr(chunking, "NESTED_ITEMS_PER_PART", rng.randint(3, 9))
         monkeypatch.setattr(chunking, "PART_BYTES", rng.randint(1, 5))
     types = {name: random_type(rng, rng.randint(1, 4)) for name in "ab"}
     first = {name: random_value(rng, kind) for name, kind in types.items()}

@@ -211,7 +211,7 @@ def test_a_shortage_that_another_node_may_not_meet_stops_this_one(
     replica = failing_with(error)
     with pytest.raises(MachineError):
         apply_next(replica, plain(b"fail"))
-    with pytest.raises(MachineError, match="Other nodes may not meet this"):
+    with pytest.raises(MachineError, match="may be specific to this node"):
         apply_next(replica, plain(b"x"))
 
 

@@ -249,7 +249,7 @@ def test_the_nodes_that_were_silent_for_longest_are_forgotten() -> None:
 
 
 def test_what_is_no_position_is_refused_and_a_note_of_another_kind_is_none() -> None:
-    with pytest.raises(MalformedError, match="do not fit"):
+    with pytest.raises(MalformedError, match="cannot decode"):
         PeerDisks(b"not ours").check("C", "of C", b"far")
 
 

@@ -58,20 +58,20 @@ REFUSED: dict[str, tuple[Callable[[], object], str]] = {
     "a set": (lambda: attribute(set[str]), "a set has no order"),
     "a frozenset inside": (lambda: attribute(dict[str, frozenset[int]]), "a set has no order"),
     "a set as a parameter": (lambda: parameter(set[str]), "a set has no order"),
-    "anything": (lambda: parameter(Any), "name a type"),
-    "a list of anything": (lambda: attribute(list), "name a type"),
-    "a foreign class": (lambda: attribute(complex, it=1j), "name a type"),
+    "anything": (lambda: parameter(Any), "use a concrete type"),
+    "a list of anything": (lambda: attribute(list), "use a concrete type"),
+    "a foreign class": (lambda: attribute(complex, it=1j), "use a concrete type"),
     "a struct that skips fields": (lambda: parameter(Loose), "forbid_unknown_fields"),
     "a dataclass in a command": (lambda: parameter(list[Record]), "make Record a msgspec.Struct"),
-    "what holds itself": (lambda: parameter(Tree), "Tree holds itself"),
+    "what holds itself": (lambda: parameter(Tree), "Tree is recursive"),
     "a union that cannot be told apart": (lambda: parameter(Loose | Order), "must be tagged"),
     "no first value": (lambda: attribute(int), "give it an initial value"),
     "a first value of another type": (lambda: attribute(int, it="1"), "does not fit its type"),
     "a first value without an encoding": (lambda: attribute(int, it=1 << 70), "does not fit"),
-    "an unknown type": (lambda: attribute("Nowhere"), "cannot be read"),
+    "an unknown type": (lambda: attribute("Nowhere"), "cannot be resolved"),
     "a private name": (
         lambda: type("M", (TypedStateMachine,), {"__annotations__": {"__it": int}, "__it": 1}),
-        "begins with __",
+        "start with __",
     ),
 }
 
@@ -123,7 +123,7 @@ def test_the_state_may_hold_types_with_names_and_parameters(annotation: Any) -> 
 
 @pytest.mark.parametrize("name", ["version", "_commands"])
 def test_a_name_that_is_taken_is_refused(name: str) -> None:
-    with pytest.raises(MisuseError, match=f"{name} has a meaning in TypedStateMachine"):
+    with pytest.raises(MisuseError, match=f"{name} is reserved by TypedStateMachine"):
         type("M", (TypedStateMachine,), {"__annotations__": {name: dict[str, int]}})
 
 
@@ -152,7 +152,7 @@ def test_a_default_that_all_calls_would_share_is_refused() -> None:
 
 
 def test_an_answer_without_an_annotation_is_refused() -> None:
-    with pytest.raises(MisuseError, match="annotate what it returns"):
+    with pytest.raises(MisuseError, match="annotate its return type"):
 
         class Machine(TypedStateMachine):
             @query
@@ -160,7 +160,7 @@ def test_an_answer_without_an_annotation_is_refused() -> None:
 
 
 def test_an_answer_that_is_a_set_is_refused() -> None:
-    with pytest.raises(MisuseError, match="its answer: a set has no order"):
+    with pytest.raises(MisuseError, match="return type: a set has no order"):
 
         class Machine(TypedStateMachine):
             @query
@@ -198,7 +198,7 @@ def test_a_plain_method_in_the_place_of_a_command_is_refused() -> None:
 
 
 def test_a_second_name_for_a_command_is_refused() -> None:
-    with pytest.raises(MisuseError, match="its function has another name, run"):
+    with pytest.raises(MisuseError, match="the function has a different name, run"):
 
         class Machine(TypedStateMachine):
             @command

@@ -215,7 +215,7 @@ def test_nothing_is_applied_while_a_snapshot_is_being_taken() -> None:
     apply_next(replica, plain(b"x"))
     taking = replica.snapshot()
     for call in (lambda: replica.apply(1, NO_OP), replica.snapshot, replica.state_digest):
-        with pytest.raises(MisuseError, match="take it to its end, or close it"):
+        with pytest.raises(MisuseError, match="read all its chunks, or close it"):
             call()
     assert replica.query(b"0").value() == b"x", "reading is possible"
     list(taking)
@@ -226,7 +226,7 @@ def test_a_generator_cannot_promise_a_snapshot_that_stays() -> None:
     class Late(Journal):
         snapshot_stays = True
 
-    with pytest.raises(MisuseError, match="a generator begins too late"):
+    with pytest.raises(MisuseError, match="must copy the state before it yields"):
         Replica(Late)
 
 
@@ -234,7 +234,7 @@ def test_one_snapshot_is_taken_at_a_time() -> None:
     replica = Replica(Inventory)
     taking = replica.snapshot()
     replica.apply(0, NO_OP)
-    with pytest.raises(MisuseError, match="take it to its end, or close it"):
+    with pytest.raises(MisuseError, match="read all its chunks, or close it"):
         replica.snapshot()
     taking.close()
     replica.snapshot()
@@ -245,9 +245,9 @@ def test_a_snapshot_that_was_given_up_stops_nothing_and_never_seems_complete() -
     apply_next(replica, plain(b"x"))
     taking = replica.snapshot()
     taking.close()
-    with pytest.raises(MisuseError, match="given up"):
+    with pytest.raises(MisuseError, match="was closed"):
         next(taking)
-    with pytest.raises(MisuseError, match="comes last"):
+    with pytest.raises(MisuseError, match="is not ready"):
         _ = taking.description
     replica.apply(1, NO_OP)
 

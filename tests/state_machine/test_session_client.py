@@ -52,7 +52,7 @@ def test_beyond_its_window_it_makes_no_request() -> None:
     client.request(b"x")
     client.request(b"x")
     assert client.is_full
-    with pytest.raises(MisuseError, match="request 0 first needs an answer"):
+    with pytest.raises(MisuseError, match="wait for request 0"):
         client.request(b"x")
     client.receive(Outcome(ID, 1, Verdict.ANSWERED))
     assert client.is_full, "the lowest one counts"

@@ -225,7 +225,7 @@ def test_limits_that_cannot_be_kept_are_refused(limits: dict[str, int]) -> None:
 def test_answers_larger_than_what_reaches_a_client_cannot_be_allowed() -> None:
     """Else the command would be applied, and its client hang up on each answer."""
     SessionLimits(answer_bytes=MAX_VALUE_BYTES, kept_bytes=1 << 30)
-    with pytest.raises(MisuseError, match="let answer_bytes be at most that"):
+    with pytest.raises(MisuseError, match="answer_bytes must be at most"):
         SessionLimits(answer_bytes=MAX_VALUE_BYTES + 1, kept_bytes=1 << 30)
 
 

@@ -177,7 +177,7 @@ def test_chunks_that_can_be_read_once_only_are_refused() -> None:
 
 def test_a_snapshot_older_than_what_is_applied_is_refused() -> None:
     description, chunks = taken(inventory())
-    with pytest.raises(SnapshotError, match="ends below slot 0, and 21 is here"):
+    with pytest.raises(SnapshotError, match="ends below slot 0, but 21 is next"):
         filled().restore(description, chunks)
 
 
@@ -226,7 +226,7 @@ def test_a_machine_that_forgets_while_it_restores_is_noticed() -> None:
 
     replica = Replica(Forgetful)
     apply_next(replica, plain(b"x", b"y"))
-    with pytest.raises(SnapshotError, match="yields another"):
+    with pytest.raises(SnapshotError, match="snapshot differs"):
         restarted(replica)
 
 
@@ -290,7 +290,7 @@ def test_a_description_comes_back_as_it_was() -> None:
 def test_a_damaged_description_is_noticed(position: int) -> None:
     data = bytearray(encode_description(taken(inventory())[0]))
     data[position] ^= 1
-    with pytest.raises(MalformedError, match="not a description, or are damaged"):
+    with pytest.raises(MalformedError, match="not a snapshot description, or are damaged"):
         decode_description(bytes(data))
 
 
@@ -306,11 +306,11 @@ GOOD = [1, 0, [], 1, [1, 1, 1, 1000], bytes(32), bytes(32), 0]
     ("at", "value", "words"),
     [
         (0, 2, "of version 2; this library reads 1"),
-        (1, -1, "does not fit the format"),
-        (2, [[0, [[], 0, 0]]], "does not fit the format"),
+        (1, -1, "invalid snapshot description"),
+        (2, [[0, [[], 0, 0]]], "invalid snapshot description"),
         (2, [[0, [[["B", "1", ""], ["A", "1", ""]], 0, 0]]], "sorted by node ID"),
         (4, [1, 1, 1, 0], "kept_bytes"),
-        (5, b"short", "does not fit the format"),
+        (5, b"short", "invalid snapshot description"),
     ],
 )
 def test_a_description_that_says_what_cannot_be_is_malformed(

@@ -81,8 +81,8 @@ def test_a_change_is_undone_and_stays_out_of_an_earlier_snapshot(case, spelling)
 
 @pytest.mark.parametrize(("kind", "value"), [(int, 1), (list[int], [1]), (Counter, Counter())])
 def test_a_field_can_be_unset(kind, value, monkeypatch):
-    monkeypatch.setattr(chunking, "ITEMS_A_PART", 2)
-    monkeypatch.setattr(chunking, "NESTED_ITEMS_A_PART", 2)
+    monkeypatch.setattr(chunking, "ITEMS_PER_PART", 2)
+    monkeypatch.setattr(chunking, "NESTED_ITEMS_PER_PART", 2)
     record = defstruct("Record", [("rows", list[int]), ("field", kind | UnsetType, UNSET)])
     machine = machine_with(record, record([*range(9)]))
     for new in (value, UNSET):

@@ -14,7 +14,7 @@ from paxos.state_machine import (
     UnknownCommandError,
     command,
 )
-from paxos.state_machine._typed.chunking import ITEMS_A_PART
+from paxos.state_machine._typed.chunking import ITEMS_PER_PART
 from state_machine.machines import Inventory
 
 
@@ -66,7 +66,7 @@ def test_a_number_too_large_for_the_format_is_refused_where_it_is_given() -> Non
 
 
 def test_an_answer_of_another_type_is_noticed() -> None:
-    with pytest.raises(MalformedError, match="not an answer of put"):
+    with pytest.raises(MalformedError, match="cannot decode the result of put"):
         Inventory.put.call("bolt", 1).decode(b"\xa3two")
 
 
@@ -118,7 +118,7 @@ def test_a_first_value_may_come_from_the_class_and_from_init() -> None:
     assert (Shelf(9).room, Shelf(9).names) == (9, ["first"])
 
 
-@pytest.mark.parametrize("count", [0, 1, ITEMS_A_PART, ITEMS_A_PART + 1, 3 * ITEMS_A_PART])
+@pytest.mark.parametrize("count", [0, 1, ITEMS_PER_PART, ITEMS_PER_PART + 1, 3 * ITEMS_PER_PART])
 def test_what_is_restored_is_the_same_in_the_same_order(count: int) -> None:
     inventory = Inventory()
     for number in reversed(range(count)):
@@ -161,7 +161,7 @@ def test_an_attribute_of_another_type_is_noticed_when_the_snapshot_is_taken() ->
 
     balance = Balance()
     balance.euros = 1  # it would be restored as 1.0, which answers otherwise
-    with pytest.raises(MisuseError, match="euros holds other types"):
+    with pytest.raises(MisuseError, match="euros holds types that differ"):
         list(balance.snapshot())
 
 

@@ -83,7 +83,7 @@ def test_a_payment_during_a_snapshot_is_not_forgotten() -> None:
 
 def test_without_snapshots_only_the_newest_commands_are_kept(monkeypatch):
     monkeypatch.setattr(replica_module, "MAX_STEPS", 3)
-    monkeypatch.setattr(replica_module, "SLOTS_KEPT", 1)
+    monkeypatch.setattr(replica_module, "SAVEPOINT_CHECK_INTERVAL", 1)
     replica = Replica(Ledger)
     for _ in range(10):
         pay(replica, "ann bob 1")
@@ -185,5 +185,5 @@ def test_a_machine_whose_restore_forgets_something_stops_its_replica() -> None:
     replica = Replica(Forgetful)
     pay(replica, "ann bob 10")
     list(replica.snapshot())
-    with pytest.raises(MachineError, match="yields another snapshot: check `restore`"):
+    with pytest.raises(MachineError, match="snapshot differs: check `restore`"):
         pay(replica, "ann eve 5")

@@ -107,11 +107,11 @@ def test_nothing_is_kept_for_a_node_that_does_not_come_back(lender):
 def test_a_fetched_snapshot_that_is_dropped_leaves_no_file(lender):
     take(lender, 30)
     info = lender.store.snapshot
-    before = len(lender.store._log._folder.names())
+    before = len(lender.store._log._directory.names())
     lender.perform(BeginFetch(info))
     assert lender.perform(AddPiece(0, b"snap")) == 4
     lender.perform(DropFetched())
-    assert len(lender.store._log._folder.names()) == before
+    assert len(lender.store._log._directory.names()) == before
 
 
 def test_a_client_gets_the_newest_snapshot_if_it_is_new_enough(lender):

@@ -77,7 +77,7 @@ def test_a_dropped_snapshot_leaves_no_file(archive, disk):
 
 @pytest.mark.parametrize("job", [AddChunk(b""), AddPiece(0, b""), OpenFetched(4), InstallFetched()])
 def test_a_job_for_a_snapshot_that_was_not_begun_fails(archive, job):
-    with pytest.raises(FaultError, match="no such snapshot"):
+    with pytest.raises(FaultError, match="no snapshot is in progress"):
         archive.perform(job)
 
 
@@ -117,7 +117,7 @@ def test_a_note_and_the_last_state_survive_closing(archive, disk):
 
 def test_a_note_that_does_not_fit_is_refused_and_the_old_one_stays(archive):
     archive.perform(KeepNote(b"note"))
-    with pytest.raises(MisuseError, match="there is room for"):
+    with pytest.raises(MisuseError, match="bytes exceeds"):
         archive.perform(KeepNote(bytes(write_ahead_log.NOTE_BYTES)))
     assert archive.store.note() == b"note"
 

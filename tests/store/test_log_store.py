@@ -179,7 +179,7 @@ def labelled(disk: SimulatedDisk, label: bytes) -> None:
 def test_a_log_of_something_else_is_refused_and_given_back() -> None:
     disk = SimulatedDisk()
     labelled(disk, b"not an anchor")
-    with pytest.raises(ForeignError, match="not of a node"):
+    with pytest.raises(ForeignError, match="does not belong to a node"):
         opened(disk)
     assert disk.open_handles == 0
 
@@ -189,7 +189,7 @@ def test_records_of_another_format_say_which() -> None:
     label = bytearray(encode_anchor(Anchor(WINDOW, INITIAL, 0, None)))
     label[1] = 9
     labelled(disk, bytes(label))
-    with pytest.raises(ForeignError, match="have format 9, and we read 1"):
+    with pytest.raises(ForeignError, match="have format 9, but this release reads 1"):
         opened(disk)
 
 
@@ -197,13 +197,13 @@ def test_an_anchor_with_impossible_members_is_damage() -> None:
     disk = SimulatedDisk()
     label = encode_anchor(Anchor(WINDOW, INITIAL, 0, None)).replace(b"\xa1B", b"\xa1A")
     labelled(disk, label)
-    with pytest.raises(CorruptError, match="impossible configuration"):
+    with pytest.raises(CorruptError, match="invalid configuration"):
         opened(disk)
 
 
 @pytest.mark.parametrize("window", [0, 1 << 21])
 def test_a_window_has_bounds(window: int) -> None:
-    with pytest.raises(MisuseError, match="no log can begin with this"):
+    with pytest.raises(MisuseError, match="invalid log metadata"):
         made(window)
 
 

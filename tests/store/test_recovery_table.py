@@ -76,7 +76,7 @@ def test_every_case_gives_what_was_written_or_names_the_damage(
             assert found.state == account.state()
             sound += 1
         else:
-            with pytest.raises(CorruptError, match="there is no entry of slot"):
+            with pytest.raises(CorruptError, match="has no entry"):
                 found_in(records, anchor_of(snapshot, first_kept))
             damaged += 1
     assert sound or needs_more_slots(snapshot, first_kept)
@@ -156,7 +156,7 @@ def test_a_vote_far_beyond_everything_is_damage_and_takes_no_memory() -> None:
 
 def test_a_batch_that_holds_no_records_is_damage_and_says_where() -> None:
     records = Records(Path("/log"))
-    with pytest.raises(CorruptError, match="no node wrote this") as caught:
+    with pytest.raises(CorruptError, match="invalid record") as caught:
         records.replay((3 << 32) + 2 * 488, b"something else")
     assert (caught.value.path, caught.value.offset) == (Path("/log/segment-00000003"), 1024)
 
@@ -166,7 +166,7 @@ def test_a_vote_that_cannot_be_decoded_is_damage() -> None:
     batch = bytearray(encoder.record(VoteRecord(0, proposal(1, NO_OP))))
     batch[-1] ^= 0xFF
     records.replay(1 << 32, bytes(batch))
-    with pytest.raises(CorruptError, match="no node wrote this"):
+    with pytest.raises(CorruptError, match="invalid record"):
         recovered(records, anchor_of(None, 0), lambda at, n: bytes(batch)[at & 0xFFFF :][:n])
 
 

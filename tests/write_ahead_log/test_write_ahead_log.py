@@ -128,7 +128,7 @@ def test_what_a_head_says_outlives_the_segments_before_it() -> None:
 @pytest.mark.parametrize("first", [0, 3])
 def test_only_what_is_there_can_be_dropped(first: int) -> None:
     log, _ = opened(log_with(b"one"))
-    with pytest.raises(MisuseError, match="the log cannot begin with segment"):
+    with pytest.raises(MisuseError, match="the log cannot start at segment"):
         log.commit(b"", first=first)
     log.append(b"two")
 
@@ -136,7 +136,7 @@ def test_only_what_is_there_can_be_dropped(first: int) -> None:
 def test_a_label_has_a_bound_and_nothing_happens_beyond_it() -> None:
     disk = log_with(b"one")
     log, _ = opened(disk)
-    with pytest.raises(MisuseError, match="init the log with more room"):
+    with pytest.raises(MisuseError, match="needs a larger manifest_bytes"):
         log.commit(bytes(4096))
     log.append(b"two")
     assert log.label == b"label"
@@ -155,13 +155,13 @@ def test_a_batch_has_a_bound_and_nothing_happens_beyond_it() -> None:
 
 @pytest.mark.parametrize("segment_bytes", [4096 - 512, 4096 + 1, 1 << 31])
 def test_a_segment_has_a_sensible_size(segment_bytes: int) -> None:
-    with pytest.raises(MisuseError, match="a segment has a multiple of 512 bytes"):
+    with pytest.raises(MisuseError, match="a segment must be a multiple of 512 bytes"):
         made(segment_bytes=segment_bytes)
 
 
 def test_what_does_not_belong_to_the_log_cannot_be_read() -> None:
     log, _ = opened(log_with(b"one"))
-    with pytest.raises(MisuseError, match="does not belong to the log"):
+    with pytest.raises(MisuseError, match="is not part of the log"):
         log.read(9 << 32, 1)
 
 
@@ -392,7 +392,7 @@ def test_a_store_that_is_no_log_is_left_alone() -> None:
     disk = SimulatedDisk()
     durable.init(FOLDER, OWNER, initial=b"a state", disk=disk)
     before = disk.state
-    with pytest.raises(ForeignError, match="not that of a log"):
+    with pytest.raises(ForeignError, match="does not belong to a write-ahead log"):
         opened(disk)
     assert disk.state == before
 
@@ -401,7 +401,7 @@ def test_a_log_of_another_format_says_which() -> None:
     disk = SimulatedDisk()
     state = b"PaxosLog" + (2).to_bytes(2, "big") + bytes(100)
     durable.init(FOLDER, OWNER, initial=state, disk=disk)
-    with pytest.raises(ForeignError, match="has format 2, and we read 1"):
+    with pytest.raises(ForeignError, match="has format 2, but this release reads 1"):
         opened(disk)
 
 
@@ -420,7 +420,7 @@ def other_log(*batches: bytes) -> DiskState:
 def test_a_segment_of_another_log_is_foreign() -> None:
     other = other_log(b"one").content(segment(1))
     disk = SimulatedDisk(log_with(b"one").state.with_content(segment(1), other))
-    with pytest.raises(ForeignError, match="another segment than the one of this name"):
+    with pytest.raises(ForeignError, match="this segment was renamed"):
         opened(disk)
 
 
@@ -552,9 +552,9 @@ def test_two_calls_at_once_are_refused() -> None:
 
         def sync(self, file: int) -> None:
             if self.log is not None:
-                with pytest.raises(MisuseError, match="under way"):
+                with pytest.raises(MisuseError, match="in progress"):
                     self.log.append(b"second")
-                with pytest.raises(MisuseError, match="under way"):
+                with pytest.raises(MisuseError, match="in progress"):
                     self.log.close()
             super().sync(file)
 

@@ -112,7 +112,7 @@ def test_what_is_not_taken_on_is_nothing() -> None:
     given_up, forgotten = written(log, NEW), written(log, NEW)
     given_up.abandon()
     given_up.abandon()
-    with pytest.raises(MisuseError, match="finished or given up"):
+    with pytest.raises(MisuseError, match="finished or abandoned"):
         given_up.add(b"more")
     assert forgotten.size == len(NEW)
     log.close()
@@ -255,7 +255,7 @@ def test_blocks_that_are_whole_and_another_stream_are_damage() -> None:
     with Directory(disk, FOLDER) as folder:
         reader = SnapshotReader(folder, OWNER, SnapshotID(1, len(OLD), bytes(32)))
         assert reader.read(0, len(OLD)) == OLD
-        with pytest.raises(CorruptError, match="the snapshot does not have its digest"):
+        with pytest.raises(CorruptError, match="the snapshot does not match its digest"):
             reader.check()
 
 

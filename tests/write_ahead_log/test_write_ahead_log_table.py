@@ -138,7 +138,7 @@ def test_damage_before_a_later_batch_says_that_it_was_acknowledged() -> None:
     sectors = [*batch(1, 1), *batch(2, SIZES[1]), *batch(3, 1), FREE]
     sectors[1] = FREE  # a lost write: outside the model, and noticed all the same
     _, tail = recovered(b"".join(sectors))
-    assert tail.row.what == "a batch is damaged, and a later one is there"
+    assert tail.row.what == "a batch is damaged, and later ones exist"
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""The formats of everything that nodes send and store, each with a version and a limit."""
+"""Versioned, size-limited formats for everything that nodes send and store."""
 
 from paxos.codec.decision import (
     ENVELOPE_OVERHEAD,

@@ -1,11 +1,10 @@
-"""The formats for one decision: envelopes for the network, durable states for the disk.
+"""Formats for single-decree Paxos: envelopes for the network, and durable states for the disk.
 
-Values are bytes here. Everything has a version and a limit, and decoding accepts only what fits the
-schema: for any bytes, it raises `MalformedError` or returns a well-formed object. Nothing is ever
-unpickled.
+Values are bytes here. Every format has a version and a size limit. Decoding validates the schema:
+for any input, it returns a well-formed object or raises `MalformedError`. Pickle is never used.
 
-The format is MessagePack, written and checked by msgspec. The classes of `paxos.messages` define
-it: each is an array of its fields, and these may not change within a version.
+The encoding is MessagePack, through msgspec. Each class of `paxos.messages` is encoded as an array
+of its fields, so those fields must not change within a version.
 """
 
 from __future__ import annotations
@@ -49,33 +48,31 @@ from paxos.node import DurableState
 __all__ = ["MAX_NAME_LENGTH", "MAX_NUMBER", "Name", "Number"]
 
 MAX_VALUE_BYTES = 1 << 20
-"""The largest value that a cluster may allow: each save writes the value, and each vote carries it.
-"""
+"""The largest value size that a cluster can allow. Every save and every vote includes the value."""
 
 STATE_VERSION = 1
 """The version of the durable state's format."""
 
 ENVELOPE_OVERHEAD = 2048
-"""How many bytes an envelope has at most in addition to its value: six names and a few numbers."""
+"""The maximum size of an envelope without its value: six names and a few numbers."""
 
 STATE_OVERHEAD = 768
-"""How many bytes a durable state has at most in addition to its value: two names and a few numbers.
-"""
+"""The maximum size of a durable state without its value: two names and a few numbers."""
 
 
 UNREADABLE = (msgspec.MsgspecError, ValueError, RecursionError)
-"""The errors of msgspec for bytes that do not fit. `ValueError` is for text that is not Unicode."""
+"""The errors that msgspec raises for invalid input. `ValueError` covers invalid UTF-8."""
 
 
 class MalformedError(FaultError):
-    """These bytes are not what they claim to be, or are larger than allowed."""
+    """The data does not match the expected format, or exceeds a size limit."""
 
 
 Value = Annotated[bytes, Meta(max_length=MAX_VALUE_BYTES)]
 
 
 class Wire(Struct, array_like=True, forbid_unknown_fields=True, frozen=True, gc=False):
-    """Base of all structs that exist only in the formats."""
+    """The base class of structs that are used only for encoding."""
 
 
 class _Promise(Wire, tag="promise", frozen=True):
@@ -90,7 +87,7 @@ T = TypeVar("T")
 
 
 class WireEnvelope(Wire, Generic[M], frozen=True):
-    """An `Envelope` as one array, which includes the fields of the sender's identity."""
+    """An `Envelope` as one array, with the sender's identity flattened into it."""
 
     version: Number
     cluster: Name
@@ -148,22 +145,24 @@ _from_json = msgspec.json.Decoder(WireEnvelope[_WireMessage]).decode
 
 
 def encode_envelope(envelope: Envelope[Message[bytes]]) -> bytes:
-    """Encode an envelope. Raises `MisuseError` for one that no node would accept."""
+    """Encode an envelope. Raises `MisuseError` if it is invalid."""
     return encoded(_to_wire(envelope), decode_envelope)
 
 
 def decode_envelope(data: bytes, *, value_bytes: int = MAX_VALUE_BYTES) -> Envelope[Message[bytes]]:
-    """Decode an envelope; a value in it has at most `value_bytes`.
+    """Decode an envelope.
 
-    Raises only `MalformedError`.
+    Raises:
+        MalformedError: The data is invalid, or contains a value larger than `value_bytes`.
     """
     return _envelope_of(decoded(_to_envelope, data), value_bytes)
 
 
 def envelope_to_json(envelope: Envelope[Message[bytes]]) -> bytes:
-    """Encode an envelope as JSON, for networks that carry text. Its value becomes base64.
+    """Encode an envelope as JSON, with its value in base64, for text-based transports.
 
-    Raises `MisuseError` for one that no node would accept.
+    Raises:
+        MisuseError: The envelope is invalid.
     """
     return encoded(_to_wire(envelope), envelope_from_json, _to_json)
 
@@ -171,15 +170,16 @@ def envelope_to_json(envelope: Envelope[Message[bytes]]) -> bytes:
 def envelope_from_json(
     data: bytes, *, value_bytes: int = MAX_VALUE_BYTES
 ) -> Envelope[Message[bytes]]:
-    """Decode an envelope from `envelope_to_json`; a value in it has at most `value_bytes`.
+    """Decode the result of `envelope_to_json`.
 
-    Raises only `MalformedError`.
+    Raises:
+        MalformedError: The data is invalid, or contains a value larger than `value_bytes`.
     """
     return _envelope_of(decoded(_from_json, data), value_bytes)
 
 
 def encode_state(state: DurableState[bytes]) -> bytes:
-    """Encode a durable state. Raises `MisuseError` for one from which no node could start."""
+    """Encode a durable state. Raises `MisuseError` if it is invalid."""
     accepted = None if state.accepted is NOTHING_ACCEPTED else state.accepted
     return encoded(_State(STATE_VERSION, state.ballot, state.promised, accepted), decode_state)
 
@@ -234,7 +234,7 @@ def _accepted_of(proposal: Proposal[bytes] | None) -> Proposal[bytes] | NothingA
     return NOTHING_ACCEPTED if proposal is None else proposal
 
 
-# Parts that the formats of a log share.
+# Helpers shared with `paxos.codec.log`.
 
 
 def encoded(
@@ -242,7 +242,7 @@ def encoded(
     decode: Callable[[bytes], object],
     encode: Callable[[object], bytes] = _encode,
 ) -> bytes:
-    """Encode an object, and decode it as a check: what this side refuses must not be sent."""
+    """Encode an object, then decode it, so that nothing is sent that a receiver would reject."""
     try:
         data = encode(wire)
         decode(data)
@@ -256,11 +256,11 @@ def decoded(decode: Callable[[bytes], T], data: bytes) -> T:
     try:
         return decode(data)
     except (MisuseError, *UNREADABLE) as error:
-        raise MalformedError(f"{len(data)} bytes that do not fit the format: {error}") from error
+        raise MalformedError(f"cannot decode {len(data)} bytes: {error}") from error
 
 
 def require_real_ids(message: Immutable) -> None:
-    """Raise `MalformedError` if a field that needs a real proposal ID has none."""
+    """Raise `MalformedError` if a field of the message has an invalid proposal ID."""
     for name, may_be_none in _fields_with_ids(message.__class__):
         require_real(getattr(message, name), may_be_none=may_be_none)
 
@@ -277,5 +277,9 @@ def require_real(id: ProposalID, *, may_be_none: bool = False) -> None:
 @cache
 def _fields_with_ids(kind: type[Immutable]) -> list[tuple[str, bool]]:
     """Return the fields that hold a proposal ID, and whether it may be `NO_PROPOSAL`."""
-    types = [(each.name, each.type) for each in fields(kind)]
-    return [(name, of is IDOrNone) for name, of in types if of in (ProposalID, IDOrNone)]
+    types = [(field.name, field.type) for field in fields(kind)]
+    return [
+        (name, annotation is IDOrNone)
+        for name, annotation in types
+        if annotation in (ProposalID, IDOrNone)
+    ]

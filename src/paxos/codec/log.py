@@ -1,7 +1,7 @@
-"""The formats for a log: envelopes for the network, records for the write-ahead log.
+"""Formats for the replicated log: envelopes for the network, and write-ahead log records.
 
-As in `paxos.codec.decision`, commands are bytes here, and decoding raises `MalformedError` or
-returns a well-formed object. The classes of `paxos.log.messages` and `paxos.log.entries` define the
+As in `paxos.codec.decision`, commands are bytes here, and decoding returns a well-formed object or
+raises `MalformedError`. The classes of `paxos.log.messages` and `paxos.log.entries` define the
 format.
 """
 
@@ -34,10 +34,10 @@ from paxos.messages import MAX_NUMBER, Envelope, Proposal, ProposalID
 __all__ = ["MAX_ADDRESS_LENGTH", "MAX_COMMANDS", "MAX_MEMBERS", "MAX_PAGE"]
 
 MAX_ENTRY_BYTES: Final = MAX_VALUE_BYTES
-"""The largest size of an entry's commands together: a vote is sent in one piece."""
+"""The maximum total size of an entry's commands. A vote is sent in one message."""
 
 MAX_MESSAGE_BYTES: Final = 4 << 20
-"""The largest encoded envelope: a page of small entries, or a few of the largest."""
+"""The maximum size of an encoded envelope: a page of small entries, or a few of the largest."""
 
 Command = Annotated[bytes, Meta(max_length=MAX_ENTRY_BYTES)]
 
@@ -51,11 +51,11 @@ class Encoder:
     """Encodes envelopes, proposals and records."""
 
     def proposal(self, proposal: Proposal[Entry[bytes]]) -> bytes:
-        """Encode a proposal. Raises `MisuseError` for one that no node would accept."""
+        """Encode a proposal. Raises `MisuseError` if it is invalid."""
         return encoded(proposal, decode_proposal)
 
     def envelope(self, envelope: Envelope[LogMessage[bytes]]) -> bytes:
-        """Encode an envelope. Raises `MisuseError` for one that no node would accept."""
+        """Encode an envelope. Raises `MisuseError` if it is invalid."""
         return encoded(wire_envelope(envelope, envelope.message), decode_envelope)
 
     def record(self, record: Record[bytes]) -> bytes:
@@ -75,7 +75,7 @@ class Encoder:
 
 
 def encode_unchecked(envelope: Envelope[LogMessage[bytes]]) -> bytes:
-    """Encode an envelope that a node has made from valid commands."""
+    """Encode an envelope without validation, because the node built it from valid commands."""
     return _encode(wire_envelope(envelope, envelope.message))
 
 
@@ -90,15 +90,15 @@ def decode_envelope(data: bytes) -> Envelope[LogMessage[bytes]]:
     require_real_ids(message)
     match message:
         case AcceptIn(_, proposal):
-            _require_sound(proposal)
+            _check_proposal(proposal)
         case PromiseFrom(accepted=accepted):
             if not all(one < next_one for (one, _), (next_one, _) in pairwise(accepted)):
-                raise MalformedError("a promise tells of each slot once, in rising order")
+                raise MalformedError("a promise must list each slot once, in increasing order")
             for _, proposal in accepted:
-                _require_sound(proposal)
+                _check_proposal(proposal)
         case Decisions(_, proposals):
             for proposal in proposals:
-                _require_sound(proposal)
+                _check_proposal(proposal)
         case _:
             pass
     return wire.opened(message)
@@ -107,11 +107,11 @@ def decode_envelope(data: bytes) -> Envelope[LogMessage[bytes]]:
 def decode_proposal(data: bytes) -> Proposal[Entry[bytes]]:
     """Decode a proposal. Raises only `MalformedError`."""
     proposal = decoded(_to_proposal, data)
-    _require_sound(proposal)
+    _check_proposal(proposal)
     return proposal
 
 
-def _require_sound(proposal: Proposal[Entry[bytes]]) -> None:
+def _check_proposal(proposal: Proposal[Entry[bytes]]) -> None:
     require_real(proposal.id)
     entry = proposal.value
     if isinstance(entry, Commands) and sum(map(len, entry.commands)) > MAX_ENTRY_BYTES:
@@ -131,9 +131,9 @@ _HEADER = struct.Struct(">BIQ")
 RECORD_HEADER_BYTES: Final = _HEADER.size
 
 RecordHeader: TypeAlias = tuple[int, int, int, int]
-"""The contents of a record without its body: its kind; its number, which is the slot of a vote, the
-ballot of a promise, or the slot below which all is chosen; the offset of its body in the batch; and
-the length of the body."""
+"""A record's kind, its number, and the offset and length of its body in the batch. The number is
+the slot of a vote, the ballot of a promise, or the slot below which everything is chosen.
+"""
 
 
 def record_headers(batch: bytes) -> Iterator[RecordHeader]:

@@ -1,4 +1,4 @@
-"""Starts a machine from the store of its node."""
+"""Recovers a single-decree machine from its node's store."""
 
 from __future__ import annotations
 
@@ -19,10 +19,18 @@ NodeMachine: TypeAlias = Machine[HeartbeatNode[bytes], DurableState[bytes], byte
 def recover_machine(
     store: Store, quorums: Quorums, *, timing: Timing = Timing(), now: float
 ) -> NodeMachine:
-    """Start the node of this store, with everything that it promised and accepted.
+    """Recreate a node from its store, with everything that it promised and accepted.
 
-    `now` is the time (seconds, monotonic). Save each `persist` of the machine with `encode_state`.
-    Raises `MalformedError` if the store does not hold a node's state.
+    Save each `persist` of the returned machine to the store, encoded with `encode_state`.
+
+    Args:
+        store: The node's open store.
+        quorums: The quorum system of the cluster.
+        timing: The heartbeat interval and timeouts.
+        now: The current monotonic time in seconds.
+
+    Raises:
+        MalformedError: The store does not contain a node's state.
     """
     owner = store.owner
     identity = Identity(owner.cluster, owner.node_id, owner.incarnation)

@@ -1,4 +1,4 @@
-"""Storage that survives a crash. It knows bytes, and nothing of Paxos."""
+"""Crash-safe storage for bytes, independent of Paxos."""
 
 from paxos.durable.disk import Disk
 from paxos.durable.errors import (

@@ -1,9 +1,9 @@
-"""The only access of durable storage to the operating system.
+"""The interface between durable storage and the operating system.
 
-`Disk` is the interface that comes in from outside: `PosixDisk` is the real disk, and tests and
-simulators bring their own. Its methods fail with `OSError`, as the operating system does, and never
-retry. `Directory` and `File` wrap a disk, and turn every failure into a `StorageError` that names
-the operation, the path and the remedy. `Guard` allows no further call after a failure.
+`Disk` is injected: `PosixDisk` is the real disk, and tests and simulators provide their own. Its
+methods raise `OSError` and never retry. `Directory` and `File` wrap a disk, and convert every
+failure into a `StorageError` that names the operation, the path and the remedy. `Guard` rejects all
+calls after a failure.
 """
 
 from __future__ import annotations
@@ -35,33 +35,38 @@ from paxos.errors import MisuseError
 
 
 class Disk(Protocol):
-    """Folders and files, with reads and writes at byte offsets, and with syncs.
+    """A minimal file system: directories, files, positional reads and writes, and syncs.
 
-    A handle is a number that identifies an open file or folder until it is closed.
+    A handle is an integer that identifies an open file or directory until it is closed. Methods
+    raise `OSError` on failure, and never retry.
     """
 
     def make_folder(self, path: Path) -> None:
-        """Make this folder, unless the name exists already. Its parent must exist."""
+        """Create a directory, unless it already exists. Its parent must exist."""
         ...
 
     def open_folder(self, path: Path) -> int:
-        """Return a handle, for `lock` and `sync_folder`. A file raises NotADirectoryError."""
+        """Return a handle for `lock` and `sync_folder`. Raises `NotADirectoryError` for a file."""
         ...
 
     def lock(self, folder: int, *, shared: bool) -> bool:
-        """Try to lock a folder until its handle is closed; return at once whether that worked."""
+        """Try to lock a directory until its handle is closed, without blocking.
+
+        Returns:
+            Whether the lock was acquired.
+        """
         ...
 
     def sync_folder(self, folder: int) -> None:
-        """Return once the names in the folder are on stable storage."""
+        """Block until the directory's entries are on stable storage."""
         ...
 
     def create_file(self, path: Path) -> int:
-        """Create an empty file, or empty an existing one, and open it for writing."""
+        """Create or truncate a file, and open it for writing."""
         ...
 
     def open_file(self, path: Path, *, writable: bool) -> int:
-        """Open a file that exists."""
+        """Open an existing file."""
         ...
 
     def size(self, file: int) -> int:
@@ -69,27 +74,27 @@ class Disk(Protocol):
         ...
 
     def read_at(self, file: int, offset: int, length: int) -> bytes:
-        """Return the bytes there: fewer than `length` only if the file ends earlier."""
+        """Read `length` bytes at `offset`. Return fewer only at the end of the file."""
         ...
 
     def write_at(self, file: int, offset: int, data: bytes) -> int:
-        """Write once; return how many bytes were written."""
+        """Make one write call, and return the number of bytes written."""
         ...
 
     def sync(self, file: int) -> None:
-        """Return once everything written to the file is on stable storage."""
+        """Block until everything written to the file is on stable storage."""
         ...
 
     def rename(self, old: Path, new: Path) -> None:
-        """Give a file another name in the same folder."""
+        """Rename a file within its directory."""
         ...
 
     def remove_file(self, path: Path) -> None:
-        """Remove a file's name. An open file stays readable."""
+        """Unlink a file. Open handles remain readable."""
         ...
 
     def names(self, path: Path) -> tuple[str, ...]:
-        """Return the names in a folder, sorted."""
+        """Return the sorted names in a directory."""
         ...
 
     def close(self, handle: int) -> None:
@@ -99,7 +104,7 @@ class Disk(Protocol):
 
 LOCK_FILE = "lock"
 _HANDLES: set[int] = set()
-"""All handles that the real disks of this process have open."""
+"""All handles that real disks have open in this process."""
 
 
 def _opened(handle: int) -> int:
@@ -111,25 +116,25 @@ keep_from_children(lambda: _HANDLES)
 
 
 class PosixDisk:
-    """The disk of Linux and similar systems."""
+    """The real disk on Linux and other POSIX systems."""
 
     def __init__(self) -> None:
         self._lock_files: dict[int, int] = {}
-        """The lock files, by the handles of their folders."""
+        """The handles of lock files, by directory handle."""
 
     def make_folder(self, path: Path) -> None:
-        """Make the folder, with the mode of the umask."""
+        """Create the directory with the default mode."""
         path.mkdir(exist_ok=True)
 
     def open_folder(self, path: Path) -> int:
-        """Open the folder with O_DIRECTORY, which refuses a file."""
+        """Open with O_DIRECTORY, which rejects regular files."""
         return _opened(os.open(path, os.O_RDONLY | os.O_DIRECTORY))
 
     def lock(self, folder: int, *, shared: bool) -> bool:
-        """Lock the folder, and a file in it, because a network share shows others only the latter.
+        """Lock the directory and a file in it: network file systems propagate only file locks.
 
-        This is flock(2), which belongs to the handle. POSIX record locks belong to the process:
-        closing any other handle of the file drops them.
+        This uses flock(2), whose locks belong to the handle. POSIX record locks belong to the
+        process, so closing any other handle of the file would release them.
         """
         import fcntl  # noqa: PLC0415 - Windows has none, and must be able to import this module
 
@@ -138,7 +143,7 @@ class PosixDisk:
         try:
             fcntl.flock(folder, how)
             if folder not in self._lock_files:
-                # Without a lock file in reach, the first lock has to do.
+                # If the lock file cannot be opened, rely on the directory lock alone.
                 with suppress(FileNotFoundError, NotADirectoryError, PermissionError):
                     file = _opened(os.open(LOCK_FILE, flags, 0o600, dir_fd=folder))
                     self._lock_files[folder] = file
@@ -149,11 +154,11 @@ class PosixDisk:
         return True
 
     def sync_folder(self, folder: int) -> None:
-        """Sync with fsync(2), which makes names durable on Linux."""
+        """Sync with fsync(2), which makes directory entries durable on Linux."""
         os.fsync(folder)
 
     def create_file(self, path: Path) -> int:
-        """Create or empty the file. Only its owner may read it."""
+        """Create or truncate the file, with mode 0600."""
         return _opened(os.open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC, 0o600))
 
     def open_file(self, path: Path, *, writable: bool) -> int:
@@ -173,7 +178,7 @@ class PosixDisk:
         return os.pwrite(file, data, offset)
 
     def sync(self, file: int) -> None:
-        """Sync with fdatasync(2), which skips timestamps, but not a size that readers need."""
+        """Sync with fdatasync(2), which skips timestamps but includes the file size."""
         os.fdatasync(file)
 
     def rename(self, old: Path, new: Path) -> None:
@@ -181,15 +186,15 @@ class PosixDisk:
         old.rename(new)
 
     def remove_file(self, path: Path) -> None:
-        """Remove with unlink(2), which refuses a folder."""
+        """Remove with unlink(2), which rejects directories."""
         path.unlink()
 
     def names(self, path: Path) -> tuple[str, ...]:
         """List with readdir(3)."""
-        return tuple(sorted(os.listdir(path)))  # noqa: PTH208 - Path.iterdir would make paths of them
+        return tuple(sorted(os.listdir(path)))  # noqa: PTH208 - Path.iterdir would build paths
 
     def close(self, handle: int) -> None:
-        """Close with close(2), together with the lock file of a folder, even if that one fails."""
+        """Close the handle and any lock file that belongs to it, even if one close fails."""
         lock_file = self._lock_files.pop(handle, None)
         try:
             if lock_file is not None:
@@ -201,10 +206,10 @@ class PosixDisk:
 
 
 def real_disk(platform: str = sys.platform) -> Disk:
-    """Return this computer's disk. Raises `MisuseError` where nothing can be made durable."""
+    """Return the disk for this platform. Raises `MisuseError` if it cannot be durable."""
     if platform == "win32" or find_spec("fcntl") is None:
         raise MisuseError(
-            "Windows cannot sync a folder, so a store could vanish after a power cut. Run this"
+            "Windows cannot sync a directory, so a store could vanish after a power cut. Run this"
             " node on Linux or macOS, for instance under WSL 2; a simulated disk works anywhere."
         )
     if platform == "darwin":
@@ -216,9 +221,9 @@ def real_disk(platform: str = sys.platform) -> Disk:
 
 _BY_ERRNO: dict[int | None, type[StorageError]] = {
     errno.ENOENT: LostError,
-    errno.ENOTDIR: ForeignError,  # a file instead of the folder ...
+    errno.ENOTDIR: ForeignError,  # a file instead of a directory
     errno.EEXIST: ForeignError,
-    errno.EISDIR: ForeignError,  # ... or a folder instead of the file
+    errno.EISDIR: ForeignError,  # a directory instead of a file
     errno.ENAMETOOLONG: ForeignError,
     errno.ELOOP: ForeignError,
     errno.EACCES: DeniedError,
@@ -226,11 +231,11 @@ _BY_ERRNO: dict[int | None, type[StorageError]] = {
     errno.EROFS: ReadOnlyError,
     errno.ENOSPC: FullError,
     errno.EDQUOT: FullError,
-    errno.EFBIG: FullError,  # of `ulimit -f`
+    errno.EFBIG: FullError,  # `ulimit -f` exceeded
     errno.EMFILE: NoHandleError,
     errno.ENFILE: NoHandleError,
-    errno.ENOLCK: UnsupportedError,  # of a share that is mounted without locks
-    errno.EINVAL: UnsupportedError,  # of a share that cannot sync a directory
+    errno.ENOLCK: UnsupportedError,  # a network file system mounted without locks
+    errno.EINVAL: UnsupportedError,  # a network file system that cannot sync a directory
     errno.ENOSYS: UnsupportedError,
     errno.EOPNOTSUPP: UnsupportedError,
 }
@@ -240,12 +245,12 @@ R = TypeVar("R")
 
 
 def _call(path: Path, what: str, method: Callable[P, R], *args: P.args, **kwargs: P.kwargs) -> R:
-    """Call a disk's method. Turn an `OSError` into the `StorageError` for it."""
+    """Call a `Disk` method, and convert an `OSError` into the matching `StorageError`."""
     try:
         return method(*args, **kwargs)
     except OSError as error:
-        named = _BY_ERRNO.get(error.errno, DiskError)
-        raise named(path, f"{what} failed ({error.strerror or repr(error)})") from error
+        error_type = _BY_ERRNO.get(error.errno, DiskError)
+        raise error_type(path, f"{what} failed ({error.strerror or repr(error)})") from error
 
 
 class File:
@@ -267,46 +272,50 @@ class File:
         return self.read_at(0, min(self.size, limit))
 
     def read_at(self, offset: int, wanted: int) -> bytes:
-        """Return exactly this many bytes from this offset on. They must exist."""
+        """Read exactly `wanted` bytes at `offset`, or raise `DiskError`."""
         data = _call(self.path, "read", self._disk.read_at, self._handle, offset, wanted)
         if len(data) != wanted:
-            raise DiskError(self.path, f"read gave {len(data)} of {wanted} bytes")
+            raise DiskError(self.path, f"read returned {len(data)} of {wanted} bytes")
         return data
 
     def write(self, offset: int, data: bytes) -> None:
-        """Write at this offset (bytes). It is not yet on stable storage."""
-        taken = self._write(offset, data)
-        # A disk that fills up writes what fits. Only the next write reports the reason.
-        if taken < len(data) and taken + self._write(offset + taken, data[taken:]) != len(data):
-            raise DiskError(self.path, f"write took {taken} of {len(data)} bytes at byte {offset}")
+        """Write at this byte offset, without syncing."""
+        written = self._write(offset, data)
+        # A nearly full disk makes a short write. Only the next write reports the error.
+        if written < len(data) and written + self._write(offset + written, data[written:]) != len(
+            data
+        ):
+            raise DiskError(
+                self.path, f"wrote only {written} of {len(data)} bytes at byte {offset}"
+            )
 
     def _write(self, offset: int, data: bytes) -> int:
         return _call(self.path, "write", self._disk.write_at, self._handle, offset, data)
 
     def sync(self) -> None:
-        """Return once everything written is on stable storage."""
+        """Block until everything written is on stable storage."""
         _call(self.path, "sync", self._disk.sync, self._handle)
 
     def close(self) -> None:
-        """Close the file before its folder is closed. A second call does nothing."""
+        """Close the file early, without closing its directory. Idempotent."""
         self._close(self._handle)
 
 
 class Directory:
-    """An open folder. Closing it also closes the files that were opened in it."""
+    """An open directory. Closing it also closes the files that were opened in it."""
 
     def __init__(self, disk: Disk, path: Path) -> None:
-        self.path = path = path.absolute()  # the program may change its working directory
+        self.path = path = path.absolute()  # the working directory may change
         self._disk = disk
         self._open: dict[int, Path] = {}
         self._handle = self._hold(path, _call(path, "open", disk.open_folder, path))
 
     @staticmethod
     def make(disk: Disk, path: Path) -> None:
-        """Make a folder, unless it exists, and return once its name is on stable storage."""
+        """Create a directory if needed, and block until its entry is on stable storage."""
         _call(path, "make", disk.make_folder, path)
-        # Sync the parent even if the folder existed: whoever made it may have been killed before
-        # its sync. A user who may not list the parent cannot sync it, but did not make it either.
+        # Sync the parent even if the directory existed: its creator may have been killed before
+        # syncing. A user who cannot list the parent cannot sync it, but did not create it either.
         with suppress(DeniedError), Directory(disk, path.absolute().parent) as parent:
             parent.sync()
 
@@ -320,27 +329,27 @@ class Directory:
             _call(path, "close", self._disk.close, handle)
 
     def lock(self, *, shared: bool = False) -> bool:
-        """Try to lock the folder until it is closed; return at once whether that worked."""
+        """Try to lock the directory until it is closed, without blocking."""
         return _call(self.path, "lock", self._disk.lock, self._handle, shared=shared)
 
     def sync(self) -> None:
-        """Return once the names in the folder are on stable storage."""
+        """Block until the directory's entries are on stable storage."""
         _call(self.path, "sync", self._disk.sync_folder, self._handle)
 
     def create(self, name: str) -> File:
-        """Create an empty file, or empty an existing one."""
+        """Create or truncate a file."""
         path = self.path / name
         handle = _call(path, "create", self._disk.create_file, path)
         return File(self._disk, path, self._hold(path, handle), self._close)
 
     def open(self, name: str, *, writable: bool = False) -> File:
-        """Open a file that exists."""
+        """Open an existing file."""
         path = self.path / name
         handle = _call(path, "open", self._disk.open_file, path, writable=writable)
         return File(self._disk, path, self._hold(path, handle), self._close)
 
     def holds(self, name: str) -> bool:
-        """Return whether a file, or anything else, has this name."""
+        """Return whether an entry with this name exists."""
         try:
             self.open(name)
         except LostError:
@@ -348,35 +357,32 @@ class Directory:
         return True
 
     def rename(self, old: str, new: str) -> None:
-        """Give a file another name."""
+        """Rename a file."""
         path = self.path / old
         _call(path, "rename", self._disk.rename, path, self.path / new)
 
     def remove(self, name: str) -> None:
-        """Remove a file's name."""
+        """Unlink a file."""
         path = self.path / name
         _call(path, "remove", self._disk.remove_file, path)
 
     def discard(self, name: str) -> None:
-        """Remove the name of a file that no longer counts, if possible.
+        """Unlink an obsolete file, ignoring errors.
 
-        On a share, another program may hold the file. The next opening tries again.
+        On a network file system, another process may have the file open. The next `open` retries.
         """
         with suppress(StorageError):
             self.remove(name)
 
     def names(self) -> tuple[str, ...]:
-        """Return the names in the folder, sorted."""
+        """Return the sorted names in the directory."""
         return _call(self.path, "list", self._disk.names, self.path)
 
     def close(self) -> None:
-        """Close everything, the newest first, and drop the lock.
-
-        One failure does not stop the rest.
-        """
-        with ExitStack() as all_of_them:
+        """Close all handles, newest first, and release the lock, even if one close fails."""
+        with ExitStack() as stack:
             for handle in self._open:
-                all_of_them.callback(self._close, handle)
+                stack.callback(self._close, handle)
 
     def __enter__(self) -> Self:
         return self
@@ -386,15 +392,15 @@ class Directory:
 
 
 class Guard:
-    """Allows one call at a time, or raises the reason for refusing it."""
+    """Rejects concurrent calls, and calls after a failure or after closing."""
 
     def __init__(self, name: str, path: Path) -> None:
-        """Guard the store or log at this path. Errors call it `name`."""
+        """Guard the store or log at this path. `name` appears in error messages."""
         self.failure: BaseException | None = None
-        """The failure after which all calls are refused."""
+        """The failure after which all calls are rejected."""
 
         self.final = Final(self)
-        """`with guard.final: ...` makes every failure final."""
+        """A context manager that makes any failure in its block permanent."""
 
         self._name = name
         self._path = path
@@ -421,14 +427,15 @@ class Guard:
             raise BrokenError(self._path, what) from self.failure
 
     def turn(self, *, closes: bool = False) -> Lock:
-        """Return the lock to hold during a call. One that closes is allowed after a failure, too.
+        """Return the lock to hold during a call. Closing is allowed even after a failure.
 
-        No interrupt leaves it locked, because Python handles none while it takes or frees a lock.
+        An interrupt cannot leave it locked, because Python runs no signal handler while it acquires
+        or releases a lock.
         """
-        # Two saves at once would write to one place. A close during a sync would let the system
-        # give the file's handle to another file.
+        # Concurrent saves would write to the same place. A close during a sync would let the
+        # operating system reuse the handle for another file.
         if self._lock.locked():
-            what = f"a call to this {self._name} is under way"
+            what = f"a call to this {self._name} is in progress"
             raise MisuseError(f"{what}: wait until it is done")
         if closes:
             self._closed = True
@@ -438,13 +445,13 @@ class Guard:
 
 
 class Final:
-    """Makes every failure of a block final, because even an interrupt may leave half a write."""
+    """Makes any failure in a block permanent, because even an interrupt can tear a write."""
 
     def __init__(self, guard: Guard) -> None:
         self._guard = guard
 
     def __enter__(self) -> None:
-        self._guard.require_usable()  # again, in case two threads came at the same instant
+        self._guard.require_usable()  # check again, in case two threads raced
 
     def __exit__(self, _: object, failure: BaseException | None, __: object) -> None:
         if failure is not None:

@@ -1,8 +1,7 @@
-"""The disk of macOS, where fsync does not reach stable storage.
+"""The real disk on macOS, where fsync does not reach stable storage.
 
-After Apple's fsync(2), the data may still be in the drive's cache. Applications that need more must
-use F_FULLFSYNC. On a volume that does not support it, the call fails, and so does the store,
-because fsync would not keep the store's promise.
+After Apple's fsync(2), data may still be in the drive's cache, so this module uses F_FULLFSYNC. On
+a volume that does not support it, the store fails: falling back to fsync would not be durable.
 """
 
 from __future__ import annotations
@@ -16,10 +15,10 @@ F_FULLFSYNC = 51
 
 
 class MacDisk(PosixDisk):
-    """A disk whose syncs also empty the drive's cache."""
+    """A disk whose syncs also flush the drive's cache."""
 
     def sync_folder(self, folder: int) -> None:
-        """Sync with F_FULLFSYNC, which also works on folders."""
+        """Sync with F_FULLFSYNC, which also works on directories."""
         fcntl.fcntl(folder, F_FULLFSYNC)
 
     def sync(self, file: int) -> None:

@@ -1,7 +1,4 @@
-"""The errors of storage. Each has a name, and says what to do.
-
-`durable` exports them all: catch `durable.LostError`, for instance.
-"""
+"""Storage errors. Each message names the cause and the remedy."""
 
 from __future__ import annotations
 
@@ -12,9 +9,9 @@ from paxos.errors import FaultError
 
 
 class StorageError(FaultError):
-    """The storage failed, or is not what it should be. The text says what to do.
+    """The storage failed, or does not contain what was expected.
 
-    `path` is the file or folder in question.
+    The message includes the remedy. `path` is the affected file or directory.
     """
 
     advice: ClassVar[str]
@@ -25,22 +22,22 @@ class StorageError(FaultError):
 
 
 class LostError(StorageError):
-    """There is no store."""
+    """The directory does not contain a store."""
 
     advice = (
-        "Is this the right folder? init is only for a new node. A node that has run before has lost"
-        " its promises: replace it"
+        "Check the path of the data directory. Use init only for a new node: a node that has run"
+        " before has lost its promises, and must be replaced"
     )
 
 
 class ForeignError(StorageError):
-    """The path holds something else than the requested store."""
+    """The path contains something other than the requested store."""
 
-    advice = "Nothing was changed. Name the folder that belongs to this node"
+    advice = "Nothing was changed. Specify this node's own data directory"
 
 
 class CorruptError(StorageError):
-    """Acknowledged data may be lost. `offset` is that of the first bad sector, in bytes."""
+    """Acknowledged data may be lost. `offset` is the byte offset of the first bad sector."""
 
     advice = (
         "This node may have forgotten what it promised: keep the file, and replace the node. A copy"
@@ -55,49 +52,49 @@ class CorruptError(StorageError):
 class LockedError(StorageError):
     """Another process has the store open."""
 
-    advice = "Stop that process first: two processes with one store would break promises"
+    advice = "Stop that process first: two processes cannot safely share a store"
 
 
 class FullError(StorageError):
-    """The disk is full, or this user's quota is used up."""
+    """The disk is full, or the user's quota is exceeded."""
 
     advice = "Make room, then start again: what was acknowledged is still there"
 
 
 class NoHandleError(FullError):
-    """The process or the whole computer has too many open files. This passes."""
+    """The process or the system has too many open files. This is usually transient."""
 
-    advice = "Close files or allow more (ulimit -n): the disk is fine"
+    advice = "Close some files, or raise the limit (ulimit -n): the disk is fine"
 
 
 class DeniedError(StorageError):
-    """The operating system forbids it."""
+    """The operating system denied access."""
 
-    advice = "Give this user the right to read and write here, then start again"
+    advice = "Give this user read and write permission, then restart the node"
 
 
 class ReadOnlyError(DeniedError):
-    """The disk is mounted for reading only."""
+    """The file system is mounted read-only."""
 
     advice = (
-        "Mount it for writing, then start again. If nobody has mounted it so, the disk fails: the"
-        " system's log says why"
+        "Mount the file system read-write, then restart the node. If it became read-only by"
+        " itself, the disk is failing: check the system log"
     )
 
 
 class UnsupportedError(StorageError):
-    """The file system lacks something that a store needs."""
+    """The file system lacks a required feature, such as locks or directory syncs."""
 
-    advice = "Use a local disk, or a network share that has locks and can sync directories"
+    advice = "Use a local disk, or a network file system that supports locks and directory syncs"
 
 
 class DiskError(StorageError):
-    """The disk failed. Whether the last write has reached it is unknown."""
+    """The disk failed. The last write may or may not have reached it."""
 
-    advice = "Do not retry. Repair the disk, then open the store again, which checks everything"
+    advice = "Do not retry. Repair the disk, then restart the node, which verifies its data"
 
 
 class BrokenError(StorageError):
-    """An earlier save failed, so this store refuses further calls. `__cause__` is that failure."""
+    """An earlier save failed, so the store rejects all calls. `__cause__` is that failure."""
 
-    advice = "Stop the node; opening the store again checks it all"
+    advice = "Restart the node, which verifies its data"

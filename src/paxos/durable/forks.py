@@ -1,4 +1,4 @@
-"""Keeps forked children from holding the files and sockets of their parent's node."""
+"""Prevents forked children from keeping a node's files and sockets open."""
 
 from __future__ import annotations
 
@@ -8,17 +8,17 @@ from collections.abc import Callable, Iterable
 
 
 def keep_from_children(handles: Callable[[], Iterable[int]]) -> None:
-    """Redirect these handles to nowhere in each forked child.
+    """Redirect these handles to /dev/null in each forked child.
 
-    Otherwise a worker that outlives its node would keep the node's lock and port. The numbers stay
-    in use, so that a child that uses a store cannot write to another file.
+    Otherwise a worker that outlives its node would keep the node's lock and port. The descriptor
+    numbers stay in use, so that a child that uses a store cannot write to an unrelated file.
     """
 
-    def lead_nowhere() -> None:
+    def redirect() -> None:
         for handle in handles():
-            nowhere = os.open(os.devnull, os.O_RDONLY)
-            os.dup2(nowhere, handle, inheritable=False)
-            os.close(nowhere)
+            null = os.open(os.devnull, os.O_RDONLY)
+            os.dup2(null, handle, inheritable=False)
+            os.close(null)
 
     if sys.platform != "win32":
-        os.register_at_fork(after_in_child=lead_nowhere)
+        os.register_at_fork(after_in_child=redirect)

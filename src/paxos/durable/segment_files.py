@@ -1,4 +1,4 @@
-"""The segments of a log as files in a folder: reads them, and creates new ones.
+"""Reads and creates the segment files of a write-ahead log.
 
 `paxos.durable.segments` defines their format, and `paxos.durable.write_ahead_log` the order of
 writes.
@@ -31,30 +31,32 @@ from paxos.durable.state_file import SECTOR_BYTES, Owner
 FORMAT_VERSION = 1
 
 MAX_BATCH_BYTES = 8 << 20
-"""The largest batch, in bytes of its sectors. `open` wipes as much behind the last batch, where an
-unfinished one may be."""
+"""The maximum size of a batch, in bytes on disk. `open` wipes this many bytes after the last batch,
+where a torn one may be.
+"""
 
 UNFINISHED = "segment.new"
 
 PIECE_BYTES = 1 << 20
-"""How many bytes of a spare segment are written at a time. A whole segment may take longer than a
-liveness window, and on all nodes at the same moment, because they have the same log."""
+"""How many bytes of a spare segment are written at a time. Writing a whole segment can exceed the
+election timeout, and all nodes would do it at the same moment, because they have the same log.
+"""
 
 _MAGIC = b"PaxosLog"
 _MANIFEST = struct.Struct(f">8sHxx{SECRET_BYTES}sIQQQQ32s")  # magic, version; see `Manifest`
 
 Replay: TypeAlias = Callable[[int, bytes], None]
-"""Takes each batch, in order: its position and its bytes."""
+"""A callback that receives the position and the bytes of each batch, in order."""
 
-Making: TypeAlias = Generator[None, None, File]
-"""Creates a spare segment, one piece with each step, and returns it."""
+SpareSteps: TypeAlias = Generator[None, None, File]
+"""A generator that writes one piece of a spare segment per step, and returns the file."""
 
 
 @dataclass(frozen=True, slots=True)
 class Manifest:
-    """The parts of a log: the segments from `first` to `last`, and a snapshot or none.
+    """The files of a log: the segments from `first` to `last`, and an optional snapshot.
 
-    Numbers begin with 1; 0 means none.
+    File numbers start at 1; 0 means none.
     """
 
     secret: bytes = field(repr=False)
@@ -75,10 +77,12 @@ class Manifest:
     def decode(cls, path: Path, data: bytes) -> Self:
         """Decode a manifest. Raises `ForeignError` if these bytes are another kind of state."""
         if len(data) < _MANIFEST.size or not data.startswith(_MAGIC):
-            raise ForeignError(path, "this is a store, but not that of a log")
+            raise ForeignError(path, "this store does not belong to a write-ahead log")
         _, version, secret, segment_bytes, first, last, *snapshot = _MANIFEST.unpack_from(data)
         if version != FORMAT_VERSION:
-            raise ForeignError(path, f"this log has format {version}, and we read {FORMAT_VERSION}")
+            raise ForeignError(
+                path, f"this log has format {version}, but this release reads {FORMAT_VERSION}"
+            )
         label = data[_MANIFEST.size :]
         return cls(secret, segment_bytes, first, last, SnapshotID(*snapshot), label)
 
@@ -100,8 +104,8 @@ class Content:
 
     settle_at: int = 0
     settle: bytes = b""
-    """The bytes that opening writes again, and where: the last batch, and the free sectors behind
-    it."""
+    """The bytes that `open` rewrites at `settle_at`: the last batch and the free sectors after it.
+    """
 
 
 NOTHING_READ = Content("a log without a batch", 1, 0)
@@ -112,42 +116,44 @@ def is_of_a_log(state: bytes) -> bool:
     return state.startswith(_MAGIC)
 
 
-def most_bytes(segment_bytes: int) -> int:
-    """Return how many bytes the sectors of a batch may take."""
+def max_batch_bytes(segment_bytes: int) -> int:
+    """Return the maximum size of a batch, in bytes on disk."""
     return min(MAX_BATCH_BYTES, segment_bytes - SECTOR_BYTES)
 
 
 def open_segment(
-    folder: Directory, number: int, segment_bytes: int, *, writable: bool = False
+    directory: Directory, number: int, segment_bytes: int, *, writable: bool = False
 ) -> File:
     """Open a segment. Raises `CorruptError` if it is missing."""
     try:
-        file = folder.open(segment_name(number), writable=writable)
+        file = directory.open(segment_name(number), writable=writable)
     except LostError as error:
         what = "this segment of the log is missing"
-        raise CorruptError(folder.path / segment_name(number), 0, what) from error
+        raise CorruptError(directory.path / segment_name(number), 0, what) from error
     if file.size != segment_bytes:
         at = min(file.size, segment_bytes)
         raise CorruptError(file.path, at, f"the segment should end at byte {segment_bytes}")
     return file
 
 
-def read_segments(folder: Directory, owner: Owner, manifest: Manifest, replay: Replay) -> Content:
+def read_segments(
+    directory: Directory, owner: Owner, manifest: Manifest, replay: Replay
+) -> Content:
     """Read all segments. Raises `CorruptError` if acknowledged data may be lost."""
     size, content = manifest.segment_bytes, NOTHING_READ
-    begins: list[int] = []
+    first_serials: list[int] = []
     for number in range(manifest.first, manifest.last + 1):
-        file = open_segment(folder, number, size)
+        file = open_segment(directory, number, size)
         header = file.read_at(0, SECTOR_BYTES)
-        begins.append(decode_header(file.path, header, owner, number, size))
+        first_serials.append(decode_header(file.path, header, owner, number, size))
         file.close()
-    for index, serial in enumerate(begins):
-        file = open_segment(folder, manifest.first + index, size)
-        until = begins[index + 1] if index + 1 < len(begins) else None
+    for index, serial in enumerate(first_serials):
+        file = open_segment(directory, manifest.first + index, size)
+        until = first_serials[index + 1] if index + 1 < len(first_serials) else None
         number = manifest.first + index
         content = _read_segment(file, manifest.secret, number, serial, until, replay)
         file.close()
-    return replace(content, batches=content.serial - begins[0]) if begins else content
+    return replace(content, batches=content.serial - first_serials[0]) if first_serials else content
 
 
 def _read_segment(
@@ -158,11 +164,11 @@ def _read_segment(
     salt, free = salt_of(secret, number), free_sector(secret, number)
     newest = [SECTOR_BYTES]
 
-    def each(at: int, payload: bytes) -> None:
+    def on_batch(at: int, payload: bytes) -> None:
         newest[0] = at
         replay(position_of(number, at), payload)
 
-    at, serial = read_batches(image, SECTOR_BYTES, first, salt, each, until=until)
+    at, serial = read_batches(image, SECTOR_BYTES, first, salt, on_batch, until=until)
     if until is not None or serial == first:
         if serial != until:
             raise CorruptError(file.path, at, "an acknowledged batch is damaged")
@@ -170,21 +176,21 @@ def _read_segment(
     tail = judge_tail(image, at, serial, salt, free)
     if not tail.row.sound:
         raise CorruptError(file.path, min(tail.bad, default=at), tail.row.what)
-    wiped = min(max(tail.used, at + most_bytes(len(image))), len(image))
+    wiped = min(max(tail.used, at + max_batch_bytes(len(image))), len(image))
     settle = image[newest[0] : at] + free * ((wiped - at) // SECTOR_BYTES)
     return Content(tail.row.what, serial, 0, tail.torn, tail.bad, at, newest[0], settle)
 
 
 def make_spare(
-    folder: Directory, secret: bytes, number: int, segment_bytes: int, *, at_once: bool = False
-) -> Making:
-    """Create this segment, with free sectors only. It gets its name once it is on disk.
+    directory: Directory, secret: bytes, number: int, segment_bytes: int, *, at_once: bool = False
+) -> SpareSteps:
+    """Create a segment of free sectors. It gets its final name once it is synced.
 
-    To create it `at_once` takes a single sync, for which a slow disk needs less time.
+    With `at_once`, it takes a single sync, which is faster on a slow disk.
     """
-    if UNFINISHED in folder.names():
-        folder.remove(UNFINISHED)  # never overwritten: it may also have a segment's name
-    file, free = folder.create(UNFINISHED), free_sector(secret, number)
+    if UNFINISHED in directory.names():
+        directory.remove(UNFINISHED)  # never overwrite it: it may be a link to a segment
+    file, free = directory.create(UNFINISHED), free_sector(secret, number)
     try:
         piece_bytes = segment_bytes if at_once else PIECE_BYTES
         for at in range(0, segment_bytes, piece_bytes):
@@ -192,29 +198,29 @@ def make_spare(
                 yield
             piece = min(piece_bytes, segment_bytes - at)
             file.write(at, free * (piece // SECTOR_BYTES))
-            file.sync()  # here, a file system with delayed allocation notices that it is full
+            file.sync()  # a file system with delayed allocation reports a full disk only here
     except FullError:
         with suppress(StorageError):
             file.close()
-        folder.discard(UNFINISHED)  # frees its space
+        directory.discard(UNFINISHED)  # frees its space
         raise
     file.close()
-    folder.rename(UNFINISHED, segment_name(number))
-    folder.sync()
-    return folder.open(segment_name(number), writable=True)
+    directory.rename(UNFINISHED, segment_name(number))
+    directory.sync()
+    return directory.open(segment_name(number), writable=True)
 
 
-def find_spare(folder: Directory, secret: bytes, number: int, segment_bytes: int) -> Making:
-    """Return the existing spare segment, if it is whole and free; otherwise create one."""
-    if segment_name(number) in folder.names():
-        file = folder.open(segment_name(number), writable=True)
+def find_spare(directory: Directory, secret: bytes, number: int, segment_bytes: int) -> SpareSteps:
+    """Return the existing spare segment if it is complete and unused, or else create one."""
+    if segment_name(number) in directory.names():
+        file = directory.open(segment_name(number), writable=True)
         whole = free_sector(secret, number) * (segment_bytes // SECTOR_BYTES)
         if file.size == segment_bytes and file.read_at(0, segment_bytes) == whole:
-            # Rename it again, because the earlier sync of the folder may have failed.
-            folder.rename(segment_name(number), UNFINISHED)
-            folder.rename(UNFINISHED, segment_name(number))
-            folder.sync()
+            # Rename it again, because the earlier sync of the directory may have failed.
+            directory.rename(segment_name(number), UNFINISHED)
+            directory.rename(UNFINISHED, segment_name(number))
+            directory.sync()
             return file
         file.close()
-        folder.remove(segment_name(number))
-    return (yield from make_spare(folder, secret, number, segment_bytes, at_once=True))
+        directory.remove(segment_name(number))
+    return (yield from make_spare(directory, secret, number, segment_bytes, at_once=True))

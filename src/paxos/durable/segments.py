@@ -1,25 +1,26 @@
-"""The format of a log's segments, and the meaning of a segment's end after a crash. No I/O.
+"""The segment format of the write-ahead log, and how to interpret its tail after a crash. No I/O.
 
-The disk is that of `paxos.durable.state_file`: a sector of 512 bytes changes completely or not at
-all, in any order until a sync returns, and damage yields neither its old nor its new content.
+The fault model is that of `paxos.durable.state_file`: a 512-byte sector is written atomically,
+sectors reach the disk in any order until a sync returns, and corruption yields neither the old nor
+the new content.
 
-The format
-    A segment is a file of a fixed size, a row of sectors. The first one is its header: the owner,
-    the segment's number, and the serial of its first batch. All others are *free* at first: each
-    holds the same bytes, `free_sector`. A batch fills the next free sectors, beginning with a new
-    one. Each of them has its own checksum, the serial of the batch, its place in the batch, and the
-    batch's length and checksum. Serials rise by one from batch to batch, over all segments. All
-    numbers are big-endian. Checksums are CRC-32: they protect against damage, not against attacks,
-    and cost a quarter of a microsecond a sector. Those of sectors begin with a salt that differs in
-    each segment of each store, so a sector from elsewhere is a bad one. Salts and free sectors come
-    from a secret that never leaves the store, because an attacker could use them.
+Format
+    A segment is a fixed-size file of sectors. The first sector is the header: the owner, the
+    segment number, and the serial number of its first batch. All other sectors start out *free*:
+    they hold the bytes of `free_sector`. A batch starts on a sector boundary and fills consecutive
+    sectors. Each has its own checksum, the batch's serial, its index in the batch, and the batch's
+    length and checksum. Serials increase by one per batch, across segments. Numbers are big-endian.
+    Checksums are CRC-32: they detect corruption, not attacks, and cost a quarter of a microsecond
+    per sector. Sector checksums are salted per store and segment, so a misplaced sector is
+    detected. Salts and free sectors derive from a secret that never leaves the store, because an
+    attacker could use them.
 
-The rule
-    A batch is begun only when all earlier ones are on stable storage. Each sector that it takes was
-    free on stable storage. So at most one batch is unfinished, it is the last one, and each of its
-    sectors is either written or free. Free sectors are not zeros, because a drive or a file system
-    returns zeros for a lost sector. A system call that writes only some of its bytes may leave a
-    sector that begins like the new one and ends like the free one.
+Invariant
+    A batch is written only when all earlier ones are on stable storage, and only to sectors that
+    are free on stable storage. So only the last batch can be torn, and each of its sectors is
+    either written or free. Free sectors are not zeros, because drives and file systems return zeros
+    for lost sectors. A short write may leave a sector that starts like the new one and ends like a
+    free one.
 """
 
 from __future__ import annotations
@@ -52,8 +53,8 @@ SECRET_BYTES = 16
 _FREE_END_BYTES = 64
 """A sector that ends like a free one was never completely written."""
 
-Each: TypeAlias = Callable[[int, bytes], None]
-"""Takes a whole batch: its offset in the segment, and its payload."""
+OnBatch: TypeAlias = Callable[[int, bytes], None]
+"""A callback that receives each complete batch: its offset in the segment, and its payload."""
 
 
 def salt_of(secret: bytes, number: int) -> int:
@@ -64,8 +65,8 @@ def salt_of(secret: bytes, number: int) -> int:
 def free_sector(secret: bytes, number: int) -> bytes:
     """Return the contents of a free sector of this segment.
 
-    Only the store knows them. Otherwise a client could end a command with them, and if that batch
-    was damaged later, it would look like one that was never acknowledged.
+    They are secret. Otherwise a client could end a command with them, and if that batch were
+    corrupted later, it would look as if it had never been acknowledged.
     """
     end = _derived(secret, b"free", number, _FREE_END_BYTES)
     return end * (SECTOR_BYTES // _FREE_END_BYTES)
@@ -104,14 +105,16 @@ def decode_header(path: Path, sector: bytes, owner: Owner, number: int, segment_
     one.
     """
     if len(sector) < SECTOR_BYTES or not is_good(sector):
-        raise CorruptError(path, 0, "the header is not what was written")
+        raise CorruptError(path, 0, "the header is corrupt")
     magic, version, _, _, serial, *_ = _HEADER.unpack_from(sector, _CHECKSUM.size)
     if magic != _MAGIC:
         raise ForeignError(path, "this is not a segment of a log")
     if version != FORMAT_VERSION:
-        raise ForeignError(path, f"this log has format {version}, and we read {FORMAT_VERSION}")
+        raise ForeignError(
+            path, f"this log has format {version}, but this release reads {FORMAT_VERSION}"
+        )
     if encode_header(owner, number, segment_bytes, serial) != sector:
-        raise ForeignError(path, "this is another segment than the one of this name in this store")
+        raise ForeignError(path, "this segment was renamed, or belongs to another store")
     return int(serial)
 
 
@@ -132,28 +135,28 @@ def encode_batch(payload: bytes, serial: int, salt: int) -> bytes:
 
 
 def read_batches(
-    image: bytes, at: int, serial: int, salt: int, each: Each, *, until: int | None = None
+    image: bytes, at: int, serial: int, salt: int, on_batch: OnBatch, *, until: int | None = None
 ) -> tuple[int, int]:
-    """Pass on one whole batch after the other, from this offset and serial on.
+    """Call `on_batch` for each complete batch, starting at this offset and serial.
 
-    `until` is the serial before which to stop. Returns the offset and serial of the first batch
-    that is incomplete or missing.
+    Stop before the serial `until`. Return the offset and serial of the first batch that is
+    incomplete or missing.
     """
     last = len(image) - SECTOR_BYTES
     while at <= last and serial != until:
         checksum, found, place, length, whole = _SECTOR.unpack_from(image, at)
         if found != serial or place or checksum != crc32(image[at + 4 : at + SECTOR_BYTES], salt):
             break
-        if length <= PAYLOAD_BYTES:  # a short cut, because most batches are small
+        if length <= PAYLOAD_BYTES:  # fast path: most batches are small
             start = at + _SECTOR.size
-            each(at, image[start : start + length])
+            on_batch(at, image[start : start + length])
             at += SECTOR_BYTES
         else:
             end = at + sectors_for(length) * SECTOR_BYTES
             payload, bad = piece_of(image[at:end], salt, 0, length)
             if bad is not None or len(payload) < length or crc32(payload) != whole:
                 break
-            each(at, payload)
+            on_batch(at, payload)
             at = end
         serial += 1
     return at, serial
@@ -162,7 +165,7 @@ def read_batches(
 def piece_of(sectors: bytes, salt: int, offset: int, length: int) -> tuple[bytes, int | None]:
     """Return a part of a batch's payload, and the offset of the first bad sector, or None.
 
-    `sectors` are those that hold the part; `offset` is its place in the payload of the first one.
+    `sectors` contain the part, which starts at `offset` in the payload of the first sector.
     """
     pieces: list[bytes] = []
     serial = _SECTOR.unpack_from(sectors)[1]
@@ -176,37 +179,40 @@ def piece_of(sectors: bytes, salt: int, offset: int, length: int) -> tuple[bytes
 
 @dataclass(frozen=True, slots=True)
 class TailEvidence:
-    """The sectors behind the last whole batch. The next batch would have serial n."""
+    """Facts about the sectors after the last complete batch. The next batch has serial n."""
 
     begun: bool
     """Some good sectors belong to batch n."""
 
     unfinished: bool
-    """A sector of batch n is free, if n was ever begun: the first one, or one that its good sectors
-    imply. An acknowledged batch has none, and damage makes none."""
+    """At least one sector that batch n needs is free: the first one, or one that its good sectors
+    imply. This is never true of an acknowledged batch, even a corrupted one.
+    """
 
     bad: bool
-    """Some sectors are bad: neither free nor good. Those that end like a free one count as free
-    above, and as bad here."""
+    """Some sectors are bad: neither free nor good. One that ends like a free sector counts as free
+    for `unfinished`, and as bad here.
+    """
 
     later: bool
     """Some good sectors belong to batches after n."""
 
     strange: bool
-    """Some good sectors cannot come from any batch: an earlier serial, or another place."""
+    """Some good sectors cannot belong to any batch: their serial is too low, or their index wrong.
+    """
 
 
-# The question is always the same: was batch n acknowledged? If that can be ruled out, the log ends
-# before it.
+# Each row answers one question: could batch n have been acknowledged? If not, the log ends before
+# it.
 TABLE: tuple[Row[TailEvidence], ...] = (
     Row(
         "sectors contradict each other, and no crash explains it",
         sound=False,
         when=lambda tail: tail.strange,
     ),
-    # Batch n + 1 was begun, so n was synced.
+    # Batch n + 1 was started, so n was synced.
     Row(
-        "a batch is damaged, and a later one is there",
+        "a batch is damaged, and later ones exist",
         sound=False,
         when=lambda tail: not tail.strange and tail.later,
     ),
@@ -215,18 +221,18 @@ TABLE: tuple[Row[TailEvidence], ...] = (
         sound=True,
         when=lambda tail: not (tail.strange or tail.later or tail.begun or tail.bad),
     ),
-    # No sector is bad, so one of n's sectors is free; otherwise n would be whole.
+    # No sector is bad, so one of n's sectors is free; otherwise n would be complete.
     Row(
         "a write was cut off before it was acknowledged",
         sound=True,
         when=lambda tail: not (tail.strange or tail.later or tail.bad) and tail.begun,
     ),
     Row(
-        "damage, but only behind the last acknowledged batch",
+        "damage, but only after the last acknowledged batch",
         sound=True,
         when=lambda tail: not (tail.strange or tail.later) and tail.bad and tail.unfinished,
     ),
-    # The bad sectors may have belonged to n, which then had all of its sectors.
+    # The bad sectors may have belonged to n, in which case n was complete.
     Row(
         "rot where the newest batch may have been",
         sound=False,
@@ -241,7 +247,7 @@ class Tail:
 
     row: Row[TailEvidence]
     torn: bool
-    """Whether a batch was cut off."""
+    """Whether the last batch is torn."""
 
     bad: tuple[int, ...]
     """The offsets of the bad sectors in the segment, in bytes."""
@@ -251,13 +257,13 @@ class Tail:
 
 
 def judge_tail(image: bytes, at: int, serial: int, salt: int, free: bytes) -> Tail:
-    """Find the row of the table for the sectors behind the last whole batch.
+    """Find the row of the table that matches the sectors after the last complete batch.
 
-    `serial` is that of the next batch, and `free` the contents of a free sector.
+    `serial` is the serial of the next batch, and `free` the contents of a free sector.
     """
     bad: list[int] = []
-    claims: set[tuple[int, int]] = set()  # the batch's length and checksum, by good sectors
-    taken: set[int] = set()  # the places in the next batch that are not free
+    claims: set[tuple[int, int]] = set()  # the batch's length and checksum, per good sector
+    taken: set[int] = set()  # the indexes of bad sectors that are not free
     good: set[int] = set()
     later = strange = False
     used = at
@@ -282,7 +288,7 @@ def judge_tail(image: bytes, at: int, serial: int, salt: int, free: bytes) -> Ta
     missing = not taken.union(good).issuperset(range(count))
     strange |= len(claims) > 1 or max(good, default=0) >= count
     strange |= bool(claims) and at + count * SECTOR_BYTES > len(image)
-    strange |= bool(good) and not missing and not bad  # all is there, but not whole
+    strange |= bool(good) and not missing and not bad  # all sectors are good, but the batch is not
     evidence = TailEvidence(bool(good), missing, bool(bad), later, strange)
     row = next(row for row in TABLE if row.when(evidence))
     return Tail(row, row.sound and bool(good), tuple(bad), used)

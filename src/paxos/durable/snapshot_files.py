@@ -1,9 +1,9 @@
-"""Snapshots as files: a stream of bytes, written beside the present one, readable at any offset.
+"""Snapshot files: a checksummed byte stream that is readable at any offset.
 
-A file has a header of one sector, then the stream in blocks of 64 KiB, each behind a checksum.
-While it is written, it has a temporary name. It gets its final name once it is synced, and counts
-only when a manifest names it (see `paxos.durable.write_ahead_log`), with its size and the digest of
-the stream. So a snapshot exists as a whole, or not at all.
+A file has a one-sector header, followed by the stream in checksummed blocks of 64 KiB. It is
+written under a temporary name, and renamed once it is synced. It takes effect only when the
+manifest records its number, size and digest (see `paxos.durable.write_ahead_log`). So installing a
+snapshot is atomic.
 """
 
 from __future__ import annotations
@@ -24,8 +24,9 @@ FORMAT_VERSION = 1
 BLOCK_BYTES = 64 << 10
 DIGEST_BYTES = 32
 SYNC_BYTES = 1 << 20
-"""How many bytes of a snapshot are synced at a time. A save waits at most for one such piece, a few
-milliseconds, where a whole large snapshot may take a second."""
+"""How many bytes of a snapshot are synced at a time. A save waits for at most one such sync, which
+takes a few milliseconds. Syncing a whole large snapshot can take a second.
+"""
 
 _MAGIC = b"PaxosSnp"
 _CHECKSUM = struct.Struct(">I")
@@ -34,7 +35,7 @@ _STRIDE = BLOCK_BYTES + _CHECKSUM.size
 
 
 class SnapshotID(NamedTuple):
-    """The number of a snapshot, the length of its stream in bytes, and their BLAKE2b digest."""
+    """A snapshot's number, and the size in bytes and BLAKE2b digest of its stream."""
 
     number: int = 0
     """0 if there is none."""
@@ -61,7 +62,7 @@ def _header(owner: Owner, number: int) -> bytes:
     return with_checksum(fields, SECTOR_BYTES)
 
 
-def _place(block: int) -> int:
+def _offset_of(block: int) -> int:
     return SECTOR_BYTES + block * _STRIDE
 
 
@@ -70,29 +71,29 @@ def _salt(header: bytes, block: int) -> int:
 
 
 class SnapshotWriter:
-    """A snapshot that is being written. It does not count yet, and may be given up at any time."""
+    """A snapshot that is being written. It has no effect yet, and can be abandoned at any time."""
 
-    def __init__(self, folder: Directory, owner: Owner, number: int) -> None:
+    def __init__(self, directory: Directory, owner: Owner, number: int) -> None:
         self.number = number
         self.size = 0
-        """How many bytes of the stream it has so far."""
+        """The number of bytes added so far."""
 
         self.sync_count = 0
-        """How many syncs it has asked the disk for."""
+        """The number of syncs so far."""
 
-        self._folder = folder
+        self._directory = directory
         self._owner = owner
         self._name = f"{snapshot_name(number)}.new"
-        self._file: File | None = folder.create(self._name)
+        self._file: File | None = directory.create(self._name)
         self._header = _header(owner, number)
         self._digest = digest_of_stream()
         self._rest = bytearray()
         self._unsynced = 0
 
     def add(self, data: bytes) -> None:
-        """Add the next bytes of the stream. Raises `FullError` if the disk is full.
+        """Append to the stream. Raises `FullError` if the disk is full.
 
-        After any `StorageError`, only `abandon` may follow.
+        After any `StorageError`, only `abandon` may be called.
         """
         file = self._require_open()
         self._digest.update(data)
@@ -107,20 +108,20 @@ class SnapshotWriter:
                 self._sync(file)
 
     def reader(self) -> SnapshotReader:
-        """Open the written stream, to read it before it is used. Add no more after that."""
+        """Open the stream for reading before it is installed. Do not call `add` afterward."""
         self._write_ends(self._require_open())
         written = SnapshotID(self.number, self.size, self.digest())
-        return SnapshotReader(self._folder, self._owner, written, self._name)
+        return SnapshotReader(self._directory, self._owner, written, self._name)
 
     def finish(self) -> SnapshotID:
-        """Return once the whole file is on stable storage, under its final name."""
+        """Block until the whole file is on stable storage under its final name."""
         file = self._require_open()
         self._write_ends(file)
         self._sync(file)
         file.close()
-        self._folder.rename(self._name, snapshot_name(self.number))
+        self._directory.rename(self._name, snapshot_name(self.number))
         self._file = None
-        self._folder.sync()
+        self._directory.sync()
         self.sync_count += 1
         return SnapshotID(self.number, self.size, self._digest.digest())
 
@@ -129,11 +130,11 @@ class SnapshotWriter:
         return self._digest.digest()
 
     def abandon(self) -> None:
-        """Remove the written file, if possible. A second call does nothing."""
+        """Remove the file, ignoring errors. Idempotent."""
         if self._file is not None:
             with suppress(StorageError):
                 self._file.close()
-            self._folder.discard(self._name)
+            self._directory.discard(self._name)
             self._file = None
 
     def _write_ends(self, file: File) -> None:
@@ -144,7 +145,7 @@ class SnapshotWriter:
 
     def _write(self, file: File, block: int, data: bytes) -> None:
         checksum = _CHECKSUM.pack(crc32(data, _salt(self._header, block)))
-        file.write(_place(block), checksum + data)
+        file.write(_offset_of(block), checksum + data)
 
     def _sync(self, file: File) -> None:
         file.sync()
@@ -153,7 +154,7 @@ class SnapshotWriter:
 
     def _require_open(self) -> File:
         if self._file is None:
-            raise MisuseError("this snapshot is finished or given up: begin another")
+            raise MisuseError("this snapshot is finished or abandoned: start a new one")
         return self._file
 
 
@@ -161,7 +162,7 @@ class SnapshotReader:
     """A snapshot on disk. Until closed, it stays readable even if a newer one replaces it."""
 
     def __init__(
-        self, folder: Directory, owner: Owner, snapshot: SnapshotID, name: str | None = None
+        self, directory: Directory, owner: Owner, snapshot: SnapshotID, name: str | None = None
     ) -> None:
         """Open the snapshot. Raises `CorruptError` if it is missing or differs from the manifest.
 
@@ -171,14 +172,14 @@ class SnapshotReader:
         self.digest = snapshot.digest
         name = name or snapshot_name(snapshot.number)
         try:
-            self._file = folder.open(name)
+            self._file = directory.open(name)
         except LostError as error:
-            raise CorruptError(folder.path / name, 0, "this snapshot is missing") from error
+            raise CorruptError(directory.path / name, 0, "this snapshot is missing") from error
         self._header = _header(owner, snapshot.number)
         blocks = -(-self.size // BLOCK_BYTES)
         end = SECTOR_BYTES + self.size + blocks * _CHECKSUM.size
         try:
-            self._require(end)
+            self._check_file(end)
         except StorageError:
             self._file.close()
             raise
@@ -209,13 +210,13 @@ class SnapshotReader:
         for chunk in self.chunks():
             digest.update(chunk)
         if digest.digest() != self.digest:
-            raise CorruptError(self._file.path, 0, "the snapshot does not have its digest")
+            raise CorruptError(self._file.path, 0, "the snapshot does not match its digest")
 
     def close(self) -> None:
-        """Close the file. A second call does nothing."""
+        """Close the file. Idempotent."""
         self._file.close()
 
-    def _require(self, end: int) -> None:
+    def _check_file(self, end: int) -> None:
         size = self._file.size
         if size != end:
             what = f"the snapshot should end at byte {end}"
@@ -224,12 +225,14 @@ class SnapshotReader:
         if header != self._header:
             if is_good(header):
                 raise ForeignError(self._file.path, "this file holds another snapshot")
-            raise CorruptError(self._file.path, 0, "the header is not what was written")
+            raise CorruptError(self._file.path, 0, "the header is corrupt")
 
     def _block(self, block: int) -> bytes:
         wanted = min(BLOCK_BYTES, self.size - block * BLOCK_BYTES)
-        data = self._file.read_at(_place(block), _CHECKSUM.size + wanted)
+        data = self._file.read_at(_offset_of(block), _CHECKSUM.size + wanted)
         body = data[_CHECKSUM.size :]
         if _CHECKSUM.pack(crc32(body, _salt(self._header, block))) != data[: _CHECKSUM.size]:
-            raise CorruptError(self._file.path, _place(block), "a block of the snapshot is damaged")
+            raise CorruptError(
+                self._file.path, _offset_of(block), "a block of the snapshot is damaged"
+            )
         return body

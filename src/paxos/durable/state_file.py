@@ -1,22 +1,21 @@
-"""The format of a state file, and its meaning after a crash. No I/O.
+"""The format of a state file, and how to interpret it after a crash. No I/O.
 
-The disk
-    A sector of 512 bytes changes completely or not at all, in any order, until a sync returns.
-    After a *kill* of the process, unsynced data can still be read; after a *power cut*, any subset
-    of the unsynced sectors survives. *Rot* gives a sector neither its old nor its new content.
-    Damage that restores old content (a lost write, or a copy from a backup) is outside this model:
-    nothing here can notice it.
+Fault model
+    A 512-byte sector is written atomically, and sectors reach the disk in any order until a sync
+    returns. After the process is *killed*, unsynced data can still be read. After a *power cut*,
+    any subset of the unsynced sectors survives. *Bit rot* gives a sector neither its old nor its
+    new content. Faults that restore old content (a lost write, or a copy from a backup) are outside
+    this model, and cannot be detected here.
 
-The format
-    A header block of 4,096 bytes, written once, names the owner. Two slots follow, each in its own
-    blocks. A slot is a row of sectors, and each sector has its own checksum and the serial of its
-    write. So a bad sector means rot, and good sectors of different serials mean a torn write. The
-    two must not be confused: a torn write was never acknowledged, but a rotten one may have been.
-    All numbers are big-endian.
+Format
+    A 4,096-byte header block, written once, names the owner. Two block-aligned slots follow. Each
+    sector of a slot has its own checksum and the serial number of its write. So a bad sector means
+    bit rot, and good sectors with different serials mean a torn write. The difference matters: a
+    torn write was never acknowledged, but a corrupted one may have been. Numbers are big-endian.
 
-The rule
-    A write fills a whole slot, under a new serial. No serial is ever used for two contents;
-    otherwise, sectors of two attempts could look like one write.
+Invariant
+    A write fills a whole slot under a new serial. A serial is never reused for different contents;
+    otherwise sectors from two attempts could look like one write.
 """
 
 from __future__ import annotations
@@ -42,8 +41,9 @@ MAX_SERIAL = 1 << 63
 """A sector with a greater serial is damaged."""
 
 MAX_SERIAL_FOUND = 1 << 62
-"""No store reaches this serial within a million years of saves, so one with a greater serial is
-damaged. From here, an open store has another million years until `MAX_SERIAL`."""
+"""A store needs over a million years of saves to reach this serial, so a greater one means
+corruption. From here, it takes another million years to reach `MAX_SERIAL`.
+"""
 
 _MAGIC = b"PaxosMem"
 _CHECKSUM = struct.Struct(">I")  # CRC-32 of all that follows it in the block or sector
@@ -54,10 +54,11 @@ _PAYLOAD_BYTES = SECTOR_BYTES - _CHECKSUM.size - _SECTOR.size
 
 @dataclass(frozen=True, slots=True)
 class Owner:
-    """The owner of a store. Each name has 1 to 64 bytes of UTF-8; otherwise `MisuseError`.
+    """The node that a store belongs to.
 
-    The caller of `init` draws the incarnation at random. It distinguishes a node from its successor
-    after its disk was wiped and initialised again.
+    Each name must be 1 to 64 bytes of UTF-8, or `MisuseError` is raised. Choose `incarnation` at
+    random when you call `init`: it distinguishes a node from a successor whose disk was wiped and
+    initialized again.
     """
 
     cluster: str
@@ -71,11 +72,13 @@ class Owner:
             except UnicodeEncodeError:
                 size = 0
             if not 1 <= size <= MAX_NAME_BYTES:
-                raise MisuseError(f"a name has 1 to {MAX_NAME_BYTES} bytes of UTF-8: not {name!r}")
+                raise MisuseError(
+                    f"a name must be 1 to {MAX_NAME_BYTES} bytes of UTF-8, not {name!r}"
+                )
 
     @property
     def encoded(self) -> tuple[bytes, bytes, bytes]:
-        """The names, as the headers of all files have them."""
+        """The names as they appear in file headers."""
         return self.cluster.encode(), self.node_id.encode(), self.incarnation.encode()
 
 
@@ -86,7 +89,7 @@ def with_checksum(fields: bytes, size: int) -> bytes:
 
 
 def is_good(block: bytes) -> bool:
-    """Whether the checksum of a block or sector is right."""
+    """Whether a block or sector has a valid checksum."""
     return with_checksum(block[_CHECKSUM.size :], len(block)) == block
 
 
@@ -94,7 +97,7 @@ def encode_header(owner: Owner, slot_bytes: int) -> bytes:
     """Return the header block. Magic, version and checksum have the same place in all formats."""
     if slot_bytes % BLOCK_BYTES or not BLOCK_BYTES <= slot_bytes <= MAX_SLOT_BYTES:
         raise MisuseError(
-            f"a slot has a multiple of {BLOCK_BYTES} bytes, at most {MAX_SLOT_BYTES}:"
+            f"a slot must be a multiple of {BLOCK_BYTES} bytes and at most {MAX_SLOT_BYTES},"
             f" not {slot_bytes}"
         )
     fields = _HEADER.pack(_MAGIC, FORMAT_VERSION, slot_bytes, *owner.encoded)
@@ -105,23 +108,25 @@ def decode_header(path: Path, file: bytes) -> tuple[Owner, int]:
     """Return the owner of a store, and the size of its slots in bytes."""
     block = file[:BLOCK_BYTES]
     if len(block) < BLOCK_BYTES or not is_good(block):
-        # It is ours nevertheless if it begins like ours, or has a good sector in the first slot.
+        # It is still a store if the magic matches, or the first slot starts with a good sector.
         first_sector = file[BLOCK_BYTES : BLOCK_BYTES + SECTOR_BYTES]
         if _MAGIC.startswith(block[_CHECKSUM.size :][: len(_MAGIC)]) or is_good(first_sector):
-            raise CorruptError(path, 0, "the header is not what init wrote")
-        raise ForeignError(path, "this is not a store, or nothing of it is left")
+            raise CorruptError(path, 0, "the header is corrupt")
+        raise ForeignError(path, "this is not a store, or it is completely destroyed")
     magic, version, slot_bytes, *names = _HEADER.unpack_from(block, _CHECKSUM.size)
     if magic != _MAGIC:
         raise ForeignError(path, "this is not a store")
     if version != FORMAT_VERSION:
-        raise ForeignError(path, f"this store has format {version}, and we read {FORMAT_VERSION}")
+        raise ForeignError(
+            path, f"this store has format {version}, but this release reads {FORMAT_VERSION}"
+        )
     try:
         owner = Owner(*(name.decode() for name in names))
         if encode_header(owner, slot_bytes) == block:
             return owner, slot_bytes
     except (UnicodeDecodeError, MisuseError):
         pass
-    raise CorruptError(path, 0, "init never writes such a header")
+    raise CorruptError(path, 0, "the header has invalid fields")
 
 
 def capacity(slot_bytes: int) -> int:
@@ -154,7 +159,7 @@ def decode_slot(image: bytes) -> tuple[bytes, bool]:
 
 @dataclass(frozen=True, slots=True)
 class SlotReading:
-    """The result of reading the sectors of one slot."""
+    """The result of reading one slot."""
 
     serials: frozenset[int]
     """The serials of the good sectors."""
@@ -164,7 +169,7 @@ class SlotReading:
 
     @property
     def is_whole(self) -> bool:
-        """Whether all sectors of one write are there."""
+        """Whether the slot holds exactly one complete write."""
         return not self.bad and len(self.serials) == 1
 
 
@@ -188,23 +193,23 @@ def read_slot(image: bytes, slot: int) -> SlotReading:
 
 @dataclass(frozen=True, slots=True)
 class SlotEvidence:
-    """The state of the other slot, relative to the newest whole one, whose serial is s."""
+    """Facts about the other slot, relative to the newest complete one, whose serial is s."""
 
     same: bool
-    """Whether serial s is here, too."""
+    """Whether it also contains serial s."""
 
     stale: int
-    """How many different serials below s are here."""
+    """How many distinct serials below s it contains."""
 
     later: int
-    """How many different serials above s are here."""
+    """How many distinct serials above s it contains."""
 
     rot: bool
-    """Whether bad sectors are here."""
+    """Whether it contains bad sectors."""
 
     @property
     def explained(self) -> bool:
-        """Whether saves, crashes and damage can leave this: see the last row of the table."""
+        """Whether saves, crashes and bit rot can explain this: see the last row of the table."""
         return not self.same and self.stale <= 1
 
 
@@ -220,10 +225,10 @@ class Row(Generic[E]):
     when: Callable[[E], bool]
 
 
-# Let X be the newest whole slot, s its serial, and Y the other slot. A write to a slot begins only
-# when the other is whole on stable storage, and takes a serial above all others in the file. A
-# complete write leaves no sector of an earlier one. So the question is always the same: was the
-# last write to Y acknowledged, and later than s? If that can be ruled out, X is the answer.
+# Let X be the newest complete slot, s its serial, and Y the other slot. A write to one slot starts
+# only when the other is complete on stable storage, and uses a serial above all others in the file.
+# A complete write leaves no sector of an earlier one. So each row answers one question: could Y
+# hold an acknowledged write later than s? If not, X is the state.
 NOTHING_WHOLE = Row[SlotEvidence]("neither slot is whole", sound=False, when=lambda y: False)
 TABLE: tuple[Row[SlotEvidence], ...] = (
     # Y was written before s.
@@ -232,28 +237,27 @@ TABLE: tuple[Row[SlotEvidence], ...] = (
         sound=True,
         when=lambda y: y.explained and (y.stale, y.later, y.rot) == (1, 0, False),
     ),
-    # The write to Y was cut off: sectors of an earlier write are left; otherwise Y would be whole,
-    # and newest.
+    # The write to Y was torn. Otherwise Y would be complete, and the newest slot.
     Row(
         "a write was cut off before it was acknowledged",
         sound=True,
         when=lambda y: y.explained and y.later >= 1 and not y.rot,
     ),
-    # The write to Y was earlier than s, or cut off, as above. The good sectors prove it, whatever
-    # the bad ones held.
+    # The write to Y was earlier than s, or torn. The good sectors prove it, whatever the bad ones
+    # held.
     Row(
-        "rot, but only beside the newest state",
+        "rot, but not in the newest state",
         sound=True,
         when=lambda y: y.explained and (y.stale == 1 or y.later >= 2) and y.rot,
     ),
-    # Y may have been acknowledged, and damaged since: no good sector disproves it.
+    # Y may have been acknowledged and then corrupted: no good sector disproves it.
     Row(
         "rot where the newest state may have been",
         sound=False,
         when=lambda y: y.explained and y.stale == 0 and y.later <= 1 and y.rot,
     ),
-    # No crash or damage leaves this. When s was written, Y held one serial, which was below s; each
-    # later one is above. So something unknown has happened.
+    # No crash or bit rot causes this. When s was written, Y held one serial, which was below s, and
+    # every later one is above s.
     Row(
         "the slots contradict each other, and no crash explains it",
         sound=False,
@@ -264,12 +268,12 @@ TABLE: tuple[Row[SlotEvidence], ...] = (
 
 @dataclass(frozen=True, slots=True)
 class Recovery:
-    """The row of the table that applies, and the newest whole slot: 0, 1 or None."""
+    """The matching row of the table, and the newest complete slot: 0, 1 or None."""
 
     row: Row[SlotEvidence]
     newest: int | None
     torn: bool
-    """Whether a write after the newest whole one was cut off."""
+    """Whether a write after the newest complete one was torn."""
 
 
 def recover(first: SlotReading, second: SlotReading) -> Recovery:
@@ -283,8 +287,8 @@ def recover(first: SlotReading, second: SlotReading) -> Recovery:
     other = readings[1 - newest]
     evidence = SlotEvidence(
         same=serial in other.serials,
-        stale=sum(each < serial for each in other.serials),
-        later=sum(each > serial for each in other.serials),
+        stale=sum(found < serial for found in other.serials),
+        later=sum(found > serial for found in other.serials),
         rot=bool(other.bad),
     )
     row = next(row for row in TABLE if row.when(evidence))

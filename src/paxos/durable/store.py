@@ -1,17 +1,15 @@
-"""Crash-safe storage for one small state: the same bytes come back after a crash.
+"""Crash-safe storage for one small state.
 
-A store is a folder with one file, `state`. `paxos.durable.state_file` defines the format, the
-faults that it survives, and its meaning after a crash; `paxos.durable.disk` does the I/O. This
-module defines the order of writes:
+A store is a directory with one file, `state`. `paxos.durable.state_file` defines the format, the
+fault model and recovery, and `paxos.durable.disk` does the I/O. This module defines the order of
+writes:
 
-- Only `init` creates a store, which becomes visible when it is complete.
-- `open` never creates one. It distinguishes fresh, sound, corrupt, lost and foreign folders, and
-  ends with a write (see `_settle`).
+- Only `init` creates a store, and it does so atomically.
+- `open` never creates one. It distinguishes fresh, sound, corrupt, lost and foreign directories,
+  and ends with a write (see `_settle`).
 - `save` writes the slot that does not hold the newest state, and returns when that is on stable
-  storage. A failure is final: nobody knows what has reached the disk. A second, successful sync
-  would prove nothing, because the system may have dropped the data after the first one.
-
-A store knows bytes, not Paxos.
+  storage. A failure is permanent, because it is unknown what reached the disk. A successful retry
+  of the sync would prove nothing: the kernel may have dropped the data after the first one.
 """
 
 from __future__ import annotations
@@ -22,6 +20,7 @@ from enum import Enum
 from pathlib import Path
 from typing import Self
 
+from paxos._compat import compatible
 from paxos.durable.disk import Directory, Disk, File, Guard, real_disk
 from paxos.durable.errors import (
     CorruptError,
@@ -49,8 +48,8 @@ from paxos.errors import MisuseError
 
 STATE_FILE = "state"
 UNFINISHED_FILE = "state.new"
-"""`init` renames this file when it is complete. `open` ignores it, and another `init` overwrites
-it."""
+"""`init` writes this file and then renames it. `open` ignores it, and another `init` overwrites it.
+"""
 
 
 class StoreExistsError(MisuseError):
@@ -58,32 +57,32 @@ class StoreExistsError(MisuseError):
 
 
 class Answer(Enum):
-    """The contents of a folder."""
+    """What `inspect` found in a directory."""
 
     FRESH = "fresh"  # a store that was never saved to
     SOUND = "sound"  # a store with its newest acknowledged state
     CORRUPT = "corrupt"  # a store whose newest acknowledged state may be lost
-    LOST = "lost"  # nothing
+    LOST = "lost"  # no store
     FOREIGN = "foreign"  # something else
 
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """The contents of a folder, before any repair."""
+    """The contents of a directory, before any repair."""
 
     answer: Answer
     what: str
-    """The answer in a sentence."""
+    """A one-sentence explanation of `answer`."""
 
     locked: bool = False
-    """Whether another process has the store open. Its writes may look like damage."""
+    """Whether another process has the store open. Its writes can look like corruption."""
 
     owner: Owner | None = None
     state: bytes | None = None
-    """The state, if the answer is fresh or sound."""
+    """The state, if the store is fresh or sound."""
 
     torn: bool = False
-    """Whether a write was cut off. It was never acknowledged, and is rolled back."""
+    """Whether the last write was torn. It was never acknowledged, and is rolled back."""
 
     bad: tuple[int, ...] = ()
     """The offsets of the bad sectors in the file, in bytes."""
@@ -118,7 +117,7 @@ class StoreContent:
         if newest is None or not row.sound:
             raise CorruptError(self.path, min(self.bad, default=BLOCK_BYTES), row.what)
         if max(self.readings[0].serials | self.readings[1].serials) > MAX_SERIAL_FOUND:
-            raise CorruptError(self.path, BLOCK_BYTES, "a serial that no store ever reaches")
+            raise CorruptError(self.path, BLOCK_BYTES, "the serial number is impossibly high")
         return newest
 
     @property
@@ -127,7 +126,7 @@ class StoreContent:
         return decode_slot(self.slots[self.newest()])[0]
 
     def report(self, *, locked: bool) -> Report:
-        """Report the contents."""
+        """Return a report of the contents."""
         try:
             state, saved = decode_slot(self.slots[self.newest()])
         except CorruptError as error:
@@ -162,15 +161,15 @@ def _write_slot(file: File, slot: int, image: bytes) -> None:
 
 
 def _settle(file: File, content: StoreContent) -> tuple[int, int]:
-    """End opening with a write; return the newest slot and its serial.
+    """Rewrite the recovered state, and return the newest slot and its serial.
 
-    The bytes that were read may never have reached the disk, so the newest slot is written again:
-    the same bytes under the same serial, so that each sector is right, whether or not it is
-    reached. (The other slot, if it is whole, was synced before the newest write began.)
+    The bytes that were read may have come from the page cache, so the newest slot is written again.
+    It gets the same bytes and serial, so each sector is valid whether or not the write reaches it.
+    (If the other slot is complete, it was synced before the newest write started.)
 
-    If the other slot is not whole, it gets the same state under a serial above all others in the
-    file. Its bad sectors are written first, with their own sync. Otherwise a power cut could leave
-    them bad beside good sectors of the new serial, which looks like a damaged acknowledged write.
+    If the other slot is incomplete, it gets the same state under a serial above all others in the
+    file. Its bad sectors are written and synced first. Otherwise a power cut could leave them next
+    to good sectors of the new serial, which looks like a corrupted acknowledged write.
     """
     newest = content.newest()
     image, other = content.slots[newest], content.readings[1 - newest]
@@ -190,25 +189,25 @@ def _settle(file: File, content: StoreContent) -> tuple[int, int]:
 
 
 class Store:
-    """An open store: see `open`. Use it as a context manager to close it.
+    """An open store, returned by `open`. Use it as a context manager to close it.
 
-    It belongs to one thread at a time: while a save is under way, all other calls raise
-    `MisuseError`.
+    It is not thread-safe: during a save, all other calls raise `MisuseError`.
     """
 
+    @compatible
     def __init__(
-        self, folder: Directory, file: File, content: StoreContent, newest: tuple[int, int]
+        self, directory: Directory, file: File, content: StoreContent, newest: tuple[int, int]
     ) -> None:
         self.owner = content.owner
         """The owner of the store."""
 
         self.report = content.report(locked=False)
-        """The report of `open`."""
+        """What `open` found, before any repair."""
 
         self.capacity = capacity(content.slot_bytes)
-        """The largest state in bytes."""
+        """The maximum size of a state in bytes."""
 
-        self._folder = folder
+        self._directory = directory
         self._file = file
         self._slot_bytes = content.slot_bytes
         self._slot, self._serial = newest
@@ -222,11 +221,12 @@ class Store:
         return self._state
 
     def save(self, state: bytes) -> None:
-        """Return when this state is on stable storage.
+        """Save a state, and block until it is on stable storage.
 
-        Raises `MisuseError` if it is larger than `capacity`; then nothing has happened, and the
-        store can still be used. Raises `StorageError` if the disk fails: nobody knows whether the
-        state was saved, and all further calls raise `BrokenError`.
+        Raises:
+            MisuseError: The state is larger than `capacity`. The store is unchanged and usable.
+            StorageError: The disk failed. The state may or may not be saved, and all further calls
+                raise `BrokenError`.
         """
         with self._guard.turn():
             slot, serial = 1 - self._slot, self._serial + 1
@@ -236,9 +236,9 @@ class Store:
                 self._slot, self._serial, self._state = slot, serial, state
 
     def close(self) -> None:
-        """Close the files and release the lock. A second call does nothing."""
+        """Close the files and release the lock. Idempotent."""
         with self._guard.turn(closes=True):
-            self._folder.close()
+            self._directory.close()
 
     def __enter__(self) -> Self:
         return self
@@ -247,32 +247,40 @@ class Store:
         self.close()
 
 
+@compatible
 def init(
-    folder: str | Path,
+    directory: str | Path,
     owner: Owner,
     *,
     initial: bytes,
     slot_bytes: int = BLOCK_BYTES,
     disk: Disk | None = None,
 ) -> None:
-    """Create a store with the state `initial`, and its folder. The folder's parent must exist.
+    """Create a store. If this is interrupted by a crash, call it again.
 
-    `slot_bytes` is a multiple of 4,096, at most 1 MiB, and limits the state (`capacity`). `disk` is
-    the real one unless given.
+    Args:
+        directory: Where to create it. The parent directory must exist.
+        owner: The node that the store belongs to.
+        initial: The initial state.
+        slot_bytes: A multiple of 4,096, at most 1 MiB. It determines `Store.capacity`.
+        disk: The disk to use instead of the real one.
 
-    Raises `StoreExistsError` if there is a store, and `MisuseError` for an impossible argument;
-    then nothing was changed. Raises `StorageError` if the disk fails: remove the folder, and begin
-    again. After a crash, call it again.
+    Raises:
+        StoreExistsError: The directory already contains a store. Nothing was changed.
+        MisuseError: An argument is invalid. Nothing was changed.
+        StorageError: The disk failed. Remove the directory, and try again.
     """
     header = encode_header(owner, slot_bytes)
     slots = [encode_slot(slot, slot_bytes, 1 + slot, initial, saved=False) for slot in (0, 1)]
     disk = real_disk() if disk is None else disk
-    path = Path(folder).absolute()
+    path = Path(directory).absolute()
     Directory.make(disk, path)
     with Directory(disk, path) as opened:
         _lock(opened)
         if opened.holds(STATE_FILE):
-            raise StoreExistsError(f"{path} holds a store: open it, or init another folder")
+            raise StoreExistsError(
+                f"{path} already holds a store: open it, or use another directory"
+            )
         file = opened.create(UNFINISHED_FILE)
         file.write(0, header + b"".join(slots))
         file.sync()
@@ -280,23 +288,30 @@ def init(
         opened.sync()
 
 
+@compatible
 def open(  # noqa: A001 - for the call `durable.open`, like `gzip.open`
-    folder: str | Path,
+    directory: str | Path,
     *,
     cluster: str | None = None,
     node_id: str | None = None,
     disk: Disk | None = None,
 ) -> Store:
-    """Open the store in this folder, for this process alone, and recover its state.
+    """Open and lock a store, and recover its state. A store that is not sound is never modified.
 
-    `cluster` and `node_id`, if given, must be those of its owner. `disk` is the real one unless
-    given.
+    Args:
+        directory: The directory of the store.
+        cluster: If given, the store must belong to this cluster.
+        node_id: If given, the store must belong to this node.
+        disk: The disk to use instead of the real one.
 
-    Raises `LostError`, `ForeignError` or `CorruptError` if there is no sound store of this owner,
-    `LockedError` if another process has it open, and another `StorageError` if the disk fails.
-    Nothing is changed before the whole store is found sound.
+    Raises:
+        LostError: There is no store.
+        ForeignError: The directory contains something else, such as another node's store.
+        CorruptError: Acknowledged data may be lost.
+        LockedError: Another process has the store open.
+        StorageError: The disk failed.
     """
-    opened = Directory(real_disk() if disk is None else disk, Path(folder))
+    opened = Directory(real_disk() if disk is None else disk, Path(directory))
     with ExitStack() as on_failure:
         on_failure.callback(opened.close)
         store = settled(opened, *locked(opened, cluster, node_id))
@@ -305,33 +320,36 @@ def open(  # noqa: A001 - for the call `durable.open`, like `gzip.open`
 
 
 def locked(
-    folder: Directory, cluster: str | None, node_id: str | None
+    directory: Directory, cluster: str | None, node_id: str | None
 ) -> tuple[File, StoreContent]:
-    """Lock a store, and read it. Changes nothing. Raises the errors of `open`."""
-    file = folder.open(STATE_FILE, writable=True)
-    _lock(folder)
+    """Lock and read a store without modifying it. Raises the same errors as `open`."""
+    file = directory.open(STATE_FILE, writable=True)
+    _lock(directory)
     content = _read(file)
     _require_owner(content, cluster, node_id)
     content.newest()
     return file, content
 
 
-def settled(folder: Directory, file: File, content: StoreContent) -> Store:
-    """Repair a locked store, and open it. `content` is what was read there."""
+def settled(directory: Directory, file: File, content: StoreContent) -> Store:
+    """Repair and open a store that `locked` has read."""
     newest = _settle(file, content)
-    folder.sync()  # `init` may have been killed between rename and sync
-    return Store(folder, file, content, newest)
+    directory.sync()  # `init` may have been killed between rename and sync
+    return Store(directory, file, content, newest)
 
 
-def inspect(folder: str | Path, *, disk: Disk | None = None) -> Report:
-    """Report what the folder holds, and whether it is sound. Changes no byte.
+@compatible
+def inspect(directory: str | Path, *, disk: Disk | None = None) -> Report:
+    """Report what a directory contains and whether it is sound, without modifying it.
 
-    While it reads, it holds a shared lock if possible, so that an `open` at that moment raises
-    `LockedError`. Raises `StorageError` if the disk fails. `disk` is the real one unless given.
+    This takes a shared lock if possible, so a concurrent `open` raises `LockedError`.
+
+    Raises:
+        StorageError: The disk failed.
     """
     locked = False
     try:
-        with Directory(real_disk() if disk is None else disk, Path(folder)) as opened:
+        with Directory(real_disk() if disk is None else disk, Path(directory)) as opened:
             locked = not opened.lock(shared=True)
             return _read(opened.open(STATE_FILE)).report(locked=locked)
     except LostError as error:
@@ -342,9 +360,9 @@ def inspect(folder: str | Path, *, disk: Disk | None = None) -> Report:
         return Report(Answer.CORRUPT, str(error), locked)
 
 
-def _lock(folder: Directory) -> None:
-    if not folder.lock():
-        raise LockedError(folder.path, "another process has this store open")
+def _lock(directory: Directory) -> None:
+    if not directory.lock():
+        raise LockedError(directory.path, "another process has this store open")
 
 
 def _require_owner(content: StoreContent, cluster: str | None, node_id: str | None) -> None:

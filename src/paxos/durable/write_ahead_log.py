@@ -1,24 +1,22 @@
-"""A write-ahead log: appended batches of bytes come back unchanged after a crash.
+"""A write-ahead log: appended batches of bytes survive a crash.
 
-A log is a folder with a `paxos.durable.store`, whose state is the *manifest*. It lists the segments
-of the log, and has a *label*: bytes that the user of the log may change together with the list. A
-segment is a file; `paxos.durable.segments` defines its format, and its meaning after a crash. This
-module defines the order of writes:
+A log is a directory with a `paxos.durable.store`, whose state is the *manifest*. The manifest lists
+the log's segment files, and has a *label*: bytes that the caller can change atomically with that
+list. `paxos.durable.segments` defines the segment format and recovery. This module defines the
+order of writes:
 
-- Only `init` creates a log. `open` never creates one, and ends with a write, like that of
-  `durable`.
-- `append` writes a batch behind the last one, syncs once, and returns. A failure is final.
-- A segment is created in advance, as the *spare*: filled with free sectors, synced, and only then
-  given its name. A batch that no longer fits begins the spare, behind a *head* from its caller,
-  which repeats what must not be lost with earlier segments. That is synced before the manifest
-  names the segment. So each segment in the manifest has a whole first batch.
-- Then the next spare is created, piece by piece. If the disk is full, there is none, and
-  the rest of the newest segment, at least half of it, is a reserve: `append` accepts only batches
-  that may use it (see `FullError` there).
-- A snapshot is written beside all this, and synced. `commit` installs it, changes the label, and
-  drops old segments, in one step: the write of the manifest. The dropped files are removed later.
-
-A log knows bytes, not Paxos.
+- Only `init` creates a log. `open` never creates one, and ends with a write, like `durable.open`.
+- `append` writes a batch after the last one, syncs once, and returns. A failure is permanent.
+- The next segment, the *spare*, is preallocated: it is filled with free sectors, synced, and then
+  renamed. A batch that does not fit in the current segment starts the spare. It is preceded by a
+  *head* from the caller, which repeats whatever must survive when older segments are dropped. Both
+  are synced before the manifest lists the segment, so every listed segment has a complete first
+  batch.
+- The next spare is then written incrementally. If the disk is full, there is no spare, and the rest
+  of the current segment, at least half of it, becomes a reserve that only batches with
+  `from_reserve` may use.
+- A snapshot is written to a separate file, and synced. `commit` installs it, changes the label and
+  drops old segments atomically, by writing the manifest. The dropped files are removed afterward.
 """
 
 from __future__ import annotations
@@ -31,6 +29,7 @@ from struct import Struct
 from typing import Self
 from zlib import crc32
 
+from paxos._compat import compatible
 from paxos.durable import store as durable
 from paxos.durable.disk import Directory, Disk, File, Guard, real_disk
 from paxos.durable.errors import (
@@ -44,12 +43,12 @@ from paxos.durable.errors import (
 from paxos.durable.segment_files import (
     PIECE_BYTES,
     Content,
-    Making,
     Manifest,
     Replay,
+    SpareSteps,
     find_spare,
     make_spare,
-    most_bytes,
+    max_batch_bytes,
     open_segment,
     read_segments,
 )
@@ -72,15 +71,15 @@ from paxos.errors import MisuseError
 __all__ = ["LogReport", "Replay", "Report", "WriteAheadLog", "init", "inspect", "open"]
 
 SEGMENT_BYTES = 16 << 20
-"""The default. Larger segments are trimmed later, smaller ones replaced more often."""
+"""The default segment size. Larger segments are trimmed later; smaller ones rotate more often."""
 
 MAX_SEGMENT_BYTES = 1 << 30
 MANIFEST_BYTES = 32 << 10
-"""The default size of a slot of the manifest: room for a label of some 31,000 bytes."""
+"""The default slot size of the manifest, enough for a label of about 31,000 bytes."""
 
 NOTE_FILE = "peer-disks"
 NOTE_BYTES = 64 << 10
-"""The size of each of the two places in this file, which are written in turn."""
+"""The size of each of the two slots in this file, which are written alternately."""
 
 _NOTE = Struct(">IQI")  # CRC-32 of all that follows, the number of the note, its length
 
@@ -89,14 +88,14 @@ _MAX_OPEN_SEGMENTS = 16
 
 @dataclass(frozen=True, slots=True)
 class LogReport:
-    """The contents of a folder, before any repair."""
+    """The contents of a log's directory, before any repair."""
 
     answer: Answer
     what: str
-    """The answer in a sentence."""
+    """A one-sentence explanation of `answer`."""
 
     locked: bool = False
-    """Whether another process has the log open. Its writes may look like damage."""
+    """Whether another process has the log open. Its writes can look like corruption."""
 
     owner: Owner | None = None
     label: bytes | None = None
@@ -104,13 +103,13 @@ class LogReport:
     segments: int = 0
 
     torn: bool = False
-    """Whether a batch was cut off. It was never acknowledged, and is left out."""
+    """Whether the last batch was torn. It was never acknowledged, and is ignored."""
 
     bad: tuple[int, ...] = ()
-    """The offsets of bad sectors behind the last batch, in bytes from the start of its segment."""
+    """The byte offsets, within the last segment, of bad sectors after the last batch."""
 
     note: bytes = b""
-    """See `WriteAheadLog.note`."""
+    """The last note that `WriteAheadLog.keep_note` stored."""
 
 
 Report = LogReport
@@ -118,48 +117,51 @@ Report = LogReport
 
 
 class WriteAheadLog:
-    """An open log: see `open`. Use it as a context manager to close it.
+    """An open log, returned by `open`. Use it as a context manager to close it.
 
-    It belongs to one thread at a time: while a call is under way, all other calls raise
-    `MisuseError`.
+    It is not thread-safe: during one call, all other calls raise `MisuseError`.
     """
 
+    @compatible
     def __init__(
-        self, store: durable.Store, folder: Directory, manifest: Manifest, content: Content
+        self, store: durable.Store, directory: Directory, manifest: Manifest, content: Content
     ) -> None:
         self.owner = store.owner
         """The owner of the log."""
 
         self.report = _report(store.owner, manifest, content, locked=False)
-        """The report of `open`."""
+        """What `open` found, before any repair."""
 
-        self.capacity = most_bytes(manifest.segment_bytes) // SECTOR_BYTES * PAYLOAD_BYTES
-        """The largest batch in bytes, including its head."""
+        self.capacity = max_batch_bytes(manifest.segment_bytes) // SECTOR_BYTES * PAYLOAD_BYTES
+        """The maximum size of a batch in bytes, including its head."""
 
         self.sync_count = 0
-        """How many syncs it has asked the disk for since it was opened."""
+        """The number of syncs since the log was opened."""
 
         self.full: FullError | None = None
-        """Why there is no spare segment. Until this is None again, only the reserve is left."""
+        """The error that prevents creating a spare segment. While it is set, only the reserve is
+        left.
+        """
 
         self._store = store
-        self._folder = folder
+        self._directory = directory
         self._manifest = manifest
         self.serial = content.serial
-        """The serial of the next batch. It rises with each synced batch, and never falls."""
+        """The serial number of the next batch. It increases with each synced batch."""
 
         self._end = content.end
         self._file: File | None = None
         self._salt = salt_of(manifest.secret, manifest.last)
         self._spare: File | None = None
-        self._making: Making | None = None
-        self._owed = 0
-        """How many bytes of the spare are due. Negative while its creation is ahead."""
+        self._spare_steps: SpareSteps | None = None
+        self._spare_bytes_due = 0
+        """How many bytes of the spare should be written now. Negative if it is ahead of schedule.
+        """
 
         self._readers: dict[int, File] = {}
         self._snapshots = manifest.snapshot.number
         self._has_note = False
-        self._guard = Guard("log", folder.path)
+        self._guard = Guard("log", directory.path)
         self._settle(content)
 
     @property
@@ -174,7 +176,7 @@ class WriteAheadLog:
 
     @property
     def label_capacity(self) -> int:
-        """The largest label in bytes."""
+        """The maximum size of a label in bytes."""
         return self._store.capacity - len(replace(self._manifest, label=b"").encode())
 
     @property
@@ -183,41 +185,41 @@ class WriteAheadLog:
         return self._guard.is_usable
 
     def fits(self, payload: bytes) -> bool:
-        """Whether the newest segment has room for this batch. Otherwise a new one begins."""
+        """Whether this batch fits in the current segment. If not, it starts a new one."""
         room = self._manifest.segment_bytes - self._end if self._file is not None else 0
         return sectors_for(len(payload)) * SECTOR_BYTES <= room
 
     def append(self, payload: bytes, head: bytes = b"", *, from_reserve: bool = False) -> int:
-        """Return when this batch is on stable storage.
+        """Append a batch, and block until it is on stable storage.
 
-        The result is the position of its first byte.
+        Args:
+            payload: The batch.
+            head: Bytes to write before the payload if the batch starts a new segment.
+            from_reserve: Whether the batch may use the reserve when the disk is full.
 
-        If the batch begins a new segment, `head` is written before it; the position is still that
-        of the payload.
+        Returns:
+            The position of the payload's first byte.
 
-        Raises `FullError` if there is no room for a spare segment, unless the batch may be taken
-        `from_reserve` and fits there; raises `MisuseError` if the batch is larger than `capacity`.
-        In both cases nothing has happened, and the log can still be used. Raises another
-        `StorageError` if the disk fails: nobody knows whether the batch is there, and all further
-        calls raise `BrokenError`.
+        Raises:
+            FullError: There is no space for a spare segment. The log is unchanged and usable.
+            MisuseError: The batch is larger than `capacity`. The log is unchanged and usable.
+            StorageError: The disk failed. The batch may or may not be stored, and all further calls
+                raise `BrokenError`.
         """
         if len(payload) + len(head) > self.capacity:
             raise MisuseError(
-                f"a batch of {len(payload)} bytes and a head of {len(head)}: this log takes"
-                f" {self.capacity} together. Append less at a time"
+                f"a batch of {len(payload)} bytes and a head of {len(head)} exceed this log's"
+                f" capacity of {self.capacity}. Append less at a time"
             )
         with self._guard.turn():
             fits = self.fits(payload)
-            if not (fits and (from_reserve or self._making)):
+            if not (fits and (from_reserve or self._spare_steps)):
                 self._require_spare()
             with self._guard.final:
                 return self._append(payload) if fits else self._begin_segment(payload, head)
 
     def read(self, position: int, length: int) -> bytes:
-        """Return `length` bytes of a batch, from this position on.
-
-        Raises `CorruptError` if they are damaged.
-        """
+        """Read `length` bytes of a batch. Raises `CorruptError` if they are damaged."""
         number, offset = position >> 32, position & 0xFFFF_FFFF
         with self._guard.turn():
             file = self._reader(number)
@@ -230,38 +232,39 @@ class WriteAheadLog:
         return piece
 
     def write_snapshot(self) -> SnapshotWriter:
-        """Begin to write a snapshot beside the present one. `commit` installs it.
+        """Start writing a new snapshot, which `commit` can install.
 
-        A failure here, or of the returned writer, does not affect the log.
+        A failure here or in the returned writer does not affect the log.
         """
         with self._guard.turn():
             self._snapshots += 1
-            return SnapshotWriter(self._folder, self.owner, self._snapshots)
+            return SnapshotWriter(self._directory, self.owner, self._snapshots)
 
     def snapshot(self) -> SnapshotReader | None:
         """Open the log's snapshot, if there is one. The caller closes it."""
         with self._guard.turn():
             if not self._manifest.snapshot.number:
                 return None
-            return SnapshotReader(self._folder, self.owner, self._manifest.snapshot)
+            return SnapshotReader(self._directory, self.owner, self._manifest.snapshot)
 
     def commit(
         self, label: bytes, *, first: int | None = None, snapshot: SnapshotWriter | None = None
     ) -> None:
-        """Change the label, drop segments before `first`, and install a snapshot: all or nothing.
+        """Atomically change the label, drop the segments before `first`, and install a snapshot.
 
-        Returns when that is on stable storage. The newest segment cannot be dropped.
+        Blocks until the change is on stable storage. The newest segment cannot be dropped.
 
-        Raises `MisuseError` if the label is too long or `first` impossible, and `FullError` if
-        there is no room to finish the snapshot; then nothing has happened. Raises another
-        `StorageError` if the disk fails, like `append`.
+        Raises:
+            MisuseError: The label is too long, or `first` is out of range. Nothing was changed.
+            FullError: There is no space to finish the snapshot. Nothing was changed.
+            StorageError: The disk failed, with the same consequences as in `append`.
         """
         first = self._manifest.first if first is None else first
         with self._guard.turn():
             if not self._manifest.first <= first <= max(self._manifest.last, 1):
-                raise MisuseError(f"the log cannot begin with segment {first}")
+                raise MisuseError(f"the log cannot start at segment {first}")
             if len(label) > self.label_capacity:
-                raise MisuseError(f"a label of {len(label)} bytes: init the log with more room")
+                raise MisuseError(f"a label of {len(label)} bytes needs a larger manifest_bytes")
             manifest = replace(self._manifest, first=first, label=label)
             if snapshot is not None:
                 manifest = replace(manifest, snapshot=self._finished(snapshot))
@@ -269,12 +272,12 @@ class WriteAheadLog:
             with self._guard.final:
                 self._save(manifest)
                 if 0 < old.snapshot.number < manifest.snapshot.number:
-                    self._folder.discard(snapshot_name(old.snapshot.number))
+                    self._directory.discard(snapshot_name(old.snapshot.number))
                 for number in range(old.first, first):
                     self._drop(number)
 
     def _finished(self, snapshot: SnapshotWriter) -> SnapshotID:
-        """Finish a snapshot. A full disk does not affect the log; any other failure is final."""
+        """Finish a snapshot. A full disk does not affect the log; other failures are permanent."""
         try:
             finished = snapshot.finish()
         except FullError:
@@ -286,36 +289,36 @@ class WriteAheadLog:
         return finished
 
     def keep_note(self, note: bytes) -> None:
-        """Replace the note that is stored beside the log. The log does not depend on it.
+        """Replace the note, a small value stored next to the log. The log does not depend on it.
 
-        It takes one sync, because a save may have to wait for it. The first note since opening
-        takes two, because it goes to a new file: after a failed sync, the old one may not last.
+        This takes only one sync, because a save may be waiting. The first note after opening takes
+        two, because it goes to a new file: after a failed sync, the old file may not be durable.
         """
         if len(note) > NOTE_BYTES - _NOTE.size:
-            raise MisuseError(f"a note of {len(note)} bytes: there is room for {NOTE_BYTES}")
+            raise MisuseError(f"a note of {len(note)} bytes exceeds {NOTE_BYTES - _NOTE.size}")
         with self._guard.turn():
-            is_new = not self._has_note or NOTE_FILE not in self._folder.names()
+            is_new = not self._has_note or NOTE_FILE not in self._directory.names()
             name = f"{NOTE_FILE}.new" if is_new else NOTE_FILE
             if is_new:
-                self._folder.create(name).close()
-            with closing(self._folder.open(name, writable=True)) as file:
+                self._directory.create(name).close()
+            with closing(self._directory.open(name, writable=True)) as file:
                 number = _newest_note(file)[0] + 1
                 image = _NOTE.pack(0, number, len(note))[4:] + note
                 image = crc32(image).to_bytes(4, "big") + image
                 file.write((number + 1) % 2 * NOTE_BYTES, image.ljust(NOTE_BYTES, b"\0"))
                 file.sync()
             if is_new:
-                self._folder.rename(name, NOTE_FILE)
-                self._folder.sync()
+                self._directory.rename(name, NOTE_FILE)
+                self._directory.sync()
                 self._has_note = True
 
     def note(self) -> bytes:
         """Return the last note, or an empty one if it is missing or damaged."""
         with self._guard.turn():
-            return _note_in(self._folder)
+            return _note_in(self._directory)
 
     def close(self) -> None:
-        """Close the files and release the lock. A second call does nothing."""
+        """Close the files and release the lock. Idempotent."""
         with self._guard.turn(closes=True):
             self._store.close()
 
@@ -326,27 +329,26 @@ class WriteAheadLog:
         self.close()
 
     def _settle(self, content: Content) -> None:
-        """End opening with a write, because the disk may lack the bytes that were read.
+        """Rewrite the tail of the log, because what was read may have come from the page cache.
 
-        Each batch was synced before the next one began. So it is enough to write the last one
-        again, and free sectors wherever an unfinished one may have left something. They are written
-        even if they look free now: if the sync of an earlier opening failed, the disk may still
-        hold what that opening wiped.
+        Each batch was synced before the next one started. So it is enough to rewrite the last
+        batch, and to write free sectors wherever a torn one could be. They are written even if they
+        look free: if the sync of an earlier `open` failed, the disk may still hold what it wiped.
         """
         if self._manifest.last:
             self._file = open_segment(
-                self._folder, self._manifest.last, self._manifest.segment_bytes, writable=True
+                self._directory, self._manifest.last, self._manifest.segment_bytes, writable=True
             )
             self._file.write(content.settle_at, content.settle)
             self._sync(self._file)
         self._remove_leftovers()
         self._make_spare(self._next_spare(find_spare))
-        self._folder.sync()
+        self._directory.sync()
 
     def _remove_leftovers(self) -> None:
-        """Remove the leftovers of a crash. Other files in the folder are not touched."""
+        """Remove files that a crash left behind. Unrelated files are not touched."""
         first, newest = self._manifest.first, self._manifest.snapshot.number
-        for name in self._folder.names():
+        for name in self._directory.names():
             digits = name.removesuffix(".new").rpartition("-")[2]
             number = int(digits) if digits.isdecimal() else 0
             if (
@@ -354,48 +356,50 @@ class WriteAheadLog:
                 or (name == snapshot_name(number) and number <= newest + 1 and number != newest)
                 or name == f"{snapshot_name(number)}.new"
             ):
-                self._folder.discard(name)
+                self._directory.discard(name)
 
     def _require_spare(self) -> None:
-        """Make sure that there is a spare segment.
-
-        Raises `FullError` if there is no room for one.
-        """
+        """Ensure that a spare segment exists. Raises `FullError` if there is no space for one."""
         if self._spare is None:
             with self._guard.final:
-                self._make_spare(self._making or self._next_spare())
+                self._make_spare(self._spare_steps or self._next_spare())
             if self.full is not None:
                 raise self.full
 
     def _next_spare(
-        self, make: Callable[[Directory, bytes, int, int], Making] = make_spare
-    ) -> Making:
+        self, make: Callable[[Directory, bytes, int, int], SpareSteps] = make_spare
+    ) -> SpareSteps:
         manifest = self._manifest
-        return make(self._folder, manifest.secret, manifest.last + 1, manifest.segment_bytes)
+        return make(self._directory, manifest.secret, manifest.last + 1, manifest.segment_bytes)
 
-    def _make_spare(self, making: Making, taken: int = MAX_SEGMENT_BYTES) -> None:
-        """Continue to create the next spare: two bytes for each that the last batch has taken.
+    def _make_spare(self, steps: SpareSteps, appended: int = MAX_SEGMENT_BYTES) -> None:
+        """Write two more bytes of the spare for each byte appended, or by default all of it.
 
-        So it is ready before half of the newest segment is used, and most small batches need no
-        second sync. By default, create all of it.
+        So the spare is ready before the current segment is half full, and most small batches need
+        no second sync.
         """
-        self._making = making
-        self._owed += 2 * taken
+        self._spare_steps = steps
+        self._spare_bytes_due += 2 * appended
         try:
-            while self._owed > 0:
-                next(making)
-                self._owed -= PIECE_BYTES
+            while self._spare_bytes_due > 0:
+                next(steps)
+                self._spare_bytes_due -= PIECE_BYTES
                 self.sync_count += 1
-        except StopIteration as made:
-            self._making, self._spare, self.full, self._owed = None, made.value, None, 0
+        except StopIteration as stop:
+            self._spare_steps, self._spare, self.full, self._spare_bytes_due = (
+                None,
+                stop.value,
+                None,
+                0,
+            )
             self.sync_count += 2
         except FullError as error:
-            # A lack of handles passes, so each batch tries again.
-            passes = isinstance(error, NoHandleError)
-            self._making, self.full = self._next_spare() if passes else None, error
+            # Running out of file descriptors is transient, so each batch retries.
+            is_transient = isinstance(error, NoHandleError)
+            self._spare_steps, self.full = self._next_spare() if is_transient else None, error
 
     def _append(self, payload: bytes) -> int:
-        """Write a batch behind the last one."""
+        """Write a batch after the last one."""
         file = self._file
         assert file is not None  # noqa: S101 - a batch that fits nowhere begins a segment
         image = encode_batch(payload, self.serial, self._salt)
@@ -404,12 +408,12 @@ class WriteAheadLog:
         position = position_of(self._manifest.last, self._end)
         self._end += len(image)
         self.serial += 1
-        if self._making is not None:
-            self._make_spare(self._making, len(image))
+        if self._spare_steps is not None:
+            self._make_spare(self._spare_steps, len(image))
         return position
 
     def _begin_segment(self, payload: bytes, head: bytes) -> int:
-        """Begin the spare segment with a batch, and create the next spare."""
+        """Write a batch to the spare segment, and start creating the next spare."""
         file, number = self._spare, self._manifest.last + 1
         assert file is not None  # noqa: S101 - the callers have made sure of it
         salt, size = salt_of(self._manifest.secret, number), self._manifest.segment_bytes
@@ -437,23 +441,24 @@ class WriteAheadLog:
     def _reader(self, number: int) -> File:
         """Return an open segment. Only the most recently used ones stay open."""
         if number not in self.segments:
-            raise MisuseError(f"segment {number} does not belong to the log, or no longer does")
+            raise MisuseError(f"segment {number} is not part of the log, or was dropped")
         file = self._readers.pop(number, None)
         if file is None:
             if len(self._readers) >= _MAX_OPEN_SEGMENTS:
                 self._readers.pop(next(iter(self._readers))).close()
-            file = open_segment(self._folder, number, self._manifest.segment_bytes)
+            file = open_segment(self._directory, number, self._manifest.segment_bytes)
         self._readers[number] = file
         return file
 
     def _drop(self, number: int) -> None:
         if number in self._readers:
             self._readers.pop(number).close()
-        self._folder.discard(segment_name(number))
+        self._directory.discard(segment_name(number))
 
 
+@compatible
 def init(
-    folder: str | Path,
+    directory: str | Path,
     owner: Owner,
     *,
     secret: bytes,
@@ -462,39 +467,45 @@ def init(
     manifest_bytes: int = MANIFEST_BYTES,
     disk: Disk | None = None,
 ) -> None:
-    """Create an empty log with this label, and its folder. The folder's parent must exist.
+    """Create an empty log. Raises the same errors as `durable.init`.
 
-    `secret` is 16 random bytes, drawn for this log alone. It distinguishes written from free
-    sectors, so nobody who can choose the contents of batches may know it. It stays in the folder.
-
-    `segment_bytes` is a multiple of 512; `manifest_bytes`, a multiple of 4,096, limits the label.
-    `disk` is the real one unless given. Raises the errors of `durable.init`.
+    Args:
+        directory: Where to create it. The parent directory must exist.
+        owner: The node that the log belongs to.
+        secret: 16 random bytes, unique to this log and stored in its directory. They distinguish
+            written from free sectors, so keep them from anyone who can choose the contents of
+            batches.
+        label: The initial label.
+        segment_bytes: The size of a segment, a multiple of 512.
+        manifest_bytes: A multiple of 4,096, which limits the size of the label.
+        disk: The disk to use instead of the real one.
     """
     if segment_bytes % SECTOR_BYTES or not BLOCK_BYTES <= segment_bytes <= MAX_SEGMENT_BYTES:
         raise MisuseError(
-            f"a segment has a multiple of {SECTOR_BYTES} bytes, {BLOCK_BYTES} to"
-            f" {MAX_SEGMENT_BYTES}: not {segment_bytes}"
+            f"a segment must be a multiple of {SECTOR_BYTES} bytes from {BLOCK_BYTES} to"
+            f" {MAX_SEGMENT_BYTES}, not {segment_bytes}"
         )
     if len(secret) != SECRET_BYTES:
-        raise MisuseError(f"a secret has {SECRET_BYTES} random bytes: not {len(secret)}")
+        raise MisuseError(f"the secret must be {SECRET_BYTES} random bytes, not {len(secret)}")
     initial = Manifest(secret, segment_bytes, label=label).encode()
-    durable.init(folder, owner, initial=initial, slot_bytes=manifest_bytes, disk=disk)
+    durable.init(directory, owner, initial=initial, slot_bytes=manifest_bytes, disk=disk)
 
 
+@compatible
 def open(  # noqa: A001 - like `durable.open`
-    folder: str | Path,
+    directory: str | Path,
     *,
     cluster: str | None = None,
     node_id: str | None = None,
     replay: Replay = lambda position, payload: None,
     disk: Disk | None = None,
 ) -> WriteAheadLog:
-    """Open the log in this folder, for this process alone, and pass each batch to `replay`.
+    """Open and lock a log, and pass each batch to `replay`.
 
-    Raises the errors of `durable.open`. Then everything that `replay` got is void, and no segment
-    was changed. A log can be opened on a full disk: see `WriteAheadLog.full`.
+    Raises the same errors as `durable.open`. In that case no segment was modified, and you must
+    discard what `replay` received. A log can be opened on a full disk: see `WriteAheadLog.full`.
     """
-    opened = Directory(real_disk() if disk is None else disk, Path(folder))
+    opened = Directory(real_disk() if disk is None else disk, Path(directory))
     with ExitStack() as on_failure:
         on_failure.callback(opened.close)
         file, found = durable.locked(opened, cluster, node_id)
@@ -506,21 +517,21 @@ def open(  # noqa: A001 - like `durable.open`
     return log
 
 
-def _read(folder: Directory, owner: Owner, manifest: Manifest, replay: Replay) -> Content:
-    """Read everything that the manifest names. A snapshot is only opened: see its `check`."""
+def _read(directory: Directory, owner: Owner, manifest: Manifest, replay: Replay) -> Content:
+    """Read all segments in the manifest. The snapshot is only opened, not verified."""
     if manifest.snapshot.number:
-        SnapshotReader(folder, owner, manifest.snapshot).close()
-    return read_segments(folder, owner, manifest, replay)
+        SnapshotReader(directory, owner, manifest.snapshot).close()
+    return read_segments(directory, owner, manifest, replay)
 
 
-def _note_in(folder: Directory) -> bytes:
-    with suppress(LostError), closing(folder.open(NOTE_FILE)) as file:
+def _note_in(directory: Directory) -> bytes:
+    with suppress(LostError), closing(directory.open(NOTE_FILE)) as file:
         return _newest_note(file)[1]
     return b""
 
 
 def _newest_note(file: File) -> tuple[int, bytes]:
-    """Return the number and the text of the last whole note, or 0 and nothing."""
+    """Return the number and the contents of the last complete note, or 0 and no bytes."""
     data, found = b"", [(0, b"")]
     with suppress(DiskError):  # the next note repairs a sector that cannot be read
         data = file.read(2 * NOTE_BYTES)
@@ -546,27 +557,29 @@ def _report(owner: Owner, manifest: Manifest, content: Content, *, locked: bool)
     )
 
 
+@compatible
 def inspect(
-    folder: str | Path,
+    directory: str | Path,
     *,
     replay: Replay = lambda position, payload: None,
     disk: Disk | None = None,
 ) -> LogReport:
-    """Report what the folder holds, and whether it is sound. Changes no byte.
+    """Report what a directory contains and whether it is sound, without modifying it.
 
-    It reads everything, including a snapshot. `replay` gets each batch before the first damage.
+    This reads everything, including the snapshot, and passes each batch before the first damage to
+    `replay`. If another process has the log open, its writes can look like corruption.
 
-    If another process has the log open, its writes may look like damage. Raises `StorageError` if
-    the disk fails. `disk` is the real one unless given.
+    Raises:
+        StorageError: The disk failed.
     """
     disk = real_disk() if disk is None else disk
-    found = durable.inspect(folder, disk=disk)
+    found = durable.inspect(directory, disk=disk)
     if found.state is None:
         return LogReport(found.answer, found.what, found.locked, found.owner, bad=found.bad)
     assert found.owner is not None  # noqa: S101 - a state always has an owner
     try:
-        manifest = Manifest.decode(Path(folder), found.state)
-        with Directory(disk, Path(folder)) as opened:
+        manifest = Manifest.decode(Path(directory), found.state)
+        with Directory(disk, Path(directory)) as opened:
             content = _read(opened, found.owner, manifest, replay)
             if manifest.snapshot.number:
                 SnapshotReader(opened, found.owner, manifest.snapshot).check()

@@ -59,7 +59,7 @@ from paxos.store.jobs import (
     ReadPiece,
     ReadSnapshot,
     SnapshotInfo,
-    most_log_bytes,
+    max_log_bytes,
 )
 
 if TYPE_CHECKING:
@@ -269,7 +269,7 @@ class SnapshotTaking:
         """The number of applied slots at which the next snapshot is due. A full disk does not lower
         it: an attempt at every step would only fill the disk again."""
 
-        self.due_at_bytes = most_log_bytes(store.snapshot)
+        self.due_at_bytes = max_log_bytes(store.snapshot)
         """The same in bytes of log."""
 
         self.is_gathering = False
@@ -388,7 +388,7 @@ class SnapshotTaking:
     def count_from(self, below: int) -> None:
         """Count the entries after a snapshot, whether this node took it or fetched it."""
         self.due_at = self._after(below)
-        self.due_at_bytes = self._store.log_bytes + most_log_bytes(self._store.snapshot)
+        self.due_at_bytes = self._store.log_bytes + max_log_bytes(self._store.snapshot)
 
     def _after(self, below: int) -> int:
         """Return when the next one is due: alike on all nodes, so that their digests compare.

@@ -1,9 +1,9 @@
-"""The base classes for your application: a state machine that runs alike on every node.
+"""Base classes for deterministic, replicated state machines.
 
-Every node applies the same commands in the same order. So every node has the same state if the
-machine is deterministic: from the same state, the same command gives the same state and the same
-answer, in every process and on every computer (Schneider, *Implementing Fault-Tolerant Services
-Using the State Machine Approach*, 1990). `docs/state-machines.md` lists what that forbids.
+Every node applies the same commands in the same order. So all nodes reach the same state if the
+machine is deterministic: the same command on the same state gives the same new state and result, in
+every process and on every host (Schneider, *Implementing Fault-Tolerant Services Using the State
+Machine Approach*, 1990). `docs/state-machines.md` lists what that rules out.
 
 `StateMachine` works with bytes. `TypedStateMachine` works with Python types: methods marked
 `@command` and `@query`, and a state declared by annotations. It encodes with msgspec, never with
@@ -39,7 +39,7 @@ from msgspec.structs import astuple
 from paxos.codec.decision import MAX_NAME_LENGTH, UNREADABLE, MalformedError
 from paxos.errors import MisuseError
 from paxos.state_machine._typed.chunking import encode_lazily, join_parts
-from paxos.state_machine._typed.lint import refuse_lost_state
+from paxos.state_machine._typed.lint import check_class_attributes
 from paxos.state_machine._typed.schemas import arguments_of, attributes_of, decoder_of
 from paxos.state_machine._typed.shapes import Shape
 from paxos.state_machine._typed.undo import Changes, Journal, State
@@ -70,78 +70,85 @@ __all__ = [
 
 
 class StateMachine(ABC):
-    """An application's state, in its most general form: bytes come in, bytes come out."""
+    """The low-level base class of state machines. Commands, queries and results are bytes."""
 
     version: ClassVar[int] = 1
-    """The newest version of the commands that this code knows."""
+    """The newest version of the commands that this code supports."""
 
     machine_name: ClassVar[str] = ""
-    """The name by which nodes tell machines apart. Empty means the name of the class. If you rename
-    the class, put its old name here, so that existing logs still open."""
+    """The name that identifies this machine in data directories and to peers. It defaults to the
+    class name. If you rename the class, put its old name here, so that existing logs still open.
+    """
 
     snapshot_stays: ClassVar[bool] = False
-    """Whether a result of `snapshot` stays valid while more commands are applied. If so, commands
-    are applied while the chunks are read; otherwise they wait."""
+    """Whether the result of `snapshot` stays valid while more commands are applied. If not,
+    commands wait until all chunks have been read.
+    """
 
     undoes_failures: ClassVar[bool] = False
-    """Whether a failed `apply` leaves no changes behind. If not, the library undoes them: it keeps
-    the last snapshot in memory, and restores it."""
+    """Whether a failed `apply` leaves no changes behind. If not, the library keeps the last
+    snapshot in memory, and uses it to rebuild the machine after a failure.
+    """
 
     active_version: int = 1
-    """The version that the log has activated. The library sets it. Commands of a newer version are
-    unknown until then, on old and new code alike."""
+    """The version that the cluster has activated, set by the library. Commands of a newer version
+    are treated as unknown, even by code that supports them.
+    """
 
     @abstractmethod
     def apply(self, command: bytes) -> bytes:
-        """Carry out the command; return the answer. Must be deterministic.
+        """Apply a command and return its result. This must be deterministic.
 
-        A `CommandError` is sent to the client as an answer. For any other exception, the client
-        gets the exception's name and the log goes on, unless the error may be limited to this node:
+        A `CommandError` is sent to the client. For any other exception, the client gets the
+        exception's name and the cluster continues, unless the error may be specific to this node:
         see `MachineError`.
         """
 
     def query(self, query: bytes) -> bytes:
-        """Answer from the state without changing it. Runs on one node only."""
+        """Run a query without changing the state. It runs on one node only."""
         raise UnknownCommandError("this machine answers no queries: give it a method `query`")
 
     @abstractmethod
     def snapshot(self) -> Iterable[bytes]:
-        """Yield the whole state as chunks of bytes. Equal states yield equal chunks.
+        """Yield the whole state as chunks of bytes.
 
-        It may be a generator if `snapshot_stays` is false: then all chunks are read before the next
-        `apply`. A machine restored from the chunks must yield the same ones.
+        Equal states must yield equal chunks, also after `restore`. This may be a generator if
+        `snapshot_stays` is false, because then all chunks are read before the next `apply`.
         """
 
     @abstractmethod
     def restore(self, chunks: Iterable[bytes]) -> None:
-        """Load the state from these chunks. Called once, on a new machine.
+        """Load the state from the chunks that `snapshot` yielded. Called once, on a new machine.
 
-        The chunks are those of `snapshot`, one by one. Raise any exception if they do not fit: this
-        machine is then discarded, and the old one stays.
+        Raise any exception to reject the chunks. The node then discards this machine, and keeps the
+        old one.
         """
 
     def has_converted(self, chunks: Iterable[bytes]) -> bool:
-        """Whether `restore` kept everything in these chunks, although other code wrote them.
+        """Return whether `restore` lost nothing from these chunks, which other code wrote.
 
         Called if the restored machine's `snapshot` yields different chunks. If this returns False,
-        the snapshot is refused, because something may be missing.
+        the snapshot is rejected.
         """
         return False
 
     def run_undone(self, run: Callable[[], object]) -> None:
-        """Run this, and undo what it changes in the state, if this machine can do that."""
+        """Call `run`, and undo its changes to the state if this machine supports undo."""
         run()
 
     def run_kept(self, run: Callable[[], object]) -> None:
-        """Run this as a command is run: what it changes in the state stays."""
+        """Call `run` as if it were a command, and keep its changes to the state."""
         run()
 
     def begin_anew(self, position: int) -> None:  # noqa: B027 - most machines need nothing here
-        """Forget what belonged to a lost log, because a new one begins from a backup of it.
+        """Reset what belonged to the old cluster when a new one is restored from a backup.
 
-        Called once on each founder, before the first command. For example, end all leases. Must be
-        deterministic. `position` is the first slot of the new log. It is higher than any slot of an
-        earlier log, so numbers that must never come again can go on from there.
+        For example, revoke all leases. This is called once on each initial member, before the first
+        command, and must be deterministic.
+
+        Args:
+            position: The first slot of the new log. It is higher than any slot of an earlier log,
+                so counters that must never repeat can continue from it.
         """
 
 
@@ -149,7 +156,9 @@ def name_of(machine: StateMachine) -> str:
     """Return the name that identifies this machine. Raises `MisuseError` if it is too long."""
     name = machine.machine_name or type(machine).__name__
     if len(name) > MAX_NAME_LENGTH:
-        raise MisuseError(f"{name} is too long: write a machine_name of {MAX_NAME_LENGTH} letters")
+        raise MisuseError(
+            f"{name} is too long: write a machine_name of {MAX_NAME_LENGTH} letters or fewer"
+        )
     return name
 
 
@@ -162,7 +171,7 @@ _encode = msgspec.msgpack.Encoder().encode
 
 @dataclass(frozen=True)
 class Call(Generic[R]):
-    """A command or query with its arguments, encoded; and the decoder for its answer."""
+    """An encoded command or query, together with the decoder for its result."""
 
     name: str
     kind: str
@@ -177,11 +186,11 @@ class Call(Generic[R]):
         return _call_of, (self.name, self.kind, self.payload, hints["answer"])
 
     def decode(self, answer: bytes) -> R:
-        """Decode an answer. Raises `MalformedError` if the bytes are not one."""
+        """Decode the result of this call. Raises `MalformedError` if the data is invalid."""
         try:
             return self.answers.decode(answer)
         except UNREADABLE as error:
-            raise MalformedError(f"this is not an answer of {self.name}: {error}") from error
+            raise MalformedError(f"cannot decode the result of {self.name}: {error}") from error
 
 
 def _call_of(name: str, kind: str, payload: bytes, answer: Any) -> Call[Any]:
@@ -189,9 +198,9 @@ def _call_of(name: str, kind: str, payload: bytes, answer: Any) -> Call[Any]:
 
 
 class MachineMethod(Generic[S, P, R]):
-    """A typed method of a machine, as `@command` and `@query` make it.
+    """A method marked with `@command` or `@query`.
 
-    On an instance, it is the method itself. On the class, it makes calls, as in
+    On an instance, it behaves like the plain method. On the class, it builds calls, as in
     `Inventory.reserve.call("bolt", 2)`.
     """
 
@@ -199,7 +208,7 @@ class MachineMethod(Generic[S, P, R]):
     """The arguments, tagged with the name of the method."""
 
     newest: int
-    """From this version on, code understands every call."""
+    """The first version that supports every call of this method."""
 
     def __init__(self, function: Callable[Concatenate[S, P], R], kind: str, since: int) -> None:
         self.function = function
@@ -223,25 +232,25 @@ class MachineMethod(Generic[S, P, R]):
 
         @wraps(method)
         def run(*args: P.args, **kwargs: P.kwargs) -> R:
-            """Run the method as a node does: all its changes, or none."""
+            """Run the method atomically, as a node does."""
             answer: R = changes.run(vars(machine), method, *args, **kwargs)
             return answer
 
         return run
 
     def __str__(self) -> str:
-        whole = signature(self.function)
-        return f"{self.name}{whole.replace(parameters=list(whole.parameters.values())[1:])}"
+        full = signature(self.function)
+        return f"{self.name}{full.replace(parameters=list(full.parameters.values())[1:])}"
 
     def resolve(self) -> None:
-        """Read the annotations. Raises `MisuseError` for an unsuitable one."""
+        """Read the annotations. Raises `MisuseError` for an unsupported type."""
         self.arguments, answer = arguments_of(self.function)
         self._arguments = VersionedCodec[Struct](self.arguments)
         self.newest = max(self.since, self._arguments.newest)
         self._answers = VersionedCodec[R](answer)
 
     def call(self, *args: P.args, **kwargs: P.kwargs) -> Call[R]:
-        """Make a call with these arguments. Raises `MisuseError` if they do not fit."""
+        """Build a call to send to the cluster. Raises `MisuseError` for invalid arguments."""
         if not hasattr(self, "arguments"):
             raise MisuseError(f"{self.name} needs a class derived from TypedStateMachine")
         try:
@@ -252,13 +261,13 @@ class MachineMethod(Generic[S, P, R]):
         return Call(self.name, self.kind, payload, self._answers.decoder)
 
     def is_known(self, payload: bytes, version: int) -> bool:
-        """Whether code of this version understands this call."""
+        """Whether code of this version supports this call."""
         return self.since <= version and self._arguments.is_known(payload, version)
 
     def run(self, machine: TypedStateMachine, arguments: Struct) -> bytes:
-        """Call this method of a machine; return its encoded answer. An error gets its name."""
+        """Call the method and return its encoded result. Add its name to any exception."""
         changes: Changes = vars(machine)[Changes.KEY]
-        run = changes.run if self.kind == "command" else changes.look
+        run = changes.run if self.kind == "command" else changes.run_and_undo
         try:
             return run(vars(machine), self._answer, machine, arguments, changes.journal)
         except BaseException as error:
@@ -270,12 +279,12 @@ class MachineMethod(Generic[S, P, R]):
         answer = function(machine, *astuple(arguments))
         return journal.encode(self._answers, answer, machine.active_version)
 
-    if not TYPE_CHECKING:  # type checkers report this mistake where the call stands
+    if not TYPE_CHECKING:  # let type checkers report this error at the call site
 
         def __call__(self, *_args: object, **_kwargs: object) -> None:
-            """Raise an error that names the correct call."""
+            """Raise an error that suggests `.call(...)`."""
             name = self.function.__qualname__
-            raise MisuseError(f"the class only makes calls: write {name}.call(...)")
+            raise MisuseError(f"cannot run this method on the class: write {name}.call(...)")
 
 
 Operation = MachineMethod
@@ -289,10 +298,12 @@ def command(
     *, since: int
 ) -> Callable[[Callable[Concatenate[S, P], R]], MachineMethod[S, P, R]]: ...
 def command(function: Callable[..., Any] | None = None, /, *, since: int = 1) -> Any:
-    """Mark a method that changes the state. Its return value is the answer to the client.
+    """Mark a method that changes the state. Its return value is sent to the client.
 
-    `since` is the version that added it. Until the log activates that version, the command is
-    unknown.
+    Args:
+        function: The method. Its parameters and return type must be annotated.
+        since: The version that added the command. It is treated as unknown until the cluster
+            activates that version.
     """
 
     def mark(function: Callable[..., Any]) -> AnyMethod:
@@ -313,18 +324,18 @@ class _Operations:
     """The commands or the queries of a machine. Decodes calls into methods and arguments."""
 
     def __init__(self, operations: Iterable[AnyMethod]) -> None:
-        self._operation_of = {each.arguments: each for each in operations}
+        self._operation_of = {method.arguments: method for method in operations}
         self._decoder = decoder_of(self._operation_of)
 
     def __iter__(self) -> Iterator[AnyMethod]:
         return iter(self._operation_of.values())
 
-    def understand(self, payload: bytes, active_version: int) -> tuple[AnyMethod, Struct]:
-        """Decode a call into its operation and arguments. Raises `CommandError` if that fails.
+    def decode(self, payload: bytes, active_version: int) -> tuple[AnyMethod, Struct]:
+        """Decode a call into its method and arguments. Raises `CommandError` if that fails.
 
-        The texts of these errors are part of the replicated answer. So they contain nothing that
-        may change with a library's release. For a command whose version is not active, new code
-        raises the same error as old code, which does not know the command.
+        These error messages are replicated results, so they must never change, and must not quote
+        msgspec. For a command whose version is not active, new code raises the same error as old
+        code, which does not know the command.
         """
         try:
             arguments = self._decoder.decode(payload)
@@ -333,21 +344,21 @@ class _Operations:
                 return operation, arguments
         except (*UNREADABLE, KeyError):
             pass
-        for each in self:
-            # One byte opens the array. We ask no decoder, because its limit of depth may differ.
-            if each.since <= active_version and payload[1:].startswith(each.encoded_name):
-                raise MalformedCommandError(f"the arguments of {each.name} do not fit")
+        for method in self:
+            # Skip the array header. A decoder's nesting limit could differ between nodes.
+            if method.since <= active_version and payload[1:].startswith(method.encoded_name):
+                raise MalformedCommandError(f"the arguments of {method.name} do not fit")
         raise UnknownCommandError("nothing of this name can be called")
 
 
 class TypedStateMachine(StateMachine):
-    """A machine with typed methods and annotated attributes, which are encoded for you.
+    """A state machine with typed methods and annotated attributes, which are encoded for you.
 
-    Each annotated attribute is part of the state, except a ClassVar. A dict or list starts empty;
-    all others need an initial value. A class that could differ between nodes, or cannot be encoded,
-    raises `MisuseError` when Python creates it, and the error says what to do.
+    Every annotated attribute except a `ClassVar` is part of the state. Dicts and lists start empty;
+    other attributes need an initial value. If a type cannot be encoded or could behave differently
+    between nodes, defining the class raises `MisuseError`.
 
-    A command that fails with an unexpected exception changes nothing.
+    A command that raises an unexpected exception is undone.
     """
 
     snapshot_stays: ClassVar[bool] = True
@@ -358,21 +369,21 @@ class TypedStateMachine(StateMachine):
     _attributes: ClassVar = attributes_of(StateMachine, StateMachine)
 
     def __init_subclass__(cls) -> None:
-        """Read the methods and annotations of a machine, and refuse unsuitable ones."""
+        """Read and validate the methods and annotations of a subclass."""
         super().__init_subclass__()
         cls._attributes = attributes_of(cls, TypedStateMachine)
         operations = _operations_of(cls)
-        cls._commands = _Operations(each for each in operations if each.kind == "command")
-        cls._queries = _Operations(each for each in operations if each.kind == "query")
+        cls._commands = _Operations(method for method in operations if method.kind == "command")
+        cls._queries = _Operations(method for method in operations if method.kind == "query")
         annotated = get_type_hints(cls)
-        for each in operations:
-            if each.kind == "command":
-                refuse_lost_state(cls, each.function, annotated)
+        for method in operations:
+            if method.kind == "command":
+                check_class_attributes(cls, method.function, annotated)
         if "__init__" in vars(cls):
-            cls.__init__ = _settling(cls.__init__)  # type: ignore[method-assign]  # same signature
+            cls.__init__ = _checking_state(cls.__init__)  # type: ignore[method-assign]  # same signature
 
     def __new__(cls, *_args: object, **_kwargs: object) -> Self:
-        """Give each attribute its initial value, whatever `__init__` does."""
+        """Give each attribute its initial value before `__init__` runs."""
         machine = super().__new__(cls)
         machine.active_version = 1
         changes = Changes(cls._attributes)
@@ -383,17 +394,17 @@ class TypedStateMachine(StateMachine):
         return machine
 
     def __getstate__(self) -> State:
-        """Leave out the record of changes: a copy gets its own."""
+        """Omit the undo log, so that a copy gets its own."""
         return {name: value for name, value in vars(self).items() if name != Changes.KEY}
 
     def apply(self, command: bytes) -> bytes:
-        """Run the `@command` in this call; return its encoded answer."""
-        operation, arguments = self._commands.understand(command, self.active_version)
+        """Run an encoded call of a `@command`, and return its encoded result."""
+        operation, arguments = self._commands.decode(command, self.active_version)
         return operation.run(self, arguments)
 
     def query(self, query: bytes) -> bytes:
-        """Run the `@query` in this call; return its encoded answer."""
-        operation, arguments = self._queries.understand(query, self.active_version)
+        """Run an encoded call of a `@query`, and return its encoded result."""
+        operation, arguments = self._queries.decode(query, self.active_version)
         return operation.run(self, arguments)
 
     def snapshot(self) -> Iterator[bytes]:
@@ -410,7 +421,7 @@ class TypedStateMachine(StateMachine):
         return encode_lazily(attributes, self.active_version, journal, stays=self.snapshot_stays)
 
     def restore(self, chunks: Iterable[bytes]) -> None:
-        """Load the attributes from a snapshot. One that is not in it keeps its initial value."""
+        """Load the attributes from a snapshot. Missing attributes keep their initial values."""
         values: State = {}
         for shape, part, _ in self._parts(chunks):
             if shape.name in values:
@@ -423,7 +434,7 @@ class TypedStateMachine(StateMachine):
         changes.accept(vars(self))
 
     def has_converted(self, chunks: Iterable[bytes]) -> bool:
-        """Whether nothing was lost from a snapshot of code with other attributes and fields."""
+        """Check that a snapshot has no attributes or fields that this code would drop."""
         for shape, part, data in self._parts(chunks):
             again = shape.codec.encode(part, self.active_version)
             if again != data and loses(*map(msgspec.msgpack.decode, (data, again))):
@@ -433,17 +444,17 @@ class TypedStateMachine(StateMachine):
         return True
 
     def run_undone(self, run: Callable[[], object]) -> None:
-        """Run this, and undo what it changes in the state."""
+        """Call `run`, and undo its changes to the state."""
         _changes_of(self).clean_up(vars(self), run)
 
     def run_kept(self, run: Callable[[], object]) -> None:
-        """Run this as a command is run: all its changes stay, or none."""
+        """Call `run` atomically, as if it were a command."""
         _changes_of(self).run(vars(self), run)
 
     def _parts(self, chunks: Iterable[bytes]) -> Iterator[tuple[Shape, Any, bytes]]:
-        """Yield each part with its attribute and its bytes. Skip empty attributes of other code.
+        """Yield the shape, value and bytes of each part.
 
-        Raises `MisuseError` for one that is not empty.
+        Unknown attributes are skipped if they are empty, and raise `MisuseError` otherwise.
         """
         heads = {shape.head: shape for shape in self._attributes.values()}
         for chunk in chunks:
@@ -464,18 +475,18 @@ def _changes_of(machine: TypedStateMachine) -> Changes:
     return changes
 
 
-def _settling(init: Callable[..., None]) -> Callable[..., None]:
-    """Wrap an `__init__`, so that state that no snapshot can hold is refused at once."""
+def _checking_state(init: Callable[..., None]) -> Callable[..., None]:
+    """Wrap an `__init__`, to reject an initial state that no snapshot could hold."""
 
     @wraps(init)
-    def settling(machine: TypedStateMachine, /, *args: Any, **kwargs: Any) -> None:
+    def checked_init(machine: TypedStateMachine, /, *args: Any, **kwargs: Any) -> None:
         init(machine, *args, **kwargs)
-        if type(machine).__init__ is settling:  # otherwise a subclass has more to do
+        if type(machine).__init__ is checked_init:  # otherwise a subclass has more to do
             changes = _changes_of(machine)
-            changes.accept({})  # nothing is checked so far
+            changes.accept({})  # treat every attribute as unchecked
             changes.settle(vars(machine))
 
-    return settling
+    return checked_init
 
 
 def _operations_of(cls: type) -> list[AnyMethod]:
@@ -487,18 +498,18 @@ def _operations_of(cls: type) -> list[AnyMethod]:
                 found[name] = member
             elif name in found:
                 raise MisuseError(
-                    f"{cls.__qualname__}.{name} replaces a {found[name].kind}: "
+                    f"{cls.__qualname__}.{name} overrides a {found[name].kind}: "
                     f"mark it with @{found[name].kind}, too"
                 )
     for name, operation in found.items():
         if name != operation.name:
             raise MisuseError(
-                f"{cls.__qualname__}.{name}: its function has another name, {operation.name}"
+                f"{cls.__qualname__}.{name}: the function has a different name, {operation.name}"
             )
         if iscoroutinefunction(operation.function):
             raise MisuseError(
                 f"{cls.__qualname__}.{name}: a {operation.kind} cannot be async: do the work "
-                "outside, and log its result"
+                "outside, and pass its result as an argument"
             )
         operation.resolve()
     return list(found.values())

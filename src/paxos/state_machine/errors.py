@@ -1,4 +1,4 @@
-"""Errors of a state machine: refusals, bugs, and errors that may be limited to one node."""
+"""State machine errors: rejected commands, bugs, and errors that may be specific to one node."""
 
 from __future__ import annotations
 
@@ -20,20 +20,20 @@ R = TypeVar("R")
 SHORTAGES: Final = frozenset(
     {errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOSPC, errno.EDQUOT, errno.EIO}
 )
-"""Errors of the operating system that depend on the load of one computer."""
+"""Operating system errors that depend on the load of one host."""
 
 
 _OURS: Final = __file__.removesuffix("errors.py")
 
 MAX_REASON_LENGTH = 1000
-"""The longest reason in characters: it is stored with the answers."""
+"""The maximum length of a `CommandError` message in characters. Sessions store these messages."""
 
 
 class CommandError(PaxosError):
-    """This command cannot be carried out. The client gets this answer, the same from every node.
+    """A command was rejected. The client gets the same error from every node.
 
-    Raise it from `apply` or a `@command`. The command counts as applied, and its changes before the
-    error stay. So check first, then change.
+    Raise it from `apply` or a `@command`. The command counts as applied, and changes made before
+    the error are kept. So validate first, and then change the state.
     """
 
     def __init__(self, reason: str = "") -> None:
@@ -41,19 +41,19 @@ class CommandError(PaxosError):
 
 
 class UnknownCommandError(CommandError):
-    """The version that the log has activated has no command of this name."""
+    """The active version has no command with this name."""
 
 
 class MalformedCommandError(CommandError):
-    """The bytes of this command do not fit."""
+    """The command or its arguments cannot be decoded."""
 
 
 class MachineError(FaultError):
-    """The machine's code failed with an error other than `CommandError`.
+    """The state machine raised an exception other than `CommandError`.
 
-    If a command fails alike on all nodes, the client gets the name of the exception. An error that
-    may be limited to one node, such as a lack of memory, stops that node. Start it again: the state
-    comes from the last snapshot and the log.
+    If a command fails in the same way on all nodes, the client gets the name of the exception. An
+    error that may be specific to one node, such as running out of memory, stops that node. Restart
+    it: it recovers its state from the last snapshot and the log.
     """
 
 
@@ -65,26 +65,26 @@ class TooEarlyError(MisuseError):
 
 
 class Reach(IntEnum):
-    """On which nodes a command fails with an error."""
+    """Which nodes an error in a command affects."""
 
     EVERYWHERE = 0
     DEEP = 1
-    """Only where Python allows less recursion: that depends on its version and on the caller."""
+    """Nodes with less stack to spare, which depends on the Python version and the caller."""
 
     SHORT = 2
-    """Only where memory or files are short at the moment."""
+    """Nodes that are currently out of memory, disk space or file descriptors."""
 
     HERE = 3
-    """Perhaps only on this node: a signal, or a field that nodes with old code lack."""
+    """Possibly only this node: a signal, or a field that nodes with old code lack."""
 
 
 def causes_of(error: BaseException, before: BaseException | None = None) -> list[BaseException]:
-    """Return an error and its causes, except one that was being handled `before` it was raised."""
+    """Return an error and its causes, except `before`, which was already being handled."""
     found: list[BaseException] = []
     causes: list[BaseException | None] = [error]
     while causes:
         cause = causes.pop()
-        if cause is not None and cause is not before and not any(cause is each for each in found):
+        if cause is not None and cause is not before and not any(cause is seen for seen in found):
             found.append(cause)
             causes += [cause.__cause__, cause.__context__]
             if isinstance(cause, BaseExceptionGroup):
@@ -93,8 +93,8 @@ def causes_of(error: BaseException, before: BaseException | None = None) -> list
 
 
 def reach_of(error: BaseException) -> Reach:
-    """Tell on which nodes a command fails with this error, apart from its causes."""
-    if isinstance(error, MachineError | TooEarlyError) or _is_of_handler(error):
+    """Return which nodes this error affects, ignoring its causes."""
+    if isinstance(error, MachineError | TooEarlyError) or _is_from_handler(error):
         return Reach.HERE
     if isinstance(error, MemoryError) or (isinstance(error, OSError) and error.errno in SHORTAGES):
         return Reach.SHORT
@@ -109,11 +109,11 @@ def being_handled() -> BaseException | None:
         return probe.__context__
 
 
-def with_more_room(run: Callable[[], R]) -> R:
-    """Run this with twice the usual depth of recursion, counted from here.
+def with_deeper_stack(run: Callable[[], R]) -> R:
+    """Call `run` with twice the usual recursion limit, counted from the current depth.
 
-    How deep a command may go the first time depends on its caller. Here, it is the same on all
-    nodes, so a recursion that still does not end fails everywhere.
+    On the first attempt, a command's available depth depends on its caller. Here it is the same on
+    all nodes, so a recursion that still fails does so everywhere.
     """
     limit = getrecursionlimit()
     depth = sum(1 for _ in walk_stack(None))
@@ -124,10 +124,10 @@ def with_more_room(run: Callable[[], R]) -> R:
         setrecursionlimit(limit)
 
 
-def is_of_signal(error: BaseException) -> bool:
+def is_from_signal(error: BaseException) -> bool:
     """Whether a signal may have caused this exception."""
     is_default = signal.getsignal(signal.SIGINT) is signal.default_int_handler
-    return (is_default and isinstance(error, KeyboardInterrupt)) or _is_of_handler(error)
+    return (is_default and isinstance(error, KeyboardInterrupt)) or _is_from_handler(error)
 
 
 @contextmanager
@@ -145,7 +145,7 @@ def _interrupt(*_: object) -> None:
     raise KeyboardInterrupt
 
 
-def _is_of_handler(error: BaseException) -> bool:
+def _is_from_handler(error: BaseException) -> bool:
     """Whether one of the installed signal handlers is in the traceback."""
     handlers = filter(callable, map(signal.getsignal, signal.valid_signals()))
     frames = [frame for frame, _ in walk_tb(error.__traceback__)]
@@ -168,10 +168,10 @@ def _is_call_of(function: Any, frame: FrameType) -> bool:
 
 def words(error: BaseException) -> str:
     """Describe an exception, with its notes. Never fails, even if its `__str__` does."""
-    said = type(error).__name__
+    text = type(error).__name__
     with suppress(Exception):
-        said += f": {error}"
-    return ", ".join([said, *notes_of(error)])
+        text += f": {error}"
+    return ", ".join([text, *notes_of(error)])
 
 
 def shown(value: object) -> str:
@@ -182,14 +182,14 @@ def shown(value: object) -> str:
 
 
 def notes_of(error: BaseException) -> list[str]:
-    """Return what was added to an exception, such as the name of the command."""
+    """Return the notes of an exception, such as the name of the command."""
     with suppress(Exception):
         return [str(note) for note in getattr(error, "__notes__", ())]
     return []
 
 
 def line_of(error: BaseException) -> str:
-    """Name the last line of the application on the way to this error, if there is one."""
+    """Return the innermost application line in the traceback, or an empty string."""
     found, step = "", error.__traceback__
     while step is not None:
         file = step.tb_frame.f_code.co_filename

@@ -1,12 +1,12 @@
-"""One node's copy of the application: applies chosen entries, slot by slot.
+"""One node's copy of the state machine, which applies chosen entries in slot order.
 
-A replica holds the machine, the clients' sessions, and two digests that make copies comparable. The
-digest of the log covers each entry with its outcomes, and the digest before it. So nodes that
-answered one command differently have different digests from that slot on. It costs little, but
-misses a difference that has not shown in an answer yet. The digest of the state finds that, too. It
-is computed with each snapshot.
+A replica holds the machine, the client sessions, and two digests for detecting divergence. The log
+digest is a hash chain over each entry and its outcomes, so nodes that produced different results
+for a command have different digests from that slot on. It is cheap, but misses differences that
+have not affected a result yet. The state digest finds those too, and is computed with each
+snapshot.
 
-A replica does no I/O, reads no clock and draws no random numbers.
+A replica does no I/O and uses no randomness. Its optional clock only detects slow commands.
 """
 
 from __future__ import annotations
@@ -27,19 +27,19 @@ import msgspec
 from paxos.codec.decision import MAX_VALUE_BYTES, UNREADABLE, MalformedError
 from paxos.errors import FaultError, MisuseError
 from paxos.log.entries import NO_CONFIGURATIONS, Change, Commands, Configurations, Entry
-from paxos.state_machine._typed.chunking import NESTED_ITEMS_A_PART
+from paxos.state_machine._typed.chunking import NESTED_ITEMS_PER_PART
 from paxos.state_machine._typed.versions import BOOTSTRAP, joined, knows, version_text
 from paxos.state_machine.application import CommandError, MachineError, StateMachine
 from paxos.state_machine.errors import (
     Reach,
     being_handled,
     causes_of,
-    is_of_signal,
+    is_from_signal,
     line_of,
     notes_of,
     reach_of,
     traceable_interrupts,
-    with_more_room,
+    with_deeper_stack,
     words,
 )
 from paxos.state_machine.sessions import (
@@ -78,25 +78,25 @@ from paxos.state_machine.snapshots import (
 M = TypeVar("M", bound=StateMachine)
 
 Make: TypeAlias = Callable[[], M]
-"""Makes a machine in its initial state: a class, or a function without arguments."""
+"""A factory for a machine in its initial state: a class, or a function without arguments."""
 
 ENDLESS: Final = "EndlessRecursionError"
-"""The name of a `RecursionError` that all nodes meet, in answers."""
+"""The name that clients see for a `RecursionError` that occurs on all nodes."""
 
 MAX_MISTAKES = 16
-"""How many errors of a machine a replica remembers until they are taken."""
+"""The maximum length of `Replica.mistakes`."""
 
 MAX_STEPS: Final = 1 << 20
-"""How many commands are kept to undo one. A node takes its next snapshot long before."""
+"""The maximum number of commands in a savepoint. A node normally takes a snapshot long before."""
 
-SLOTS_KEPT: Final = 1 << 12
-"""How many slots are applied before their number is checked again."""
+SAVEPOINT_CHECK_INTERVAL: Final = 1 << 12
+"""How many slots are applied between two checks of `MAX_STEPS`."""
 
 SLOW: Final = 0.2
-"""How many seconds a command may take. A node that is silent for longer may lose the leadership."""
+"""How many seconds a command may take. A node that is blocked for longer may lose leadership."""
 
 QUERY_LIMITS: Final = SessionLimits(window=1, answer_bytes=MAX_VALUE_BYTES)
-"""Answers to queries are not kept, so they may be as large as a message."""
+"""Query results are not cached, so they may be as large as a message."""
 
 RESTORED_FROM: Final = 1 << 40
 """Only a cluster that was restored from a backup reaches this slot."""
@@ -106,7 +106,7 @@ _encode = msgspec.msgpack.Encoder().encode
 
 @runtime_checkable
 class WithObjects(Protocol):
-    """What the machines of `paxos.objects.with_objects` offer beyond a `StateMachine`."""
+    """The additional methods of machines that `paxos.objects.with_objects` creates."""
 
     @classmethod
     def for_log_of(cls, name: str) -> Any:
@@ -117,22 +117,22 @@ class WithObjects(Protocol):
 
 
 def adapted(make: Make[M], name: str) -> Make[M]:
-    """Return what makes this machine for an existing log of the machine with this name."""
+    """Adapt a machine factory to an existing log of the machine with this name."""
     given: object = make
     return given.for_log_of(name) if isinstance(given, WithObjects) else make
 
 
 class SlowCommandError(MachineError):
-    """A command or query took so long that its node may have lost the leadership."""
+    """A command or query took so long that its node may have lost leadership."""
 
 
 class OutdatedError(FaultError):
-    """The log has activated a version of the commands that this node's code does not know."""
+    """The cluster has activated a version that this node's code does not support."""
 
 
 @dataclass(frozen=True, slots=True)
 class Restored(Generic[M]):
-    """The state from a snapshot, restored beside a replica: see `Replica.restored`."""
+    """A state that was loaded from a snapshot, but is not installed yet: see `Replica.restored`."""
 
     description: Description
     sessions: Sessions
@@ -142,7 +142,7 @@ class Restored(Generic[M]):
 
 
 class Replica(Generic[M]):
-    """A machine, and everything that is replicated with it. Belongs to one thread."""
+    """A state machine together with its sessions, membership and digests. Not thread-safe."""
 
     def __init__(
         self,
@@ -153,39 +153,48 @@ class Replica(Generic[M]):
         window: int = 0,
         clock: Callable[[], float] | None = None,
     ) -> None:
-        """Begin before slot 0.
+        """Create a replica that has not applied any slot.
 
-        `window` is that of the log: a change of members takes effect so many slots later. A log
-        with fixed members needs none. With a `clock` (seconds, monotonic), slow commands and
-        queries are listed among the `mistakes`.
+        Args:
+            make: The machine's class, or a function that creates it.
+            limits: The session limits. They must be the same on all nodes.
+            configurations: The initial membership.
+            window: How many slots later a membership change takes effect. It is not needed if the
+                membership is fixed.
+            clock: A monotonic clock in seconds. If given, slow commands and queries are reported in
+                `mistakes`.
         """
         self._make = make
         self.machine = make()
         if self.machine.snapshot_stays and isgeneratorfunction(self.machine.snapshot):
-            raise MisuseError("a generator begins too late: let `snapshot` copy, and return one")
+            raise MisuseError(
+                "with snapshot_stays, `snapshot` must copy the state before it yields"
+            )
         self.limits = limits
         self.configurations = configurations
         self.window = window
         self.applied_below = 0
         """All slots below this one are applied."""
         self.digest = _hash(limits)
-        """The digest of all applied entries and answers. Equal on all nodes that have applied the
-        same slots."""
+        """The digest of all applied entries and their results. It is equal on all nodes that have
+        applied the same slots.
+        """
         self.mistakes: deque[MachineError] = deque(maxlen=MAX_MISTAKES)
-        """Errors of commands, in words that may differ between nodes, for the text log. Take them
-        from here. Each error is listed once, however often it occurs."""
+        """Unexpected errors of commands, for the caller to remove and log. Each distinct error is
+        listed once. The messages may differ between nodes.
+        """
 
         self.is_blank = True
         """Whether no command was applied since the cluster was created or restored."""
 
         self._clock = clock
         self._unkept: dict[int, bytes] = {}
-        """Answers of the current entry that no session keeps, by their place in it."""
+        """Results of the current entry that are too large to cache, by command index."""
 
-        self._named: set[tuple[str, ...]] = set()
+        self._reported: set[tuple[str, ...]] = set()
         self._sessions = Sessions(limits)
         self._failure: FaultError | None = None
-        self._taking: SnapshotStream | None = None
+        self._snapshot: SnapshotStream | None = None
         self._newest: tuple[int, int, bytes] | None = None
         """The slot, size and digest of the newest snapshot, as this code would write it."""
 
@@ -202,46 +211,53 @@ class Replica(Generic[M]):
         return self._sessions.origin
 
     def apply(self, slot: int, entry: Entry[bytes]) -> list[Outcome]:
-        """Apply the entry of this slot; return one outcome for each command, in order.
+        """Apply the entry of the next slot.
 
-        Raises `MachineError` if the machine fails with an error that may be limited to this node,
-        and `OutdatedError` if its code is too old. This replica can then no longer be used, and the
-        node must stop. Raises `MisuseError` for a slot that is not the next, and while a snapshot
-        is being taken.
+        Returns:
+            One outcome for each command, in order.
+
+        Raises:
+            MachineError: The machine failed with an error that may be specific to this node. The
+                replica is unusable, and the node must stop.
+            OutdatedError: The machine's code is too old. The node must stop.
+            MisuseError: The slot is out of order, or a snapshot in progress blocks commands.
         """
         self._check_ready_to_apply(slot)
         outcomes: list[Outcome] = []
         record: tuple[object, ...] = (self.digest, slot)
         if isinstance(entry, Commands):
             clock, self.is_blank = self._clock, False
-            began = 0.0 if clock is None else clock()
+            started = 0.0 if clock is None else clock()
             for place, command in enumerate(entry.commands):
                 outcomes.append(self._apply_command(SessionID(slot, place), command))
                 if clock is not None:
                     ended = clock()
-                    if ended >= began + SLOW:
+                    if ended >= started + SLOW:
                         call = getattr(decode_request(command), "command", command)
                         where = f"slot {slot}, command {place}"
-                        self._remember_slow(where, "command", call, ended - began)
-                    began = ended
+                        self._report_slow(where, "command", call, ended - started)
+                    started = ended
             record = (*record, entry.commands, outcomes)
         elif isinstance(entry, Change):
             self._change(slot, entry)
             record = (*record, entry.configuration)
         self.digest = _hash(record)
         self.applied_below = slot + 1
-        if not slot % SLOTS_KEPT:
+        if not slot % SAVEPOINT_CHECK_INTERVAL:
             self._shorten_savepoint(MAX_STEPS)
-        while self._unkept:  # their clients get them now
+        while self._unkept:  # send them once, without caching
             place, answer = self._unkept.popitem()
-            asked = outcomes[place]
-            outcomes[place] = Outcome(asked.session, asked.sequence, Verdict.ANSWERED, answer)
+            outcome = outcomes[place]
+            outcomes[place] = Outcome(outcome.session, outcome.sequence, Verdict.ANSWERED, answer)
         return outcomes
 
     def query(self, query: bytes) -> Outcome:
-        """Run a query on the current state. Raises `MachineError` if it fails, even by `sys.exit`.
+        """Run a query on the current state.
 
-        The log's read points tell when the state is recent enough.
+        For a linearizable read, first wait until the log's read point has been applied.
+
+        Raises:
+            MachineError: The query raised an unexpected exception, or called `sys.exit`.
         """
         self._check_alive()
         if query == STATE_DIGESTS.payload:
@@ -249,86 +265,91 @@ class Replica(Generic[M]):
         if query == APPLIED_BELOW.payload:
             return Outcome(None, 0, Verdict.ANSWERED, _encode(self.applied_below))
         clock = self._clock or float
-        began = clock()
+        started = clock()
         try:
             return answered(None, 0, lambda it: _bytes(self.machine.query(it)), query, QUERY_LIMITS)
         except BaseException as error:
-            if is_of_signal(error):
+            if is_from_signal(error):
                 raise
             raise MachineError(f"a query failed: {words(error)}") from error
         finally:
-            if (took := clock() - began) >= SLOW:
-                self._remember_slow(f"before slot {self.applied_below}", "query", query, took)
+            if (took := clock() - started) >= SLOW:
+                self._report_slow(f"before slot {self.applied_below}", "query", query, took)
 
     def snapshot(self) -> SnapshotStream:
-        """Begin to take a snapshot of this moment: an iterator over its chunks.
+        """Start a snapshot of the current state, and return an iterator over its chunks.
 
-        Take a chunk, handle the heartbeats, take the next. Unless `snapshot_stays` is true, nothing
-        can be applied before the last chunk is taken or this is closed; the log goes on meanwhile.
-        Raises `MachineError` if the machine fails.
+        The caller can do other work, such as sending heartbeats, between chunks. Unless the machine
+        sets `snapshot_stays`, nothing can be applied until the iterator is exhausted or closed.
+
+        Raises:
+            MachineError: The machine's `snapshot` failed.
         """
         self._check_alive()
-        self._check_not_taking()
+        self._check_no_snapshot()
         before = self._savepoint
-        ended = partial(self._ended_taking, before, len(before.steps) if before else 0)
-        begun, keeps = self._begun_description(), before is not None
-        self._taking = SnapshotStream(self._stream(), begun, ended, keeps=keeps)
-        return self._taking
+        ended = partial(self._on_snapshot_end, before, len(before.steps) if before else 0)
+        metadata, keeps = self._start_description(), before is not None
+        self._snapshot = SnapshotStream(self._stream(), metadata, ended, keeps=keeps)
+        return self._snapshot
 
     def state_digest(self) -> bytes:
-        """The digest of the whole state: equal on all nodes that have applied the same slots.
+        """Return the digest of the whole state. This takes as long as a snapshot.
 
-        It takes as long as a snapshot.
+        It is equal on all nodes that have applied the same slots.
         """
         self._check_alive()
-        self._check_not_taking()
+        self._check_no_snapshot()
         return digest_of(self._stream()).value()
 
     def _state_digests(self) -> dict[int, bytes]:
-        """The digest of the newest snapshot, and of this moment if the state is small, by slot.
+        """Return the digests of the newest snapshot and, if it is small, the current state.
 
-        Releases before 0.4 cut large states into other parts, so their digests differ. A negated
-        slot keeps the two kinds from being compared.
+        The keys are slots. Releases before 0.4 split large states into different parts, so their
+        digests differ. Negating the slot keeps the two kinds from being compared.
         """
         found = [] if self._newest is None else [self._newest]
-        if self._taking is None and all(size <= MAX_COMPARED for _, size, _ in found):
+        if self._snapshot is None and all(size <= MAX_COMPARED for _, size, _ in found):
             digest = digest_of(self._stream())
             found.append((self.applied_below, digest.size, digest.value()))
-        return {slot if size <= NESTED_ITEMS_A_PART else -slot: it for slot, size, it in found}
+        return {slot if size <= NESTED_ITEMS_PER_PART else -slot: it for slot, size, it in found}
 
     def restore(self, description: Description, chunks: Iterable[bytes]) -> None:
-        """Replace the state by that of a snapshot.
+        """Replace the state with that of a snapshot.
 
-        Raises `SnapshotError` if the snapshot is damaged, older than this state, or does not fit
-        this machine; then nothing has changed. The chunks are read more than once, because the
-        digest is checked before the machine gets any of them.
+        Args:
+            description: The snapshot's metadata.
+            chunks: Its contents. They are iterated more than once, because the digest is verified
+                before the machine sees them.
+
+        Raises:
+            SnapshotError: The snapshot is damaged, older than the current state, or incompatible
+                with this machine. Nothing was changed.
         """
         self.take_on(self.restored(description, chunks))
 
     def restored(self, description: Description, chunks: Iterable[bytes]) -> Restored[M]:
-        """Restore a snapshot beside this replica, without changing it.
+        """Load a snapshot without installing it. Raises the same errors as `restore`.
 
-        Raises the errors of `restore`.
-
-        So a snapshot can be tried before it is installed; on another thread, too, as long as
-        nothing is applied meanwhile.
+        Pass the result to `take_on`. This may run on another thread, as long as nothing is applied
+        meanwhile.
         """
         self._check_alive()
-        self._check_not_taking()
+        self._check_no_snapshot()
         if iter(chunks) is chunks:
             raise MisuseError(
-                "chunks are read more than once: give a list, or what opens its file anew"
+                "chunks are read more than once: pass a list or another re-iterable object"
             )
         self._check_fits(description)
         found = digest_of(chunks)
         if (found.size, found.value()) != (description.size, description.state_digest):
-            raise SnapshotError(f"damaged: {found.size} of {description.size} bytes, or other ones")
-        return self._brought_to_life(description, chunks)
+            raise SnapshotError(f"damaged: wrong digest, {found.size} of {description.size} bytes")
+        return self._load_snapshot(description, chunks)
 
     def take_on(self, restored: Restored[M]) -> None:
-        """Replace the state by a restored one. Raises `SnapshotError` if that is older by now."""
+        """Install the result of `restored`. Raises `SnapshotError` if it is outdated by now."""
         self._check_alive()
-        self._check_not_taking()
+        self._check_no_snapshot()
         description = restored.description
         self._check_fits(description)
         self._sessions, self.machine = restored.sessions, restored.machine
@@ -344,7 +365,7 @@ class Replica(Generic[M]):
         try:
             request = decode_request(command)
         except MalformedError:
-            # A library's release may change the error's text, so the answer must not contain it.
+            # The result must not quote the error, whose text may change with msgspec.
             return Outcome(None, 0, Verdict.MALFORMED, b"this is no request")
         match request:
             case ClientRequest():
@@ -360,11 +381,11 @@ class Replica(Generic[M]):
             case _:
                 return self._activate(here, request)
 
-    def _run(self, here: SessionID, command: bytes, *, is_second: bool = False) -> bytes:
-        """Apply a command to the machine. Errors that all nodes raise become answers."""
+    def _run(self, here: SessionID, command: bytes, *, is_retry: bool = False) -> bytes:
+        """Apply a command to the machine. Errors that occur on all nodes become results."""
         try:
             answer = _bytes(self.machine.apply(command))
-        except CommandError:  # what it changed before stays
+        except CommandError:  # its earlier changes are kept
             if self._savepoint is not None:
                 self._savepoint.steps.append(command)
             raise
@@ -379,13 +400,13 @@ class Replica(Generic[M]):
         causes = causes_of(error, before=being_handled())
         reach = max(map(reach_of, causes))
         self._undo(here, causes)
-        if reach in {Reach.DEEP, Reach.SHORT} and not is_second:
-            return with_more_room(partial(self._run, here, command, is_second=True))
-        is_exit = not is_second and not all(isinstance(cause, Exception) for cause in causes)
+        if reach in {Reach.DEEP, Reach.SHORT} and not is_retry:
+            return with_deeper_stack(partial(self._run, here, command, is_retry=True))
+        is_exit = not is_retry and not all(isinstance(cause, Exception) for cause in causes)
         if reach >= Reach.SHORT or (is_exit and not self._recurs(here, command, error)):
             self._fail(here, error)
-        self._remember(here, error)
-        # The text of an exception differs between releases of Python, so only its name is kept.
+        self._report_error(here, error)
+        # Exception messages differ between Python releases, so the result has only the name.
         name = ENDLESS if type(error) is RecursionError else type(error).__name__
         raise CommandError(f"the state machine failed with {name}") from error
 
@@ -393,62 +414,64 @@ class Replica(Generic[M]):
         """Whether a command fails in the same way again. If not, a signal caused its exit."""
         try:
             with traceable_interrupts():
-                self._run(here, command, is_second=True)
+                self._run(here, command, is_retry=True)
         except CommandError as again:
             return type(again.__cause__) is type(error)
         return False
 
     def _undo(self, here: SessionID, errors: Iterable[BaseException]) -> None:
-        """Undo what a command has changed before it failed with these errors.
+        """Undo the changes of a command that failed with these errors.
 
-        Generators that it has left open end now, and not whenever Python finds them.
+        Generators that it left open are closed now, not whenever the garbage collector runs.
         """
         try:
-            for each in errors:
-                self.machine.run_undone(partial(clear_frames, each.__traceback__))
+            for error in errors:
+                self.machine.run_undone(partial(clear_frames, error.__traceback__))
             if self._savepoint is not None:
                 self.machine = self._savepoint.restored()
         except Exception as failure:  # noqa: BLE001 - half a change is left
             self._fail(here, failure)
         self._shorten_savepoint()
 
-    def _shorten_savepoint(self, most: int = 0) -> None:
-        """Begin the savepoint anew if it has more steps. Undoing is quicker from here."""
-        if self._savepoint is not None and len(self._savepoint.steps) > most:
-            with suppress(Exception):  # otherwise the longer one serves, too
+    def _shorten_savepoint(self, max_steps: int = 0) -> None:
+        """Replace the savepoint if it has more than `max_steps` steps, to speed up later undos."""
+        if self._savepoint is not None and len(self._savepoint.steps) > max_steps:
+            with suppress(Exception):  # the old savepoint still works
                 version = self.machine.active_version
                 self._savepoint = Savepoint(self._make, version, self._stream())
 
-    def _remember(self, here: SessionID, error: BaseException) -> None:
+    def _report_error(self, here: SessionID, error: BaseException) -> None:
         where = line_of(error)
         mistake = (type(error).__name__, where, *notes_of(error)[-1:])
         text = f"{words(error)} ({where})" if where else words(error)
-        self._list_mistake(f"slot {here.slot}, command {here.place}", mistake, text)
+        self._report_once(f"slot {here.slot}, command {here.place}", mistake, text)
 
-    def _remember_slow(self, where: str, kind: str, call: bytes, seconds: float) -> None:
+    def _report_slow(self, where: str, kind: str, call: bytes, seconds: float) -> None:
         name = repr(call[:40])
         with suppress(*UNREADABLE):
-            match msgspec.msgpack.decode(call.removeprefix(b"\xc1")):  # marks shared objects
+            match msgspec.msgpack.decode(
+                call.removeprefix(b"\xc1")
+            ):  # the prefix of shared objects
                 case [str(typed), *_]:
                     name = typed
                 case _:
                     pass
         text = (
-            f"{name} took {seconds:.1f} s. Meanwhile this node answered nobody, so another one may "
-            f"have taken over: let one {kind} do less"
+            f"{name} took {seconds:.1f} s. This node was blocked meanwhile, and may have lost "
+            f"leadership: do less work in one {kind}"
         )
-        self._list_mistake(where, ("slow", name), text, SlowCommandError)
+        self._report_once(where, ("slow", name), text, SlowCommandError)
 
-    def _list_mistake(
+    def _report_once(
         self,
         where: str,
         mistake: tuple[str, ...],
         text: str,
         kind: type[MachineError] = MachineError,
     ) -> None:
-        """List a mistake, unless it is known."""
-        if mistake not in self._named:
-            self._named.add(mistake)
+        """Add an error to `mistakes`, unless it was reported before."""
+        if mistake not in self._reported:
+            self._reported.add(mistake)
             self.mistakes.append(kind(f"{where}: {text}"))
 
     def _activate(self, here: SessionID, request: ActivateVersion) -> Outcome:
@@ -456,7 +479,7 @@ class Replica(Generic[M]):
             self._failure = OutdatedError(
                 f"slot {here.slot} activates version {version_text(request.version)}, and this "
                 f"node's code knows {version_text(self.machine.version)}: install newer code, "
-                "and start again"
+                "and restart the node"
             )
             raise self._failure
         self.machine.active_version = joined(request.version, self.machine.active_version)
@@ -469,8 +492,8 @@ class Replica(Generic[M]):
 
     def _fail(self, here: SessionID, error: BaseException) -> NoReturn:
         self._failure = MachineError(
-            f"slot {here.slot}, command {here.place}: {words(error)}. Other nodes may not meet "
-            "this, so this node must not go on. Fix the cause, and start it again"
+            f"slot {here.slot}, command {here.place}: {words(error)}. This error may be specific "
+            "to this node, so it stops to avoid diverging. Fix the cause, and restart it"
         )
         if isinstance(error, Exception):
             raise self._failure from error
@@ -478,12 +501,12 @@ class Replica(Generic[M]):
 
     def _change(self, slot: int, change: Change) -> None:
         if not self.window:
-            raise MisuseError("the members change: give Replica the log's window")
+            raise MisuseError("a membership change needs the log's window: pass it to Replica")
         changed = self.configurations.having_chosen(slot, change, self.window)
         self.configurations = changed.from_slot(slot + 1)
 
-    def _brought_to_life(self, description: Description, chunks: Iterable[bytes]) -> Restored[M]:
-        """Make a machine and sessions from the chunks, and check that they yield the same."""
+    def _load_snapshot(self, description: Description, chunks: Iterable[bytes]) -> Restored[M]:
+        """Restore a machine and sessions from the chunks, and check that they round-trip."""
         try:
             machine = self._make()
             machine.active_version = description.active_version
@@ -494,11 +517,11 @@ class Replica(Generic[M]):
                 machine_parts(chunks)
             )
         except BaseException as error:
-            if is_of_signal(error):
+            if is_from_signal(error):
                 raise
             raise SnapshotError(f"it cannot be restored: {words(error)}") from error
         if not is_same:
-            raise SnapshotError("the restored machine yields another snapshot: check `restore`")
+            raise SnapshotError("the restored machine's snapshot differs: check `restore`")
         savepoint = None
         if not machine.undoes_failures:
             savepoint = Savepoint(self._make, description.active_version, chunks)
@@ -508,12 +531,12 @@ class Replica(Generic[M]):
         try:
             return _stream(self._sessions, self.machine)
         except BaseException as error:
-            if is_of_signal(error):
+            if is_from_signal(error):
                 raise
             raise MachineError(f"the machine's snapshot failed: {words(error)}") from error
 
-    def _begun_description(self) -> Description:
-        """Return the description of a snapshot that begins now. Its size and digest come later."""
+    def _start_description(self) -> Description:
+        """Return the description of a snapshot that starts now, without its size and digest."""
         return Description(
             chosen_below=self.applied_below,
             configurations=self.configurations.from_slot(self.applied_below),
@@ -524,15 +547,15 @@ class Replica(Generic[M]):
             size=0,
         )
 
-    def _ended_taking(
+    def _on_snapshot_end(
         self,
         before: Savepoint[M] | None,
         count: int,
         description: Description | None,
         chunks: list[bytes],
     ) -> None:
-        """Note that a snapshot is complete or given up. It replaces the savepoint `before` it."""
-        self._taking = None
+        """Handle a finished or abandoned snapshot. A finished one becomes the new savepoint."""
+        self._snapshot = None
         if description is not None:
             self._newest = description.chosen_below, description.size, description.state_digest
             if before is not None and before is self._savepoint:
@@ -543,23 +566,23 @@ class Replica(Generic[M]):
         if self._failure is not None:
             raise self._failure
 
-    def _check_not_taking(self) -> None:
-        if self._taking is not None:
-            raise MisuseError("a snapshot is being taken: take it to its end, or close it")
+    def _check_no_snapshot(self) -> None:
+        if self._snapshot is not None:
+            raise MisuseError("a snapshot is being taken: read all its chunks, or close it")
 
     def _check_ready_to_apply(self, slot: int) -> None:
         self._check_alive()
         if not self.machine.snapshot_stays:
-            self._check_not_taking()
+            self._check_no_snapshot()
         if slot != self.applied_below:
             raise MisuseError(
-                f"slot {self.applied_below} comes next, not {slot}: apply all in order"
+                f"slot {self.applied_below} comes next, not {slot}: apply the slots in order"
             )
 
     def _check_fits(self, description: Description) -> None:
         if description.chosen_below < self.applied_below:
             raise SnapshotError(
-                f"it ends below slot {description.chosen_below}, and {self.applied_below} is here"
+                f"it ends below slot {description.chosen_below}, but {self.applied_below} is next"
             )
         if not knows(self.machine.version, description.active_version):
             raise SnapshotError(
@@ -567,7 +590,7 @@ class Replica(Generic[M]):
                 f"node's code knows {version_text(self.machine.version)}: install newer code"
             )
         if description.limits != self.limits:
-            raise SnapshotError(f"it has {description.limits}: give this replica the same")
+            raise SnapshotError(f"it has {description.limits}: give this replica the same limits")
 
 
 def _stream(sessions: Sessions, machine: StateMachine) -> Iterator[bytes]:
@@ -593,5 +616,5 @@ def _hash(record: object) -> bytes:
 
 def _bytes(answer: object) -> bytes:
     if type(answer) is not bytes:
-        raise TypeError(f"a machine answers in bytes, not {type(answer).__name__}: encode it")
+        raise TypeError(f"a machine must return bytes, not {type(answer).__name__}: encode it")
     return answer

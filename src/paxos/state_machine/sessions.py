@@ -1,14 +1,14 @@
-"""Sessions: each command of a client is applied once, however often it is sent.
+"""Sessions, which ensure that a client's command is applied at most once despite retries.
 
-A client without an answer asks again, so one command can be chosen twice. Each client has a
-session, which is part of the replicated state, and numbers its requests. The first answer to each
-request is kept and returned to repeated ones (Ongaro, *Consensus: Bridging Theory and Practice*,
-2014, section 6.3). A client may have many requests under way. It reports below which number all are
-answered, so that those answers can be dropped (Lee and others, *Implementing Linearizability at
-Large Scale and Low Latency*, 2015).
+A client that gets no reply retries, so one command can be chosen twice. Each client has a session,
+which is part of the replicated state, and numbers its requests. The first result of each request is
+cached and returned for duplicates (Ongaro, *Consensus: Bridging Theory and Practice*, 2014, section
+6.3). A client may have many requests in flight. It reports the number below which all are complete,
+so that those results can be dropped (Lee and others, *Implementing Linearizability at Large Scale
+and Low Latency*, 2015).
 
-Sessions do not depend on a clock. If there are too many, the least recently used one ends. So every
-node ends the same one at the same slot.
+Sessions do not depend on a clock. If there are too many, the least recently used one expires, so
+every node evicts the same session at the same slot.
 """
 
 from __future__ import annotations
@@ -38,13 +38,13 @@ REQUEST_VERSION: Final = b"\x01"
 of commands, because nodes that read one entry differently would diverge."""
 
 REQUEST_OVERHEAD: Final = 64
-"""How many bytes a request has at most in addition to its command."""
+"""The maximum size of a request without its command, in bytes."""
 
 ANSWER_OVERHEAD: Final = 128
-"""About how many bytes a kept answer takes in addition to its content."""
+"""The approximate memory overhead of a cached result, in bytes."""
 
-SESSIONS_A_PART: Final = 64
-"""How many sessions are encoded at once for a snapshot."""
+SESSIONS_PER_PART: Final = 64
+"""How many sessions are encoded at a time for a snapshot."""
 
 ORIGIN_MARK: Final = b"\xc1"
 """The first byte of the snapshot part that holds the `Origin`. msgpack never uses it."""
@@ -54,7 +54,7 @@ MAX_POSITION: Final = 1 << 48
 
 
 class SessionID(NamedTuple):
-    """The place in the log where a session was opened. So it is unique."""
+    """The unique position in the log where a session was opened."""
 
     slot: Number
     place: Number
@@ -71,32 +71,36 @@ class Origin(NamedTuple):
     """Derived from the creation time, and below `MAX_POSITION`. Fencing tokens start here."""
 
     objects: Number = 0
-    """The version of objects that all nodes knew, if any. It counts as active, but becomes part of
-    the state only with the first write. Until then, a program without objects can run the log."""
+    """The version of shared objects that all nodes supported, if any. It counts as active, but
+    becomes part of the state only with the first write. Until then, code without objects can run
+    the log.
+    """
 
 
 class ClientRequest(Wire, tag="request", frozen=True):
-    """One command of a client."""
+    """A client's command, with the numbers that identify duplicates."""
 
     session: SessionID | None
-    """None for a command that may be applied twice. Its answer is not kept."""
+    """None for a command that may be applied twice. Its result is not cached."""
 
     sequence: Number
-    """Its number in the session, from 0. Without a session, a random number of the client, which
-    the outcome repeats."""
+    """Its number in the session, from 0. Without a session, it is a random number that the outcome
+    echoes.
+    """
 
     acknowledged_below: Number
-    """The client has the answers to all requests below this one, or gave them up. A request that it
-    gave up is never applied after this one."""
+    """The client has received or given up on the results of all requests below this number. A
+    request that it gave up on is never applied after this one.
+    """
 
     command: bytes
 
 
 class OpenSession(Wire, tag="open", frozen=True):
-    """Open a session. The same number gives the same session again, as long as it is open."""
+    """Open a session. Repeating the request returns the same session while it is open."""
 
     number: Number
-    """A random number of the client."""
+    """A random number that the client chooses."""
 
 
 class CloseSession(Wire, tag="close", frozen=True):
@@ -108,13 +112,13 @@ class CloseSession(Wire, tag="close", frozen=True):
 class ActivateVersion(Wire, tag="activate", frozen=True):
     """Activate this version of the commands, from this slot on.
 
-    A node with older code stops here. So first install the new code on all nodes, and do not accept
-    this request from clients: it is for operators.
+    A node with older code stops here, so install the new code on all nodes first. This request is
+    for operators: do not accept it from clients.
     """
 
     version: Number
     number: Number
-    """The outcome repeats this number."""
+    """A number that the outcome echoes."""
 
 
 Request: TypeAlias = ClientRequest | OpenSession | CloseSession | ActivateVersion
@@ -123,21 +127,22 @@ _encode = msgspec.msgpack.Encoder().encode
 _decoder: msgspec.msgpack.Decoder[Request] = msgspec.msgpack.Decoder(Request)
 
 
-def _beginnings(*kinds: type[Wire]) -> tuple[bytes, ...]:
+def _prefixes(*kinds: type[Wire]) -> tuple[bytes, ...]:
     """Return the first bytes of all requests of these classes."""
-    heads = {str(each.__struct_config__.tag): each.__struct_fields__ for each in kinds}
+    heads = {str(kind.__struct_config__.tag): kind.__struct_fields__ for kind in kinds}
     return tuple(
         REQUEST_VERSION + _encode((tag, *fields))[: 2 + len(tag)] for tag, fields in heads.items()
     )
 
 
-FROM_CLIENTS: Final = _beginnings(ClientRequest, OpenSession, CloseSession)
-"""The beginnings of requests that clients may put into the log. Only the leader activates versions,
-because that would stop every node with older code."""
+FROM_CLIENTS: Final = _prefixes(ClientRequest, OpenSession, CloseSession)
+"""The prefixes of the requests that clients may submit. Only the leader activates versions, because
+an activation stops every node with older code.
+"""
 
 
 def encode_request(request: Request) -> bytes:
-    """Encode a request as a command for the log. Raises `MisuseError` if that is impossible."""
+    """Encode a request as a command for the log. Raises `MisuseError` if it is invalid."""
     try:
         data = REQUEST_VERSION + _encode(request)
         decode_request(data)
@@ -155,22 +160,22 @@ def decode_request(data: bytes) -> Request:
     try:
         request = _decoder.decode(memoryview(data)[1:])
     except UNREADABLE as error:
-        raise MalformedError(f"{len(data)} bytes that are no request: {error}") from error
+        raise MalformedError(f"{len(data)} bytes are not a valid request: {error}") from error
     if type(request) is ClientRequest and request.acknowledged_below > request.sequence:
         raise MalformedError("a request cannot acknowledge its own answer")
     return request
 
 
 class Verdict(Enum):
-    """How a request ended: the same on every node. The numbers are part of the format."""
+    """The status of a request, which is the same on every node. The numbers are on the wire."""
 
     ANSWERED = 0
     REJECTED = 1  # the machine raised a CommandError
     MALFORMED = 2
     UNKNOWN_COMMAND = 3
-    TOO_LARGE = 4  # the command was applied, but its answer is too large to keep or to send
+    TOO_LARGE = 4  # the command was applied, but its result is too large to cache or send
     SESSION_EXPIRED = 5
-    FORGOTTEN = 6  # acknowledged or given up before
+    FORGOTTEN = 6  # already acknowledged or given up on
     TOO_FAR_AHEAD = 7
     OPENED = 8
     CLOSED = 9
@@ -184,13 +189,13 @@ class Outcome(Struct, frozen=True, array_like=True):
     sequence: int
     verdict: Verdict
     answer: bytes = b""
-    """The machine's answer, or a text in UTF-8 that says why there is none."""
+    """The machine's result, or an error message in UTF-8."""
 
     repeated: bool = False
-    """Whether this is a kept answer to a repeated request. Then nothing was applied again."""
+    """Whether this is the cached result of a duplicate request, which was not applied again."""
 
     def value(self) -> bytes:
-        """Return the machine's answer. Raises `CommandError` or `RequestError` if there is none."""
+        """Return the machine's result. Raises `CommandError` or `RequestError` if there is none."""
         if self.verdict is Verdict.ANSWERED:
             return self.answer
         error = _ERRORS.get(self.verdict, RequestError)
@@ -199,14 +204,14 @@ class Outcome(Struct, frozen=True, array_like=True):
 
 
 class RequestError(PaxosError):
-    """The request was chosen, but the machine gave no answer."""
+    """The request was chosen, but has no result from the state machine."""
 
 
 class SessionExpiredError(RequestError):
-    """This session has ended or never existed. This time, the request was not applied.
+    """The session has expired or never existed, so this attempt was not applied.
 
-    If the request was sent before, it may have been applied then. So may any other request without
-    an answer. Query the machine for its state, and open another session.
+    An earlier attempt may have been applied, and so may any other request that has no reply. Query
+    the state machine to find out, and open a new session.
     """
 
 
@@ -219,37 +224,39 @@ _ERRORS: dict[Verdict, type[CommandError | RequestError]] = {
 
 
 class SessionLimits(Encodable):
-    """Limits on what is kept for clients.
+    """Limits on client sessions and their cached results.
 
-    They must be the same on all nodes, from a log's first slot to its last, because otherwise nodes
-    would end different sessions and diverge.
+    They must be the same on all nodes, for the whole life of the cluster. Otherwise nodes would
+    evict different sessions and diverge.
     """
 
     sessions: Number = 10_000
-    """How many sessions may be open. Beyond that, the least recently used one ends."""
+    """The maximum number of sessions. Beyond that, the least recently used one expires."""
 
     window: Number = 128
-    """How far a request may be ahead of the lowest one that is not acknowledged."""
+    """How far a request's number may be ahead of the lowest unacknowledged one."""
 
     answer_bytes: Number = 1 << 16
-    """The largest answer that is kept. A larger one is sent once. If it is lost, the client learns
-    only that the command was applied."""
+    """The largest result that is cached. A larger one is sent once, and if it is lost, the client
+    learns only that the command was applied.
+    """
 
     kept_bytes: Number = 1 << 26
-    """The size of all kept answers together, with some overhead each. Beyond that, the least
-    recently used sessions end."""
+    """The maximum total size of cached results, including overhead. Beyond that, the least recently
+    used sessions expire.
+    """
 
     def __post_init__(self) -> None:
         if min(self.sessions, self.window, self.answer_bytes) < 1:
-            raise MisuseError("a limit of sessions is 1 or more")
+            raise MisuseError("session limits must be 1 or more")
         if self.answer_bytes > MAX_VALUE_BYTES:
             raise MisuseError(
-                f"no answer of more than {MAX_VALUE_BYTES} bytes reaches a client: let "
-                "answer_bytes be at most that, and let the machine answer in parts"
+                f"answer_bytes must be at most {MAX_VALUE_BYTES}, the limit for a reply: "
+                "return larger results in parts"
             )
         if self.kept_bytes < self.window * (self.answer_bytes + ANSWER_OVERHEAD):
             raise MisuseError(
-                "one session alone could need more than kept_bytes: let it be at least "
+                "one session alone could need more than kept_bytes: set it to at least "
                 f"window * (answer_bytes + {ANSWER_OVERHEAD})"
             )
 
@@ -271,14 +278,14 @@ class _Session(Struct, array_like=True, forbid_unknown_fields=True):
     """The first outcome of each applied request, by sequence, from `first` on."""
 
     kept: Number = 0
-    """The size of these answers in bytes, with overhead."""
+    """The size of these results in bytes, including overhead."""
 
 
 _parts: msgspec.msgpack.Decoder[list[_Session]] = msgspec.msgpack.Decoder(list[_Session])
 
 
 class Sessions:
-    """All sessions of one log. They change only by chosen entries, in order."""
+    """All sessions of one cluster. Only chosen entries change them, in order."""
 
     def __init__(self, limits: SessionLimits) -> None:
         self.limits = limits
@@ -301,11 +308,11 @@ class Sessions:
             id = SessionID(id.slot, id.place + self.origin.cluster_id)
         self._sessions[id] = _Session(id, number)
         self._opened_by[number] = id
-        self._end_the_oldest()
+        self._evict()
         return Outcome(id, number, Verdict.OPENED)
 
     def close(self, id: SessionID) -> Outcome:
-        """End this session."""
+        """Close this session."""
         if id not in self._sessions:
             return Outcome(id, 0, Verdict.SESSION_EXPIRED)
         self._end(id)
@@ -338,7 +345,7 @@ class Sessions:
         if self.origin is not None:
             yield ORIGIN_MARK + _encode(self.origin)
         sessions = iter(self._sessions.values())
-        while part := list(islice(sessions, SESSIONS_A_PART)):
+        while part := list(islice(sessions, SESSIONS_PER_PART)):
             yield _encode(part)
 
     @classmethod
@@ -365,12 +372,12 @@ class Sessions:
         session.kept += size
         self._kept += size
         if self._kept > self.limits.kept_bytes:
-            self._end_the_oldest()
+            self._evict()
 
     def _forget(self, session: _Session, below: int) -> None:
-        """Drop the answers below this number.
+        """Drop the results below this number.
 
-        A client may skip far more numbers than it has answers.
+        A client may skip far more numbers than it has results.
         """
         answers = session.answers
         count = below - session.first
@@ -383,12 +390,11 @@ class Sessions:
         session.kept -= size
         self._kept -= size
 
-    def _end_the_oldest(self) -> None:
-        """End the least recently used sessions until the others are within the limits.
+    def _evict(self) -> None:
+        """Evict the least recently used sessions until the rest are within the limits.
 
-        The newest one stays, because it is in use. `SessionLimits` makes sure that its answers
-        alone fit into `kept_bytes`. (With a very small `answer_bytes` they may not: the reason for
-        a rejection may be longer.)
+        The newest one stays, because it is in use. `SessionLimits` ensures that its results alone
+        fit in `kept_bytes`, unless `answer_bytes` is smaller than an error message.
         """
         limits = self.limits
         while len(self._sessions) > 1 and (
@@ -403,38 +409,38 @@ class Sessions:
 
 
 class SessionClient:
-    """The client's side of a session: numbers requests, and tracks which are answered.
+    """The client side of a session: it numbers requests, and tracks which are pending.
 
-    It does no I/O: its owner sends the requests, and repeats them.
+    It does no I/O. The caller sends and retries the requests.
     """
 
     def __init__(self, id: SessionID, *, window: int = DEFAULT_LIMITS.window) -> None:
-        """Begin a session that was just opened. `window` must be that of the replicas' limits."""
+        """Use a session that was just opened. `window` must match `SessionLimits.window`."""
         self.id = id
         self.window = window
         self.next_sequence = 0
         self._commands: dict[int, bytes] = {}
-        """The requests without an answer, by sequence, in rising order."""
+        """The pending requests, by sequence number, in increasing order."""
 
     @property
     def acknowledged_below(self) -> int:
-        """All requests below this one are answered or given up."""
+        """The number below which no request is pending."""
         return next(iter(self._commands), self.next_sequence)
 
     @property
     def waiting(self) -> tuple[int, ...]:
-        """The numbers of the requests without an answer, in rising order."""
+        """The numbers of the pending requests, in increasing order."""
         return tuple(self._commands)
 
     @property
     def is_full(self) -> bool:
-        """Whether the next request must wait until the lowest one is answered."""
+        """Whether the next request must wait until the oldest pending one completes."""
         return self.next_sequence >= self.acknowledged_below + self.window
 
     def request(self, command: bytes) -> tuple[int, bytes]:
-        """Number and encode the next request. Raises `MisuseError` if the session is full."""
+        """Return the next request's number and bytes. Raises `MisuseError` if `is_full`."""
         if self.is_full:
-            raise MisuseError(f"request {self.acknowledged_below} first needs an answer")
+            raise MisuseError(f"the session is full: wait for request {self.acknowledged_below}")
         sequence = self.next_sequence
         self._commands[sequence] = command
         try:
@@ -446,10 +452,7 @@ class SessionClient:
         return sequence, data
 
     def encoded(self, sequence: int) -> bytes:
-        """Encode a request without an answer, to send it (again).
-
-        Raises `MisuseError` for others.
-        """
+        """Encode a pending request to send or retry it. Raises `MisuseError` if not pending."""
         if sequence not in self._commands:
             raise MisuseError(f"request {sequence} is not waiting for an answer")
         return encode_request(
@@ -457,15 +460,15 @@ class SessionClient:
         )
 
     def receive(self, outcome: Outcome) -> bool:
-        """Record an outcome. Returns whether a request was waiting for it."""
+        """Record an outcome, and return whether its request was pending."""
         if outcome.session != self.id:
             return False
         return self._commands.pop(outcome.sequence, None) is not None
 
     def give_up(self, sequence: int) -> None:
-        """Stop waiting for this request. Its outcome is unknown.
+        """Stop waiting for this request. It may or may not be applied.
 
-        Once a later request is applied, this one can no longer be applied.
+        Once a later request is applied, this one no longer can be.
         """
         self._commands.pop(sequence, None)
 
@@ -477,15 +480,15 @@ def answered(
     command: bytes,
     limits: SessionLimits,
 ) -> Outcome:
-    """Call a method with a command or query; return its answer or `CommandError` as an outcome."""
+    """Run a command or query, and return its result or `CommandError` as an outcome."""
     try:
         answer = method(command)
     except CommandError as error:
         reason = type(error).__name__
-        with suppress(Exception):  # a program may have its own class, with a mistake
+        with suppress(Exception):  # a subclass may have a broken `__str__`
             reason = str(error)
-        most = max(limits.answer_bytes, 4 * MAX_REASON_LENGTH)
-        cut = reason.encode(errors="replace")[:most]
+        max_bytes = max(limits.answer_bytes, 4 * MAX_REASON_LENGTH)
+        cut = reason.encode(errors="replace")[:max_bytes]
         return Outcome(session, sequence, _verdict_of(error), cut)
     if len(answer) > limits.answer_bytes:
         text = f"done, but the answer has {len(answer)} bytes, of {limits.answer_bytes} allowed"

@@ -1,8 +1,8 @@
-"""Snapshots of a replica: chunks of bytes, and a description of them.
+"""Snapshots of a replica: a stream of chunks, and a description with its metadata.
 
-The chunks are one stream, cut into equal pieces. So a transfer can resume at any chunk, and
-heartbeats can be sent between two chunks. The description holds the digest of the whole stream, so
-a snapshot is accepted or refused as a whole.
+The stream is cut into chunks of equal size, so a transfer can resume at any chunk, and heartbeats
+can be sent between chunks. The description holds the digest of the whole stream, so a snapshot is
+accepted or rejected as a whole.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from paxos.errors import FaultError, MisuseError
 from paxos.immutable import Immutable
 from paxos.log.entries import Configuration, Configurations
 from paxos.state_machine.application import Call, CommandError, MachineError, StateMachine
-from paxos.state_machine.errors import is_of_signal, words
+from paxos.state_machine.errors import is_from_signal, words
 from paxos.state_machine.sessions import SessionLimits
 
 M = TypeVar("M", bound=StateMachine)
@@ -32,21 +32,22 @@ DESCRIPTION_VERSION: Final = 1
 """The version of descriptions, and of the streams that they describe."""
 
 CHUNK_BYTES: Final = 1 << 18
-"""The size of each chunk in bytes, except the last. At 10 MB a second, one takes 26 ms, which is
-the longest that a heartbeat waits behind it. A message with one chunk stays within the limit of all
-messages."""
+"""The size of each chunk in bytes, except the last. At 10 MB/s, a chunk delays a heartbeat by at
+most 26 ms. A message with one chunk stays within the message size limit.
+"""
 
 DIGEST_BYTES: Final = 32
 
 MAX_STEPS: Final = 10_000
-"""The most configurations that may wait to take effect. Far fewer are ever needed; the limit keeps
-a broken description from filling the memory."""
+"""The maximum number of pending membership changes. Far fewer are ever needed; the limit keeps a
+corrupt description from exhausting memory.
+"""
 
 _HEADER_BYTES = 5  # the kind, and the length of the part
 
 
 class SnapshotError(FaultError):
-    """This snapshot is refused as a whole. The replica's state has not changed."""
+    """A snapshot was rejected. The replica's state is unchanged."""
 
 
 class PartKind(Enum):
@@ -57,21 +58,21 @@ class PartKind(Enum):
 
 
 class Description(Immutable):
-    """The contents of a snapshot."""
+    """A snapshot's metadata."""
 
     chosen_below: int
     """The snapshot contains the effects of all slots below this one."""
 
     configurations: Configurations
-    """The members that decide in slot `chosen_below` and after it."""
+    """The membership from slot `chosen_below` on."""
 
     active_version: int
-    """The version of the commands that the log has activated."""
+    """The version of the commands that the cluster has activated."""
 
     limits: SessionLimits
 
     log_digest: bytes
-    """The digest of all entries and answers below."""
+    """The digest of all entries and results below `chosen_below`."""
 
     state_digest: bytes
     """The digest of the stream. Equal on all nodes that have applied the same slots."""
@@ -95,10 +96,10 @@ _descriptions = Decoder(_Wire)
 
 
 def encode_description(description: Description) -> bytes:
-    """Encode a description, with a checksum. Raises `MisuseError` if it could not be decoded."""
+    """Encode a description, with a checksum. Raises `MisuseError` if it is invalid."""
     below, configurations, *rest = astuple(description)
     content = _encode((DESCRIPTION_VERSION, below, configurations.steps, *rest))
-    data = _seal(content) + content
+    data = _checksum(content) + content
     try:
         decode_description(data)
     except MalformedError as error:
@@ -108,13 +109,13 @@ def encode_description(description: Description) -> bytes:
 
 def decode_description(data: bytes) -> Description:
     """Decode a description. Raises only `MalformedError`."""
-    seal, content = data[:DIGEST_BYTES], data[DIGEST_BYTES:]
-    if seal != _seal(content):
-        raise MalformedError(f"{len(data)} bytes that are not a description, or are damaged")
+    checksum, content = data[:DIGEST_BYTES], data[DIGEST_BYTES:]
+    if checksum != _checksum(content):
+        raise MalformedError(f"{len(data)} bytes are not a snapshot description, or are damaged")
     try:
         version, below, steps, active, limits, log, state, size = _descriptions.decode(content)
     except (MisuseError, *UNREADABLE) as error:
-        raise MalformedError(f"a description that does not fit the format: {error}") from error
+        raise MalformedError(f"invalid snapshot description: {error}") from error
     if version != DESCRIPTION_VERSION:
         raise MalformedError(
             f"a snapshot of version {version}; this library reads {DESCRIPTION_VERSION}"
@@ -172,11 +173,11 @@ def parts_in(chunks: Iterable[bytes]) -> Iterator[tuple[PartKind, bytes]]:
             yield _kind(stream[0]), bytes(stream[_HEADER_BYTES:end])
             del stream[:end]
     if stream:
-        raise MalformedError(f"the stream ends within a part: {len(stream)} bytes of it are here")
+        raise MalformedError(f"the stream ends within a part, after {len(stream)} bytes of it")
 
 
 def machine_parts(chunks: Iterable[bytes]) -> Iterator[bytes]:
-    """Yield the chunks that a machine's `snapshot` gave."""
+    """Yield the chunks that the machine's `snapshot` produced."""
     return (part for kind, part in parts_in(chunks) if kind is PartKind.MACHINE)
 
 
@@ -187,25 +188,25 @@ def _kind(number: int) -> PartKind:
         raise MalformedError(f"a part of kind {number}") from None
 
 
-def _seal(content: bytes) -> bytes:
+def _checksum(content: bytes) -> bytes:
     return blake2b(content, digest_size=DIGEST_BYTES).digest()
 
 
 class SnapshotStream:
-    """A snapshot that is being taken: an iterator over its chunks, then a description."""
+    """A snapshot in progress: an iterator over its chunks, with a `description` at the end."""
 
     def __init__(
         self,
         stream: Iterator[bytes],
-        begun: Description,
-        ended: Callable[[Description | None, list[bytes]], None],
+        metadata: Description,
+        on_end: Callable[[Description | None, list[bytes]], None],
         *,
         keeps: bool,
     ) -> None:
-        """Take this stream. `ended` gets the description, and all chunks if it `keeps` them."""
+        """Wrap a stream. `on_end` receives the description, and all chunks if `keeps` is set."""
         self._stream = stream
-        self._begun = begun
-        self._ended = ended
+        self._metadata = metadata
+        self._on_end = on_end
         self._kept: list[bytes] | None = [] if keeps else None
         self._digest = Digest()
         self._description: Description | None = None
@@ -217,7 +218,7 @@ class SnapshotStream:
     def __next__(self) -> bytes:
         """Return the next chunk. Raises `MachineError` if the machine fails."""
         if self._closed:
-            raise MisuseError("this snapshot was given up: take another")
+            raise MisuseError("this snapshot was closed: take a new one")
         try:
             chunk = next(self._stream)
         except StopIteration:
@@ -225,7 +226,7 @@ class SnapshotStream:
             raise
         except BaseException as error:
             self.close()
-            if is_of_signal(error):
+            if is_from_signal(error):
                 raise
             raise MachineError(f"the machine's snapshot failed: {words(error)}") from error
         self._digest.add(chunk)
@@ -235,26 +236,28 @@ class SnapshotStream:
 
     @property
     def description(self) -> Description:
-        """The description of the snapshot. Raises `MisuseError` before the last chunk is taken."""
+        """The snapshot's metadata. Raises `MisuseError` until the last chunk has been read."""
         if self._description is None:
-            raise MisuseError("the description comes last: take all chunks first")
+            raise MisuseError("the description is not ready: read all chunks first")
         return self._description
 
     def close(self) -> None:
-        """Give up the snapshot, unless it is complete. The replica may go on."""
+        """Abandon the snapshot if it is incomplete, so that the replica can continue."""
         if self._description is None and not self._closed:
             self._closed, self._stream = True, iter(())  # frees what the machine keeps for it
-            self._ended(None, [])
+            self._on_end(None, [])
 
     def _finish(self) -> None:
         if self._description is None:
             digest = self._digest
-            self._description = replace(self._begun, state_digest=digest.value(), size=digest.size)
-            self._ended(self._description, self._kept or [])
+            self._description = replace(
+                self._metadata, state_digest=digest.value(), size=digest.size
+            )
+            self._on_end(self._description, self._kept or [])
 
 
 class Savepoint(Generic[M]):
-    """The way back for a machine that cannot undo a command: a snapshot, and the commands since."""
+    """Undo for machines that lack their own: a snapshot, and the commands applied since."""
 
     def __init__(
         self,
@@ -263,7 +266,7 @@ class Savepoint(Generic[M]):
         chunks: Iterable[bytes] | None = None,
         steps: Iterable[bytes | int] = (),
     ) -> None:
-        """Begin with the chunks of a snapshot, or with a new machine."""
+        """Start from the chunks of a snapshot, or from a new machine."""
         self.steps = [*steps]
         """The commands that were applied since, and the versions that were activated."""
 
@@ -272,9 +275,9 @@ class Savepoint(Generic[M]):
         self._chunks = None if chunks is None else [*chunks]
 
     def restored(self) -> M:
-        """Return a new machine in the present state. That takes as long as a restart.
+        """Rebuild the machine in its current state. This takes as long as a restart.
 
-        Raises `SnapshotError` if the machine's `restore` loses something.
+        Raises `SnapshotError` if the machine's `restore` loses data.
         """
         machine = self._make()
         machine.active_version = self._version
@@ -282,7 +285,7 @@ class Savepoint(Generic[M]):
             machine.restore(machine_parts(self._chunks))
             is_same = [*machine.snapshot()] == [*machine_parts(self._chunks)]
             if not is_same and not machine.has_converted(machine_parts(self._chunks)):
-                raise SnapshotError("the restored machine yields another snapshot: check `restore`")
+                raise SnapshotError("the restored machine's snapshot differs: check `restore`")
         for step in self.steps:
             if isinstance(step, int):
                 machine.active_version = step
@@ -298,15 +301,16 @@ MAX_COMPARED: Final = 1 << 20
 STATE_DIGESTS: Final[Call[dict[int, bytes]]] = Call(
     "state digests", "query", b"\0digests of the whole state", Decoder(dict[int, bytes])
 )
-"""A query that replicas answer themselves: the digest of the whole state, by slot. It shows a
-difference that no answer has revealed. Ask each node with `stale=True`. Older nodes do not know it.
-The slot is negated unless the state is small: see `Replica._state_digests`.
+"""A built-in query for the digests of the whole state, by slot. It reveals divergence that has not
+affected a result yet. Send it to each node with `stale=True`. Older nodes do not support it. The
+slot is negated unless the state is small: see `Replica._state_digests`.
 """
 
 
 APPLIED_BELOW: Final[Call[int]] = Call("applied below", "query", b"\0applied below", Decoder(int))
-"""A query that replicas answer themselves: below which slot everything is applied. So the answer to
-a fresh one holds for all commands that were acknowledged before. Older nodes do not know it."""
+"""A built-in query for the first slot that has not been applied. As a linearizable read, it covers
+all commands that were acknowledged earlier. Older nodes do not support it.
+"""
 
 
 def differing(digests: Mapping[str, Mapping[int, bytes]]) -> list[tuple[str, str]]:
@@ -314,5 +318,5 @@ def differing(digests: Mapping[str, Mapping[int, bytes]]) -> list[tuple[str, str
     return [
         (one, other)
         for one, other in combinations(digests, 2)
-        if any(digests[other].get(slot, each) != each for slot, each in digests[one].items())
+        if any(digests[other].get(slot, digest) != digest for slot, digest in digests[one].items())
     ]

@@ -1,4 +1,4 @@
-"""The memory of a log's node: votes and promises in a write-ahead log, and snapshots beside it."""
+"""A node's persistent state: votes and promises in a write-ahead log, plus snapshots."""
 
 from paxos.store.jobs import SnapshotInfo
 from paxos.store.log_store import (

@@ -1,7 +1,7 @@
-"""The anchor of a node's log: its first members, or the snapshot that replaced its beginning.
+"""The anchor of a node's log: its initial members, or the snapshot that replaces its prefix.
 
-It is the label of the write-ahead log. So it changes in one step with the snapshot and the dropped
-segments.
+The anchor is stored as the label of the write-ahead log, so it changes atomically with the snapshot
+and the list of segments.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from msgspec import Meta
 
 from paxos.codec.decision import MAX_NAME_LENGTH, UNREADABLE, Number
 from paxos.durable.errors import CorruptError, ForeignError
+from paxos.durable.snapshot_files import DIGEST_BYTES
 from paxos.errors import MisuseError
 from paxos.immutable import Immutable
 from paxos.log.entries import Configuration, Configurations
@@ -24,9 +25,7 @@ ANCHOR_VERSION: Final = 1
 
 MAX_STEPS: Final = 1024
 MAX_DESCRIPTION_BYTES: Final = 64 << 10
-"""The most members with the longest names and addresses take 50,000 bytes."""
-
-DIGEST_BYTES: Final = 32
+"""The maximum number of members, with the longest names and addresses, takes 50,000 bytes."""
 
 
 class Anchor(Immutable):
@@ -34,14 +33,14 @@ class Anchor(Immutable):
 
     window: int
     configurations: Configurations
-    """The members that decide from slot 0 on, or after the snapshot."""
+    """The membership from slot 0 on, or after the snapshot."""
 
     first_kept: int
     """The log has the entries of all chosen slots from this one on."""
 
     snapshot: SnapshotInfo | None
     machine: str = ""
-    """The name of the state machine whose commands are in the log. Empty before one has run."""
+    """The name of the state machine whose commands are in the log. Empty until one has run."""
 
     @property
     def snapshot_below(self) -> int:
@@ -76,26 +75,28 @@ def encode_anchor(anchor: Anchor) -> bytes:
     rest = anchor.first_kept, snapshot, anchor.machine
     try:
         data = _encode((ANCHOR_VERSION, anchor.window, steps, *rest))
-        _labels.decode(data)  # a check that costs little, because anchors change rarely
+        _labels.decode(data)  # a cheap check, because anchors rarely change
     except (TypeError, OverflowError, *UNREADABLE) as error:
-        raise MisuseError(f"no log can begin with this: {error}") from error
+        raise MisuseError(f"invalid log metadata: {error}") from error
     return data
 
 
 def decode_anchor(path: Path, label: bytes) -> Anchor:
-    """Decode the anchor of the log in this folder.
+    """Decode the anchor of the log in this directory.
 
-    Raises `ForeignError` if the log is not that of a node, and `CorruptError` if the members in the
-    anchor are impossible.
+    Raises `ForeignError` if the log does not belong to a node, and `CorruptError` if the membership
+    in the anchor is invalid.
     """
     try:
         version, window, steps, first_kept, found, machine = _labels.decode(label)
     except UNREADABLE as error:
-        raise ForeignError(path, f"this is a log, but not of a node ({error})") from error
+        raise ForeignError(
+            path, f"this write-ahead log does not belong to a node ({error})"
+        ) from error
     except MisuseError as error:
-        raise CorruptError(path, 0, f"an impossible configuration: {error}") from error
+        raise CorruptError(path, 0, f"invalid configuration: {error}") from error
     if version != ANCHOR_VERSION:
-        what = f"this log's records have format {version}, and we read {ANCHOR_VERSION}"
+        what = f"this log's records have format {version}, but this release reads {ANCHOR_VERSION}"
         raise ForeignError(path, what)
     configurations, snapshot = Configurations(steps), None
     if found is not None:

@@ -1,4 +1,4 @@
-"""The disk side of a log's node: saves its states, and does its jobs between two saves."""
+"""Performs a node's disk work: saves its state, and runs jobs between saves."""
 
 from __future__ import annotations
 
@@ -11,19 +11,19 @@ from paxos.log.slots import LogState
 from paxos.store.jobs import Chunks, Entries, Job, JobRefusedError, JobResult, SnapshotInfo
 from paxos.store.log_store import IncomingSnapshot, LogStore, SnapshotRefusedError
 
-KEPT_FOR_THE_SLOW = 1000
-"""How many entries stay in the log although a snapshot holds them, for nodes that missed only a
-few."""
+KEPT_ENTRIES = 1000
+"""How many entries that the snapshot covers stay in the log, for nodes that lag only slightly."""
 
 PAGE_BYTES = 1 << 20
-"""How many bytes of entries are sent at once to a node that has missed them."""
+"""How many bytes of entries are sent at a time to a lagging node."""
 
 TIMEOUT = 30.0
-"""How many seconds a snapshot is kept for a node that does not ask for its next piece."""
+"""How many seconds a snapshot stays open for a node that does not request its next piece."""
 
 MAX_LENT = 64
-"""How many snapshots are kept for other nodes at once. Each is an open file, and one new node may
-ask under many names."""
+"""How many snapshots are kept open for other nodes. Each takes a file descriptor, and one new node
+can send requests under many names.
+"""
 
 
 @dataclass
@@ -36,25 +36,25 @@ class _Lent:
 
 
 class Archive:
-    """The store of one node, with its snapshots: written, fetched and lent ones."""
+    """A node's store, and the snapshots that it is writing, fetching, or lending to others."""
 
     def __init__(
-        self, store: LogStore, *, kept: int = KEPT_FOR_THE_SLOW, page_bytes: int = PAGE_BYTES
+        self, store: LogStore, *, kept: int = KEPT_ENTRIES, page_bytes: int = PAGE_BYTES
     ) -> None:
-        """Take over an open store.
+        """Take ownership of an open store.
 
-        `kept` entries, or fewer if they are large, stay in the log although a snapshot holds them.
-        A page has `page_bytes`.
+        `kept` entries that the snapshot covers stay in the log, or fewer if they are large.
+        `page_bytes` limits the entries that are read at a time.
         """
         self.store = store
         self._kept = kept
         self._page_bytes = page_bytes
         self._lent: dict[str, _Lent] = {}
         self.writing: IncomingSnapshot | None = None
-        """This node's own next snapshot."""
+        """The snapshot that this node is taking."""
 
         self.fetching: IncomingSnapshot | None = None
-        """Another node's snapshot."""
+        """The snapshot that it is fetching from another node."""
 
     def stored_chunks(self, chunk_bytes: int) -> Chunks | None:
         """Open the newest snapshot, if there is one. The caller closes it."""
@@ -62,10 +62,9 @@ class Archive:
         return None if reader is None else Chunks(reader, chunk_bytes)
 
     def perform(self, work: LogState[bytes] | Job) -> JobResult:
-        """Save a state, or do a job.
+        """Save a state, or run a job.
 
-        Raises `JobRefusedError` for a job that the node can do without, and otherwise errors that
-        must stop the node.
+        Raises `JobRefusedError` if a job failed harmlessly. Any other error must stop the node.
         """
         if isinstance(work, LogState):
             self.store.save(work)
@@ -79,30 +78,30 @@ class Archive:
         """Close all lent snapshots, and then the store (see `LogStore.close`)."""
         try:
             for recipient in tuple(self._lent):
-                self._take_back(recipient)
+                self._release(recipient)
         finally:
             self.store.close(state)
 
     def finish(self, snapshot: IncomingSnapshot, state: LogState[bytes], now: float) -> None:
-        """Save a state, install this node's own snapshot of it, and trim the log."""
+        """Save a state, install this node's own snapshot, and trim the log."""
         self.store.save(state)
         self.store.install(snapshot)
         self.writing = None
         self.trim(now)
 
     def entries_for(self, recipient: str, slot: int, now: float) -> Entries | SnapshotInfo:
-        """Read entries, or lend the newest snapshot.
+        """Read entries, or lend the newest snapshot if they were trimmed.
 
-        A node that has fetched a snapshot needs many pages of entries after it. The snapshot counts
-        as lent until the rest is in the tail that `trim` keeps anyway; otherwise these entries
-        would be dropped before the node asks for them.
+        A node that has fetched a snapshot still needs the entries after it. So the snapshot counts
+        as lent until the node reaches the tail that `trim` keeps anyway. Otherwise those entries
+        could be dropped before the node requests them.
         """
         store = self.store
         if slot >= store.first_kept:
             if recipient in self._lent:
                 end = store.chosen_below
                 if end - slot <= store.tail(end, self._kept):
-                    self._take_back(recipient)
+                    self._release(recipient)
             return Entries(slot, store.entries(slot, self._page_bytes), store.chosen_below)
         lent = self._lent.get(recipient)
         if lent is None or lent.info.chosen_below <= slot or _is_idle(lent, now):
@@ -112,9 +111,9 @@ class Archive:
     def read_snapshot(
         self, reader: str, below: int, offset: int, size: int, now: float
     ) -> tuple[SnapshotInfo, bytes] | None:
-        """Read from the snapshot that is lent to this reader, and lend it the newest one before.
+        """Read from the snapshot that is lent to this reader, lending the newest one if needed.
 
-        Return None if that lacks slots below `below`.
+        Return None if no snapshot covers all slots below `below`.
         """
         lent = self._lent.get(reader)
         if lent is None or lent.info.chosen_below < below:
@@ -134,9 +133,9 @@ class Archive:
         return lent.reader
 
     def _lend(self, recipient: str, slot: int, now: float) -> _Lent:
-        self._take_back(recipient)
+        self._release(recipient)
         if len(self._lent) >= MAX_LENT:
-            self._take_back(min(self._lent, key=lambda name: self._lent[name].wanted_at))
+            self._release(min(self._lent, key=lambda name: self._lent[name].wanted_at))
         info, reader = self.store.snapshot, self.store.open_snapshot()
         if info is None or reader is None:
             raise FaultError(f"slot {slot} is neither in the log nor in a snapshot")
@@ -144,16 +143,16 @@ class Archive:
         return lent
 
     def trim(self, now: float) -> None:
-        """Drop entries that the snapshot holds, except a tail and those that nodes need soon."""
+        """Drop the entries that the snapshot covers, except a tail and those that others need."""
         for recipient, lent in tuple(self._lent.items()):
             if _is_idle(lent, now):
-                self._take_back(recipient)
+                self._release(recipient)
         snapshot = self.store.snapshot
         newest = 0 if snapshot is None else snapshot.chosen_below
-        lent_below = [newest - each.info.chosen_below for each in self._lent.values()]
-        self.store.trim(max(self.store.tail(newest, self._kept), *lent_below, 0))
+        distances = [newest - lent.info.chosen_below for lent in self._lent.values()]
+        self.store.trim(max(self.store.tail(newest, self._kept), *distances, 0))
 
-    def _take_back(self, recipient: str) -> None:
+    def _release(self, recipient: str) -> None:
         lent = self._lent.pop(recipient, None)
         if lent is not None:
             lent.reader.close()

@@ -1,7 +1,7 @@
-"""Work for the disk of a log's node between two saves, as values that can be called.
+"""Disk jobs that run between saves, as callable values.
 
-A service decides on the jobs, and an `Archive` does them, one after the other and never during a
-save. So a real disk on its thread and a simulated disk run the same code.
+A service decides which jobs to run, and an `Archive` runs them one at a time, never during a save.
+So the real disk thread and the simulator run the same code.
 """
 
 from __future__ import annotations
@@ -15,23 +15,23 @@ from paxos.log.entries import Configurations, Entry
 from paxos.log.slots import LogState
 from paxos.messages import Proposal
 
-if TYPE_CHECKING:  # a service makes jobs, and needs no disk
+if TYPE_CHECKING:  # a service creates jobs without importing any disk code
     from paxos.durable.snapshot_files import SnapshotReader
     from paxos.store.archive import Archive
     from paxos.store.log_store import IncomingSnapshot
 
 MIN_LOG_BYTES = 16 << 20
-"""How many bytes of log are kept at least, even if the state is tiny."""
+"""The minimum of `max_log_bytes`, even if the state is tiny."""
 
 
 class SnapshotInfo(Immutable):
-    """The contents of a snapshot."""
+    """A snapshot's metadata."""
 
     chosen_below: int
     """The snapshot contains the effects of all slots below this one."""
 
     configurations: Configurations
-    """The members that decide in slot `chosen_below` and after it."""
+    """The membership from slot `chosen_below` on."""
 
     size: int
     """The length of its stream in bytes."""
@@ -40,16 +40,16 @@ class SnapshotInfo(Immutable):
     """The BLAKE2b digest of the stream, 32 bytes."""
 
     description: bytes = b""
-    """Additional data of its maker."""
+    """Additional data from the code that took the snapshot."""
 
 
-def most_log_bytes(snapshot: SnapshotInfo | None) -> int:
-    """Return how many bytes of log to keep beside a snapshot. More would cost more than it."""
+def max_log_bytes(snapshot: SnapshotInfo | None) -> int:
+    """Return how many bytes of log to keep. Beyond that, sending the snapshot is cheaper."""
     return max(MIN_LOG_BYTES, 0 if snapshot is None else snapshot.size)
 
 
 class JobRefusedError(FaultError):
-    """A job failed, but the node can go on: the disk is full, or a snapshot cannot be used."""
+    """A job failed, but the node can continue: the disk is full, or a snapshot is unusable."""
 
 
 class Entries(Immutable):
@@ -81,18 +81,18 @@ JobResult: TypeAlias = (
 
 
 class Job(Immutable):
-    """Base of all jobs. Call it with the archive to do it."""
+    """The base class of all jobs. Call a job with the archive to run it."""
 
-    if TYPE_CHECKING:  # each job has its own
+    if TYPE_CHECKING:  # each job defines its own
 
         def __call__(self, archive: Archive) -> JobResult: ...
 
 
 class ReadEntries(Job):
-    """Read the next page of entries for a node that lacks `slot`. The result is `Entries`.
+    """Read the next page of entries for a node that lacks `slot`.
 
-    If the log has dropped that slot, the result is the `SnapshotInfo` of the snapshot that holds
-    it.
+    The result is `Entries`, or, if the log has dropped that slot, the `SnapshotInfo` of the
+    snapshot that covers it.
     """
 
     recipient: str
@@ -104,10 +104,7 @@ class ReadEntries(Job):
 
 
 class ReadPiece(Job):
-    """Read a piece of the snapshot that is lent to a node.
-
-    The result is empty if it is not lent.
-    """
+    """Read a piece of the snapshot that is lent to a node. The result is empty if none is."""
 
     recipient: str
     chosen_below: int
@@ -121,9 +118,9 @@ class ReadPiece(Job):
 
 
 class ReadSnapshot(Job):
-    """Read a part of a snapshot for a client that makes a backup, with the snapshot's information.
+    """Read a snapshot's metadata and a part of its contents, for a client that creates a backup.
 
-    The result is None if the newest one lacks slots below `below`.
+    The result is None if no snapshot covers all slots below `below`.
     """
 
     reader: str
@@ -137,7 +134,7 @@ class ReadSnapshot(Job):
 
 
 class BeginSnapshot(Job):
-    """Begin to write this node's own snapshot."""
+    """Start writing this node's own snapshot."""
 
     def __call__(self, archive: Archive) -> None:
         archive.writing = archive.store.begin_snapshot()
@@ -149,7 +146,7 @@ class AddChunk(Job):
     data: bytes
 
     def __call__(self, archive: Archive) -> None:
-        writing = _present(archive.writing)
+        writing = _required(archive.writing)
         writing.add(writing.wanted, self.data)
 
 
@@ -157,7 +154,7 @@ class FinishSnapshot(Job):
     """Install this node's own snapshot, and trim the log.
 
     `state` is saved first. Otherwise the store would not know that the snapshot's slots are chosen,
-    and would treat the entries after it as void.
+    and would discard the entries.
     """
 
     info: SnapshotInfo
@@ -165,13 +162,13 @@ class FinishSnapshot(Job):
     now: float
 
     def __call__(self, archive: Archive) -> None:
-        writing = _present(archive.writing)
+        writing = _required(archive.writing)
         writing.info = self.info
         archive.finish(writing, self.state, self.now)
 
 
 class DropSnapshot(Job):
-    """Give up this node's own snapshot."""
+    """Discard this node's unfinished snapshot."""
 
     def __call__(self, archive: Archive) -> None:
         _drop(archive.writing)
@@ -179,7 +176,7 @@ class DropSnapshot(Job):
 
 
 class BeginFetch(Job):
-    """Begin to write another node's snapshot, instead of an earlier one that makes no progress."""
+    """Start writing another node's snapshot, and discard any stalled one."""
 
     info: SnapshotInfo
 
@@ -195,7 +192,7 @@ class AddPiece(Job):
     data: bytes
 
     def __call__(self, archive: Archive) -> int:
-        return _present(archive.fetching).add(self.offset, self.data)
+        return _required(archive.fetching).add(self.offset, self.data)
 
 
 class OpenFetched(Job):
@@ -204,19 +201,19 @@ class OpenFetched(Job):
     chunk_bytes: int
 
     def __call__(self, archive: Archive) -> Chunks:
-        return Chunks(_present(archive.fetching).reader(), self.chunk_bytes)
+        return Chunks(_required(archive.fetching).reader(), self.chunk_bytes)
 
 
 class InstallFetched(Job):
     """Install the fetched snapshot."""
 
     def __call__(self, archive: Archive) -> None:
-        archive.store.install(_present(archive.fetching))
+        archive.store.install(_required(archive.fetching))
         archive.fetching = None
 
 
 class DropFetched(Job):
-    """Give up the fetched snapshot."""
+    """Discard the fetched snapshot."""
 
     def __call__(self, archive: Archive) -> None:
         _drop(archive.fetching)
@@ -224,7 +221,7 @@ class DropFetched(Job):
 
 
 class KeepNote(Job):
-    """Keep this beside the log, in place of the last note."""
+    """Replace the note that is stored next to the log."""
 
     note: bytes
 
@@ -241,9 +238,9 @@ class CloseStore(Job):
         archive.close(self.state)
 
 
-def _present(snapshot: IncomingSnapshot | None) -> IncomingSnapshot:
+def _required(snapshot: IncomingSnapshot | None) -> IncomingSnapshot:
     if snapshot is None:
-        raise FaultError("there is no such snapshot: a job came after the one that gave it up")
+        raise FaultError("no snapshot is in progress: an earlier job discarded it")
     return snapshot
 
 

@@ -1,13 +1,13 @@
-"""The store of a log's node: records in a write-ahead log, and a snapshot beside them.
+"""A node's store: records in a write-ahead log, plus a snapshot.
 
-The machine's `persist` is one `LogState`. `save` appends only the changes, with one write and one
-sync, and `paxos.store.recovery` restores a `LogState` from the records. The
-machine forgets chosen slots. The store keeps them for nodes that have missed them, until a snapshot
-holds them and `trim` drops them.
+The machine's `persist` is a whole `LogState`. `save` appends only the changes, with one write and
+one sync, and `paxos.store.recovery` rebuilds a `LogState` from the records. The machine forgets
+chosen slots. The store keeps them for lagging nodes, until a snapshot covers them and `trim` drops
+them.
 
-Three sources tell below which slot everything is chosen: a mark in the log, the snapshot, and the
-last saved state, which may have been written without a mark. The highest one counts. For each slot
-from `first_kept` up to there, the newest vote in the log is the chosen one.
+The chosen prefix is the longest one that any of three sources reports: a mark in the log, the
+snapshot, or the last saved state, which may have been written without a mark. For each slot from
+`first_kept` to the end of that prefix, the newest vote in the log is the chosen one.
 """
 
 from __future__ import annotations
@@ -31,28 +31,29 @@ from paxos.log.entries import NO_CONFIGURATIONS, Configurations, Entry
 from paxos.log.slots import ChosenRecord, LogState, PromiseRecord, Record, VoteRecord, records_since
 from paxos.messages import Proposal
 from paxos.store.anchor import Anchor, encode_anchor
-from paxos.store.jobs import SnapshotInfo, most_log_bytes
+from paxos.store.jobs import SnapshotInfo, max_log_bytes
 
 _UNDESCRIBED = SnapshotInfo(0, NO_CONFIGURATIONS, 1 << 62, b"")
 """Placeholder for our own snapshot, until all its chunks are written."""
 
 MANIFEST_BYTES = 128 << 10
-"""Room for the most members with the longest names: once for the log, and once in the snapshot's
-description. Each change that waits to take effect needs as much again; with usual names, there is
-room for a whole window of changes. It is written once for each segment."""
+"""The manifest's size. It fits the maximum number of members with the longest names twice: for the
+log, and in the snapshot's description. Each pending membership change needs as much again; with
+typical names, a full pipeline window of changes fits. It is written once per segment.
+"""
 
 _MAX_HEAD_BYTES = 320
 """The size of a promise and a mark: two headers, a number, and a name of 64 characters."""
 
 
 class SlotIndex:
-    """The position of the newest vote of each slot in the log. Twelve bytes a slot."""
+    """The position of each slot's newest vote in the log. It takes twelve bytes per slot."""
 
     def __init__(self, base: int) -> None:
         self.base = base
-        self._positions = array("Q")  # 0 if there is none: no batch begins there
+        self._positions = array("Q")  # 0 if there is none: no batch starts there
         self._lengths = array("I")
-        self._highest: dict[int, int] = {}  # of each segment: the highest slot with a vote in it
+        self._highest: dict[int, int] = {}  # the highest slot with a vote, by segment
 
     @property
     def end(self) -> int:
@@ -118,7 +119,7 @@ class SlotIndex:
 
 
 class Found(Immutable, gc=True):
-    """The recovered state of a node, with which its store continues."""
+    """The recovered state of a node."""
 
     state: LogState[bytes]
     anchor: Anchor
@@ -127,14 +128,14 @@ class Found(Immutable, gc=True):
 
 
 class SnapshotRefusedError(FaultError):
-    """A snapshot is not the announced one, or this log cannot use it.
+    """A snapshot does not match its description, or this log cannot use it.
 
-    The log goes on without it.
+    The store remains usable.
     """
 
 
 class IncomingSnapshot:
-    """A snapshot that is being written. It does not count until it is installed."""
+    """A snapshot that is being written. It has no effect until it is installed."""
 
     def __init__(self, info: SnapshotInfo, writer: SnapshotWriter) -> None:
         self.info = info
@@ -142,7 +143,7 @@ class IncomingSnapshot:
 
     @property
     def wanted(self) -> int:
-        """The offset at which the next chunk must begin."""
+        """The offset of the next expected chunk."""
         return self.writer.size
 
     @property
@@ -151,16 +152,19 @@ class IncomingSnapshot:
         return self.writer.size == self.info.size
 
     def add(self, offset: int, data: bytes) -> int:
-        """Write a chunk, if it is the next one; return the offset of the one after it.
+        """Write a chunk if `offset` is the expected one, and return the next expected offset.
 
-        Raises `SnapshotRefusedError` if there is more than was announced, and `FullError` if the
-        disk is full. The snapshot is then given up.
+        Any error discards the snapshot.
+
+        Raises:
+            SnapshotRefusedError: The data exceeds the announced size.
+            FullError: The disk is full.
         """
         if offset != self.wanted:
             return self.wanted  # a repeated or reordered chunk
         if offset + len(data) > self.info.size:
             self.writer.abandon()
-            raise SnapshotRefusedError(f"more than the {self.info.size} bytes that were announced")
+            raise SnapshotRefusedError(f"received more than the announced {self.info.size} bytes")
         try:
             self.writer.add(data)
         except BaseException:
@@ -169,9 +173,9 @@ class IncomingSnapshot:
         return self.wanted
 
     def reader(self) -> SnapshotReader:
-        """Open the written chunks, to check them before `install`. The caller closes them.
+        """Open the written chunks, to verify them before `install`. The caller closes the reader.
 
-        Raises the errors of `add`.
+        Raises the same errors as `add`.
         """
         try:
             return self.writer.reader()
@@ -180,15 +184,15 @@ class IncomingSnapshot:
             raise
 
     def give_up(self) -> None:
-        """Remove the written chunks. A second call does nothing."""
+        """Discard the written chunks. Idempotent."""
         self.writer.abandon()
 
 
 class LogStore:
-    """An open store: see `open_log_store`. Use it as a context manager to close it.
+    """An open store, returned by `open_log_store`. Use it as a context manager to close it.
 
-    All calls block, and belong to one thread at a time. A `StorageError` other than `FullError` is
-    final, as in `paxos.durable.write_ahead_log`.
+    All calls block, and are not thread-safe. After a `StorageError` other than `FullError`, the
+    store rejects all calls.
     """
 
     def __init__(self, log: WriteAheadLog, found: Found, encoder: Encoder) -> None:
@@ -196,13 +200,14 @@ class LogStore:
         """The owner of the store."""
 
         self.report = log.report
-        """The report of opening."""
+        """What was found when the store was opened, before any repair."""
 
         self.state: LogState[bytes] = found.state
-        """The state on stable storage: recovered, or saved since."""
+        """The state on stable storage."""
 
         self.log_bytes = found.index.bytes_from(found.anchor.snapshot_below)
-        """How many bytes of log follow the snapshot that was there at opening."""
+        """The size in bytes of the log after the snapshot that existed when the store was opened.
+        """
 
         self.began = log.serial
         """The value of `synced` when the store was opened."""
@@ -213,19 +218,21 @@ class LogStore:
         self._index = found.index
         self._encoder = encoder
         self._chosen_below = self._marked_below = found.state.chosen_below
-        """All slots below are known to be chosen, here and on disk, where the mark may lag."""
+        """All slots below the first are known to be chosen. The second is the mark on disk, which
+        may lag.
+        """
 
         self._promise = encoder.record(PromiseRecord(found.state.ballot, found.state.promised))
         """The newest promise on disk, encoded."""
 
     @property
     def window(self) -> int:
-        """How many slots after its own a change of members takes effect. It never changes."""
+        """How many slots later a membership change takes effect. This never changes."""
         return self._anchor.window
 
     @property
     def machine(self) -> str:
-        """The name of the state machine of this log, or an empty text before one has run."""
+        """The name of this log's state machine, or an empty string until one has run."""
         return self._anchor.machine
 
     @property
@@ -245,17 +252,17 @@ class LogStore:
 
     @property
     def sync_count(self) -> int:
-        """How many syncs the disk was asked for since opening."""
+        """The number of syncs since the store was opened."""
         return self._log.sync_count
 
     @property
     def synced(self) -> int:
-        """How many batches were ever synced. A crash never lowers this number."""
+        """The total number of synced batches. It never decreases, even after a crash."""
         return self._log.serial
 
     @property
     def full(self) -> FullError | None:
-        """Why only the reserve is left, or None if there is room."""
+        """The error that showed the disk to be full, or None if there is space."""
         return self._log.full
 
     @property
@@ -264,35 +271,38 @@ class LogStore:
         return len(self._log.segments)
 
     def belong_to(self, machine: str) -> None:
-        """Record the name of the state machine of this log. Raises the errors of `save`."""
+        """Record the name of this log's state machine. Raises the same errors as `save`."""
         anchor = replace(self._anchor, machine=machine)
         self._log.commit(encode_anchor(anchor))
         self._anchor = anchor
 
     def save(self, state: LogState[bytes]) -> None:
-        """Return when this state is on stable storage. Writes nothing if it has no changes.
+        """Append the changes since the last save, and block until they are on stable storage.
 
-        Raises `FullError` if the disk is full. The state is then not saved, or only some of its
-        records. The store can still be used, and `close` has the reserve for an orderly stop.
+        Raises:
+            FullError: The disk is full, and the state is at most partly saved. The store remains
+                usable, and `close` can use a reserve to shut down cleanly.
         """
         records = records_since(self.state, state)
         if records:
             self._append(records, from_reserve=False)
             snapshot = self._anchor.snapshot
             if snapshot is not None and state.chosen_below < snapshot.chosen_below:
-                state = _beginning_with(snapshot, state)  # the node has yet to hear of it
+                state = _after_snapshot(snapshot, state)  # the node has not seen it yet
             self.state = state
         self._chosen_below = max(self._chosen_below, state.chosen_below)
 
     def entries(
         self, slot: int, max_bytes: int, *, at_most: int = MAX_PAGE
     ) -> tuple[Proposal[Entry[bytes]], ...]:
-        """Return the chosen entries from this slot on: one page, or () if they are unknown.
+        """Return one page of chosen entries, starting at `slot`. It is empty if none are known.
 
-        A page has at most `max_bytes` and `at_most` entries, but always one entry, however large.
+        The page is limited to `max_bytes` and `at_most` entries, but one entry is always allowed,
+        however large.
 
-        Raises `MisuseError` for a slot below `first_kept`, which only the snapshot holds, and
-        `CorruptError` for damage.
+        Raises:
+            MisuseError: The slot is below `first_kept`, so only the snapshot covers it.
+            CorruptError: An entry is damaged on disk.
         """
         if slot < self.first_kept:
             raise MisuseError(f"slot {slot} is trimmed: send the snapshot")
@@ -314,10 +324,17 @@ class LogStore:
         digest: bytes | None = None,
         description: bytes = b"",
     ) -> SnapshotInfo:
-        """Write a snapshot that holds all slots below `chosen_below`, and install it.
+        """Write and install a snapshot that covers all slots below `chosen_below`.
 
-        `description` may hold additional data. Raises `SnapshotRefusedError` if the chunks do not
-        have the given digest (BLAKE2b, 32 bytes), and the errors of `install`.
+        Args:
+            chosen_below: The first slot after the snapshot.
+            configurations: The membership from that slot on.
+            chunks: The snapshot's contents.
+            digest: If given, the 32-byte BLAKE2b digest that the contents must have.
+            description: Additional data to store with it.
+
+        Raises:
+            SnapshotRefusedError: The digest does not match. See `install` for other errors.
         """
         writer = self._log.write_snapshot()
         try:
@@ -332,38 +349,41 @@ class LogStore:
         return info
 
     def begin_snapshot(self) -> IncomingSnapshot:
-        """Begin to write our own snapshot. Add its chunks, set `info`, then `install` it.
+        """Start writing this node's own snapshot. Add its chunks, set `info`, then `install` it.
 
-        First save a state in which all its slots are known to be chosen. Otherwise the store would
-        treat it as another node's, and the log's earlier entries as void.
+        First save a state in which all its slots are known to be chosen. Otherwise the store treats
+        it as another node's snapshot, and discards the log's earlier entries.
         """
         return IncomingSnapshot(_UNDESCRIBED, self._log.write_snapshot())
 
     def receive_snapshot(self, info: SnapshotInfo) -> IncomingSnapshot:
-        """Begin to write another node's snapshot. Add its chunks, then `install` it.
+        """Start writing another node's snapshot. Add its chunks, then `install` it.
 
-        Raises `SnapshotRefusedError` if this log cannot use it, according to its description.
+        Raises:
+            SnapshotRefusedError: `info` shows that this log cannot use it.
         """
-        self._resting_on(info, self.first_kept)
+        self._anchor_with(info, self.first_kept)
         if not info.configurations.steps:
-            raise SnapshotRefusedError("it does not say who decides")
+            raise SnapshotRefusedError("the snapshot lists no members")
         return IncomingSnapshot(info, self._log.write_snapshot())
 
     def install(self, incoming: IncomingSnapshot) -> None:
-        """Replace the present snapshot by this one: all or nothing.
+        """Atomically replace the current snapshot. Any error discards the new one.
 
-        If it is ahead of the log, the log's earlier entries become void. Raises
-        `SnapshotRefusedError` if it is incomplete or not the announced one, or if so many changes
-        of the members wait to take effect that there is no room for them: take another one later.
-        Raises `FullError` if the disk is full, and `MisuseError` if the present snapshot holds
-        more. The new one is then given up.
+        If the snapshot is ahead of the log, the log's earlier entries are discarded.
+
+        Raises:
+            SnapshotRefusedError: It is incomplete or does not match its `info`, or too many
+                membership changes are pending to fit in the manifest. Take another one later.
+            FullError: The disk is full.
+            MisuseError: The current snapshot is newer.
         """
         info = incoming.info
         try:
-            self._require_installable(incoming)
+            self._check_installable(incoming)
             is_ahead = info.chosen_below > self._chosen_below
             first_kept = info.chosen_below if is_ahead else self.first_kept
-            anchor = self._resting_on(info, first_kept)
+            anchor = self._anchor_with(info, first_kept)
             self._log.commit(encode_anchor(anchor), snapshot=incoming.writer)
         except BaseException:
             incoming.give_up()
@@ -372,19 +392,19 @@ class LogStore:
         self._index.forget_below(first_kept)
         if is_ahead:
             self._chosen_below = info.chosen_below
-            self.state = _beginning_with(info, self.state)
+            self.state = _after_snapshot(info, self.state)
 
     def open_snapshot(self) -> SnapshotReader | None:
-        """Open the newest snapshot, to read at any offset. The caller closes it.
+        """Open the newest snapshot for reading at any offset. The caller closes the reader.
 
-        It stays readable after a newer one is installed. `check` tells whether it is undamaged.
+        It stays readable after a newer one is installed. Its `check` method verifies the contents.
         """
         return self._log.snapshot()
 
     def trim(self, keep: int = 0) -> int:
-        """Drop old segments whose entries are all in the snapshot; return how many.
+        """Drop the segments that the snapshot fully covers, and return how many were dropped.
 
-        The newest `keep` slots below the snapshot stay, for nodes that lag behind.
+        The last `keep` slots of the snapshot stay in the log, for lagging nodes.
         """
         snapshot = self.snapshot
         if snapshot is None:
@@ -402,8 +422,8 @@ class LogStore:
         return first - numbers.start
 
     def tail(self, end: int, at_most: int) -> int:
-        """Return how many slots before `end` are worth keeping beside the snapshot."""
-        room = most_log_bytes(self.snapshot)
+        """Return how many slots before `end` are worth keeping in addition to the snapshot."""
+        room = max_log_bytes(self.snapshot)
         for count in range(at_most):
             room -= self._index.place(end - 1 - count)[1]
             if room < 0:
@@ -411,10 +431,10 @@ class LogStore:
         return at_most
 
     def close(self, state: LogState[bytes] | None = None) -> None:
-        """Write the changes in this state since the last save, and close the store.
+        """Write the changes in `state` since the last save, and close the store. Idempotent.
 
-        This may use the reserve of a full disk. Without a state, only the mark of chosen slots is
-        written, if it lags. A second call does nothing.
+        On a full disk, this uses the reserve. Without a state, it only updates the mark of chosen
+        slots.
         """
         try:
             if not self._log.is_usable:
@@ -425,7 +445,7 @@ class LogStore:
             if below > self._marked_below and not any(isinstance(r, ChosenRecord) for r in records):
                 records.append(ChosenRecord(below))
             if records:
-                with suppress(FullError):  # nothing of it was ever acknowledged
+                with suppress(FullError):  # none of it was acknowledged
                     self._append(tuple(records), from_reserve=True)
         finally:
             self._log.close()
@@ -472,39 +492,36 @@ class LogStore:
         """Return the head of a new segment: the newest promise and mark, which outlive trimming."""
         return self._promise + self._encoder.record(ChosenRecord(self._chosen_below))
 
-    def _resting_on(self, info: SnapshotInfo, first_kept: int) -> Anchor:
-        """Return the anchor with this snapshot.
-
-        Raises `SnapshotRefusedError` if there is no room.
-        """
+    def _anchor_with(self, info: SnapshotInfo, first_kept: int) -> Anchor:
+        """Return the anchor with this snapshot. Raises `SnapshotRefusedError` if too large."""
         steps = info.configurations
         anchor = replace(self._anchor, configurations=steps, snapshot=info, first_kept=first_kept)
         try:
-            size = len(encode_anchor(replace(anchor, first_kept=MAX_NUMBER)))  # `trim` raises it
+            size = len(encode_anchor(replace(anchor, first_kept=MAX_NUMBER)))  # `trim` increases it
         except MisuseError as error:
             raise SnapshotRefusedError(str(error)) from error
         if size > self._log.label_capacity:
             raise SnapshotRefusedError(
-                f"its members, and the changes that wait to govern, take {size} bytes: there is"
-                f" room for {self._log.label_capacity}"
+                f"its members and pending membership changes take {size} bytes, but the limit"
+                f" is {self._log.label_capacity}"
             )
         return anchor
 
-    def _require_installable(self, incoming: IncomingSnapshot) -> None:
+    def _check_installable(self, incoming: IncomingSnapshot) -> None:
         info = incoming.info
         if not incoming.is_whole or incoming.writer.digest() != info.digest:
             raise SnapshotRefusedError(
-                f"{incoming.wanted} bytes that are not the snapshot of {info.size} bytes announced"
+                f"{incoming.wanted} bytes do not match the announced {info.size}-byte snapshot"
             )
         if self.snapshot is not None and info.chosen_below < self.snapshot.chosen_below:
             raise MisuseError(
-                f"a snapshot of the slots below {info.chosen_below}, but the one that is there has"
-                f" those below {self.snapshot.chosen_below}: keep it"
+                f"this snapshot covers the slots below {info.chosen_below}, but the current one"
+                f" covers those below {self.snapshot.chosen_below}: keep it"
             )
 
 
-def _beginning_with(snapshot: SnapshotInfo, state: LogState[bytes]) -> LogState[bytes]:
-    """Return the state after a snapshot is installed that holds more slots."""
+def _after_snapshot(snapshot: SnapshotInfo, state: LogState[bytes]) -> LogState[bytes]:
+    """Return the state after installing a snapshot that is ahead of it."""
     first = max(state.first, snapshot.chosen_below)
     return replace(
         state,
@@ -527,12 +544,17 @@ def create_log_store(
     manifest_bytes: int = MANIFEST_BYTES,
     disk: Disk | None = None,
 ) -> None:
-    """Create the store of a node that has never run. Nothing else ever creates one.
+    """Create the store of a new node. Raises the same errors as `paxos.durable.init`.
 
-    `configurations` has the members that decide from slot 0 on, and `window` tells how many slots
-    later a change takes effect; both are kept. `secret` is 16 random bytes: see
-    `write_ahead_log.init`, also for the errors. A segment must hold the largest entry and some
-    more; the default holds any.
+    Args:
+        data_dir: Where to create it. The parent directory must exist.
+        owner: The node that the store belongs to.
+        configurations: The membership from slot 0 on.
+        window: How many slots later a membership change takes effect. It can never change.
+        secret: 16 random bytes, unique to this store. Keep them from clients.
+        segment_bytes: The size of a segment. It must exceed the largest entry, as the default does.
+        manifest_bytes: The size of the manifest, which limits members and pending changes.
+        disk: The disk to use instead of the real one.
     """
     anchor = Anchor(window, configurations, 0, None)
     write_ahead_log.init(

@@ -1,21 +1,21 @@
-"""Recovery of a log's node after a crash: turns records into a `LogState`.
+"""Crash recovery: rebuilds a `LogState` from the records in the write-ahead log.
 
-A log contains the anchor (the first members, or a snapshot instead), the newest promise, votes, and
-marks. A mark says that all slots below it are chosen. So these slots are known to be chosen:
+A log contains the anchor (the initial members, or a snapshot), the newest promise, votes, and
+marks. A mark records that all slots below it are chosen. So these slots are known to be chosen:
 
-| there is                                           | chosen                      |
-|----------------------------------------------------|-----------------------------|
-| neither a mark nor a snapshot                      | nothing                     |
-| a mark, and no snapshot or one that ends before it | all below the mark          |
-| a snapshot, and no mark or one within it           | all that the snapshot holds |
+| the log has                                        | chosen slots                 |
+|----------------------------------------------------|------------------------------|
+| neither a mark nor a snapshot                      | none                         |
+| a mark, and no snapshot or one that ends before it | all below the mark           |
+| a snapshot, and no mark or one within it           | all that the snapshot covers |
 
-From the anchor's `first_kept` up to there, the newest vote of each slot is the chosen one. If one
-is missing, the log has lost an entry and is damaged. Votes below `first_kept` are void. Votes for
-later slots do not tell what is chosen.
+For each of these slots from the anchor's `first_kept` on, the newest vote is the chosen one. If a
+vote is missing, the log is corrupt. Votes below `first_kept` are ignored. Votes for later slots may
+or may not be chosen.
 
-The node's promise is the newest promise in the log, or the highest ID among the votes if that is
-higher, because a vote also promises. The members follow from the anchor and each chosen Change
-after it, in order.
+The node's promise is the newest promise in the log, or the highest proposal ID among the votes if
+that is higher, because a vote implies a promise. The membership is that of the anchor, with each
+later chosen `Change` applied in order.
 """
 
 from __future__ import annotations
@@ -45,8 +45,7 @@ from paxos.store.anchor import Anchor, decode_anchor
 from paxos.store.log_store import Found, LogStore, SlotIndex
 
 MAX_SLOTS = 1 << 28
-"""The most slots between the first one kept and the last. A longer log was never trimmed, or is
-damaged."""
+"""The maximum number of slots in a log. A longer log was never trimmed, or is corrupt."""
 
 
 class Records:
@@ -66,10 +65,10 @@ class Records:
         self.positions = array("Q")
         self.lengths = array("I")
         self.changes: set[int] = set()
-        """The indexes of the votes for a change of the members."""
+        """The indexes of the votes for membership changes."""
 
     def replay(self, position: int, batch: bytes) -> None:
-        """Take the next batch of the log. Raises `CorruptError` if it is not made of records."""
+        """Collect the records of the next batch. Raises `CorruptError` if they are malformed."""
         try:
             for kind, number, start, length in record_headers(batch):
                 if kind == CHOSEN:
@@ -90,11 +89,11 @@ class Records:
     def corrupt(self, position: int, what: str) -> CorruptError:
         """Return the error that names the file and the offset."""
         name, offset = place_of(position)
-        return CorruptError(self.data_dir / name, offset, f"no node wrote this: {what}")
+        return CorruptError(self.data_dir / name, offset, f"invalid record: {what}")
 
 
 Read: TypeAlias = Callable[[int, int], bytes]
-"""Reads `length` bytes of the log from a position on."""
+"""Reads from the log, given a position and a length."""
 
 
 def recovered(records: Records, anchor: Anchor, read: Read) -> Found:
@@ -104,7 +103,7 @@ def recovered(records: Records, anchor: Anchor, read: Read) -> Found:
     hole = index.hole(chosen_below)
     if hole is not None:
         position = records.positions[-1] if records.positions else 0
-        what = f"all slots below {chosen_below} are chosen, and there is no entry of slot {hole}"
+        what = f"all slots below {chosen_below} are chosen, but slot {hole} has no entry"
         raise records.corrupt(position, what)
     votes: list[Proposal[Entry[bytes]] | NothingAccepted] = [
         _vote(records, index, slot, read) for slot in range(chosen_below, index.end)
@@ -149,7 +148,7 @@ def _vote(
 def _configurations(
     records: Records, index: SlotIndex, anchor: Anchor, chosen_below: int, read: Read
 ) -> Configurations:
-    """Return the members from `chosen_below` on: those of the anchor, plus chosen changes."""
+    """Return the membership from `chosen_below` on: the anchor's, plus chosen changes."""
     configurations = anchor.configurations
     for slot in _slots_of_changes(records, index):
         if anchor.snapshot_below <= slot < chosen_below:
@@ -161,7 +160,7 @@ def _configurations(
 
 
 def _slots_of_changes(records: Records, index: SlotIndex) -> list[int]:
-    """Return the slots whose newest vote is for a change of the members, sorted."""
+    """Return the sorted slots whose newest vote is for a membership change."""
     newest = {records.slots[n]: records.positions[n] for n in sorted(records.changes)}
     return sorted([slot for slot, at in newest.items() if index.place(slot)[0] == at])
 
@@ -175,10 +174,18 @@ def open_log_store(
     encoder: Encoder | None = None,
     disk: Disk | None = None,
 ) -> LogStore:
-    """Open the store of a node, for this process alone, and recover its state.
+    """Open and lock a node's store, and recover its state.
 
-    You need not pass an `encoder`. Raises the errors of `write_ahead_log.open`, and `CorruptError`
-    for records that no node could have written.
+    Args:
+        data_dir: The node's data directory.
+        cluster: If given, the store must belong to this cluster.
+        node_id: If given, the store must belong to this node.
+        encoder: Replaces the default record encoder. It is rarely needed.
+        disk: The disk to use instead of the real one.
+
+    Raises:
+        CorruptError: The log is damaged, or contains records that no node could have written.
+        StorageError: Any other error of `paxos.durable.open`.
     """
     path = Path(data_dir)
     records = Records(path)

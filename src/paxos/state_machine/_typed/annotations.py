@@ -3,29 +3,26 @@
 from __future__ import annotations
 
 from types import UnionType
-from typing import Annotated, Any, Final, TypeAlias, Union, get_args, get_origin
+from typing import Annotated, Any, Final, Union, get_args, get_origin
 
 from msgspec import inspect
 
-Annotation: TypeAlias = Any
-"""A type, as written in an annotation. Python has no type for it."""
 
-
-def kind_of(annotation: Annotation) -> type | None:
-    """Return whether values of this type are dicts or lists: the class, or None."""
+def kind_of(annotation: Any) -> type | None:
+    """Return `dict` or `list` if values of this type are dicts or lists, and otherwise None."""
     found = inspect.type_info(plain_type(annotation))
     if isinstance(found, inspect.DictType):
         return dict
     return list if isinstance(found, inspect.ListType) else None
 
 
-def origin_of(annotation: Annotation) -> Annotation:
-    """Return the class of a type with parameters, and any other type as it is."""
-    found: Annotation = get_origin(annotation)
+def origin_of(annotation: Any) -> Any:
+    """Return the class of a parameterized type, and any other type unchanged."""
+    found: Any = get_origin(annotation)
     return annotation if found is None else found
 
 
-def plain_type(annotation: Annotation) -> Annotation:
+def plain_type(annotation: Any) -> Any:
     """Return the underlying type of an `Annotated`, a `Final`, a `NewType` or a type alias."""
     if origin_of(annotation) in {Annotated, Final}:
         return plain_type(get_args(annotation)[0])
@@ -33,7 +30,7 @@ def plain_type(annotation: Annotation) -> Annotation:
     return annotation if named is None else plain_type(named)
 
 
-def members_of(annotation: Annotation) -> list[Annotation]:
+def members_of(annotation: Any) -> list[Any]:
     """Return the members of a union, with nested unions flattened. Other types have one member."""
     plain = plain_type(annotation)
     if origin_of(plain) not in {Union, UnionType}:

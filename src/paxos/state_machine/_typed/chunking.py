@@ -19,11 +19,12 @@ from paxos.state_machine._typed.annotations import kind_of
 from paxos.state_machine._typed.shapes import CollectionShape, RecordShape, Shape, View
 from paxos.state_machine._typed.undo import Journal
 
-ITEMS_A_PART: Final = 512
-"""How many items of a dict or list are encoded at once. A part with small items has about ten
-kilobytes and takes well under a millisecond, during which the node does nothing else."""
+ITEMS_PER_PART: Final = 512
+"""How many items of a dict or list are encoded at a time. With small items, a part has about ten
+kilobytes, and blocks the event loop for well under a millisecond.
+"""
 
-NESTED_ITEMS_A_PART: Final = 1 << 14
+NESTED_ITEMS_PER_PART: Final = 1 << 14
 """How many nested items a part may have. More would take over ten milliseconds."""
 
 PART_BYTES: Final = 1 << 20
@@ -37,7 +38,7 @@ def encode_lazily(
 ) -> Iterator[bytes]:
     """Return the encoded parts of these values as they are now.
 
-    If the result `stays` valid, commands may change the values before it is read.
+    If `stays` is true, commands may change the values before the parts are read.
     """
     view: View = {}
 
@@ -61,14 +62,14 @@ def encode_lazily(
 
 
 def _readable(shape: Shape, part: Any, version: int) -> bytes:
-    """Encode a part, and notice wrong types now, before the log below the snapshot is gone.
+    """Encode a part and check that it round-trips, before the log is trimmed.
 
-    For example, an integer in the place of a float is read back as a float.
+    For example, an int in a float field would be read back as a float.
     """
     data = shape.codec.encode(part, version)
     if shape.codec.encode(shape.codec.decode(data), version) != data:
         raise MisuseError(
-            f"{shape.name} holds other types than its annotation says, or an object whose "
+            f"{shape.name} holds types that differ from its annotation, or an object whose "
             "`__post_init__` changes its fields each time it is restored"
         )
     return data
@@ -84,8 +85,8 @@ def _parts(shape: Shape, value: Any, view: View, *, is_attribute: bool = False) 
     shape = shape.of(value)
     if isinstance(shape, CollectionShape) and (is_attribute or not _has_minimum(shape)):
         keys, values = shape.contents(value, view)
-        for start in range(0, len(values) or 1, ITEMS_A_PART):
-            some = slice(start, start + ITEMS_A_PART)
+        for start in range(0, len(values) or 1, ITEMS_PER_PART):
+            some = slice(start, start + ITEMS_PER_PART)
             yield from _split(shape, keys[some], values[some], view)
     elif isinstance(shape, RecordShape) and (growing := _fields_to_split(shape, value, view)):
         contents, rest = shape.contents(value, view), copy(value)
@@ -106,7 +107,7 @@ def _parts(shape: Shape, value: Any, view: View, *, is_attribute: bool = False) 
 def _split(shape: CollectionShape, keys: list[Any], values: list[Any], view: View) -> Iterator[Any]:
     """Yield these items of a dict or list as one part, or as several if they are too large."""
     inside, half = shape.inside, len(values) // 2
-    if _weight(inside, values, view) <= NESTED_ITEMS_A_PART:
+    if _weight(inside, values, view) <= NESTED_ITEMS_PER_PART:
         part = shape.build(keys, values, view)
         if _size([part]) <= PART_BYTES:
             yield part
@@ -157,9 +158,11 @@ def _fields_to_split(shape: RecordShape, value: Any, view: View) -> dict[str, Co
     growing, contents = _growing(shape), shape.contents(value, view)
     if not growing or shape.post_init is not None or any(map(_has_minimum, growing.values())):
         return {}
-    if [*growing] != _collections_of(value.__class__):  # `join_parts` would join an optional one too
+    if [*growing] != _collections_of(
+        value.__class__
+    ):  # `join_parts` would join an optional one too
         return {}
-    is_large = _weight(shape, [value], view) > NESTED_ITEMS_A_PART + 1 or (
+    is_large = _weight(shape, [value], view) > NESTED_ITEMS_PER_PART + 1 or (
         _size([field.copy(contents[name], view) for name, field in growing.items()]) > PART_BYTES
     )
     return growing if is_large else {}
@@ -169,12 +172,12 @@ def _weight(shape: Shape | None, values: list[Any], view: View) -> int:
     """Count these values and the items inside them, and stop when there are too many."""
     weight = len(values)
     for value in values if shape else ():
-        if weight > NESTED_ITEMS_A_PART + 1:
+        if weight > NESTED_ITEMS_PER_PART + 1:
             break
         own = shape and shape.of(value)
         if isinstance(own, CollectionShape):
             contents = own.contents(value, view)
-            if len(contents[1]) > NESTED_ITEMS_A_PART:  # copy it only once
+            if len(contents[1]) > NESTED_ITEMS_PER_PART:  # copy it only once
                 view.setdefault(id(value), (value, contents))
             weight += _weight(own.inside, contents[1], view)
         elif isinstance(own, RecordShape):

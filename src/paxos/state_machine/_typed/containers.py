@@ -33,7 +33,7 @@ class _Logged:
     _journal: Journal
     _shape: CollectionShape
 
-    def _note(self, undo: Callable[..., object], *arguments: Any) -> None:
+    def _log(self, undo: Callable[..., object], *arguments: Any) -> None:
         journal, shape = self._journal, self._shape
         if journal.is_open:
             journal.undo.append((undo, self, *arguments))
@@ -41,12 +41,12 @@ class _Logged:
             journal.unsettled.append((shape.check_length, self))
 
     def _add(self, settle: Callable[..., None], place: object, value: object) -> None:
-        """Have a new mutable value replaced by a private copy when the command ends."""
+        """Schedule a new mutable value to be replaced by a private copy when the command ends."""
         self._journal.unsettled.append((settle, self, place, value))
         self._journal.seen.setdefault(id(value), (value, None, None))
 
     def _read(self, place: object, value: Any) -> Any:
-        """Prepare a value for being changed in place."""
+        """Prepare a value that the command may change in place."""
         journal, inside = self._journal, self._shape.inside
         if inside is None or id(value) in journal.seen:
             return value
@@ -74,13 +74,12 @@ class StateDict(_Logged, dict[K, V]):
     """A dict that is part of a machine's state.
 
     A dict cannot insert a key in the middle. So undo appends a removed key, and the order is
-    restored from `_keys` when somebody depends on it.
+    restored from `_keys` when it is next needed.
     """
 
     __slots__ = ("_journal", "_keys", "_shape")
 
     def __init__(self, items: dict[K, V], journal: Journal, shape: CollectionShape) -> None:
-        """Start with these items, which are already checked."""
         super().__init__(items)
         self._journal, self._shape = journal, shape
         self._keys: list[K] | None = None
@@ -99,7 +98,7 @@ class StateDict(_Logged, dict[K, V]):
     items = _in_order(_DICT.items)
 
     def restore_order(self) -> None:
-        """Move the keys that undo has put back to their places."""
+        """Move the keys that undo has reinserted back to their positions."""
         if id(self) in self._journal.disordered:
             keys = [*filter(self.__contains__, dict.fromkeys(reversed(self._keys or ())))][::-1]
             values = [*map(super().__getitem__, keys)]
@@ -108,12 +107,12 @@ class StateDict(_Logged, dict[K, V]):
             del self._journal.disordered[id(self)]
 
     def _keep_order(self) -> None:
-        """Before keys are removed, note how to restore their order."""
+        """Before keys are removed, log how to restore their order."""
         journal, keys = self._journal, self._keys
         if journal.is_open and id(self) not in journal.reduced:
             if keys is None or len(keys) > 2 * len(self) + 99:
                 keys = self._keys = list(self)
-            self._note(type(self)._rewind_keys, keys, len(keys))
+            self._log(type(self)._rewind_keys, keys, len(keys))
             journal.reduced.add(id(self))
 
     def _rewind_keys(self, keys: list[K], length: int) -> None:
@@ -133,9 +132,9 @@ class StateDict(_Logged, dict[K, V]):
 
     def _store(self, key: K, value: V) -> None:
         if key in self:
-            self._note(_DICT.__setitem__, key, _DICT.__getitem__(self, key))
+            self._log(_DICT.__setitem__, key, _DICT.__getitem__(self, key))
         else:
-            self._note(_DICT.__delitem__, key)
+            self._log(_DICT.__delitem__, key)
             if self._keys is not None:
                 self._keys.append(key)
         _DICT.__setitem__(self, key, value)
@@ -143,14 +142,14 @@ class StateDict(_Logged, dict[K, V]):
     def __setitem__(self, key: K, value: V) -> None:
         if self._shape.inside is None:
             key, value = self._shape.check({key: value}, self._journal).popitem()
-        elif _DICT.get(self, key, MISSING) is not value:  # `+=` puts a long list back
+        elif _DICT.get(self, key, MISSING) is not value:  # `+=` reassigns the same list
             self._add(type(self)._settle, key, value)
         self._store(key, value)
 
     def __delitem__(self, key: K) -> None:
         value = _DICT.__getitem__(self, key)
         self._keep_order()
-        self._note(_DICT.__setitem__, key, value)
+        self._log(_DICT.__setitem__, key, value)
         _DICT.__delitem__(self, key)
 
     def __ior__(self, others: Any) -> Any:  # type: ignore[misc]  # `|` gives a plain dict
@@ -184,7 +183,7 @@ class StateDict(_Logged, dict[K, V]):
 
     def clear(self) -> None:
         self._keep_order()
-        self._note(_DICT.update, [*_DICT.items(self)])
+        self._log(_DICT.update, [*_DICT.items(self)])
         super().clear()
 
 
@@ -226,7 +225,6 @@ class StateList(_Logged, list[V]):
     __slots__ = ("_journal", "_shape")
 
     def __init__(self, items: list[V], journal: Journal, shape: CollectionShape) -> None:
-        """Start with these items, which are already checked."""
         super().__init__(items)
         self._journal, self._shape = journal, shape
 
@@ -260,11 +258,11 @@ class StateList(_Logged, list[V]):
     def _splice(self, place: slice[Any, Any, Any], new: list[V]) -> None:
         start, _, step = place.indices(len(self))
         changed = slice(start, start + len(new)) if step == 1 else place
-        self._note(_LIST.__setitem__, changed, _LIST.__getitem__(self, place))
+        self._log(_LIST.__setitem__, changed, _LIST.__getitem__(self, place))
         _LIST.__setitem__(self, place, new)
 
-    def _note_all(self) -> None:
-        self._note(_LIST.__setitem__, slice(None), _LIST.copy(self))
+    def _log_all(self) -> None:
+        self._log(_LIST.__setitem__, slice(None), _LIST.copy(self))
 
     def _slice_of(self, place: Place) -> slice[Any, Any, Any]:
         if isinstance(place, slice):
@@ -278,7 +276,7 @@ class StateList(_Logged, list[V]):
 
     def __delitem__(self, place: Place) -> None:
         if isinstance(place, slice) and place.step is not None:
-            self._note_all()
+            self._log_all()
             super().__delitem__(place)
         else:
             self._splice(self._slice_of(place), [])
@@ -313,12 +311,12 @@ class StateList(_Logged, list[V]):
         del self[:]
 
     def reverse(self) -> None:
-        self._note_all()
+        self._log_all()
         super().reverse()
 
     def sort(self, **options: Any) -> None:
         self.copy()  # the key function reads every item
-        self._note_all()
+        self._log_all()
         super().sort(**options)
 
 

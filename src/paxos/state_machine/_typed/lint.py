@@ -31,7 +31,7 @@ CHANGING: Final = {
 HEAPS: Final = frozenset({"heappush", "heappop", "heapify", "heapreplace", "heappushpop"})
 
 
-def refuse_lost_state(
+def check_class_attributes(
     cls: type, command: Callable[..., object], annotated: Collection[str]
 ) -> None:
     """Raise `MisuseError` if a command changes a class attribute without an annotation.
@@ -39,13 +39,13 @@ def refuse_lost_state(
     Reading it is fine: it is a constant. Methods that the command calls are checked, too. Changes
     that the source does not show are not found.
     """
-    functions = [each for each in [unwrap(command)] if isfunction(each)]
+    functions = [item for item in [unwrap(command)] if isfunction(item)]
     for function in functions:  # grows during the loop
         names = [name for name in function.__code__.co_names if hasattr(cls, name)]
         used = {name: getattr_static(cls, name) for name in names if name not in annotated}
-        functions += {each for each in used.values() if isfunction(each)}.difference(functions)
-        values = {name for name, each in used.items() if not hasattr(each, "__get__")}
-        for name in _changed_by(function, cls) if values else ():  # most functions need not be read
+        functions += {item for item in used.values() if isfunction(item)}.difference(functions)
+        values = {name for name, item in used.items() if not hasattr(item, "__get__")}
+        for name in _changed_by(function, cls) if values else ():  # avoid parsing most functions
             if name in values:
                 raise MisuseError(
                     f"{function.__qualname__} changes {name}, and no snapshot holds that: annotate "
@@ -55,20 +55,20 @@ def refuse_lost_state(
 
 
 def warnings_of(machine: Any) -> Iterator[str]:
-    """Yield a warning for what a machine's class may do, and probably does by mistake.
+    """Yield a warning for each pattern in a machine's class that is legal but probably a bug.
 
-    For example, a module variable that a command changes may be a cache.
+    For example, a module variable that a command changes is legal if it is a cache.
     """
     commands: list[Any] = [*getattr(machine, "_commands", ())]
     attributes = getattr(machine, "_attributes", {}).values()
-    versions = [each.since for each in (*commands, *attributes)]
-    newest = max([*versions, *(each.codec.newest for each in attributes)], default=1)
+    versions = [item.since for item in (*commands, *attributes)]
+    newest = max([*versions, *(item.codec.newest for item in attributes)], default=1)
     if newest > machine.version:
         yield (
-            f"{machine.__name__} has something new since version {newest}, which no log can "
+            f"{machine.__name__} has something new since version {newest}, which no cluster can "
             f"activate: write `version = {newest}` in the class"
         )
-    for function in filter(isfunction, [unwrap(each.function) for each in commands]):
+    for function in filter(isfunction, [unwrap(item.function) for item in commands]):
         for name in sorted(_module_variables(function)):
             yield (
                 f"{function.__qualname__} changes the variable {name} of its module, and no "
@@ -77,7 +77,7 @@ def warnings_of(machine: Any) -> Iterator[str]:
         for name in sorted(_missing_modules(function)):
             yield (
                 f"{function.__qualname__} needs the module {name}, which is missing here: install "
-                "the same modules on all nodes, or their copies will differ"
+                "the same modules on all nodes, or their replicas will diverge"
             )
         if HEAPS.intersection(function.__code__.co_names):
             yield (
@@ -87,11 +87,11 @@ def warnings_of(machine: Any) -> Iterator[str]:
 
 
 def _missing_modules(function: FunctionType) -> set[str]:
-    """Return the modules that a function imports when it runs, and that are not there."""
+    """Return the modules that a function imports when it runs, but that are not installed."""
     names: set[str] = set()
     for node in ast.walk(_source_of(function)):
         if isinstance(node, ast.Import):
-            names.update(each.name for each in node.names)
+            names.update(item.name for item in node.names)
         elif isinstance(node, ast.ImportFrom) and node.module and not node.level:
             names.add(node.module)
     return {name for name in names if find_spec(name.partition(".")[0]) is None}
@@ -115,22 +115,27 @@ def _module_variables(function: FunctionType) -> set[str]:
 def _source_of(function: Callable[..., object]) -> ast.Module:
     try:
         return ast.parse(dedent(getsource(function)))
-    except (OSError, TypeError, SyntaxError):  # a shell has no source
+    except (OSError, TypeError, SyntaxError):  # code typed in the REPL has no source
         return ast.Module([], [])
 
 
 def _changed_by(method: FunctionType, cls: type) -> Iterator[str]:
     """Yield the attributes of a machine or its class that a method changes."""
     source = _source_of(method)
-    (me, *_) = method.__code__.co_varnames or ("self",)
-    owners = {me, f"type({me})", f"{me}.__class__", *(each.__name__ for each in cls.__mro__)}
-    other_names = _other_names(source, owners)
+    (self_name, *_) = method.__code__.co_varnames or ("self",)
+    owners = {
+        self_name,
+        f"type({self_name})",
+        f"{self_name}.__class__",
+        *(item.__name__ for item in cls.__mro__),
+    }
+    aliases = _aliases(source, owners)
     for changed in _changed_in(source):
         match changed:
             case ast.Attribute(value=owner, attr=name) if ast.unparse(owner) in owners:
                 yield name
-            case ast.Name(id=name) if name in other_names:
-                yield other_names[name]
+            case ast.Name(id=name) if name in aliases:
+                yield aliases[name]
             case _:
                 pass
 
@@ -153,8 +158,8 @@ def _changed_in(source: ast.AST) -> Iterator[ast.expr]:
         yield changed
 
 
-def _other_names(source: ast.AST, owners: Collection[str]) -> dict[str, str]:
-    """Return the variables that only ever stand for an attribute, as in `names = self.names`."""
+def _aliases(source: ast.AST, owners: Collection[str]) -> dict[str, str]:
+    """Return the variables that are only ever aliases of an attribute: `names = self.names`."""
     nodes = list(ast.walk(source))
     stored = Counter(
         node.id for node in nodes if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store)

@@ -1,8 +1,8 @@
-"""Schemas from annotations: the types of a typed machine's commands, answers and state.
+"""Schemas from annotations: the types of a typed machine's arguments, results and state.
 
-A schema is a msgspec struct, encoded as an array and tagged with a name. Types that cannot be
-encoded, or have no fixed order, are refused when Python creates the machine's class: before any log
-holds them.
+The arguments of a method become a msgspec struct, encoded as an array and tagged with the method's
+name. Types that cannot be encoded, or have no fixed order, are rejected when the machine's class is
+defined, before any log contains them.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from inspect import Parameter, isfunction, signature
 from itertools import repeat
 from math import isnan
 from operator import is_
-from typing import Any, ClassVar, Final, TypeAlias, Union, get_args, get_type_hints
+from typing import Any, ClassVar, Final, Union, get_args, get_type_hints
 
 import msgspec
 from msgspec import UNSET, Struct, UnsetType, inspect
@@ -22,13 +22,7 @@ from msgspec.structs import force_setattr
 
 from paxos.errors import MisuseError
 from paxos.heartbeat import NEVER
-from paxos.state_machine._typed.annotations import (
-    Annotation,
-    kind_of,
-    members_of,
-    origin_of,
-    plain_type,
-)
+from paxos.state_machine._typed.annotations import kind_of, members_of, origin_of, plain_type
 from paxos.state_machine._typed.shapes import (
     CollectionShape,
     RecordShape,
@@ -39,9 +33,6 @@ from paxos.state_machine._typed.shapes import (
 from paxos.state_machine._typed.undo import NEWEST
 from paxos.state_machine._typed.versions import *  # noqa: F403 - 0.3.0 had these names here
 from paxos.state_machine._typed.versions import VersionedCodec, since_in, without_since
-
-Found: TypeAlias = Any
-"""A type, as `msgspec.inspect` describes it. Each kind of type has other attributes."""
 
 _UNORDERED = (inspect.SetType, inspect.FrozenSetType)
 _WITHOUT_SCHEMA = (
@@ -69,16 +60,16 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 def decoder_of(structs: Iterable[type[Struct]]) -> msgspec.msgpack.Decoder[Any]:
-    """Return a decoder for exactly these structs, which are told apart by their tags."""
+    """Return a decoder for exactly these structs, which are distinguished by their tags."""
     members = tuple(structs)
-    union: Annotation = Union[members] if members else None  # noqa: UP007 - `|` takes no tuple
+    union: Any = Union[members] if members else None  # noqa: UP007 - `|` takes no tuple
     return msgspec.msgpack.Decoder(union)
 
 
-def arguments_of(function: Callable[..., object]) -> tuple[type[Struct], Annotation]:
-    """Return a method's arguments as a struct, without `self`, and the type of its answer.
+def arguments_of(function: Callable[..., object]) -> tuple[type[Struct], Any]:
+    """Return a method's arguments as a struct, without `self`, and its return type.
 
-    Raises `MisuseError` for a parameter that is not annotated or cannot be sent.
+    Raises `MisuseError` for a parameter that is not annotated or cannot be encoded.
     """
     where = function.__qualname__
     hints = _hints(function, where)
@@ -87,13 +78,13 @@ def arguments_of(function: Callable[..., object]) -> tuple[type[Struct], Annotat
     for parameter in parameters:
         _check_parameter(parameter, hints, where)
         annotation = hints[parameter.name]
-        _refuse(annotation, f"{where}, parameter {parameter.name}", strict=True)
+        _check_type(annotation, f"{where}, parameter {parameter.name}", strict=True)
         required = parameter.default is Parameter.empty
         default = () if required else (parameter.default,)
         fields.append((parameter.name, annotation, *default))
     if "return" not in hints:
-        raise MisuseError(f"{where}: annotate what it returns, with None if that is nothing")
-    _refuse(hints["return"], f"{where}, its answer", strict=False)
+        raise MisuseError(f"{where}: annotate its return type, even if it is None")
+    _check_type(hints["return"], f"{where}, return type", strict=False)
     return _struct(function.__name__, fields, where), hints["return"]
 
 
@@ -102,48 +93,48 @@ def attributes_of(cls: type, base: type) -> dict[str, Shape]:
 
     Raises `MisuseError` for a type that cannot be in a snapshot, and for a missing initial value.
     """
-    taken = _hints(base, base.__qualname__)
+    reserved = _hints(base, base.__qualname__)
     found: dict[str, Shape] = {}
     for name, annotation in _hints(cls, cls.__qualname__).items():
         if origin_of(annotation) is ClassVar:
             continue
-        if name not in taken:
+        if name not in reserved:
             found[name] = _attribute(cls, name, annotation)
-        elif annotation != taken[name]:
+        elif annotation != reserved[name]:
             raise MisuseError(
-                f"{cls.__qualname__}.{name} has a meaning in {base.__name__}: if you want that, "
+                f"{cls.__qualname__}.{name} is reserved by {base.__name__}: to override it, "
                 "annotate it as ClassVar or not at all; otherwise use another name"
             )
     return found
 
 
-def _hints(annotated: Annotation, where: str) -> dict[str, Annotation]:
+def _hints(annotated: Any, where: str) -> dict[str, Any]:
     try:
         return get_type_hints(annotated, include_extras=True)
     except (NameError, TypeError) as error:
         raise MisuseError(
-            f"{where}: an annotation cannot be read ({error}). Import or define, in the module "
-            "itself, each type that it names"
+            f"{where}: an annotation cannot be resolved ({error}). Import or define its types at "
+            "module level"
         ) from error
 
 
-def _check_parameter(parameter: Parameter, hints: dict[str, Annotation], where: str) -> None:
+def _check_parameter(parameter: Parameter, hints: dict[str, Any], where: str) -> None:
     if parameter.kind is not Parameter.POSITIONAL_OR_KEYWORD:
         raise MisuseError(f"{where}: make {parameter} a plain parameter, without * and /")
     if parameter.name not in hints:
         raise MisuseError(f"{where}: annotate {parameter.name}, so that it can be encoded")
 
 
-def _attribute(cls: type, name: str, annotation: Annotation) -> Shape:
+def _attribute(cls: type, name: str, annotation: Any) -> Shape:
     where = f"{cls.__qualname__}.{name}"
     if name.startswith("__"):
-        raise MisuseError(f"{where}: a name that begins with __ changes with the class: rename it")
-    _refuse(annotation, where, strict=False)
+        raise MisuseError(f"{where}: Python mangles names that start with __: rename it")
+    _check_type(annotation, where, strict=False)
     first = _first_value(cls, name, annotation, where)
     return _shape(name, annotation, since=since_in(annotation), first=first)
 
 
-def _shape(name: str, annotation: Annotation, **more: Any) -> Shape:
+def _shape(name: str, annotation: Any, **more: Any) -> Shape:
     """Describe a type of the state."""
     plain = plain_type(annotation)
     members, inside, found = members_of(plain), get_args(plain), inspect.type_info(plain)
@@ -175,7 +166,7 @@ def _shape(name: str, annotation: Annotation, **more: Any) -> Shape:
     return _record_shape(plain, found, more)
 
 
-def _record_shape(record: Annotation, found: Found, more: dict[str, Any]) -> Shape:
+def _record_shape(record: Any, found: Any, more: dict[str, Any]) -> Shape:
     is_struct = isinstance(found, inspect.StructType)
     types = (
         {field.name: field.type for field in fields_of(record)}
@@ -205,15 +196,15 @@ def _record_shape(record: Annotation, found: Found, more: dict[str, Any]) -> Sha
     )
 
 
-def _lengths(annotation: Annotation) -> tuple[int, float] | None:
-    found: Found = inspect.type_info(annotation)
+def _lengths(annotation: Any) -> tuple[int, float] | None:
+    found: Any = inspect.type_info(annotation)
     while isinstance(found, inspect.Metadata):
         found = found.type
     least, most = found.min_length, found.max_length
     return None if least is most is None else (least or 0, NEVER if most is None else most)
 
 
-def _first_value(cls: type, name: str, annotation: Annotation, where: str) -> Callable[[], Any]:
+def _first_value(cls: type, name: str, annotation: Any, where: str) -> Callable[[], Any]:
     """Return a function that decodes a new copy for each machine, so that none share a list."""
     kind, value = kind_of(annotation), getattr(cls, name, None)
     if not hasattr(cls, name) and kind is not None:
@@ -238,46 +229,50 @@ def _struct(name: str, fields: list[Any], where: str) -> type[Struct]:
         raise MisuseError(f"{where}: {error}") from error
 
 
-def _refuse(annotation: Annotation, where: str, *, strict: bool) -> None:
+def _check_type(annotation: Any, where: str, *, strict: bool) -> None:
     """Raise `MisuseError` if this type, or one inside it, could differ between nodes."""
     try:
         described = inspect.type_info(annotation)
     except (TypeError, ValueError) as error:
         raise MisuseError(f"{where}: {error}") from error
-    _walk(described, where, strict, ())
+    _check_recursively(described, where, strict, ())
 
 
-def _walk(found: inspect.Type, where: str, strict: bool, around: tuple[type, ...]) -> None:
+def _check_recursively(
+    found: inspect.Type, where: str, strict: bool, enclosing: tuple[type, ...]
+) -> None:
     if isinstance(found, _UNORDERED):
         raise MisuseError(
             f"{where}: a set has no order, so processes loop over it differently. Use "
             "`dict[..., None]`, which keeps the order of insertion, or a sorted list"
         )
     if isinstance(found, _WITHOUT_SCHEMA):
-        raise MisuseError(f"{where}: name a type that says what is in it; Any and others do not")
+        raise MisuseError(f"{where}: Any and custom classes have no schema: use a concrete type")
     inside: type | None = getattr(found, "cls", None)
     if strict and inside is not None and _skips_fields(found):
         raise MisuseError(
             f"{where}: make {inside.__name__} a msgspec.Struct with forbid_unknown_fields=True, "
-            "or a NamedTuple. Others skip what they do not know, so nodes of two versions would "
-            "read one command differently"
+            "or a NamedTuple. Other types ignore unknown fields, so nodes of two versions would "
+            "decode a command differently"
         )
-    if inside is not None and inside in around:
+    if inside is not None and inside in enclosing:
         raise MisuseError(
-            f"{where}: {inside.__name__} holds itself. How deep that may go differs between nodes: "
-            "refer to others by a key"
+            f"{where}: {inside.__name__} is recursive, and nesting limits differ between nodes: "
+            "refer to other records by key"
         )
     for child in _children(found):
-        _walk(child, where, strict, around if inside is None else (*around, inside))
+        _check_recursively(
+            child, where, strict, enclosing if inside is None else (*enclosing, inside)
+        )
 
 
-def _skips_fields(found: Found) -> bool:
+def _skips_fields(found: Any) -> bool:
     if isinstance(found, inspect.StructType):
         return not (origin_of(found.cls)).__struct_config__.forbid_unknown_fields
     return isinstance(found, _LENIENT)
 
 
-def _children(found: Found) -> Iterator[inspect.Type]:
+def _children(found: Any) -> Iterator[inspect.Type]:
     """Yield the types directly inside this one."""
     for place in ("type", "item_type", "key_type", "value_type"):
         if hasattr(found, place):
@@ -290,34 +285,34 @@ def _children(found: Found) -> Iterator[inspect.Type]:
 
 def _holds(found: inspect.Type, test: Callable[[Any], bool]) -> bool:
     """Whether this type, or one inside it, passes the test."""
-    return test(found) or any(_holds(each, test) for each in _children(found))
+    return test(found) or any(_holds(child, test) for child in _children(found))
 
 
-def _can_change(found: Found) -> bool:
+def _can_change(found: Any) -> bool:
     return isinstance(found, _MUTABLE) or _is_open(found)
 
 
-def _is_open(found: Found) -> bool:
-    """Whether the fields of such a record can be set."""
+def _is_open(found: Any) -> bool:
+    """Whether this is a record type that is not frozen."""
     if not isinstance(found, _RECORDS):
         return False
-    record: Annotation = origin_of(found.cls)
+    record: Any = origin_of(found.cls)
     is_struct = isinstance(found, inspect.StructType)
     how = getattr(record, "__struct_config__" if is_struct else "__dataclass_params__", None)
     return how is None or not how.frozen
 
 
-def _first_of(field: inspect.Field) -> Annotation:
+def _first_of(field: inspect.Field) -> Any:
     """Return the default of a field. Only one with `Since` must have one."""
     return field.default if field.default_factory is msgspec.NODEFAULT else field.default_factory()
 
 
-def _class_of(annotation: Annotation) -> Annotation:
+def _class_of(annotation: Any) -> Any:
     plain = plain_type(annotation)
     return kind_of(plain) or origin_of(plain)
 
 
-def _is_opaque(found: Found) -> bool:
+def _is_opaque(found: Any) -> bool:
     """Whether such a value holds something untrackable, outside of its dicts and lists."""
     if isinstance(found, _MUTABLE):
         return isinstance(found, _UNTRACKED)
@@ -328,7 +323,7 @@ def _is_opaque(found: Found) -> bool:
     return any(map(_is_opaque, _children(found)))
 
 
-def _is_sortable(found: Found) -> bool:
+def _is_sortable(found: Any) -> bool:
     """Whether such values can be lists, tuples, or records that define `<`."""
     if isinstance(found, inspect.UnionType | inspect.Metadata):
         return any(map(_is_sortable, _children(found)))

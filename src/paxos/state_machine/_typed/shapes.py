@@ -21,8 +21,9 @@ from paxos.state_machine._typed.versions import VersionedCodec
 from paxos.state_machine.errors import TooEarlyError, shown
 
 View: TypeAlias = dict[int, tuple[Any, Any]]
-"""The state at the start of a snapshot: each object that was reached since, by ID, with its former
-contents. All other objects are unchanged."""
+"""A snapshot's view of the state: the former contents of each object that commands have reached
+since the snapshot started, by ID. All other objects are unchanged.
+"""
 
 _UNFIT: Final = (AttributeError, TypeError, OverflowError, *UNREADABLE)
 
@@ -41,7 +42,7 @@ class Shape:
     """The version that added it."""
 
     first: Callable[[], Any] = lambda: None
-    """Makes a new copy of its initial value."""
+    """Returns a new copy of the initial value."""
 
     fits: Callable[[Any], bool] | None = None
     """A fast test for values that `check` would return unchanged."""
@@ -61,7 +62,7 @@ class Shape:
 
     @property
     def is_tracked(self) -> bool:
-        """Whether anything about such a value is checked when a command ends."""
+        """Whether such a value is checked when a command ends."""
         return self.is_mutable
 
     @property
@@ -81,7 +82,7 @@ class Shape:
         if journal.version < self.since and part != self.first():
             raise TooEarlyError(
                 f"{self.name} belongs to version {self.since}, and nodes with old code lack it: "
-                "leave it as it is until the log has activated that version"
+                "leave it unchanged until the log has activated that version"
             )
         try:
             if journal.disordered:
@@ -236,7 +237,7 @@ class RecordShape(Shape):
     """The fields whose values can change in place."""
 
     tracked: Mapping[str, Shape]
-    """Those of them that undo must visit. A dict or list of plain values takes care of itself."""
+    """The mutable fields that undo must visit. Dicts and lists of plain values track themselves."""
 
     post_init: Callable[[Any], object] | None
     has_dict: bool

@@ -1,9 +1,10 @@
-"""The undo log of a typed machine: a command changes the state completely or not at all.
+"""The undo log that makes the commands of a typed machine atomic.
 
-Dicts and lists in the state log how to undo each change. Records cannot, so their fields are saved
-when a command first reaches them. When the command ends, it is *settled*: each new value is
-replaced by a copy, as a snapshot would restore it. So a restart makes no difference, and a value
-that no snapshot can hold fails one command instead of the next snapshot on every node.
+Dicts and lists in the state log how to undo each change. Records (structs and dataclasses) cannot,
+so their fields are saved when a command first reaches them. When the command ends, it is *settled*:
+each new value is replaced by a copy, as a snapshot would restore it. So a restart makes no
+difference, and a value that no snapshot can hold fails one command instead of the next snapshot on
+every node.
 """
 
 from __future__ import annotations
@@ -63,14 +64,16 @@ class Journal:
         """The records that the command has reached, outer ones first."""
 
         self.seen: dict[int, tuple[Any, Any, Any]] = {}
-        """The mutable values that it has reached, by ID, each with its parent and its place there.
-        A value that the command has added has no parent, and is never saved or restored."""
+        """The mutable values that the command has reached, by ID, each with its parent and its key,
+        index or field name. A value that the command added has no parent, and is never saved or
+        restored.
+        """
 
         self.reduced = set[int]()
-        """The IDs of the dicts from which it has removed keys."""
+        """The IDs of the dicts from which the command has removed keys."""
 
         self.disordered: dict[int, StateDict[Any, Any]] = {}
-        """Dicts in which undo has put a key back at the end instead of in its place, by ID."""
+        """Dicts in which undo has reinserted a key at the end instead of at its position, by ID."""
 
         self.views: tuple[View, ...] = ()
         """The snapshots that are being encoded."""
@@ -78,7 +81,7 @@ class Journal:
     def encode(self, codec: VersionedCodec[Any], value: object, version: int) -> bytes:
         """Encode a value that may contain dicts of the state, with their keys in order."""
         data = codec.encode(value, version)
-        # msgspec bypasses a dict's methods. Only dicts with at most a key per byte can be in it.
+        # msgspec bypasses a dict's methods. A dict in the output has at most one key per byte.
         if self.disordered and self.restore_order(len(data)):
             return codec.encode(value, version)
         return data
@@ -91,7 +94,7 @@ class Journal:
         return bool(found)
 
     def was_removed(self, value: object) -> bool:
-        """Whether this value, or one around it, has left the place where the command found it."""
+        """Whether the command has removed this value, or its container, from where it was."""
         _, parent, place = self.seen.get(id(value), (None, None, None))
         if parent is None:
             return False
@@ -106,7 +109,7 @@ class Journal:
         return not is_there or self.was_removed(parent)
 
     def close(self) -> None:
-        """Forget the command that has ended."""
+        """Reset the journal after a command."""
         self.is_open, self.version = False, NEWEST
         self.undo, self.records, self.seen = [], [], {}
         self.reduced.clear()
@@ -115,7 +118,7 @@ class Journal:
 class Changes:
     """Runs the commands and queries of one machine as transactions.
 
-    `state` is `vars(machine)`. This object is stored in it, under a name that no program can use.
+    `state` is `vars(machine)`. This object is stored in it, under a key that is not an identifier.
     """
 
     KEY: Final = "(changes)"
@@ -160,7 +163,7 @@ class Changes:
         finally:
             journal.close()
 
-    def look(self, state: State, run: Callable[..., R], /, *args: Any) -> R:
+    def run_and_undo(self, state: State, run: Callable[..., R], /, *args: Any) -> R:
         """Run a query, and undo its changes, because the other nodes do not run it."""
         if self.journal.is_open:
             return run(*args)
@@ -175,15 +178,15 @@ class Changes:
             self.journal.close()
 
     def clean_up(self, state: State, run: Callable[[], object]) -> None:
-        """Like `look`, for code that may still hold records of the last failed command."""
+        """Like `run_and_undo`, for code that may still hold records of the last failed command."""
         self.journal.records += self._failed
-        self.look(state, run)
+        self.run_and_undo(state, run)
 
     def _begin(self, state: State) -> None:
         journal = self.journal
         if journal.unsettled or state != self._settled:
             try:
-                self.settle(state)  # a program made these changes outside of commands, as tests do
+                self.settle(state)  # changes made outside of commands, as in tests
             except MisuseError as error:  # other nodes may not have them
                 text = f"the state was changed outside of a command: {error}"
                 raise MachineError(text) from error
@@ -227,8 +230,8 @@ class Changes:
         if state.keys() != self._names:
             wrong = ", ".join(sorted(state.keys() ^ self._names))
             raise MisuseError(
-                f"{wrong} is not annotated in the class, or was deleted. Snapshots hold what is "
-                "annotated, and nothing else: write it there with its type, as in "
+                f"{wrong} is not annotated in the class, or was deleted. Snapshots hold only "
+                "annotated attributes: declare it with its type, as in "
                 "`names: dict[str, int]`"
             )
         settled, journal = self._settled, self.journal

@@ -26,7 +26,7 @@ from msgspec.structs import fields as fields_of
 
 from paxos.codec.decision import UNREADABLE
 from paxos.errors import MisuseError
-from paxos.state_machine._typed.annotations import Annotation, origin_of
+from paxos.state_machine._typed.annotations import origin_of
 from paxos.state_machine.errors import TooEarlyError, shown
 
 T = TypeVar("T")
@@ -36,16 +36,19 @@ _encode = msgspec.msgpack.Encoder().encode
 
 @dataclass(frozen=True, slots=True)
 class Since:
-    """Annotation for an attribute or field: the version that added it."""
+    """Marks an attribute, field or parameter with the version that added it.
+
+    For example: `notes: Annotated[dict[str, str], Since(2)]`.
+    """
 
     version: int
 
 
 class VersionedCodec(Generic[T]):
-    """Encodes values of one type as code of any version does."""
+    """Encodes values of one type, as code of a given version would."""
 
-    def __init__(self, annotation: Annotation) -> None:
-        """Read the `Since` marks in a type. Raises `MisuseError` for a mark that cannot work."""
+    def __init__(self, annotation: Any) -> None:
+        """Read the `Since` marks in a type. Raises `MisuseError` for an invalid mark."""
         self.annotation = annotation
         self.newest = max(_versions_in(annotation), default=1)
         """The version that added the newest field. From this version on, values are encoded in
@@ -99,21 +102,23 @@ class VersionedCodec(Generic[T]):
 
 
 WITH_OBJECTS: Final = 1 << 62
-"""From here on, a version is that of an application and of the library's objects beside it. An
-application alone has a lower one, however it counts: by years, or by nanoseconds."""
+"""Versions from here on combine an application's version with that of the shared objects. An
+application's own version is always lower, even if it counts nanoseconds.
+"""
 
 MAX_BESIDE_OBJECTS: Final = 1 << 52
-"""An application with objects has a version below this one."""
+"""The exclusive upper bound of an application's version when it runs with shared objects."""
 
 ADDED: Final = 1 << 61
-"""Set in the version of an application that was added to a log of objects alone."""
+"""A flag for an application that was added to a cluster that had only shared objects."""
 
 MAX_ADDED: Final = 1 << 32
-"""Such an application has a version below this one. The bits above hold a hash of its name."""
+"""The exclusive upper bound of such an application's version. Higher bits hash its name."""
 
 BOOTSTRAP: Final = WITH_OBJECTS + 1023 * MAX_BESIDE_OBJECTS
-"""Activating a version from here on records the origin of a cluster. No code knows such a version,
-so a node of an earlier release stops there, instead of diverging."""
+"""Activating a version from here on records the origin of a cluster. No code supports such a
+version, so a node of an earlier release stops there instead of diverging.
+"""
 
 
 def added_as(name: str, own: int) -> int:
@@ -130,9 +135,11 @@ def added_of(version: int) -> int:
 
 
 def version_of(objects: int, own: int) -> int:
-    """Return the version of an application with these objects, or alone (0)."""
+    """Combine an application's version with that of the objects, which is 0 without objects."""
     if objects and own >= MAX_BESIDE_OBJECTS:
-        raise MisuseError(f"version {own} is too high beside objects: count from 1")
+        raise MisuseError(
+            f"version {own} is too high for a machine with shared objects: count from 1"
+        )
     return WITH_OBJECTS + objects * MAX_BESIDE_OBJECTS + own if objects else own
 
 
@@ -144,13 +151,13 @@ def parts_of(version: int) -> tuple[int, int]:
 
 
 def knows(own: int, version: int) -> bool:
-    """Whether code of the version `own` understands everything of this version."""
+    """Whether code of the version `own` supports everything in this version."""
     has_application = added_of(version) in {0, added_of(own)}
     return has_application and all(map(ge, parts_of(own), parts_of(version)))
 
 
 def joined(one: int, other: int) -> int:
-    """Return the version that has the higher number of each part."""
+    """Return the component-wise maximum of two versions."""
     added = added_of(one) or added_of(other)
     return version_of(*map(max, parts_of(one), parts_of(other))) + added
 
@@ -165,20 +172,20 @@ def requested(version: int, own: int) -> int:
 
 
 def version_text(version: int) -> str:
-    """Return a version in words: "2", or "2 with objects 1"."""
+    """Format a version: "2", or "2 with objects 1"."""
     objects, own = parts_of(version)
     if added := added_of(version):
         return f"{own} of added machine {added % ADDED // MAX_ADDED:05x} with objects {objects}"
     return f"{own} with objects {objects}" if objects else str(own)
 
 
-def since_in(annotation: Annotation) -> int:
+def since_in(annotation: Any) -> int:
     """Return the version that is marked on an attribute or field itself, or 1."""
     marks = get_args(annotation)[1:] if origin_of(annotation) is Annotated else ()
     return next((mark.version for mark in marks if isinstance(mark, Since)), 1)
 
 
-def without_since(annotation: Annotation) -> Annotation:
+def without_since(annotation: Any) -> Any:
     """Return the type without its own `Since` mark."""
     if since_in(annotation) == 1:
         return annotation
@@ -187,7 +194,7 @@ def without_since(annotation: Annotation) -> Annotation:
     return Annotated[(plain, *others)] if others else plain
 
 
-def _versions_in(annotation: Annotation) -> Iterator[int]:
+def _versions_in(annotation: Any) -> Iterator[int]:
     """Yield the marks on all fields inside a type."""
     for inside in get_args(annotation):
         yield from _versions_in(inside)
@@ -195,7 +202,7 @@ def _versions_in(annotation: Annotation) -> Iterator[int]:
     if not _is_struct(record):
         for name, inside in _hints_of(record).items():
             if since_in(inside) > 1:
-                raise MisuseError(f"{record.__name__}.{name}: only fields of a Struct have Since")
+                raise MisuseError(f"{record.__name__}.{name}: only Struct fields can have Since")
             yield from _versions_in(inside)
         return
     fields = fields_of(record)
@@ -206,52 +213,52 @@ def _versions_in(annotation: Annotation) -> Iterator[int]:
             continue
         where = f"{record.__name__}.{field.name}"
         if field.required:
-            raise MisuseError(f"{where}: give it a default, which stands for it in older snapshots")
+            raise MisuseError(f"{where}: give it a default, to be used for older snapshots")
         if record is not annotation:
             raise MisuseError(f"{where}: a field of a generic type cannot have Since")
         if record.__struct_config__.array_like and any(
             since_in(later.type) < since for later in fields[number:]
         ):
-            raise MisuseError(f"{where}: where fields have no names, new ones come last")
+            raise MisuseError(f"{where}: in an array_like struct, new fields must come last")
         yield since
 
 
-def _hints_of(record: Annotation) -> dict[str, Annotation]:
+def _hints_of(record: Any) -> dict[str, Any]:
     try:
         return get_type_hints(record, include_extras=True) if isinstance(record, type) else {}
     except NameError:  # msgspec resolves these names itself
         return {}
 
 
-def _is_struct(annotation: Annotation) -> bool:
+def _is_struct(annotation: Any) -> bool:
     return isinstance(annotation, type) and issubclass(annotation, Struct)
 
 
-def _older_type(annotation: Annotation, version: int, *, strict: bool) -> Annotation:
+def _older_type(annotation: Any, version: int, *, strict: bool) -> Any:
     """Return the type as code of this version has it: without the fields that came later.
 
     If `strict`, the type refuses unknown fields; otherwise it skips them.
     """
     if max(_versions_in(annotation), default=1) <= version:
         return annotation
-    origin: Annotation = get_origin(annotation)
+    origin: Any = get_origin(annotation)
     inside = get_args(annotation)
     if origin is Annotated:
         return Annotated[(_older_type(inside[0], version, strict=strict), *inside[1:])]
     if inside:
-        older = tuple(_older_type(each, version, strict=strict) for each in inside)
+        older = tuple(_older_type(item, version, strict=strict) for item in inside)
         return Union[older] if origin in {Union, UnionType} else origin[older]  # noqa: UP007 - `|` takes no tuple
     if not _is_struct(annotation):
         raise MisuseError(f"{annotation.__name__}: make it a Struct, as a field inside has Since")
-    known = [each for each in fields_of(annotation) if since_in(each.type) <= version]
+    known = [item for item in fields_of(annotation) if since_in(item.type) <= version]
     config = annotation.__struct_config__
     return msgspec.defstruct(
         annotation.__name__,
         [
-            (each.name, _older_type(each.type, version, strict=strict), *_default_of(each))
-            for each in known
+            (item.name, _older_type(item.type, version, strict=strict), *_default_of(item))
+            for item in known
         ],
-        rename={each.name: each.encode_name for each in known},
+        rename={item.name: item.encode_name for item in known},
         kw_only=True,
         frozen=True,
         tag=config.tag,
@@ -271,10 +278,10 @@ def _default_of(field: FieldInfo) -> tuple[Any, ...]:
 
 
 def loses(before: Any, after: Any) -> bool:
-    """Whether data lacks anything after other code has decoded and encoded it.
+    """Whether decoding and encoding with this code has dropped any data.
 
-    That code skips the fields that it does not know. A missing empty value does not count, because
-    it is probably the default.
+    Decoding skips unknown fields. A missing empty value does not count, because it is probably the
+    default.
     """
     if before.__class__ is after.__class__ is dict:
         return any(
