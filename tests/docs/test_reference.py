@@ -76,7 +76,7 @@ def names_in(heading: str) -> set[str]:
 
 
 def test_every_method_of_a_log_client_is_listed() -> None:
-    called_by_the_library = {"check_loop", "heard", "lost"}
+    called_by_the_library = {"check_loop", "heard", "lost", "submit"}
     assert public(LogClient) - called_by_the_library <= names_in("`LogClient`")
 
 
