@@ -20,7 +20,7 @@ KEYS = [msgpack.encode(f"member {number}") for number in range(4)]
 
 
 class EphemeralKeys(Activity):
-    """Checks that a key lives as long as its last writer's lease, and that live owners reset it."""
+    """Checks that a key expires with its last writer's lease, and that a live owner restores it."""
 
     claim = EPHEMERAL_KEYS
 
