@@ -1,4 +1,4 @@
-"""One of each kind of thing that has a format, and everything else that could be one."""
+"""A sample of everything that has a format, and generators for arbitrary values."""
 
 from __future__ import annotations
 

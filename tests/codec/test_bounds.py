@@ -1,4 +1,4 @@
-"""What is too large, too small or no number at all: refused on both sides."""
+"""Both encoding and decoding reject values that are out of range or of the wrong type."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What every format promises: all comes back, nothing else is written, and no bytes do harm."""
+"""Every format round-trips, encodes only valid values, and safely decodes any bytes."""
 
 from __future__ import annotations
 
@@ -102,7 +102,7 @@ first_format = pytest.mark.parametrize("form", first_quick(FORMATS.values()), id
 @each_format
 @thorough
 @given(data=st.data())
-def test_all_that_a_running_node_has_comes_back(form: Format, data: st.DataObject) -> None:
+def test_everything_that_a_node_produces_round_trips(form: Format, data: st.DataObject) -> None:
     thing = data.draw(form.good | st.sampled_from([*form.samples]))
     assert form.decode(form.encode(thing)) == thing
 
@@ -110,7 +110,7 @@ def test_all_that_a_running_node_has_comes_back(form: Format, data: st.DataObjec
 @first_format
 @thorough
 @given(data=st.data())
-def test_what_cannot_be_decoded_cannot_be_encoded(form: Format, data: st.DataObject) -> None:
+def test_an_undecodable_value_cannot_be_encoded(form: Format, data: st.DataObject) -> None:
     """Otherwise it might be on disk, and its node could not start again."""
     thing = data.draw(form.any)
     with contextlib.suppress(MisuseError):
@@ -139,9 +139,7 @@ def damaged(draw: st.DrawFn, whole: list[bytes]) -> bytes:
 @first_format
 @thorough
 @given(data=st.data())
-def test_whatever_the_bytes_they_are_malformed_or_well_formed(
-    form: Format, data: st.DataObject
-) -> None:
+def test_any_bytes_are_malformed_or_well_formed(form: Format, data: st.DataObject) -> None:
     whole = [form.encode(thing) for thing in form.samples]
     decodes_safely(form, data.draw(st.binary(max_size=300) | damaged(whole)))
 

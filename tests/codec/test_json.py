@@ -1,4 +1,4 @@
-"""Envelopes as JSON: the same words, with values as text."""
+"""Envelopes as JSON have the same fields, with values in base64."""
 
 from __future__ import annotations
 

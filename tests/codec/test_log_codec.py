@@ -1,4 +1,4 @@
-"""The bytes of a log's messages and records: frozen, bounded, the same wherever they go."""
+"""The encoding of log messages and records is stable, bounded and consistent."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ def encoded(message: LogMessage[bytes]) -> bytes:
 # The format
 
 
-def test_whatever_was_released_has_a_sample() -> None:
+def test_every_released_format_has_a_sample() -> None:
     assert set(FROZEN) <= {*LOG_MESSAGES, *RECORDS}
 
 
@@ -91,12 +91,12 @@ def test_a_record_is_written_and_read_as_ever(name: str) -> None:
     assert one_record(data) == RECORDS[name]
 
 
-def test_a_change_can_be_told_without_decoding_it() -> None:
+def test_a_change_is_recognized_without_decoding_it() -> None:
     kinds = [next(record_headers(Encoder().record(VoteRecord(1, p))))[0] for p in (BATCH, CHANGE)]
     assert [kind == VOTE_OF_CHANGE for kind in kinds] == [False, True]
 
 
-def test_records_stand_one_after_the_other() -> None:
+def test_records_are_concatenated() -> None:
     encoder = Encoder()
     batch = b"".join(map(encoder.record, RECORDS.values()))
     pieces = [batch[start - 13 : start + n] for _, _, start, n in record_headers(batch)]

@@ -1,4 +1,4 @@
-"""From a store to the machine of its node."""
+"""Recovering a machine from its node's store."""
 
 from __future__ import annotations
 

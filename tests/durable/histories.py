@@ -1,4 +1,4 @@
-"""Every history that two slots can have: the long way to what the table of recovery says at once.
+"""Enumerates every history of two slots, as an oracle for the recovery table.
 
 This is a second opinion, and shares no code with the first. It knows what the disk may do, and the
 steps of `init`, `save` and `open`. It does not know the table: at first it recovers nothing, walks

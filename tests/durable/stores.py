@@ -1,4 +1,4 @@
-"""The stores that these tests begin with, in the memory of a `SimulatedDisk`."""
+"""Initial stores for these tests, on a `SimulatedDisk`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`paxos.durable` keeps the contract of a store: the suite that anybody may run, run on our own."""
+"""`paxos.durable` passes the public contract suite for stores."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What crashes do to the two slots, beyond what any store must bear: see `test_contract`."""
+"""How crashes affect the two slots, beyond the contract in `test_contract`."""
 
 from __future__ import annotations
 

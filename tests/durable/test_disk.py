@@ -1,4 +1,4 @@
-"""The real disk does what `Disk` says, and is refused where it cannot."""
+"""The real disk implements `Disk`, and is rejected on unsupported platforms."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def test_opening_never_creates(tmp_path: Path) -> None:
     assert not list(tmp_path.iterdir())
 
 
-def test_a_file_is_no_folder(tmp_path: Path) -> None:
+def test_a_file_cannot_be_opened_as_a_directory(tmp_path: Path) -> None:
     (tmp_path / "file").write_bytes(b"")
     with pytest.raises(NotADirectoryError):
         PosixDisk().open_folder(tmp_path / "file")

@@ -1,4 +1,4 @@
-"""What a log asks of a disk beyond what a store does: the simulated disk and the real one agree."""
+"""The simulated and the real disk agree on the operations that only a log uses."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def place(request: pytest.FixtureRequest, tmp_path: Path) -> tuple[Disk, Path]:
     return disk, folder
 
 
-def test_the_names_in_a_folder_are_listed_in_order(place: tuple[Disk, Path]) -> None:
+def test_the_names_in_a_directory_are_listed_in_order(place: tuple[Disk, Path]) -> None:
     disk, path = place
     with Directory(disk, path) as folder:
         for name in ("b", "a", "c"):
@@ -43,7 +43,7 @@ def test_a_removed_file_is_readable_while_it_is_open(place: tuple[Disk, Path]) -
             folder.open("file")
 
 
-def test_a_file_is_made_anew_after_it_was_removed(place: tuple[Disk, Path]) -> None:
+def test_a_removed_file_can_be_created_again(place: tuple[Disk, Path]) -> None:
     disk, path = place
     with Directory(disk, path) as folder:
         folder.create("file").write(0, b"content")
@@ -51,7 +51,7 @@ def test_a_file_is_made_anew_after_it_was_removed(place: tuple[Disk, Path]) -> N
         assert folder.create("file").size == 0
 
 
-def test_what_is_not_there_cannot_be_removed_or_listed(place: tuple[Disk, Path]) -> None:
+def test_a_missing_path_cannot_be_removed_or_listed(place: tuple[Disk, Path]) -> None:
     disk, path = place
     with Directory(disk, path) as folder, pytest.raises(LostError):
         folder.remove("file")
@@ -59,14 +59,14 @@ def test_what_is_not_there_cannot_be_removed_or_listed(place: tuple[Disk, Path])
         disk.names(path / "folder")
 
 
-def test_a_folder_is_not_removed(place: tuple[Disk, Path]) -> None:
+def test_a_directory_is_not_removed(place: tuple[Disk, Path]) -> None:
     disk, path = place
     disk.make_folder(path / "folder")
     with Directory(disk, path) as folder, pytest.raises((ForeignError, PermissionError)):
         folder.remove("folder")
 
 
-def test_a_file_closes_once_and_before_its_folder(place: tuple[Disk, Path]) -> None:
+def test_a_file_closes_once_and_before_its_directory(place: tuple[Disk, Path]) -> None:
     disk, path = place
     with Directory(disk, path) as folder:
         file = folder.create("file")

@@ -1,4 +1,4 @@
-"""Whatever a disk does, it has a name that says what to do; and a failed save is final."""
+"""Every disk error has a specific type and a remedy, and a failed save is permanent."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The format is frozen, and nothing that is out of place in it passes for good."""
+"""The format is stable, and misplaced data is never accepted."""
 
 from __future__ import annotations
 
@@ -185,7 +185,7 @@ def test_zeros_are_no_store() -> None:
     assert inspected(with_file(bytes(FILE_BYTES))).answer is Answer.FOREIGN
 
 
-def test_the_store_of_another_life_is_told_by_its_incarnation(tmp_path: Path) -> None:
+def test_a_recreated_store_is_distinguished_by_its_incarnation(tmp_path: Path) -> None:
     for life in ("first", "second"):
         owner = durable.Owner("cluster", "a", life)
         durable.init(tmp_path / life, owner, initial=b"")

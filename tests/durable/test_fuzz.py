@@ -1,4 +1,4 @@
-"""Whatever stands in the file of a store, nothing but a fault of the file comes out."""
+"""Arbitrary file contents raise only storage errors."""
 
 from __future__ import annotations
 

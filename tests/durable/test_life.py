@@ -1,4 +1,4 @@
-"""The life of a store on a real disk, from init to close, and all that it may be taken for."""
+"""The lifecycle of a store on a real disk, from `init` to `close`."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def bytes_in(folder: Path) -> dict[str, bytes]:
     return {path.name: path.read_bytes() for path in folder.iterdir()}
 
 
-def test_what_was_saved_last_is_there_when_the_store_is_opened_again(folder: Path) -> None:
+def test_the_last_saved_state_survives_reopening(folder: Path) -> None:
     for state in (b"first", b"second", b"", b"fourth"):
         with durable.open(folder) as store:
             store.save(state)
@@ -70,7 +70,7 @@ def test_a_state_may_fill_its_slot(tmp_path: Path, slot_bytes: int) -> None:
         assert store.state == full
 
 
-def test_a_larger_state_is_refused_and_the_store_goes_on(folder: Path) -> None:
+def test_an_oversized_state_is_rejected_and_the_store_stays_usable(folder: Path) -> None:
     with durable.open(folder) as store:
         store.save(b"kept")
         before = bytes_in(folder)
@@ -82,14 +82,14 @@ def test_a_larger_state_is_refused_and_the_store_goes_on(folder: Path) -> None:
         assert store.state == b"next"
 
 
-def test_init_makes_the_folder_or_takes_an_empty_one(tmp_path: Path) -> None:
+def test_init_creates_the_directory_or_uses_an_empty_one(tmp_path: Path) -> None:
     (tmp_path / "there").mkdir()
     for name in ("there", "new"):
         durable.init(tmp_path / name, OWNER, initial=b"")
         assert durable.inspect(tmp_path / name).answer is Answer.FRESH
 
 
-def test_init_needs_the_parent_of_the_folder(tmp_path: Path) -> None:
+def test_init_needs_the_parent_directory(tmp_path: Path) -> None:
     with pytest.raises(durable.LostError):
         durable.init(tmp_path / "missing" / "store", OWNER, initial=b"")
 
@@ -140,7 +140,7 @@ def test_the_longest_and_the_strangest_names_come_back(tmp_path: Path, name: str
         assert store.owner == owner
 
 
-def test_a_missing_folder_is_lost_and_stays_missing(tmp_path: Path) -> None:
+def test_a_missing_directory_is_lost_and_stays_missing(tmp_path: Path) -> None:
     with pytest.raises(durable.LostError, match="init only for a new node"):
         durable.open(tmp_path / "missing")
     assert durable.inspect(tmp_path / "missing").answer is Answer.LOST
@@ -155,7 +155,7 @@ def test_a_missing_file_is_lost_and_stays_missing(tmp_path: Path) -> None:
     assert not list(tmp_path.iterdir())
 
 
-def test_a_file_where_the_folder_should_be_is_foreign(tmp_path: Path) -> None:
+def test_a_file_in_place_of_the_directory_is_foreign(tmp_path: Path) -> None:
     (tmp_path / "store").write_bytes(b"")
     assert durable.inspect(tmp_path / "store").answer is Answer.FOREIGN
     with pytest.raises(durable.ForeignError):
@@ -164,7 +164,7 @@ def test_a_file_where_the_folder_should_be_is_foreign(tmp_path: Path) -> None:
         durable.init(tmp_path / "store", OWNER, initial=b"")
 
 
-def test_a_folder_where_the_file_should_be_is_foreign(tmp_path: Path) -> None:
+def test_a_directory_in_place_of_the_file_is_foreign(tmp_path: Path) -> None:
     (tmp_path / "state").mkdir()
     with pytest.raises(durable.ForeignError):
         durable.open(tmp_path)
@@ -203,7 +203,7 @@ def test_the_store_of_the_node_that_was_asked_for_is_opened(folder: Path) -> Non
     durable.open(folder, cluster="cluster", node_id="a").close()
 
 
-def test_inspecting_changes_nothing_and_tells_all(folder: Path) -> None:
+def test_inspect_reports_everything_and_changes_nothing(folder: Path) -> None:
     with durable.open(folder) as store:
         store.save(b"saved")
     before = bytes_in(folder)
@@ -219,7 +219,7 @@ def test_inspecting_does_not_get_in_the_way_of_inspecting() -> None:
     assert not durable.inspect(FOLDER, disk=disk).locked
 
 
-def test_a_second_process_is_told_at_once_that_the_store_is_open(folder: Path) -> None:
+def test_a_second_process_fails_immediately_to_open_the_store(folder: Path) -> None:
     with subprocess.Popen(
         [sys.executable, "-c", HOLD_THE_STORE_OPEN, str(folder)],
         stdin=subprocess.PIPE,
@@ -258,7 +258,7 @@ def test_a_closed_store_says_so(folder: Path) -> None:
     assert store.owner == OWNER
 
 
-def test_a_deep_copy_of_an_open_store_goes_on_by_itself() -> None:
+def test_a_deep_copy_of_an_open_store_is_independent() -> None:
     disk = SimulatedDisk(store_with(b"first"))
     with durable.open(FOLDER, disk=disk) as store:
         copied, its_disk = deepcopy((store, disk))

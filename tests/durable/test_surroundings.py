@@ -1,4 +1,4 @@
-"""What is around a store: other files, other machines, and the program that uses it."""
+"""How a store interacts with other files, other hosts and its process."""
 
 from __future__ import annotations
 
@@ -49,16 +49,14 @@ def test_files_of_others_are_left_alone(folder: Path, name: str) -> None:
 @pytest.mark.parametrize(
     "name", ["segment-00000001", "snapshot-00000002", "snapshot-00000007.new", "segment.new"]
 )
-def test_what_a_crash_has_left_is_removed(folder: Path, name: str) -> None:
+def test_leftover_files_of_a_crash_are_removed(folder: Path, name: str) -> None:
     (folder / name).write_bytes(b"")
     (folder / "segment-00000003").unlink()  # the spare: so a new one is made
     write_ahead_log.open(folder).close()
     assert not (folder / name).exists()
 
 
-def test_the_program_may_change_its_directory(
-    folder: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_the_working_directory_may_change(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(folder.parent)
     with write_ahead_log.open("log") as log:
         os.chdir("/")
@@ -68,7 +66,7 @@ def test_the_program_may_change_its_directory(
 
 
 @pytest.mark.parametrize("error", [errno.EAGAIN, errno.EACCES], ids=["NFS", "SMB"])
-def test_a_folder_on_a_network_share_is_open_on_one_machine(
+def test_only_one_host_can_open_a_store_on_a_network_share(
     folder: Path, monkeypatch: pytest.MonkeyPatch, error: int
 ) -> None:
     flock = fcntl.flock
@@ -137,7 +135,7 @@ def test_a_store_without_a_lock_file_is_inspected_and_opened(folder: Path) -> No
     write_ahead_log.open(folder).close()
 
 
-def test_a_folder_in_which_no_file_can_be_made_is_opened(
+def test_a_store_opens_even_if_no_file_can_be_created(
     folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A store for one decision needs no new file, so older versions asked for no such right."""
@@ -161,7 +159,7 @@ def init_log(disk: SimulatedDisk, *, sectors: int) -> None:
     )
 
 
-def test_init_needs_no_right_to_list_the_folder_above() -> None:
+def test_init_needs_no_permission_to_list_the_parent() -> None:
     disk = SimulatedDisk()
     disk.make_folder(Path("/closed"))
     disk.make_folder(Path("/closed/store"))
@@ -175,7 +173,7 @@ def no_handle(method: str) -> int | None:
     return errno.EMFILE if method in {"open_folder", "create_file", "open_file", "names"} else None
 
 
-def test_a_log_goes_on_while_no_file_can_be_opened() -> None:
+def test_a_log_survives_running_out_of_file_descriptors() -> None:
     disk = SimulatedDisk()
     init_log(disk, sectors=16)
     with write_ahead_log.open("/log", disk=disk) as log:

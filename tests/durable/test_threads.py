@@ -1,4 +1,4 @@
-"""While a save is under way, a store takes nothing else: not even to be closed."""
+"""During a save, a store rejects all other calls, including `close`."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ OLD, NEW, OTHER = filling("o"), filling("n"), filling("x")
 
 
 @pytest.mark.parametrize("call", ["save", "close"])
-def test_a_second_call_during_a_save_is_refused_and_the_save_goes_on(call: str) -> None:
+def test_a_call_during_a_save_is_rejected_and_the_save_completes(call: str) -> None:
     """What another thread would do during the sync is done here, in the midst of it."""
 
     def meanwhile(method: str) -> None:

@@ -1,4 +1,4 @@
-"""What errors and reports say: a person reads it at three in the morning, so each word is held."""
+"""The exact wording of errors and reports, which operators depend on."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def failures(state: DiskState, action: Callable[[SimulatedDisk], object]) -> lis
     return told
 
 
-def test_what_fails_in_init_is_named_with_its_path() -> None:
+def test_a_failure_in_init_names_the_operation_and_path() -> None:
     assert failures(DiskState(), init) == [
         ("/store", "make failed"),
         ("/", "open failed"),
@@ -59,7 +59,7 @@ def test_what_fails_in_init_is_named_with_its_path() -> None:
     ]
 
 
-def test_what_fails_in_open_is_named_with_its_path() -> None:
+def test_a_failure_in_open_names_the_operation_and_path() -> None:
     assert failures(store_with(OLD), open_and_close) == [
         ("/store", "open failed"),
         ("/store/state", "open failed"),
@@ -210,14 +210,14 @@ def closed_store() -> durable.Store:
     ],
     ids=["another-magic", "a-later-format", "no-header-of-ours", "too-short"],
 )
-def test_what_is_wrong_with_a_file_is_named_with_its_path(state: DiskState, words: str) -> None:
+def test_an_invalid_file_is_reported_with_its_path(state: DiskState, words: str) -> None:
     with pytest.raises(durable.StorageError) as caught:
         durable.open(FOLDER, disk=SimulatedDisk(state))
     assert caught.value.path == STATE
     assert str(caught.value).startswith(f"{STATE}: {words}")
 
 
-def test_a_store_in_use_is_named_with_its_folder() -> None:
+def test_a_locked_store_is_reported_with_its_directory() -> None:
     disk = SimulatedDisk(store_with(OLD))
     assert disk.lock(disk.open_folder(FOLDER), shared=False)
     with pytest.raises(durable.LockedError) as caught:
@@ -226,7 +226,7 @@ def test_a_store_in_use_is_named_with_its_folder() -> None:
     assert str(caught.value).startswith(f"{FOLDER}: another process has this store open. Stop")
 
 
-def test_an_init_under_way_is_reported_as_a_store_that_is_not_there_yet_and_in_use() -> None:
+def test_an_init_in_progress_is_reported_as_lost_and_locked() -> None:
     disk = SimulatedDisk()
     disk.make_folder(FOLDER)
     assert disk.lock(disk.open_folder(FOLDER), shared=False)

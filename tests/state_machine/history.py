@@ -1,4 +1,4 @@
-"""A short history with one of everything in it, of which each byte is frozen.
+"""A short history that uses every feature, with frozen bytes.
 
 Run as `python tests/state_machine/history.py` (with `tests` on PYTHONPATH) it prints those bytes.
 """

@@ -1,4 +1,4 @@
-"""A long, seeded life of a replica, with snapshots and restores in between.
+"""A long, seeded run of a replica, with snapshots and restores.
 
 Run as `python tests/state_machine/long_life.py SEED ...` (with `tests` on PYTHONPATH) it prints the
 digests at the end of each life.

@@ -1,4 +1,4 @@
-"""Machines to be replicated, and short ways to say what is chosen."""
+"""Example state machines, and helpers that apply entries."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A command changes the state wholly or not at all, and never to what no snapshot could hold."""
+"""A command is atomic, and never leaves a state that no snapshot could hold."""
 
 from __future__ import annotations
 
@@ -147,7 +147,7 @@ def test_a_command_that_fails_leaves_nothing(
 
 @settings(max_examples=60, deadline=None, derandomize=True)
 @given(every_step, st.sampled_from(["done", "refuse"]))
-def test_what_a_command_does_is_what_plain_dicts_and_lists_do(
+def test_state_containers_behave_like_plain_dicts_and_lists(
     steps: list[tuple[str, int, int]], end: str
 ) -> None:
     machine = Everything()
@@ -207,7 +207,7 @@ def refuses(machine: type[Everything], run: Any, name: str) -> None:
 
 
 @pytest.mark.parametrize(("name", "value"), WRONG)
-def test_what_no_snapshot_could_hold_cannot_be_assigned(name: str, value: Any) -> None:
+def test_an_unencodable_value_cannot_be_assigned(name: str, value: Any) -> None:
     """Else all nodes end when the next snapshot is due, and again after each start."""
 
     class Careless(Everything):
@@ -219,7 +219,7 @@ def test_what_no_snapshot_could_hold_cannot_be_assigned(name: str, value: Any) -
 
 
 @pytest.mark.parametrize(("name", "value"), WRONG[:9])
-def test_what_no_snapshot_could_hold_cannot_be_added(name: str, value: Any) -> None:
+def test_an_unencodable_value_cannot_be_added(name: str, value: Any) -> None:
     class Careless(Everything):
         @command
         def add(self) -> None:
@@ -259,7 +259,7 @@ def test_a_limit_of_items_holds_for_the_whole() -> None:
     assert short.recent == [0, 1, 2]
 
 
-def test_what_a_query_changes_is_undone() -> None:
+def test_changes_by_a_query_are_undone() -> None:
     """Only one node runs it."""
 
     class Curious(Everything):
@@ -357,7 +357,7 @@ def plain_activation(version: int) -> Any:
     return type(plain())((encode_request(ActivateVersion(version, 1)),))
 
 
-def test_who_changes_the_state_from_outside_ends_that_node() -> None:
+def test_an_invalid_change_outside_of_a_command_stops_the_node() -> None:
     replica = Replica(Inventory)
     replica.machine.extra = 1  # type: ignore[attr-defined]  # that is the point
     with pytest.raises(MachineError, match="changed outside of a command: extra is not annotated"):

@@ -1,4 +1,4 @@
-"""Digests: alike on all nodes that are alike, and different from the slot on where one is not."""
+"""Digests are equal on equal replicas, and differ from the slot where one diverges."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ ENTRIES: dict[str, Entry[bytes]] = {
 }
 
 
-def test_what_differs_in_a_slot_differs_in_the_digest() -> None:
+def test_any_difference_in_a_slot_changes_the_digest() -> None:
     digests: dict[bytes, str] = {}
     for name, entry in ENTRIES.items():
         replica = Replica(Silent, configurations=Configurations.fixed(MEMBERS), window=1)
@@ -105,7 +105,7 @@ def digests_of(replica: Replica[Journal]) -> dict[int, bytes]:
     return STATE_DIGESTS.decode(replica.query(STATE_DIGESTS.payload).value())
 
 
-def test_nodes_tell_by_digests_whether_their_states_differ() -> None:
+def test_digests_show_whether_states_differ() -> None:
     nodes = {"A": Replica(Journal), "B": Replica(Journal), "C": Replica(Secretive)}
     for replica in nodes.values():
         list(replica.snapshot())
@@ -115,7 +115,9 @@ def test_nodes_tell_by_digests_whether_their_states_differ() -> None:
     assert differing(digests) == [("A", "C"), ("B", "C")]
 
 
-def test_only_the_newest_snapshot_tells_of_a_large_state(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_large_state_reports_only_the_digest_of_its_newest_snapshot(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(replica_module, "MAX_COMPARED", 10)
     replica = Replica(Journal)
     replica.apply(0, plain(b"a long line"))

@@ -1,4 +1,4 @@
-"""However requests are repeated and reordered: each is applied once, as a plain model says."""
+"""Duplicated and reordered requests are each applied once, as in a simple model."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A struct gets a field: old and new code stay alike until the log activates its version."""
+"""After adding a struct field, old and new code agree until its version is activated."""
 
 from typing import Annotated, ClassVar
 
@@ -52,7 +52,7 @@ BOTH = pytest.mark.parametrize("options", [{"frozen": True}, {}, {"array_like": 
 
 
 @BOTH
-def test_copies_are_alike_whoever_asks(options):
+def test_replicas_agree_whichever_version_calls(options):
     (old, old_job), (new, new_job) = versions(**options)
     calls = old.submit.call(old_job("a")), new.submit.call(new_job("b"))
     one, other = Replica(old), Replica(new)

@@ -1,4 +1,4 @@
-"""The same log gives the same digests in every process, whatever its hash seed; and for ever."""
+"""A log has the same digests under every hash seed, and in every release."""
 
 from __future__ import annotations
 

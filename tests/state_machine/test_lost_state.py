@@ -1,4 +1,4 @@
-"""State that no snapshot would hold is refused, before anything is lost."""
+"""State that no snapshot would hold is rejected before any data is lost."""
 
 import heapq
 from collections import Counter, deque
@@ -130,7 +130,7 @@ def test_state_in_variables_of_the_module_is_warned_of():
     assert "answer changes the variable answers" in answering
 
 
-def test_what_a_command_should_not_use_is_warned_of():
+def test_risky_code_in_a_command_causes_a_warning():
     class Queue(TypedStateMachine):
         jobs: list[int]
 

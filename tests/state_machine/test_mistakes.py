@@ -1,4 +1,4 @@
-"""A command that fails fails alone: its caller is told, all copies stay equal, the log goes on."""
+"""A failed command returns an error to its caller, and affects nothing else."""
 
 from __future__ import annotations
 
@@ -104,7 +104,7 @@ def test_a_command_that_calls_itself_without_end_fails_alone() -> None:
     assert replica.machine.rows == []
 
 
-def test_a_recursion_too_deep_for_this_caller_gets_the_same_room_on_all_nodes() -> None:
+def test_a_deep_recursion_is_retried_with_the_same_limit_on_all_nodes() -> None:
     """Python allows a certain depth in total, and each caller has used up another part of it."""
     depth = getrecursionlimit() // 2  # each step has two calls
     replica = Replica(Deep)
@@ -155,7 +155,7 @@ def test_words_that_differ_between_nodes_make_no_difference() -> None:
     assert (one.digest, one.state_digest()) == (other.digest, other.state_digest())
 
 
-def test_who_asks_again_gets_the_same_error_also_after_a_restore() -> None:
+def test_a_retry_gets_the_same_error_even_after_a_restore() -> None:
     replica = Replica(Journal)
     (opened,) = apply_next(replica, opening(1))
     assert opened.session is not None
@@ -167,7 +167,7 @@ def test_who_asks_again_gets_the_same_error_also_after_a_restore() -> None:
     )
 
 
-def test_an_answer_that_cannot_be_sent_is_a_mistake() -> None:
+def test_an_unencodable_result_counts_as_a_bug() -> None:
     class Careless(Journal):
         def apply(self, command: bytes) -> bytes:
             return bytearray(b"x")  # type: ignore[return-value]  # that is the point
@@ -243,7 +243,9 @@ class Panic(BaseException):
         *(ModuleNotFoundError, SystemExit, KeyboardInterrupt, CancelledError),
     ],
 )
-def test_what_a_program_raises_itself_is_answered(error: type[BaseException]) -> None:
+def test_an_exception_that_the_command_raises_becomes_its_result(
+    error: type[BaseException],
+) -> None:
     """Otherwise the request of one client would end all nodes, and again at each start."""
     replica = failing_with(error)
     (outcome,) = apply_next(replica, plain(b"fail"))
@@ -252,7 +254,7 @@ def test_what_a_program_raises_itself_is_answered(error: type[BaseException]) ->
     assert apply_next(replica, plain(b"x"))[0].answer == b"1 x"
 
 
-def test_what_went_wrong_around_the_command_is_not_its_fault() -> None:
+def test_an_exception_already_being_handled_is_ignored() -> None:
     """A node that is being cancelled still applies what was chosen."""
     replica = Replica(Journal)
     try:
@@ -262,7 +264,7 @@ def test_what_went_wrong_around_the_command_is_not_its_fault() -> None:
     assert outcome.verdict is Verdict.REJECTED
 
 
-def test_a_replica_remembers_each_mistake_once_in_words_for_people() -> None:
+def test_a_replica_reports_each_distinct_error_once() -> None:
     replica = Replica(Journal)
     for _ in range(3):
         apply_next(replica, plain(b"x", b"bug"))

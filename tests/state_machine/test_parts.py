@@ -1,4 +1,4 @@
-"""Large values in parts, however they are nested."""
+"""Large values are split into parts, however they are nested."""
 
 import pytest
 from msgspec import Struct, json

@@ -1,4 +1,4 @@
-"""A machine that could not be alike on all nodes is refused when its class is made."""
+"""A machine that could diverge between nodes is rejected when its class is defined."""
 
 from __future__ import annotations
 
@@ -95,7 +95,7 @@ def test_is_refused(what: str) -> None:
         int | None,
     ],
 )
-def test_what_has_a_schema_and_an_order_may_be_a_parameter(annotation: Any) -> None:
+def test_an_ordered_type_with_a_schema_may_be_a_parameter(annotation: Any) -> None:
     parameter(annotation)
 
 

@@ -1,4 +1,4 @@
-"""A replica applies what is chosen, in order, and stops where it cannot be trusted any more."""
+"""A replica applies chosen entries in order, and stops if it could diverge."""
 
 from __future__ import annotations
 
@@ -84,7 +84,7 @@ def test_a_query_that_fails_stops_nothing() -> None:
 
 
 @pytest.mark.parametrize("error", [SystemExit, CancelledError, BaseException])
-def test_a_query_that_would_end_the_program_only_fails(error: type[BaseException]) -> None:
+def test_a_query_that_calls_exit_only_fails(error: type[BaseException]) -> None:
     class Parser(Journal):
         def query(self, query: bytes) -> bytes:
             raise error  # `argparse` exits, and libraries in Rust have panics of their own
@@ -93,7 +93,7 @@ def test_a_query_that_would_end_the_program_only_fails(error: type[BaseException
         Replica(Parser).query(b"--help")
 
 
-def test_a_signal_during_a_query_ends_the_program() -> None:
+def test_a_signal_during_a_query_propagates() -> None:
     class Told(Journal):
         def query(self, query: bytes) -> bytes:
             signal.raise_signal(signal.SIGTERM)
@@ -135,7 +135,7 @@ def test_a_signal_during_a_command_stops_the_replica(handler: Callable[..., None
     assert replica.applied_below == 0
 
 
-def test_a_mistake_in_a_command_is_no_signal_although_one_decorator_serves_both() -> None:
+def test_a_command_that_shares_a_decorator_with_a_handler_is_not_a_signal() -> None:
     def logged(function: Callable[..., bytes]) -> Callable[..., bytes]:
         def run(*given: object) -> bytes:
             return function(*given)
@@ -178,7 +178,7 @@ def test_a_lack_of_memory_stops_its_replica_for_good() -> None:
             call()
 
 
-def test_a_mistake_in_a_query_names_the_method() -> None:
+def test_an_error_in_a_query_names_the_method() -> None:
     class Careless(TypedStateMachine):
         @query
         def part(self, among: int) -> int:
@@ -188,7 +188,7 @@ def test_a_mistake_in_a_query_names_the_method() -> None:
         Replica(Careless).query(Careless.part.call(0).payload)
 
 
-def test_an_interrupt_leaves_a_replica_that_nobody_can_use_by_mistake() -> None:
+def test_an_interrupt_makes_the_replica_unusable() -> None:
     class Interrupted(Journal):
         def apply(self, command: bytes) -> bytes:
             signal.raise_signal(signal.SIGINT)
@@ -240,7 +240,7 @@ def test_one_snapshot_is_taken_at_a_time() -> None:
     replica.snapshot()
 
 
-def test_a_snapshot_that_was_given_up_stops_nothing_and_never_seems_complete() -> None:
+def test_a_closed_snapshot_blocks_nothing_and_never_looks_complete() -> None:
     replica = Replica(Journal)
     apply_next(replica, plain(b"x"))
     taking = replica.snapshot()

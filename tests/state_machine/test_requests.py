@@ -63,7 +63,7 @@ def test_the_largest_command_takes_no_more_than_the_stated_overhead() -> None:
     ],
     ids=["too large", "negative", "above the bound", "acknowledges itself", "no integer", "a text"],
 )
-def test_what_nobody_would_take_is_not_encoded(request_: Request) -> None:
+def test_an_invalid_request_is_not_encoded(request_: Request) -> None:
     with pytest.raises(MisuseError, match="request cannot be sent"):
         encode_request(request_)
 
@@ -92,7 +92,7 @@ def test_any_bytes_are_a_request_or_malformed(data: bytes) -> None:
 
 @fuzz
 @given(st.binary(max_size=80) | damaged())
-def test_bytes_that_are_no_request_are_answered_alike_by_all_when_they_are_chosen(
+def test_a_chosen_invalid_request_has_the_same_outcome_on_all_nodes(
     data: bytes,
 ) -> None:
     try:

@@ -335,7 +335,7 @@ def test_a_node_that_has_restarted_gives_the_same_answer(case: str) -> None:
     assert one.state_digest() == other.state_digest()
 
 
-def test_a_machine_of_bytes_that_has_restarted_goes_on_like_the_others() -> None:
+def test_a_restarted_untyped_machine_matches_the_others() -> None:
     one = Replica(KeyValueMachine)
     apply_next(one, plain(encode_ask(KeyValueAsk("put", "a", "tea"))))
     other = restarted(one)

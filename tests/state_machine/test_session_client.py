@@ -1,4 +1,4 @@
-"""A client's own side of its session."""
+"""The client side of a session."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def test_when_all_are_answered_all_are_acknowledged() -> None:
     assert client.acknowledged_below == 1
 
 
-def test_an_answer_that_nobody_waits_for_is_told_apart() -> None:
+def test_an_outcome_without_a_pending_request_is_recognized() -> None:
     client = SessionClient(ID)
     client.request(b"x")
     assert not client.receive(Outcome(SessionID(9, 9), 0, Verdict.ANSWERED))
@@ -76,7 +76,7 @@ def test_a_command_that_is_no_bytes_takes_no_number() -> None:
     assert client.request(b"x")[0] == 0
 
 
-def test_what_it_gives_up_is_applied_before_its_next_request_or_never() -> None:
+def test_an_abandoned_request_is_applied_before_the_next_or_never() -> None:
     replica = Replica(Journal)
     (opened,) = apply_next(replica, opening(1))
     assert opened.session is not None

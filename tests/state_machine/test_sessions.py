@@ -1,4 +1,4 @@
-"""Sessions: what is asked again is answered again, and what is kept has a bound."""
+"""Sessions return cached results for retries, and their memory is bounded."""
 
 from __future__ import annotations
 
@@ -97,7 +97,7 @@ def test_a_request_beyond_the_window_is_not_applied_until_the_client_acknowledge
     assert ask(replica, session, 4, b"x", below=1).verdict is Verdict.ANSWERED
 
 
-def test_what_was_given_up_is_never_applied_later() -> None:
+def test_an_abandoned_request_is_never_applied_later() -> None:
     replica, (session,) = replica_with_sessions(1)
     ask(replica, session, 1, b"later", below=1)
     assert ask(replica, session, 0, b"given up").verdict is Verdict.FORGOTTEN

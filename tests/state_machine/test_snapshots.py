@@ -1,4 +1,4 @@
-"""Snapshots: taken at any slot, restored anywhere, all is the same; a bad one changes nothing."""
+"""A snapshot of any slot restores the same state, and a bad one changes nothing."""
 
 from __future__ import annotations
 
@@ -84,7 +84,7 @@ def session_entries() -> st.SearchStrategy[Entry[bytes]]:
 @pytest.mark.long
 @settings(max_examples=300, deadline=None, derandomize=True)
 @given(st.lists(session_entries(), max_size=25), st.integers(0, 26))
-def test_who_restores_at_any_slot_goes_on_exactly_like_who_applied_all(
+def test_restoring_at_any_slot_equals_applying_the_whole_log(
     entries: list[Entry[bytes]], at: int
 ) -> None:
     first = inventory()
@@ -152,7 +152,7 @@ def test_a_damaged_snapshot_is_refused_whole(damage: str) -> None:
     assert replica.applied_below == 21
 
 
-def test_what_the_chunks_become_between_two_readings_is_noticed() -> None:
+def test_chunks_that_change_between_two_reads_are_detected() -> None:
     description, chunks = taken(filled())
 
     class Changing:
@@ -209,7 +209,7 @@ def test_a_machine_that_cannot_restore_is_refused_and_the_old_one_stays() -> Non
     assert replica.machine is machine
 
 
-def test_a_machine_that_leaves_while_it_restores_ends_no_program() -> None:
+def test_an_exit_during_restore_does_not_stop_the_process() -> None:
     class Leaving(Journal):
         def restore(self, chunks: Iterable[bytes]) -> None:
             sys.exit("a module is missing")
@@ -230,7 +230,7 @@ def test_a_machine_that_forgets_while_it_restores_is_noticed() -> None:
         restarted(replica)
 
 
-def test_a_snapshot_is_of_one_moment_and_the_replica_goes_on_from_it() -> None:
+def test_a_snapshot_is_consistent_and_the_replica_continues_from_it() -> None:
     replica = filled()
     description, chunks = taken(replica)
     apply_next(replica, plain(Inventory.put.call("later", 1).payload))

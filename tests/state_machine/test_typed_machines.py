@@ -1,4 +1,4 @@
-"""A typed machine: methods and annotations, and nothing encoded by hand."""
+"""A typed machine encodes its calls, results and state from annotations."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ def test_an_answer_of_another_type_is_noticed() -> None:
 @pytest.mark.parametrize(
     "payload", [b"\x92\xa3put\xa4bolt", b"\x93\xa3put\x01\x01", b"\x91\xa3put"]
 )
-def test_bytes_that_begin_as_a_command_and_do_not_go_on_so_are_malformed(payload: bytes) -> None:
+def test_a_known_command_with_invalid_arguments_is_malformed(payload: bytes) -> None:
     with pytest.raises(MalformedCommandError, match="the arguments of put do not fit"):
         Inventory().apply(payload)
 
@@ -119,7 +119,7 @@ def test_a_first_value_may_come_from_the_class_and_from_init() -> None:
 
 
 @pytest.mark.parametrize("count", [0, 1, ITEMS_PER_PART, ITEMS_PER_PART + 1, 3 * ITEMS_PER_PART])
-def test_what_is_restored_is_the_same_in_the_same_order(count: int) -> None:
+def test_a_restored_state_is_equal_and_in_the_same_order(count: int) -> None:
     inventory = Inventory()
     for number in reversed(range(count)):
         inventory.put(f"item {number}", number + 1)
@@ -137,7 +137,7 @@ def test_a_value_that_has_no_parts_comes_once() -> None:
         Inventory().restore([moved, moved])
 
 
-def test_what_an_older_snapshot_does_not_have_keeps_its_first_value() -> None:
+def test_an_attribute_missing_from_a_snapshot_keeps_its_initial_value() -> None:
     old, new = Inventory(), Inventory()
     old.put("bolt", 1)
     assert not any(b"notes" in chunk for chunk in old.snapshot())
@@ -186,7 +186,7 @@ def test_an_operation_says_how_to_call_it() -> None:
     assert str(Inventory.reserve).startswith("reserve(item: ")
 
 
-def test_who_calls_an_operation_of_the_class_is_told_what_to_write() -> None:
+def test_calling_a_command_on_the_class_suggests_call() -> None:
     with pytest.raises(MisuseError, match=r"write Inventory\.put\.call"):
         Inventory.put("bolt", 3)  # type: ignore[operator]  # that is the point
 

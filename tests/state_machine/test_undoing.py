@@ -1,4 +1,4 @@
-"""A command that fails leaves nothing, also in a machine of bytes, which records no changes."""
+"""Failed commands are undone even in an untyped machine, which has no undo log."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""New commands: known from the slot on that activates their version, on old and new code alike."""
+"""Old and new code treat a new command as unknown until its version is activated."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ def test_a_version_may_be_a_time(older: int) -> None:
     assert version_text(newer) == str(newer)
 
 
-def test_a_version_that_is_a_time_in_nanoseconds_has_no_room_for_objects() -> None:
+def test_a_nanosecond_timestamp_is_too_high_a_version_for_objects() -> None:
     with pytest.raises(MisuseError, match="count from 1"):
         version_of(1, 1704067200000000000)
 

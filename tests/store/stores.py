@@ -1,4 +1,4 @@
-"""The stores that these tests begin with, and a plain account of what they should hold."""
+"""Initial stores for these tests, and a simple model of their contents."""
 
 from __future__ import annotations
 

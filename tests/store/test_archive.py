@@ -1,4 +1,4 @@
-"""What one node's disk does for others that have missed something, and how long it keeps it."""
+"""How a node serves entries and snapshots to lagging nodes, and how long it keeps them."""
 
 import pytest
 
@@ -71,7 +71,7 @@ def test_the_entries_behind_a_lent_snapshot_stay(lender):
     assert offered(lender, "D", 30, 1.0) is None
 
 
-def test_a_node_that_goes_on_behind_a_snapshot_is_not_sent_another(lender):
+def test_a_node_that_catches_up_after_a_snapshot_is_not_sent_another(lender):
     """One page of entries does not bring it to the end of the log."""
     take(lender, 30)
     offered(lender, "D", 0)
@@ -85,7 +85,7 @@ def test_a_node_that_goes_on_behind_a_snapshot_is_not_sent_another(lender):
     assert lender.store.first_kept > 35
 
 
-def test_only_so_many_snapshots_are_lent_at_once(lender):
+def test_the_number_of_lent_snapshots_is_limited(lender):
     """Each holds a file open, and anybody may say that it wants to join."""
     take(lender, 30)
     for number in range(MAX_LENT + 1):

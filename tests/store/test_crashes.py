@@ -1,4 +1,4 @@
-"""Whatever a crash leaves, the store holds what was acknowledged, or what was being written."""
+"""After any crash, the store holds the acknowledged state or the one being written."""
 
 from __future__ import annotations
 

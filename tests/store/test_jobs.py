@@ -76,7 +76,7 @@ def test_a_dropped_snapshot_leaves_no_file(archive, disk):
 
 
 @pytest.mark.parametrize("job", [AddChunk(b""), AddPiece(0, b""), OpenFetched(4), InstallFetched()])
-def test_a_job_for_a_snapshot_that_was_not_begun_fails(archive, job):
+def test_a_job_for_a_snapshot_that_was_not_started_fails(archive, job):
     with pytest.raises(FaultError, match="no snapshot is in progress"):
         archive.perform(job)
 
@@ -129,6 +129,6 @@ def test_the_name_of_the_machine_survives_a_kill(disk):
         assert store.machine == "Ledger"
 
 
-def test_the_store_of_a_log_is_told_from_other_stores(disk):
+def test_the_store_of_a_log_is_distinguished_from_other_stores(disk):
     assert is_of_a_log(inspect(FOLDER, disk=disk).state)
     assert not is_of_a_log(b"the state of one decision")

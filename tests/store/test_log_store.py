@@ -1,4 +1,4 @@
-"""The memory of a node of a log: what is saved is there again, and what is chosen is given out."""
+"""A node's store recovers its saved state, and returns chosen entries."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ def test_a_new_store_holds_nothing_but_its_members() -> None:
     assert (store.report.answer, store.owner) == (Answer.FRESH, OWNER)
 
 
-def test_what_was_saved_is_there_again() -> None:
+def test_a_saved_state_is_recovered() -> None:
     states = [
         state_of("a"),
         state_of("a", "b", promised=2),
@@ -217,7 +217,7 @@ def test_chosen_entries_are_given_by_slot() -> None:
     assert store.entries(30, 100_000) == ()
 
 
-def test_what_is_not_known_to_be_chosen_is_not_given() -> None:
+def test_only_entries_known_to_be_chosen_are_returned() -> None:
     store = opened(filled(10, chosen_lag=3))
     assert len(store.entries(0, 100_000)) == store.chosen_below == 7
 
@@ -383,7 +383,7 @@ def test_a_received_snapshot_that_is_not_whole_or_not_right_is_refused() -> None
     [NO_CONFIGURATIONS, Configurations.fixed(members(*(f"{n:02}" for n in range(65))))],
     ids=["nobody", "too many"],
 )
-def test_a_received_snapshot_on_which_no_log_can_rest_is_refused_at_once(
+def test_an_unusable_snapshot_is_rejected_before_it_is_written(
     configurations: Configurations,
 ) -> None:
     """Once it is taken on, the node could never start again."""
@@ -395,7 +395,7 @@ def test_a_received_snapshot_on_which_no_log_can_rest_is_refused_at_once(
     append(store, 1)
 
 
-def test_no_room_for_a_received_snapshot_gives_it_up_and_the_log_goes_on() -> None:
+def test_a_full_disk_discards_a_received_snapshot_but_not_the_log() -> None:
     disk = filled(3)
     store = opened(disk)
     stream = bytes(100_000)
@@ -451,7 +451,7 @@ def test_trimming_drops_exactly_what_the_snapshot_has_beyond_the_tail(keep: int)
     assert len(store.entries(6 - keep, 100_000)) == 4 + keep
 
 
-def test_what_takes_more_room_than_the_snapshot_is_not_worth_keeping(
+def test_a_tail_larger_than_the_snapshot_is_not_kept(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(jobs, "MIN_LOG_BYTES", 9000)
@@ -561,7 +561,7 @@ def test_on_a_full_disk_a_node_stops_in_order() -> None:
     assert opened(disk).state.promised == at(5)
 
 
-def test_making_room_by_trimming_lets_the_store_go_on() -> None:
+def test_trimming_frees_space_for_more_saves() -> None:
     disk = filled(60)
     store = opened(disk)
 

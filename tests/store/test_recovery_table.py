@@ -1,4 +1,4 @@
-"""Recovery is a table of cases over log, snapshot and promise: here every case is walked."""
+"""Enumerates the recovery cases over log, snapshot and promise."""
 
 from __future__ import annotations
 
@@ -95,7 +95,7 @@ def test_every_prefix_of_a_save_is_a_legal_state() -> None:
         assert found_in(records[:end], anchor_of(None, 0)).state == Account(records[:end]).state()
 
 
-def test_what_was_replayed_may_mean_something_else_on_another_anchor() -> None:
+def test_the_anchor_determines_how_records_are_interpreted() -> None:
     encoder, records = Encoder(), Records(Path("/log"))
     batch = b"".join([encoder.record(VoteRecord(slot, proposal(1))) for slot in range(2)])
     records.replay(1 << 32, batch)

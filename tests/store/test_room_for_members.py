@@ -1,4 +1,4 @@
-"""What a log rests on names all members, and all changes of them that wait to govern.
+"""The manifest must fit all members and all pending membership changes.
 
 It has a bound. Where a snapshot would go beyond it, nodes ended: all at the same slot, and again at
 each start, since they have the same log.
@@ -65,7 +65,7 @@ def disk() -> SimulatedDisk:
     [most("\N{SNAKE}", changes=0), most("n", changes=1), usual(changes=WINDOW)],
     ids=["the longest names of all", "a change of the most members", "a window of usual changes"],
 )
-def test_there_is_room_for(configurations: Configurations, disk: SimulatedDisk) -> None:
+def test_the_manifest_fits(configurations: Configurations, disk: SimulatedDisk) -> None:
     with opened(disk) as store:
         take(store, configurations)
     found = opened(disk).snapshot
@@ -75,7 +75,7 @@ def test_there_is_room_for(configurations: Configurations, disk: SimulatedDisk) 
 
 @pytest.mark.long
 @pytest.mark.parametrize("changes", [2, WINDOW])
-def test_a_snapshot_with_more_changes_under_way_is_put_off(
+def test_a_snapshot_with_too_many_pending_changes_is_postponed(
     changes: int, disk: SimulatedDisk
 ) -> None:
     store = opened(disk)
@@ -86,7 +86,7 @@ def test_a_snapshot_with_more_changes_under_way_is_put_off(
     take(store, most("n", changes=0))  # when they govern
 
 
-def test_a_snapshot_that_has_just_room_leaves_room_to_trim() -> None:
+def test_a_snapshot_that_barely_fits_still_allows_trimming() -> None:
     """The slot from which on entries are kept takes more bytes as it rises."""
     store = opened(filled(200))
     for size in range(4000, 3000, -1):

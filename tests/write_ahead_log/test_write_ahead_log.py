@@ -1,4 +1,4 @@
-"""What our log does beyond the contract: segments, spares, a reserve, and words for all trouble."""
+"""Behavior beyond the contract: segments, spares, the reserve, and error messages."""
 
 from __future__ import annotations
 
@@ -96,7 +96,7 @@ def test_a_batch_is_read_back_in_part() -> None:
         assert log.read(position + start, length) == content[start : start + length]
 
 
-def test_a_batch_that_begins_a_segment_stands_behind_the_head() -> None:
+def test_the_first_batch_of_a_segment_follows_the_head() -> None:
     disk = made()
     log, _ = opened(disk)
     positions = [log.append(bytes([n]) * 4000, b"head %d" % n) for n in range(3)]
@@ -106,7 +106,7 @@ def test_a_batch_that_begins_a_segment_stands_behind_the_head() -> None:
     assert [batch[:6] for batch in found_in(disk)] == [b"head 0", b"head 1", b"head 2"]
 
 
-def test_a_head_is_written_only_where_a_segment_begins() -> None:
+def test_a_head_is_written_only_at_the_start_of_a_segment() -> None:
     disk = made()
     with opened(disk)[0] as log:
         for number in range(3):
@@ -114,7 +114,7 @@ def test_a_head_is_written_only_where_a_segment_begins() -> None:
     assert found_in(disk) == [b"head 0", b"1", b"2"]
 
 
-def test_what_a_head_says_outlives_the_segments_before_it() -> None:
+def test_a_head_outlives_the_segments_before_it() -> None:
     disk = log_with(b"one")
     log, _ = opened(disk)
     log.append(FULL_BATCH[4:], b"head")
@@ -159,7 +159,7 @@ def test_a_segment_has_a_sensible_size(segment_bytes: int) -> None:
         made(segment_bytes=segment_bytes)
 
 
-def test_what_does_not_belong_to_the_log_cannot_be_read() -> None:
+def test_a_position_outside_of_the_log_cannot_be_read() -> None:
     log, _ = opened(log_with(b"one"))
     with pytest.raises(MisuseError, match="is not part of the log"):
         log.read(9 << 32, 1)
@@ -190,7 +190,7 @@ def test_rot_is_found_by_whoever_reads() -> None:
 # A full disk
 
 
-def test_without_room_for_a_spare_only_the_reserve_is_left() -> None:
+def test_without_space_for_a_spare_only_the_reserve_is_left() -> None:
     disk = made()
     log, _ = opened(disk)
     disk.fault = full
@@ -315,7 +315,7 @@ def test_the_reserve_ends_where_the_segment_ends() -> None:
         log.append(b"x", from_reserve=True)
 
 
-def test_when_there_is_room_again_the_log_goes_on() -> None:
+def test_the_log_recovers_when_space_is_freed() -> None:
     disk = made()
     log, _ = opened(disk)
     disk.fault = full
@@ -449,7 +449,7 @@ def test_a_segment_header_that_says_something_else_is_foreign() -> None:
             opened(disk)
 
 
-def test_what_a_crash_left_behind_is_removed() -> None:
+def test_files_that_a_crash_left_behind_are_removed() -> None:
     disk = log_with(FULL_BATCH, FULL_BATCH, b"three")
     log, _ = opened(disk)
     with disk.recorded() as record:
@@ -466,7 +466,7 @@ def test_what_a_crash_left_behind_is_removed() -> None:
     assert segment(2) not in disk.state.paths
 
 
-def test_a_spare_that_is_damaged_is_made_anew() -> None:
+def test_a_damaged_spare_is_recreated() -> None:
     disk = log_with(b"one")
     for offset in (0, SEGMENT_BYTES - 1):
         disk = SimulatedDisk(disk.state.flip(segment(2), offset))
@@ -477,7 +477,7 @@ def test_a_spare_that_is_damaged_is_made_anew() -> None:
         disk = log_with(b"one")
 
 
-def test_a_spare_whose_name_was_never_synced_gets_it_anew() -> None:
+def test_a_spare_whose_name_was_never_synced_is_renamed_again() -> None:
     disk = made()
     disk.fault = lambda method: (
         errno.EIO if method == "sync_folder" and segment(1) in disk.state.paths else None
@@ -546,7 +546,7 @@ def test_a_closed_log_takes_nothing_and_closes_again() -> None:
         log.append(b"two")
 
 
-def test_two_calls_at_once_are_refused() -> None:
+def test_concurrent_calls_are_rejected() -> None:
     class Reentrant(SimulatedDisk):
         log: WriteAheadLog | None = None
 

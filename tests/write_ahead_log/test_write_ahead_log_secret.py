@@ -1,4 +1,4 @@
-"""What a log keeps for itself: else a client could make damage look harmless."""
+"""The log's secret keeps a client from making corruption look harmless."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def test_no_client_can_make_rot_look_harmless() -> None:
         opened(disk)
 
 
-def test_a_secret_has_sixteen_bytes_and_is_not_told() -> None:
+def test_a_secret_has_sixteen_bytes_and_is_not_revealed() -> None:
     with pytest.raises(MisuseError, match="not 15") as caught:
         made(secret=SECRET[1:])
     assert SECRET[1:].decode() not in str(caught.value)

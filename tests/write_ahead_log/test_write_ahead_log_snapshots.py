@@ -1,4 +1,4 @@
-"""Snapshots beside the log: written beside, switched in one step, read from any place."""
+"""Snapshots are written separately, installed atomically, and read at any offset."""
 
 from __future__ import annotations
 
@@ -106,7 +106,7 @@ def test_a_snapshot_can_be_read_before_it_is_taken_on(size: int) -> None:
     assert b"".join(reader.chunks()) == read(log) == STREAM[:size]
 
 
-def test_what_is_not_taken_on_is_nothing() -> None:
+def test_an_uncommitted_snapshot_has_no_effect() -> None:
     disk = disk_with(OLD)
     log, _ = opened(disk)
     given_up, forgotten = written(log, NEW), written(log, NEW)
@@ -151,7 +151,7 @@ def test_a_crash_amid_a_snapshot_leaves_the_old_one_or_the_new_one() -> None:
 
 
 @pytest.mark.parametrize("error", [errno.EIO, errno.ENOSPC])
-def test_whatever_fails_the_old_snapshot_or_the_new_one_is_there(error: int) -> None:
+def test_any_failure_leaves_the_old_or_the_new_snapshot(error: int) -> None:
     before = disk_with(OLD).state
     calls = 30
     for nth in range(calls):
@@ -174,7 +174,7 @@ def test_whatever_fails_the_old_snapshot_or_the_new_one_is_there(error: int) -> 
     raise AssertionError(f"more than {calls} calls")
 
 
-def test_no_room_for_a_snapshot_does_not_touch_the_log() -> None:
+def test_a_full_disk_during_a_snapshot_does_not_affect_the_log() -> None:
     disk = disk_with(OLD)
     log, _ = opened(disk)
     writer = log.write_snapshot()
@@ -188,7 +188,7 @@ def test_no_room_for_a_snapshot_does_not_touch_the_log() -> None:
     assert snapshot_file(disk.state) == ("snapshot-00000001",)
 
 
-def test_no_room_to_finish_a_snapshot_does_not_touch_the_log_either() -> None:
+def test_a_full_disk_at_the_end_of_a_snapshot_does_not_affect_the_log() -> None:
     disk = disk_with(OLD)
     log, _ = opened(disk)
     writer = written(log, NEW)

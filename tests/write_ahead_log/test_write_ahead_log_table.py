@@ -1,4 +1,4 @@
-"""What the end of a segment means: every row of the table, in every history that leads there."""
+"""Every row of the table for a segment's tail, in every history that leads to it."""
 
 from __future__ import annotations
 
@@ -104,7 +104,7 @@ def test_without_rot_the_log_is_sound_and_ends_where_it_was_acknowledged() -> No
 
 @pytest.mark.parametrize("how_many", [1, 2])
 @pytest.mark.parametrize("content", ROT, ids=["text", "zeros", "ones"])
-def test_whatever_rots_nothing_acknowledged_is_left_out(how_many: int, content: bytes) -> None:
+def test_bit_rot_never_silently_drops_an_acknowledged_batch(how_many: int, content: bytes) -> None:
     for history in histories():
         for places in combinations(range(len(history.sectors)), how_many):
             count, tail = recovered(history.with_rot(places, content))
@@ -151,7 +151,7 @@ def test_damage_before_a_later_batch_says_that_it_was_acknowledged() -> None:
     ],
     ids=["an earlier serial", "another place", "two batches of one serial", "beyond the end"],
 )
-def test_what_no_crash_leaves_is_no_end_of_a_log(sectors: list[bytes]) -> None:
+def test_a_tail_that_no_crash_explains_is_corrupt(sectors: list[bytes]) -> None:
     _, tail = recovered(b"".join(sectors))
     assert tail.row.what == "sectors contradict each other, and no crash explains it"
 

@@ -223,10 +223,10 @@ class WriteAheadLog:
         number, offset = position >> 32, position & 0xFFFF_FFFF
         with self._guard.turn():
             file = self._reader(number)
-            sector, within = divmod(offset, PAYLOAD_BYTES)
-            count = sectors_for(within + length)
+            sector, start = divmod(offset, PAYLOAD_BYTES)
+            count = sectors_for(start + length)
             sectors = file.read_at(sector * SECTOR_BYTES, count * SECTOR_BYTES)
-            piece, bad = piece_of(sectors, salt_of(self._manifest.secret, number), within, length)
+            piece, bad = piece_of(sectors, salt_of(self._manifest.secret, number), start, length)
         if bad is not None:
             raise CorruptError(file.path, sector * SECTOR_BYTES + bad, "a sector is damaged")
         return piece
