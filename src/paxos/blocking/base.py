@@ -1,9 +1,10 @@
-"""The base classes of blocking objects, each of which stands for an asynchronous one."""
+"""The base classes of blocking objects, each of which wraps an asynchronous one."""
 
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Callable, Coroutine, Generator
 from contextlib import AbstractAsyncContextManager
+from inspect import isfunction
 from types import TracebackType
 from typing import Any, Never, Self, TypeVar, get_args
 
@@ -15,38 +16,48 @@ B = TypeVar("B", bound="Blocking")
 
 
 class _End:
-    """Follows the last value of a generator."""
+    """Marks the end of a generator."""
 
 
 _END = _End()
 
 
 class Blocking:
-    """The base of all blocking classes. Each object stands for an asynchronous one."""
+    """The base of all blocking classes."""
 
     asynchronous: Any
-    """The class of the asynchronous object."""
 
     _inner: Any
     _thread: Portal
 
+    def __init_subclass__(cls) -> None:
+        """Complete each docstring that is the summary line of the asynchronous method's."""
+        super().__init_subclass__()
+        for name, method in vars(cls).items():
+            full = getattr(getattr(cls, "asynchronous", None), name, None).__doc__ or ""
+            if isfunction(method) and method.__doc__ and full.startswith(method.__doc__):
+                method.__doc__ = full
+
     @classmethod
     def around(cls, inner: object, thread: Portal) -> Self:
-        """Return the blocking object for this asynchronous one."""
-        made = cls.__new__(cls)
-        made._inner, made._thread = inner, thread
-        return made
+        """Wrap an asynchronous object.
+
+        :meta private:
+        """
+        wrapper = cls.__new__(cls)
+        wrapper._inner, wrapper._thread = inner, thread
+        return wrapper
 
     def __getattr__(self, name: str) -> Any:
-        """Make the asynchronous object when its types are known, as in `Dict[str, int](...)`."""
+        """Create the asynchronous object on first use: `__init__` cannot see type parameters."""
         if name != "_inner" or "_arguments" not in self.__dict__:
             raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}")
         types, kind = get_args(getattr(self, "__orig_class__", None)), self.asynchronous
         self._inner = (kind[types] if types else kind)(*self._arguments)
         return self._inner
 
-    def _begin(self, cluster: Blocking, *arguments: object) -> None:
-        """Note the arguments of the asynchronous object. The first one is the cluster."""
+    def _defer_init(self, cluster: Blocking, *arguments: object) -> None:
+        """Store the arguments for the asynchronous object."""
         self._thread, self._arguments = cluster._thread, (cluster._inner, *arguments)
 
     def __repr__(self) -> str:
@@ -59,14 +70,14 @@ class Blocking:
         return ThreadBlock(self._thread, inner)
 
     def _call(self, function: Callable[[], T]) -> T:
-        """Call this in the event loop, because other threads might disturb it."""
+        """Call a function in the event loop, because it is not thread-safe."""
 
         async def called() -> T:
             return function()
 
         return self._thread.run(called())
 
-    def _each(self, inner: AsyncGenerator[T, None]) -> Generator[T, None, None]:
+    def _iterate(self, inner: AsyncGenerator[T, None]) -> Generator[T, None, None]:
         """Yield what an asynchronous generator yields."""
 
         async def following() -> T | _End:
@@ -75,20 +86,20 @@ class Blocking:
         try:
             while not isinstance(value := self._thread.run(following()), _End):
                 yield value
-        finally:  # perhaps while Python collects garbage, in any thread
+        finally:  # the garbage collector may run this in any thread
             self._thread.soon(inner.aclose())
 
 
-class Making(Blocking):
-    """Makes objects of one kind, as in `cluster.set[str]("seen")`."""
+class BlockingMaker(Blocking):
+    """Creates objects of one kind, as in `cluster.set[str]("seen")`."""
 
     def __call__(self, name: Never) -> Never:
-        """Raise the error of the asynchronous maker, because the types are missing."""
+        """Raise `MisuseError`: type parameters are required."""
         self._inner(name)
         raise AssertionError
 
-    def _making(self, kind: type[B], make: Callable[..., object]) -> Callable[..., B]:
-        """Return a function that makes blocking objects of this kind."""
+    def _wrap_maker(self, kind: type[B], make: Callable[..., object]) -> Callable[..., B]:
+        """Return a function that wraps the results of `make` in this blocking class."""
         return lambda *arguments: kind.around(make(*arguments), self._thread)
 
 
@@ -96,13 +107,16 @@ class Connected(Blocking):
     """A cluster that is open until `close`, or until the end of a `with` block."""
 
     _is_owner = False
-    """Whether this object has opened its portal, and so closes it."""
+    """Whether this object opened the portal, and so has to close it."""
 
     @classmethod
     def opened(
         cls, inner: AbstractAsyncContextManager[Any], beside: Connected | None = None
     ) -> Self:
-        """Enter the block of `connect` or `join` on a thread of its own, or on that of another."""
+        """Enter `connect` or `join` on a new thread, or on the thread of the cluster `beside`.
+
+        :meta private:
+        """
         return cls.__new__(cls)._open(inner, LoopThread() if beside is None else beside._thread)
 
     def _open(self, inner: AbstractAsyncContextManager[Any], host: LoopThread | Portal) -> Self:
@@ -127,14 +141,15 @@ class Connected(Blocking):
             self._thread.close(error)
 
     def close(self) -> None:
-        """Release this thread's locks, and end all calls of other threads. This is idempotent.
+        """Close the cluster, and release the locks of this thread. This is idempotent.
 
-        Another thread that is inside a `lock`, `lead` or `take` block keeps its lock, and so the
-        connection, until it leaves the block or the process exits. Its `held.check()` raises.
+        Calls of other threads raise `ClosedError`. Another thread that is inside a `lock`, `lead`
+        or `take` block keeps its lock and the connection until it leaves the block or the process
+        exits. Its `HeldLock.check` raises.
         """
         self.__exit__(None, None, None)
 
     def check(self) -> None:
-        """Raise the error that has ended this program's node, if any."""
+        """Raise the error that stopped this process's node, if there was one."""
         if self._is_owner:
             self._thread.root.check()

@@ -1,8 +1,8 @@
-"""Threads and waits that also work after gevent or eventlet has patched the standard library.
+"""Threads and waits that still work after gevent or eventlet has patched the standard library.
 
-The event loop gets a native thread even then. As a greenlet, it would look like a running loop to
-all other greenlets, so Django would refuse their queries. It would also stall behind a busy
-request, and go on running in a forked child.
+The event loop always gets a native thread. In a greenlet, it would look like a running loop to all
+other greenlets, so Django would refuse their queries. It would also stall behind a busy request,
+and keep running in a forked child.
 """
 
 from __future__ import annotations
@@ -21,13 +21,13 @@ from contextlib import suppress
 from typing import Any, Final
 
 POLL_INTERVAL: Final = 0.05
-"""Seconds between two looks of a greenlet at a native thread's log records, or for its end."""
+"""Seconds between a greenlet's checks for a native thread's log records and for its exit."""
 
 LOGGERS: Final = ("asyncio", "paxos.objects", "paxos.runtime")
 
 
 def _unpatched(name: str) -> Any:
-    """Return this function of `_thread` as Python provides it."""
+    """Return the unpatched version of this function of `_thread`."""
     if "gevent.monkey" in sys.modules:
         return sys.modules["gevent.monkey"].get_original("_thread", name)
     if "eventlet.patcher" in sys.modules:
@@ -36,7 +36,7 @@ def _unpatched(name: str) -> Any:
 
 
 def _is_patched() -> bool:
-    """Whether threads are greenlets or sockets yield to them. Then nothing else may block."""
+    """Whether threads or sockets are patched. If so, a native wait would block all greenlets."""
     modules = socket.socket.__module__, _thread.start_new_thread.__module__
     return any(module.startswith(("gevent", "eventlet")) for module in modules)
 
@@ -45,9 +45,9 @@ class Wakeup:
     """Lets one thread or greenlet wait until another thread calls `set`."""
 
     def __init__(self) -> None:
-        """Begin unset."""
+        """Start unset."""
         self._lock = self._sockets = None
-        if _is_patched():  # a native lock would block all greenlets, and a green one is not safe
+        if _is_patched():  # a native lock would block all greenlets, and a green one is unsafe
             self._sockets = _socket.socketpair()
         else:
             self._lock = _thread.allocate_lock()
@@ -55,7 +55,7 @@ class Wakeup:
 
     def set(self) -> None:
         """End the wait. This is idempotent."""
-        with suppress(RuntimeError, OSError):  # it was set before, or nobody waits any longer
+        with suppress(RuntimeError, OSError):  # already set, or the waiter is gone
             if self._sockets is not None:
                 self._sockets[1].send(b"\0", getattr(socket, "MSG_NOSIGNAL", 0))
             elif self._lock is not None:
@@ -97,7 +97,7 @@ class NativeThread:
         self._thread.start()
 
     def join(self) -> None:
-        """Wait until the thread has ended, if it was started."""
+        """Wait until the thread has exited, if it was started."""
         if self._thread.is_alive():
             self._thread.join()
 
@@ -113,13 +113,13 @@ class NativeThread:
             self._run()
         finally:
             self._has_ended = True
-            if "gevent" in sys.modules:  # or its hub for this thread would keep file descriptors
+            if "gevent" in sys.modules:  # otherwise this thread's hub leaks file descriptors
                 sys.modules["gevent"].get_hub().destroy(destroy_loop=True)
             if "eventlet.hubs" in sys.modules:
                 sys.modules["eventlet.hubs"].get_hub().abort(wait=True)
 
     def _relay_logs(self) -> None:
-        """Start the thread, and log for it: a green lock of a log handler would deadlock there."""
+        """Start the thread, and log on its behalf: a handler's green lock would deadlock there."""
         loggers = [*map(logging.getLogger, LOGGERS)]
         for logger in loggers:
             logger.filters = [*logger.filters, self._divert]

@@ -1,7 +1,7 @@
 """A thread with an event loop, which runs coroutines for all other threads.
 
-A `KeyboardInterrupt` or `SystemExit` may hit a caller between any two instructions. So a caller
-holds no lock: it only posts a call and waits, and the loop's thread does the rest.
+`KeyboardInterrupt` or `SystemExit` can hit a caller between any two instructions. So a caller holds
+no lock: it only posts a call and waits, and the loop's thread does the rest.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ from paxos.errors import MisuseError
 T = TypeVar("T")
 
 CLOSED = "the cluster is closed: open it again"
-CUT_SHORT = "the cluster was closed before this call had ended: it may have taken effect"
+INTERRUPTED = "the cluster was closed during this call, which may have taken effect"
 
 
 class ClosedError(MisuseError):
-    """The cluster was closed, or was opened in the process from which this one was forked."""
+    """The cluster is closed, or was opened by the parent of this forked process."""
 
 
 class Gate(Protocol):
@@ -46,7 +46,7 @@ class ThreadCall(Generic[T]):
         self.wakeup: Wakeup | None = None
 
     def cancel(self) -> None:
-        """Cancel it, in the loop's thread."""
+        """Cancel the call. Only the loop's thread may do this."""
         if self.task is not None:
             self.task.cancel()
 
@@ -62,7 +62,7 @@ class LoopThread:
         self._process = os.getpid()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._calls: dict[ThreadCall[Any], None] = {}
-        """Calls without an outcome. Whoever removes one gives it its outcome."""
+        """The unfinished calls. The thread that removes a call from here completes it."""
 
         self._is_ending = False
         self._ending = asyncio.Event()
@@ -71,7 +71,7 @@ class LoopThread:
         self._thread = NativeThread(self._serve, "paxos client")
 
     def start(self) -> None:
-        """Start the thread. Raises the error that keeps it from running an event loop."""
+        """Start the thread. Raises the error that keeps it from starting an event loop."""
         self._thread.start()
         self._started.wait()
         if self._failure is not None:
@@ -79,7 +79,9 @@ class LoopThread:
 
     def _serve(self) -> None:
         try:
-            with asyncio.Runner(loop_factory=self._new_loop) as runner:  # its end cancels all tasks
+            with asyncio.Runner(
+                loop_factory=self._new_loop
+            ) as runner:  # its exit cancels all tasks
                 self._loop = runner.get_loop()
                 self._started.set()
                 if not self._is_ending:
@@ -89,11 +91,11 @@ class LoopThread:
         self._is_ending = True
         self._started.set()
         for call in [*self._calls]:
-            self._end(call, CUT_SHORT)
+            self._end(call, INTERRUPTED)
 
     @property
     def is_forked(self) -> bool:
-        """Whether this process is a fork, in which the thread does not run."""
+        """Whether this is a forked child, in which the thread does not exist."""
         return os.getpid() != self._process
 
     def run(self, coroutine: Coroutine[Any, Any, T], gate: Gate | None = None) -> T:
@@ -103,7 +105,7 @@ class LoopThread:
         """
         if not self.is_forked and self._thread.is_current:
             coroutine.close()
-            raise MisuseError("this runs in the event loop, which cannot wait for itself")
+            raise MisuseError("a blocking call cannot be made from the cluster's own event loop")
         call = ThreadCall(coroutine, gate)
         call.wakeup = wakeup = Wakeup()
         try:
@@ -121,16 +123,14 @@ class LoopThread:
         self._submit(ThreadCall(coroutine, None))
 
     def _submit(self, call: ThreadCall[Any]) -> None:
-        self._calls[call] = None  # first, so that a thread that ends now finds it
+        self._calls[call] = None  # first, so that an exiting thread finds it
         if self.is_forked:
-            self._end(
-                call, "the cluster was opened before this process was forked: open it here, too"
-            )
+            self._end(call, "the cluster was opened before this process was forked: open it again")
         elif self._is_ending or not self._post(lambda: self._begin(call)):
             self._end(call, CLOSED)
 
     def _post(self, callback: Callable[[], object]) -> bool:
-        """Call this in the loop, after all that was posted before. Return whether there is one."""
+        """Schedule a callback in the loop, in order. Return False if there is no loop."""
         if self._loop is not None and not self.is_forked:
             with suppress(RuntimeError):  # the loop is closed
                 self._loop.call_soon_threadsafe(callback)
@@ -142,7 +142,7 @@ class LoopThread:
             self._end(call, CLOSED)
             return
         call.task = asyncio.create_task(self._complete(call))
-        call.task.add_done_callback(lambda _: self._end(call, CUT_SHORT))
+        call.task.add_done_callback(lambda _: self._end(call, INTERRUPTED))
 
     async def _complete(self, call: ThreadCall[Any]) -> None:
         try:
@@ -155,7 +155,7 @@ class LoopThread:
         return await call.coroutine
 
     def _end(self, call: ThreadCall[Any], problem: str | None = None) -> None:
-        """Wake the caller, unless that has happened. With a problem, it gets `ClosedError`."""
+        """Wake the caller, once. If `problem` is given, the caller raises `ClosedError`."""
         if self._calls.pop(call, call) is call:
             return
         if problem is not None:
@@ -174,7 +174,7 @@ class LoopThread:
         await asyncio.gather(*tasks, return_exceptions=True)
 
     def close(self) -> None:
-        """Cancel all that still runs, and end the thread. This is idempotent."""
+        """Cancel all remaining tasks, and stop the thread. This is idempotent."""
         self._is_ending = True
         self._post(self._ending.set)
         if not self.is_forked:

@@ -1,8 +1,8 @@
-"""The way from threads into one open cluster: their calls, their blocks, and its shutdown.
+"""The bridge from threads to one open cluster: their calls, their blocks, and its shutdown.
 
-Two rules make this safe against interrupts. An item is acknowledged only by a normal exit of its
-`with` block, and everything else aborts the block. And the portal knows every block from its start,
-so closing ends those that an interrupt has orphaned.
+Two rules make this safe against interrupts. First, only a normal exit of a `with` block
+acknowledges an item, and anything else aborts the block. Second, the portal registers every block
+before entering it, so closing also ends the blocks that an interrupt has orphaned.
 """
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ from typing import TYPE_CHECKING, Any, Generic, Never, TypeVar
 from paxos.blocking.loop_thread import ClosedError, LoopThread
 from paxos.blocking.task_block import TaskBlock
 from paxos.objects.cluster import ObjectCluster
-from paxos.objects.contexts import Entered
-from paxos.objects.locks import ASKING
+from paxos.objects.contexts import OpenBlocks
+from paxos.objects.locks import CALLING_THREAD
 
 T = TypeVar("T")
 
@@ -31,19 +31,19 @@ class Portal:
     def __init__(
         self, inner: AbstractAsyncContextManager[ObjectCluster], host: LoopThread | Portal
     ) -> None:
-        """Prepare the block of `connect` or `join`, on a new thread or that of another portal."""
+        """Prepare to enter `connect` or `join`, on a new thread or on that of another portal."""
         self.root = TaskBlock(inner)
         self.is_closing = False
         self._owns_thread = isinstance(host, LoopThread)
         self._thread: LoopThread = host if isinstance(host, LoopThread) else host._thread
         self._cluster: ObjectCluster | None = None
         self._blocks: dict[TaskBlock[Any], threading.Thread] = {}
-        """The blocks of locks and items, and who entered each. Only the loop's thread uses this."""
+        """The thread that entered each block. Only the loop's thread changes this."""
 
         self._is_closed = False
 
     def open(self) -> ObjectCluster:
-        """Enter the block of the cluster. If this raises, call `abort`."""
+        """Open the cluster. If this raises, call `abort`."""
         atexit.register(self.abort)
         if self._owns_thread:
             self._thread.start()
@@ -61,21 +61,21 @@ class Portal:
     # Blocks.
 
     def enter(self, block: TaskBlock[T]) -> T:
-        """Enter a block for this thread. Whatever happens next, call `discard` in the end."""
+        """Enter a block for this thread. Always call `discard` afterward, even if this raises."""
         return self.run(self._enter(block, threading.current_thread()))
 
     async def _enter(self, block: TaskBlock[T], owner: threading.Thread) -> T:
-        ASKING.set(owner)
+        CALLING_THREAD.set(owner)
         self._blocks[block] = owner
         return await block.enter()
 
     def leave(self, block: TaskBlock[Any], error: BaseException | None) -> bool:
-        """Leave a block as its `with` statement does. Return whether it swallows the error."""
-        told, traceback = _carried(error), None if error is None else error.__traceback__
+        """Exit a block as a `with` statement does. Return whether the error is suppressed."""
+        forwarded, traceback = _forwardable(error), None if error is None else error.__traceback__
 
         async def leave() -> bool:
             try:
-                return await block.leave(told)
+                return await block.leave(forwarded)
             finally:
                 if block.task is None or block.task.done():
                     self._blocks.pop(block, None)
@@ -83,18 +83,16 @@ class Portal:
         try:
             return self._thread.run(leave())
         except Exception as raised:
-            is_interrupt = not isinstance(error, Exception)  # `LockLostError` must not replace it
-            if error is not None and (
-                is_interrupt or raised is told or isinstance(raised, ClosedError)
-            ):
-                return False
-            raise
+            is_own = raised is forwarded or isinstance(raised, ClosedError)
+            if error is None or (isinstance(error, Exception) and not is_own):
+                raise
+            return False  # also after a lost lock, which must not replace Ctrl-C or `SystemExit`
         finally:
             if error is not None:
-                error.__traceback__ = traceback  # without the way through the other thread
+                error.__traceback__ = traceback  # omit the frames of the loop's thread
 
     def discard(self, block: TaskBlock[Any]) -> None:
-        """Abort a block, unless it was left. If `close` has waited only for it, finish closing."""
+        """Abort a block that is still open. If it was the last to delay `close`, finish closing."""
         if block.task is None or block in self._blocks:
             self.soon(self._abort(block))
         if self.is_closing:
@@ -107,7 +105,7 @@ class Portal:
     # Shutdown.
 
     def close(self, error: BaseException | None) -> None:
-        """Close the cluster, or leave that to the last other thread that is inside a block."""
+        """Close the cluster. If other threads are inside blocks, the last one to leave does it."""
         closer = threading.current_thread()
         close = partial(self._close, error, lambda it: it is not closer and _is_alive(it))
         try:
@@ -141,7 +139,7 @@ class Portal:
         self._finish()
 
     async def _drain(self, is_running: Callable[[threading.Thread], bool]) -> bool:
-        """End all calls, and all blocks but those of running threads. Return if none is left."""
+        """End all calls, and all blocks except those of running threads. True if none remains."""
         await self._thread.cancel_calls(self)
         if self._cluster is not None:
             self._cluster.locks.begin_closing()
@@ -157,19 +155,18 @@ class Portal:
 
 
 class ThreadBlock(AbstractContextManager[T], Generic[T]):
-    """An asynchronous context manager for threads, such as a lock.
+    """The context manager that `lock`, `lead` and `take` return.
 
-    It can be entered again and again, also by several threads at once.
-
-    A thread cannot be cancelled. If the block should end early, because the lock is lost, `check`
-    raises the reason, and so does the end of the block.
+    It is reusable, and several threads can enter it concurrently. A thread cannot be cancelled when
+    its lock or item is lost. Instead, `check` raises `LockLostError`, and so does the exit of the
+    block.
     """
 
     def __init__(self, thread: Portal, inner: AbstractAsyncContextManager[T]) -> None:
-        """Prepare a block."""
+        """Wrap an asynchronous context manager. Only the library calls this."""
         self._portal = thread
         self._inner = inner
-        self._entered = Entered[TaskBlock[T]]()
+        self._entered = OpenBlocks[TaskBlock[T]]()
 
     def __enter__(self) -> T:
         block = TaskBlock(self._inner)
@@ -200,23 +197,25 @@ class ThreadBlock(AbstractContextManager[T], Generic[T]):
         self._portal.discard(block)
 
     def check(self) -> None:
-        """Raise the reason if this thread's block should have ended by now."""
+        """Raise `LockLostError` if this thread's block has lost its lock or item."""
         for block in self._entered.of(threading.get_ident()):
             block.check()
 
-    if not TYPE_CHECKING:  # which finds this mistake by itself
+    if not TYPE_CHECKING:  # a type checker reports this mistake itself
 
         def __getattr__(self, name: str) -> Never:
-            how = getattr(vars(self).get("_inner"), "how", "...")
-            raise AttributeError(f"there is no {name!r} before the block: write `with {how}:`")
+            usage = getattr(vars(self).get("_inner"), "usage", "...")
+            raise AttributeError(
+                f"{name!r} is not available outside the block: write `with {usage}:`"
+            )
 
 
 class BlockEndedError(Exception):
-    """Stands for an error that would end the event loop, such as Ctrl-C."""
+    """Replaces an exception that would stop the event loop, such as `KeyboardInterrupt`."""
 
 
-def _carried(error: BaseException | None) -> BaseException | None:
-    """Return the error to raise in another thread's task for this one of a block."""
+def _forwardable(error: BaseException | None) -> BaseException | None:
+    """Return the exception to raise in the loop's task for this exception of a `with` block."""
     if error is None or (
         isinstance(error, Exception) and not isinstance(error, StopIteration | StopAsyncIteration)
     ):
@@ -225,6 +224,6 @@ def _carried(error: BaseException | None) -> BaseException | None:
 
 
 def _is_alive(thread: threading.Thread) -> bool:
-    with suppress(RuntimeError, AssertionError):  # the stand-in for a greenlet that has ended
+    with suppress(RuntimeError, AssertionError):  # the dummy thread of a finished greenlet
         return thread.is_alive()
     return False

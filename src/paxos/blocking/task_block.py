@@ -1,4 +1,4 @@
-"""A block of an asynchronous context manager that lasts until somebody ends it."""
+"""An asynchronous context manager that one task enters and another one exits."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ T = TypeVar("T")
 
 
 class TaskBlock(Generic[T]):
-    """Enters and leaves a context manager in a task of its own, as task groups and timeouts need.
+    """Runs a context manager in a dedicated task, as task groups and timeouts require.
 
-    So any task may begin the block, and any other may end it. Only `leave` without an error is a
+    So any task can enter the block, and any other can leave it. Only `leave` without an error is a
     normal exit. Everything else reaches the context manager as an exception.
     """
 
@@ -24,16 +24,16 @@ class TaskBlock(Generic[T]):
 
     @property
     def is_ending(self) -> bool:
-        """Whether it was never entered, was told to end, or has ended."""
+        """Whether the block was never entered, is exiting, or has exited."""
         return self.task is None or self.task.done() or self._left.done()
 
     async def enter(self) -> T:
-        """Begin the block, and return its value."""
+        """Enter the block, and return its value."""
         loop = asyncio.get_running_loop()
         entered: asyncio.Future[T] = loop.create_future()
         self._left = loop.create_future()
         self.task = task = loop.create_task(self._hold(entered))
-        task.add_done_callback(lambda _: task.cancelled() or task.exception())  # nobody may ask
+        task.add_done_callback(lambda _: task.cancelled() or task.exception())  # mark as retrieved
         first: list[asyncio.Future[Any]] = [task, entered]
         try:
             await asyncio.wait(first, return_when=asyncio.FIRST_COMPLETED)
@@ -45,9 +45,9 @@ class TaskBlock(Generic[T]):
         return entered.result()
 
     async def leave(self, error: BaseException | None = None) -> bool:
-        """End the block, perhaps with an error. Return whether the context manager swallows it.
+        """Exit the block, with `error` if given. Return whether the error is suppressed.
 
-        Raises the error with which the block ends.
+        Raises the exception that comes out of the context manager.
         """
         if self.task is None:
             return False
@@ -57,19 +57,19 @@ class TaskBlock(Generic[T]):
         return self.task.result()
 
     def cancel(self) -> asyncio.Task[bool] | None:
-        """Cancel the block, unless it is ending already, and return its task."""
+        """Cancel the block, unless it is already exiting, and return its task."""
         if self.task is not None and not self.is_ending:
             self.task.cancel()
             self._left.cancel()
         return self.task
 
     async def abort(self) -> None:
-        """Cancel the block, unless it is ending already, and wait until it has ended."""
+        """Cancel the block, unless it is already exiting, and wait until it has exited."""
         if (task := self.cancel()) is not None:
             await asyncio.wait([task])
 
     def check(self) -> None:
-        """Raise the error that has ended the block, if any."""
+        """Raise the error that ended the block, if there was one."""
         if self.task is not None and self.task.done() and not self.task.cancelled():
             self.task.result()
 

@@ -1,6 +1,24 @@
-"""Replicated objects in ten lines: dicts, sets, counters, queues and locks.
+"""Replicated dicts, sets, counters, queues and locks for asyncio.
 
-`join` runs a node of the cluster in this program, and `connect` only uses the cluster.
+`join` runs a node of the cluster inside your process, and `connect` uses the cluster as a client.
+Both give you an `ObjectCluster`, which provides the objects:
+
+    async with join("cluster.toml", "A") as cluster:
+        stock = cluster.dict[str, int]("stock")
+        await stock.set("bolt", 3)
+
+Reads are linearizable: they reflect every write that was acknowledged before they began. A read
+with `stale=True` returns what one node has applied so far. It needs no quorum, and no network if
+this process runs a node.
+
+Besides the errors that a method lists, any call of an object can raise these:
+
+- `UnreachableError` or `OverloadedError`: the call timed out and had no effect.
+- `UnknownOutcomeError`: a write timed out and may have taken effect.
+- `CommandError`: the object exists with a different type, or the lock passed as `holding` is no
+  longer held. The call had no effect.
+- `MisuseError`: a key or value is too large or does not match the declared type, or the cluster is
+  closed.
 """
 
 from typing import TYPE_CHECKING
@@ -33,7 +51,7 @@ if TYPE_CHECKING:
         UnreachableError,
     )
     from paxos.objects.locks import Election
-else:  # these load the network code, which the simulator does not need
+else:  # these import the network code, which the simulator does not need
     __getattr__ = lazy_exports(__name__, "containers", "cluster", "locks", "errors")
 
 __all__ = [

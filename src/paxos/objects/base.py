@@ -1,4 +1,4 @@
-"""The common part of all objects: a name, a declared type, reading and watching."""
+"""The base class of all objects: a name, a declared type, reading and watching."""
 
 from __future__ import annotations
 
@@ -38,13 +38,16 @@ log = logging.getLogger("paxos.objects")
 
 
 class Shared:
-    """An object that all programs of a cluster share."""
+    """The base class of dicts, sets, counters and queues."""
 
     word: ClassVar[str]
-    """The name of its type, without the types inside."""
+    """The name of the type without its parameters, such as "dict".
+
+    :meta private:
+    """
 
     def __init__(self, cluster: Calling, name: str) -> None:
-        """Use the object of this name. It begins with its first write."""
+        """Refer to the object with this name. Its first write creates it."""
         self.name = check_text("a name", name)
         self._cluster = cluster
 
@@ -53,29 +56,44 @@ class Shared:
 
     @cached_property
     def kind(self) -> str:
-        """Its type, as all programs must declare it: `dict[str, int]`, say."""
+        """The declared type, such as `dict[str, int]`. All clients must declare the same one."""
         inside = ", ".join(coder.kind for coder in self._coders)
         return f"{self.word}[{inside}]" if inside else self.word
 
     @cached_property
     def _coders(self) -> tuple[Coder[Any], ...]:
-        """Coders for the types inside, as in `Dict[str, int](cluster, name)`."""
+        """A coder for each type parameter, as in `Dict[str, int](cluster, name)`."""
         types = get_args(getattr(self, "__orig_class__", None))
         if len(types) != len(getattr(self, "__parameters__", ())):
             name = type(self).__name__
-            raise MisuseError(f"say what is in it, as in {name}[...](cluster, {self.name!r})")
-        return tuple([Coder[Any](each) for each in types])
+            raise MisuseError(
+                f"type parameters are required, as in {name}[...](cluster, {self.name!r})"
+            )
+        return tuple(map(Coder[Any], types))
 
     async def delete(self, *, holding: HeldLock | None = None) -> bool:
-        """Delete the object with all that it holds. Return whether it existed."""
+        """Delete the object and all its contents.
+
+        Afterward, the name can be reused with any type.
+
+        Args:
+            holding: Write only if this lock is still held.
+
+        Returns:
+            Whether the object existed.
+        """
         call = Objects.delete.call(self.name, self.kind)
-        return await self._change_own(call, holding, removes=True)
+        return await self._write(call, holding, removes=True)
 
     async def size(self, *, stale: bool = False) -> int:
-        """Return how many items it holds."""
+        """Return the number of items.
+
+        Args:
+            stale: Allow a result that misses recent writes. This needs no quorum.
+        """
         return await self._cluster.read(Objects.size.call(self.name, self.kind), stale=stale)
 
-    async def _change_own(
+    async def _write(
         self,
         call: Call[R],
         holding: HeldLock | None,
@@ -84,66 +102,68 @@ class Shared:
         removes: bool = False,
         sized_as: Call[Any] | None = None,
     ) -> R:
-        """Change a key, or the whole object, that this program may keep as long as it lives.
+        """Change one key, or the whole object if `key` is None.
 
-        If so, it keeps that no longer, unless it stays as it was.
+        This client stops maintaining the affected ephemeral keys, unless the write has no effect.
         """
         locks = self._cluster.locks
-        kept, is_same = await locks.forget(self.name, key), True
+        ephemerals, is_unchanged = await locks.forget(self.name, key), True
         try:
-            answer = await self._cluster.change(call, holding, sized_as=sized_as)
-            known: object = answer
-            is_same = key is not None and known is False
+            result = await self._cluster.change(call, holding, sized_as=sized_as)
+            known: object = result
+            is_unchanged = key is not None and known is False
         except (asyncio.CancelledError, UnknownOutcomeError, RequestError):
-            is_same = not removes  # a removed key must not come back
+            is_unchanged = not removes  # a removed key must not be set again
             raise
         finally:
-            if is_same:
-                locks.remember(kept)
-        return answer
+            if is_unchanged:
+                locks.remember(ephemerals)
+        return result
 
-    async def _place(self, key: object, *, to_store: bool = False, stale: bool = False) -> bytes:
-        """Return the bytes under which a key is stored. Equal keys share them.
+    async def _stored_key(
+        self, key: object, *, to_store: bool = False, stale: bool = False
+    ) -> bytes:
+        """Return the bytes under which a key is stored. Equal keys have the same bytes.
 
-        Releases before 0.4.0 stored a key as it was given. Such an entry stays where it is.
+        Releases before 0.4.0 stored a key in the form it was given. Such an entry is not moved.
         """
         given = self._coders[0].encode(key, to_store=to_store)
-        place = self._coders[0].canonical(given)
-        if given != place and await self._get(given, stale=stale) is not None:
+        canonical = self._coders[0].canonical(given)
+        if given != canonical and await self._get(given, stale=stale) is not None:
             return given
-        return place
+        return canonical
 
-    async def _get(self, place: bytes, *, stale: bool = False) -> bytes | None:
-        return await self._cluster.read(Objects.get.call(self.name, self.kind, place), stale=stale)
+    async def _get(self, key: bytes, *, stale: bool = False) -> bytes | None:
+        return await self._cluster.read(Objects.get.call(self.name, self.kind, key), stale=stale)
 
     async def _read(self, *, stale: bool = False) -> Entries:
-        """Return all entries as they were at one moment."""
-        steps, answer = ObjectReader(self.name, self.kind).copy(), None
+        """Return a consistent copy of all entries."""
+        steps, result = ObjectReader(self.name, self.kind).copy(), None
         while True:
             try:
-                step = steps.send(answer)
+                step = steps.send(result)
             except StopIteration as end:
                 entries: Entries = end.value
                 return entries
-            answer = await self._perform(step, stale=stale)
+            result = await self._perform(step, stale=stale)
 
     async def _updates(self) -> AsyncGenerator[Update]:
-        """Yield each entry, and then each changed one, in order: see `ObjectReader.watch`."""
+        """Yield every entry, and then every change, in order."""
         steps = ObjectReader(self.name, self.kind).watch()
         step = next(steps)
         while True:
             try:
-                answer = await self._perform(step)
+                result = await self._perform(step)
             except FaultError as error:
                 log.warning("%r: watch failed, retrying: %s", self, error)
                 await asyncio.sleep(RETRY_DELAY)
                 continue
             for update in step if isinstance(step, list) else ():
                 yield update
-            step = steps.send(answer)
+            step = steps.send(result)
 
     async def _perform(self, step: Step, *, stale: bool = False) -> object:
-        """Do the I/O for one step of a `ObjectReader`, and return its result."""
+        """Do the I/O for one step of an `ObjectReader`, and return its result."""
         if isinstance(step, Watched):
             return await self._cluster.news.after(step)
         if isinstance(step, Call):
@@ -157,7 +177,7 @@ class Shared:
 
 
 async def paced(items: Iterable[R]) -> AsyncGenerator[R]:
-    """Yield the items, and let other tasks run now and then."""
+    """Yield the items, and let other tasks run between batches."""
     for batch in batches(items):
         if batch is None:
             await asyncio.sleep(0)

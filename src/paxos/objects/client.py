@@ -1,4 +1,4 @@
-"""Calls of objects, and of your own state machine, in one log."""
+"""The client side of a cluster with objects: it sends their calls, and those of your machine."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from paxos.objects.lock_handle import HeldLock
 from paxos.objects.locks import Locks
 from paxos.objects.machine import Objects
 from paxos.objects.records import RawChange, Watched
-from paxos.objects.watch import News
+from paxos.objects.watch import ChangePoller
 from paxos.runtime.client import RefusedError, UnreachableError
 from paxos.runtime.cluster_file import Cluster
 from paxos.runtime.log_client import DEFAULT_TIMEOUT, LogClient
@@ -29,23 +29,23 @@ from paxos.state_machine.application import Call, UnknownCommandError
 R = TypeVar("R")
 
 RETRY_DELAY = 0.1
-"""Seconds between two attempts to activate objects, and until an older node is asked again."""
+"""Seconds between attempts to activate objects, and between polls of a node without objects."""
 
 WARN_AFTER: Final = 3.0
-"""Seconds until a program says that its calls wait for the first leader."""
+"""Seconds after which a client warns that its calls are waiting for the first leader."""
 
-NO_NEWS: Final = encode({})
+NO_CHANGES: Final = encode({})
 
 log = logging.getLogger("paxos.objects")
 
 
 class OlderNodeError(FaultError):
-    """The asked node runs a release of the library that lacks this."""
+    """The node that received the call runs an older release, which does not support it."""
 
 
 @compatible
 class Calling:
-    """A client of a log that has objects, perhaps with a node of the log beside it."""
+    """A client of a cluster with objects. The same process may also run one of the nodes."""
 
     timeout: float
 
@@ -56,31 +56,42 @@ class Calling:
         server: LogServer | None = None,
         timeout: float | None = None,
     ) -> None:
-        """Use this client for all calls, and this node for reads of its own copy.
+        """Send all calls through `client`, and serve stale reads from `server`, if given.
 
-        A call of an object may take `timeout` seconds. By default, that is 10 seconds, but before
-        the first leader since the start of this node, calls wait for as long as it takes.
+        Each call of an object may take `timeout` seconds. The default is 10 seconds, counted only
+        once `server` has seen a leader.
         """
         self.client = client
         self.server = server
         self._settings = settings
         self.timeout = DEFAULT_TIMEOUT if timeout is None else timeout
         self._awaits_leader = server is not None and timeout is None
-        self._awaiting = asyncio.Lock()
+        self._leader_wait = asyncio.Lock()
         self.locks = Locks(self)
-        self.news = News(self._changes_of)
+        self.news = ChangePoller(self._changes_of)
 
     async def call(self, call: Call[R], *, timeout: float | None = None) -> R:
-        """Have your own state machine carry out a command. See `LogClient.call`.
+        """Run a command of your own state machine, and return its result.
 
-        By default, it may take 10 seconds. After a start, it first waits as objects do.
+        The command is applied at most once, even if the client has to resend it.
+
+        Args:
+            call: The command and its arguments, such as `Inventory.reserve.call("bolt", 2)`.
+            timeout: How many seconds to wait. The default is 10, after the wait for the first
+                leader that `join` describes.
+
+        Raises:
+            CommandError: The state machine rejected the command.
+            UnknownCommandError: The nodes do not know the command, or it is not active yet.
+            UnreachableError: The call timed out and had no effect.
+            UnknownOutcomeError: The call timed out and may have taken effect.
         """
         if timeout is None:
-            await self._patience()
+            await self._call_timeout()
         timeout = DEFAULT_TIMEOUT if timeout is None else timeout
         try:
             return await self.client.call(call, timeout=timeout)
-        except UnknownCommandError as unknown:  # the machine may be new in a cluster of objects
+        except UnknownCommandError as unknown:  # the machine may have just been added
             if (await self.client.node_info(timeout=timeout)).machine != Nothing.machine_name:
                 raise
             try:
@@ -91,50 +102,68 @@ class Calling:
         return await self.client.call(call, timeout=timeout)
 
     async def ask(self, call: Call[R], *, stale: bool = False, timeout: float | None = None) -> R:
-        """Return your own state machine's answer to a query. See `LogClient.ask`.
+        """Run a query of your own state machine, and return its result.
 
-        By default, it may take 10 seconds. After a start, it first waits as objects do, unless it
-        is `stale`.
+        Args:
+            call: The query and its arguments, such as `Inventory.count.call("bolt")`.
+            stale: Allow a result that misses recent writes. This needs no quorum.
+            timeout: How many seconds to wait. The default is 10. Unless `stale` is set, that
+                follows the wait for the first leader that `join` describes.
+
+        Raises:
+            CommandError: The state machine rejected the query.
+            UnreachableError: The call timed out.
         """
         if timeout is None and not stale:
-            await self._patience()
+            await self._call_timeout()
         timeout = DEFAULT_TIMEOUT if timeout is None else timeout
         return await self.client.ask(call, stale=stale, timeout=timeout)
 
     def watch(self, call: Call[R]) -> AsyncGenerator[R]:
-        """Yield your own state machine's answer to a query, and again whenever it has changed.
+        """Yield the result of a query of your own state machine, and again whenever it changes.
 
-        An answer that ends soon may be skipped.
+        Short-lived results may be skipped. During an outage, this logs warnings and retries.
+
+        Args:
+            call: The query and its arguments, such as `Inventory.count.call("bolt")`.
         """
         return self.client.watch(call)
 
     async def change(
         self, call: Call[R], holding: HeldLock | None = None, *, sized_as: Call[Any] | None = None
     ) -> R:
-        """Have the objects carry out a command, but only while this lock is held, if given.
+        """Run a command of `Objects`, and activate the version that it needs.
 
-        The size limit applies to `sized_as`, if given. The first command activates objects.
+        The size limit is checked against `sized_as`, if given.
+
+        :meta private:
         """
         sent = _guarded(call, holding)
         self.marked(sent if sized_as is None else _guarded(sized_as, holding))
         submit = partial(self.client.submit, MARK + sent.payload)
         try:
-            result = sent.decode(await submit(await self._patience()))
+            result = sent.decode(await submit(await self._call_timeout()))
         except UnknownCommandError:
             await self._activate_objects(max(getattr(Objects, call.name).newest, 2))
             result = sent.decode(await submit(self.timeout))
         return cast("R", result) if holding is None else call.decode(result)
 
     def fits(self, call: Call[Any], holding: HeldLock | None) -> bool:
-        """Whether this command is within the cluster's size limit."""
+        """Whether this command is within the cluster's size limit.
+
+        :meta private:
+        """
         return len(MARK + _guarded(call, holding).payload) <= self._settings.value_bytes
 
     async def read(self, call: Call[R], *, stale: bool = False) -> R:
-        """Return the objects' answer to a query. A stale one comes from this program's own node."""
+        """Run a query of `Objects`. A stale one uses this process's node, if there is one.
+
+        :meta private:
+        """
         marked = self.marked(call)
         if stale and self.server is not None:
             return call.decode(self.server.replica.query(marked.payload).value())
-        timeout = self.timeout if stale else await self._patience()
+        timeout = self.timeout if stale else await self._call_timeout()
         try:
             return await self.client.ask(marked, stale=stale, timeout=timeout)
         except UnknownCommandError:
@@ -142,93 +171,94 @@ class Calling:
             return call.decode(Objects().query(call.payload))
 
     async def read_when_changed(self, call: Call[Any], known: bytes | None) -> bytes | None:
-        """Return the objects' encoded answer as soon as it is not `known`.
+        """Long-poll a query of `Objects`, and return its encoded result once it is not `known`.
 
-        Returns None if there is no news for a moment: ask again. That moment may be longer than a
-        call may take.
+        Returns None if the poll expires first, which may take longer than the call timeout.
+
+        :meta private:
         """
-        question, timeout = MARK + call.payload, max(DEFAULT_TIMEOUT, await self._patience())
+        query, timeout = MARK + call.payload, max(DEFAULT_TIMEOUT, await self._call_timeout())
         try:
-            return await self.client.ask_when_changed(question, known, timeout=timeout)
+            return await self.client.ask_when_changed(query, known, timeout=timeout)
         except UnknownCommandError:
             await self._check_no_objects()
-        answer = Objects().query(call.payload)
-        if answer != known:
-            return answer
+        result = Objects().query(call.payload)
+        if result != known:
+            return result
         await asyncio.sleep(RETRY_DELAY)
         return None
 
     def marked(self, call: Call[R]) -> Call[R]:
-        """Return the call as it is sent. Raises `MisuseError` if it is too long."""
-        size, most = len(call.payload) + len(MARK), self._settings.value_bytes
-        if size > most:
+        """Return the call with the prefix of objects. Raises `MisuseError` if it is too large.
+
+        :meta private:
+        """
+        size, limit = len(call.payload) + len(MARK), self._settings.value_bytes
+        if size > limit:
             raise MisuseError(
-                f"this takes {size} bytes, and the cluster allows {most}: write less at once, or "
-                "raise value_bytes in the cluster.toml of all nodes and clients"
+                f"this call takes {size} bytes, but the cluster allows {limit}: write less at once, "
+                "or raise value_bytes in the cluster.toml of all nodes and clients"
             )
         return replace(call, payload=MARK + call.payload)
 
     async def _changes_of(self, watched: list[Watched]) -> dict[int, list[RawChange] | None]:
         call = Objects.news.call(watched)
-        result = await self.read_when_changed(call, NO_NEWS)
+        result = await self.read_when_changed(call, NO_CHANGES)
         return {} if result is None else call.decode(result)
 
-    async def _patience(self) -> float:
-        """Return how many seconds a call may take.
-
-        After a restart of all programs, first wait until enough of them run again.
-        """
+    async def _call_timeout(self) -> float:
+        """Return the timeout for a call. If this node has just started, first wait for a leader."""
         if self._awaits_leader:
-            async with self._awaiting:
-                await self._until_led()
+            async with self._leader_wait:
+                await self._wait_for_leader()
         return self.timeout
 
-    async def _until_led(self) -> None:
-        """Return once this node has had a leader since its start, or another one answers."""
+    async def _wait_for_leader(self) -> None:
+        """Wait until this node has seen a leader, or another node answers a query."""
         server, has_warned = self.server, False
         while self._awaits_leader and server is not None and not server.stats.leaders:
-            try:  # a query, because it may be repeated
+            try:  # a query, because it is safe to repeat
                 await self.client.ask(self.marked(Objects.line.call("")), timeout=WARN_AFTER)
             except UnreachableError:
                 if not has_warned:
                     has_warned = True
                     connected = server.world.peers.connected
-                    away = [name for name, is_there in connected.items() if not is_there]
+                    missing = [name for name, is_up in connected.items() if not is_up]
                     log.warning(
                         "%s: no node leads yet, and calls wait until most nodes run. Missing: %s",
                         server.identity.node_id,
-                        ", ".join(away) or "none, so a leader should come soon",
+                        ", ".join(missing) or "none, so a leader should come soon",
                     )
             except PaxosError:
-                break  # the call itself will say more
+                break  # the actual call will raise this error
             else:
                 break
         self._awaits_leader = False
 
     async def _check_no_objects(self) -> None:
-        """Raise `OlderNodeError` if the node that does not know a query has objects.
+        """Explain an unknown query: raise `OlderNodeError`, unless the node has no objects at all.
 
-        Older code without objects answers no query of theirs: then the log has none yet.
+        A node without objects rejects all their queries. In that case, no object exists yet.
         """
         try:
             await self.client.ask(self.marked(Objects.line.call("")), timeout=self.timeout)
         except UnknownCommandError:
             return
-        raise OlderNodeError("an older release of the library leads: start this one on all nodes")
+        raise OlderNodeError("the leader runs an older release of the library: upgrade all nodes")
 
     async def _activate_objects(self, needed: int) -> None:
-        """Activate this version of objects. Nodes of earlier releases may know no newer one.
+        """Activate this version of objects. Nodes of earlier releases may not know a later one.
 
-        Raises `RefusedError`, which names the nodes that are away or run older code. Right after
-        the start, nodes are not connected yet, so this waits for a while.
+        This retries until the timeout, because nodes need a moment to connect after they start.
+        Then it raises `RefusedError`, which names the nodes that are down or run older code.
         """
         loop, version = asyncio.get_running_loop(), version_of(needed, 1)
-        patient_until = loop.time() + self.timeout
+        deadline = loop.time() + self.timeout
         while True:
             try:
                 return await self.client.activate_version(version)
             except RefusedError as error:
-                if loop.time() >= patient_until:  # a leader with older code names a long number
+                if loop.time() >= deadline:  # an older leader prints the version as one long number
                     reason = str(error).replace(str(version), version_text(version))
                     raise RefusedError(reason) from error
             await asyncio.sleep(RETRY_DELAY)
@@ -242,6 +272,6 @@ def _guarded(call: Call[Any], holding: HeldLock | None) -> Call[Any]:
         return Objects.guarded.call(holding.lock, holding.fencing_token, call.payload)
     except AttributeError:
         raise MisuseError(
-            "`holding` takes what `async with cluster.lock(name) as held` returns, not "
+            "`holding` takes the `held` of `async with cluster.lock(name) as held`, not "
             f"{holding!r:.100}"
         ) from None

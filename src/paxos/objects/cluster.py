@@ -1,9 +1,4 @@
-"""Join a cluster, or connect to one, and use its objects.
-
-async with join("cluster.toml", "A") as cluster:
-    stock = cluster.dict[str, int]("stock")
-    await stock.set("bolt", 3)
-"""
+"""`join`, `connect`, and the `ObjectCluster` that they open."""
 
 from __future__ import annotations
 
@@ -21,13 +16,13 @@ from paxos.objects.base import Shared
 from paxos.objects.client import Calling
 from paxos.objects.combined import Nothing, with_objects
 from paxos.objects.containers import Counter, Dict, Queue, Set
-from paxos.objects.contexts import Repeatable, block
+from paxos.objects.contexts import ReusableContext, block
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.locks import Election
 from paxos.objects.machine import Objects
 from paxos.objects.records import Claim
 from paxos.objects.serializers import check_seconds
-from paxos.objects.signals import ending_by_sigterm
+from paxos.objects.signals import cancel_on_sigterm
 from paxos.objects.ticking import ticking
 from paxos.runtime._bootstrap.first_start import data_dir_of
 from paxos.runtime._driver.disk_thread import run_to_completion
@@ -41,7 +36,7 @@ V = TypeVar("V")
 
 
 class Maker:
-    """Makes objects of one kind, as in `cluster.set[str]("seen")`."""
+    """Creates objects of one kind, as in `cluster.set[str]("seen")`."""
 
     kind: type[Shared]
 
@@ -49,98 +44,127 @@ class Maker:
         self._cluster = cluster
 
     def __call__(self, name: Never) -> Never:
-        """Tell who forgets the types how to write them. Type checkers refuse it, too."""
+        """Raise `MisuseError`: type parameters are required. Type checkers reject this too."""
         word = self.kind.word
         types = "str, int" if word == "dict" else "str"
-        raise MisuseError(f"say what is in it, as in cluster.{word}[{types}]({name!r})")
+        raise MisuseError(f"type parameters are required, as in cluster.{word}[{types}]({name!r})")
 
     def _make(self, types: object) -> Callable[[str], Any]:
         typed: Any = self.kind
         typed = typed[types]
 
         def make(name: str) -> Shared:
-            made: Shared = typed(self._cluster, name)
-            _ = made.kind  # refuse unsuitable types here
-            return made
+            shared: Shared = typed(self._cluster, name)
+            _ = shared.kind  # reject unsupported types early
+            return shared
 
         return make
 
 
 class DictMaker(Maker):
-    """See `Maker`."""
+    """The type of `cluster.dict`."""
 
     kind = Dict
 
     def __getitem__(self, types: tuple[type[K], type[V]]) -> Callable[[str], Dict[K, V]]:
-        """Return a function that takes a name."""
+        """Return a function that takes a name and returns the dict."""
         return self._make(types)
 
 
 class SetMaker(Maker):
-    """See `Maker`."""
+    """The type of `cluster.set`."""
 
     kind = Set
 
     def __getitem__(self, item: type[V]) -> Callable[[str], Set[V]]:
-        """Return a function that takes a name."""
+        """Return a function that takes a name and returns the set."""
         return self._make(item)
 
 
 class QueueMaker(Maker):
-    """See `Maker`."""
+    """The type of `cluster.queue`."""
 
     kind = Queue
 
     def __getitem__(self, item: type[V]) -> Callable[[str], Queue[V]]:
-        """Return a function that takes a name."""
+        """Return a function that takes a name and returns the queue."""
         return self._make(item)
 
 
 @compatible
 class ObjectCluster(Calling):
-    """The objects of a cluster, by name, and your own state machine beside them."""
+    """An open cluster, as `join` and `connect` provide it.
+
+    It gives access to objects by name, and to your own state machine. An object is created by its
+    first write, so referring to one sends nothing. Any number of tasks in one event loop can share
+    a cluster.
+    """
 
     dict = cached_property(DictMaker)
+    """Provides dicts, as in `cluster.dict[str, int]("stock")`."""
+
     set = cached_property(SetMaker)
+    """Provides sets, as in `cluster.set[str]("seen")`."""
+
     queue = cached_property(QueueMaker)
+    """Provides queues, as in `cluster.queue[str]("jobs")`."""
 
     def counter(self, name: str) -> Counter:
-        """Return the counter of this name."""
+        """Return the counter with this name."""
         return Counter(self, name)
 
     def lock(
         self, name: str, *, note: str | None = None, timeout: float | None = None
     ) -> AbstractAsyncContextManager[HeldLock]:
-        """Wait for a lock, and hold it as long as the block lasts.
+        """Return a context manager that acquires a lock and holds it for the block.
+
+        Waiters get the lock in the order of their requests. The lock is not reentrant. A client
+        that cannot reach a quorum for 10 seconds loses its locks. In asyncio, the block is then
+        cancelled. A thread cannot be cancelled, and should call `HeldLock.check` regularly.
 
         Args:
             name: The name of the lock.
-            note: A text that others see in `contenders`. By default, the name of this process's
+            note: A string that others see in `contenders`. The default is the ID of this process's
                 node, if it runs one.
-            timeout: How many seconds to wait. By default, there is no limit.
+            timeout: How many seconds to wait for the lock. With 0, only a free lock is acquired. By
+                default, there is no limit.
 
         Raises:
             TimeoutError: A quorum confirmed that the lock was still busy after `timeout`.
-            UnavailableError: The cluster did not respond within one more second. This is a
-                subclass of `TimeoutError`.
-            LockLostError: The lock was lost. The block is cancelled first.
+            UnavailableError: The cluster did not respond within one more second. This is a subclass
+                of `TimeoutError`.
+            LockLostError: The lock was lost while the block was running.
         """
-        return Repeatable(
+        return ReusableContext(
             partial(self.locks.hold, name, note, timeout), "cluster.lock(...) as held"
         )
 
     def election(self, name: str) -> Election:
-        """Return the election of this name. It uses the lock of the same name."""
+        """Return the election with this name. Its leader holds the lock of the same name."""
         return Election(self, name)
 
     async def contenders(self, lock: str) -> list[Claim]:
-        """Return who holds a lock, and then who waits for it. Empty if it is free."""
+        """Return the holder of a lock, followed by the waiters in order.
+
+        Args:
+            lock: The name of a lock or an election.
+
+        Returns:
+            A claim for each contender, with its `note`. The list is empty if the lock is free.
+        """
         return await self.read(Objects.line.call(lock))
 
     async def force_release(self, claim: Claim) -> bool:
-        """Revoke a claim that `contenders` returned. Return whether it still existed.
+        """Take a lock away from its holder, or send a waiter to the back of the queue.
 
-        That program is told within some seconds. Until then, it believes that it holds the lock.
+        The holder notices within seven seconds, and keeps running until then. Meanwhile, only
+        `holding` and fencing tokens stop its writes.
+
+        Args:
+            claim: An item of the list that `contenders` returned.
+
+        Returns:
+            Whether the claim still existed.
         """
         try:
             call = Objects.release.call(claim.lease, claim.number)
@@ -151,9 +175,10 @@ class ObjectCluster(Calling):
         return await self.change(call)
 
     async def close(self) -> None:
-        """Cancel tasks that hold locks, release all locks, and end all watches.
+        """Cancel the tasks that hold locks, release all locks, and stop all watches.
 
-        `join` and `connect` call this. A cancellation takes effect only afterward.
+        Leaving the block of `join` or `connect` does this for you. A cancellation of this call
+        takes effect only after the cleanup.
         """
         await _close(self, cancel_holders=True)
 
@@ -166,20 +191,26 @@ async def connect(
     timeout: float = DEFAULT_TIMEOUT,
     rng: random.Random | None = None,
 ) -> AsyncGenerator[ObjectCluster]:
-    """Use the objects of a cluster, without a node of your own.
+    """Connect to a cluster as a client, without running a node.
 
-    `cluster` is a cluster file, or what `read_cluster_file` returns. Each call of an object may
-    take `timeout` seconds, and then raises the errors of `LogClient`. `rng` provides its random
-    numbers.
+    Use it as `async with connect("cluster.toml") as cluster:`. SIGTERM is handled as in `join`.
+
+    Args:
+        cluster: The path of a cluster file, or the result of `read_cluster_file`.
+        timeout: How many seconds each call of an object may take.
+        rng: The source of session IDs, lease IDs and retry delays. Set it only in tests.
+
+    Raises:
+        MisuseError: The cluster file is missing or invalid.
     """
     check_seconds(timeout)
     settings = _settings(cluster)
-    with ending_by_sigterm():
+    with cancel_on_sigterm():
         async with (
             LogClient(settings, rng=rng) as client,
-            _closing(ObjectCluster(settings, client, None, timeout), cancel_holders=True) as made,
+            _closing(ObjectCluster(settings, client, None, timeout), cancel_holders=True) as opened,
         ):
-            yield made
+            yield opened
 
 
 @compatible
@@ -192,35 +223,45 @@ async def join(
     data_dir: Path | str | None = None,
     timeout: float | None = None,
 ) -> AsyncGenerator[ObjectCluster]:
-    """Run this node as long as the block lasts, and use the objects of the cluster.
+    """Run a node in this process, and use the objects of its cluster.
 
-    On their first start, the founders wait for each other, and begin the log together. After a
-    later start, calls wait until enough nodes run. From then on, each may take 10 seconds. If you
-    give `timeout`, each call of an object may always take that many seconds.
+    Use it as `async with join("cluster.toml", "A") as cluster:`. The node runs until the block
+    exits. On their first start, the initial members wait for each other and bootstrap the cluster.
 
-    By default, the node's folder stands beside the cluster file, under the names of the cluster and
-    the node: `shop-A`. All nodes must have the same `machine`, if any: your own state machine, for
-    `call` and `ask`. Raises the errors of `serve_log`.
+    SIGTERM cancels the task that runs the block, and terminates the process once the block has
+    exited. If the application has its own SIGTERM handler, that one stays in place.
 
-    In a program with asyncio, SIGTERM cancels the task of the block, and then ends the process. If
-    the program handles the signal itself, that stays as it is.
+    Args:
+        cluster: The path of a cluster file, or the result of `read_cluster_file`.
+        node: The ID of this node in the cluster file.
+        machine: Your own state machine, for `ObjectCluster.call` and `ObjectCluster.ask`. All nodes
+            must run the same one.
+        data_dir: The node's data directory. The default is next to the cluster file, and is named
+            after the cluster and the node, such as `shop-A`.
+        timeout: How many seconds each call of an object may take. By default, calls wait without a
+            limit for the first leader after this node starts, and may then take 10 seconds.
+
+    Raises:
+        MisuseError: The cluster file is missing or invalid, or does not list `node`.
+        AddressTakenError: Another process listens on the node's address.
+        StorageError: The data directory is in use, damaged or not writable.
     """
     check_seconds(timeout)
     settings = _settings(cluster)
-    beside = Path() if isinstance(cluster, Cluster) else Path(cluster).parent
-    place = data_dir_of(settings, node, beside) if data_dir is None else Path(data_dir)
-    with ending_by_sigterm():
+    parent = Path() if isinstance(cluster, Cluster) else Path(cluster).parent
+    directory = data_dir_of(settings, node, parent) if data_dir is None else Path(data_dir)
+    with cancel_on_sigterm():
         async with running_node(
-            settings, node, place, machine=machine, timeout=timeout, cancel_holders=True
-        ) as made:
-            yield made
+            settings, node, directory, machine=machine, timeout=timeout, cancel_holders=True
+        ) as opened:
+            yield opened
 
 
 @asynccontextmanager
 async def running_node(
     settings: Cluster,
     node: str,
-    place: Path,
+    directory: Path,
     *,
     machine: type[TypedStateMachine] = Nothing,
     timeout: float | None = None,
@@ -228,19 +269,19 @@ async def running_node(
     cancel_holders: bool = False,
     **serving: Any,
 ) -> AsyncGenerator[ObjectCluster]:
-    """Do what `join` does once it knows the folder.
+    """Do the work of `join`, given the settings and the data directory.
 
-    `rng` provides the random numbers of the client. `serving` goes to `serve_log`. Without
-    `cancel_holders`, tasks that hold locks outlive the block, and lose them as in an outage.
+    `rng` is passed to the client, and `serving` to `serve_log`. Without `cancel_holders`, tasks
+    that hold locks outlive the block, and lose their locks as in an outage.
     """
-    machine_of_all = with_objects(machine)
+    combined = with_objects(machine)
     async with (
-        serve_log(settings, place, machine_of_all, node_id=node, **serving) as server,
+        serve_log(settings, directory, combined, node_id=node, **serving) as server,
         server.client(rng=rng) as client,
     ):
-        made = ObjectCluster(settings, client, server, timeout)
-        async with ticking(server), _closing(made, cancel_holders=cancel_holders):
-            yield made
+        opened = ObjectCluster(settings, client, server, timeout)
+        async with ticking(server), _closing(opened, cancel_holders=cancel_holders):
+            yield opened
 
 
 @asynccontextmanager

@@ -1,7 +1,7 @@
-"""One log for your own state machine and the objects of this library.
+"""A state machine that runs yours and the objects in one log.
 
-Commands and snapshot chunks of objects begin with a byte with which no others begin. So a log of
-your machine alone keeps its format and its digests, and can take up objects at any time.
+Commands and snapshot chunks of objects have a prefix byte that no others start with. So a log that
+has only your machine keeps its format and its digests, and can activate objects at any time.
 """
 
 from __future__ import annotations
@@ -27,36 +27,36 @@ MARK: Final = b"\xc1"
 
 
 class Combined(StateMachine, Topics):
-    """A state machine of your own, with objects beside it. `with_objects` makes a subclass of it.
+    """Your state machine together with the objects. `with_objects` creates a subclass of this.
 
-    `version` and `active_version` hold a number for each of the two: see `version_of`.
+    `version` and `active_version` encode one number for each of the two: see `version_of`.
     """
 
     undoes_failures: ClassVar[bool] = True
 
     make: ClassVar[type[TypedStateMachine]]
-    """Your own machine's class."""
+    """The class of your machine."""
 
     may_be_added: ClassVar[bool] = True
-    """Whether your machine may be added to a log that has objects alone."""
+    """Whether your machine may be added to a log that has only objects."""
 
     def __init__(self) -> None:
         self.own = self.make()
         self.objects = Objects()
         self.has_objects = isinstance(self.own, Nothing)
-        """Whether the log has activated objects. One without another machine always has them."""
+        """Whether the log has activated objects. Always true for a log without another machine."""
 
         self.has_own = not added_of(self.version)
-        """Whether your machine is active. One that was added to the log needs an activation."""
+        """Whether your machine is active. One that was added later must be activated first."""
 
         self.has_objects |= not self.has_own
 
     @classmethod
     def for_log_of(cls, name: str) -> type[Combined]:
-        """Return the class that runs this machine in a log of the machine with this name.
+        """Return the class that runs this machine in a log that was created for the named machine.
 
-        In a log of objects alone, it behaves like the nodes without your machine until the log
-        activates it. The log keeps its name.
+        In a log that has only objects, the class behaves like a node without your machine until the
+        log activates it. The log keeps its machine name.
         """
         if name != Nothing.machine_name or name == cls.machine_name or not cls.may_be_added:
             return cls
@@ -64,7 +64,7 @@ class Combined(StateMachine, Topics):
         return type(cls.__name__, (cls,), {"machine_name": name, "version": version})
 
     def start_tokens_at(self, position: int) -> None:
-        """Skip the fencing tokens below this position, as soon as the log has objects."""
+        """Skip the fencing tokens below this position, if the log has objects."""
         if self.has_objects and self.objects.token < position:
             self.objects.run_kept(partial(self.objects.begin_anew, position))
 
@@ -84,11 +84,11 @@ class Combined(StateMachine, Topics):
 
     @property
     def _active(self) -> TypedStateMachine:
-        """Your machine, or the one that the log has had until it activates yours."""
+        """Your machine if it is active, or else an empty one."""
         return self.own if self.has_own else Nothing()
 
     def apply(self, command: bytes) -> bytes:
-        """Have the machine that knows this command carry it out."""
+        """Pass the command to the machine that it belongs to."""
         if command[:1] != MARK:
             return self._active.apply(command)
         if not self.has_objects:
@@ -96,11 +96,11 @@ class Combined(StateMachine, Topics):
         return self.objects.apply(command[1:])
 
     def query(self, query: bytes) -> bytes:
-        """Have the machine that knows this query answer it."""
+        """Pass the query to the machine that it belongs to."""
         return self.objects.query(query[1:]) if query[:1] == MARK else self.own.query(query)
 
     def topics_of(self, query: bytes) -> list[Topic] | None:
-        """Return the topics of a query of objects. Any command may change your machine's answer."""
+        """Return the topics of an object query, or None: any command may affect your queries."""
         return self.objects.topics_of(query[1:]) if query[:1] == MARK else None
 
     def take_touched(self) -> list[Topic] | None:
@@ -108,7 +108,7 @@ class Combined(StateMachine, Topics):
         return self.objects.take_touched()
 
     def snapshot(self) -> Iterator[bytes]:
-        """Yield the chunks of your machine, and then those of the objects, if there may be any."""
+        """Yield the chunks of your machine, and then those of the objects, if they are active."""
         own = self._active.snapshot()
         if not self.has_objects:
             return own
@@ -120,13 +120,13 @@ class Combined(StateMachine, Topics):
             machine.restore(part)
 
     def has_converted(self, chunks: Iterable[bytes]) -> bool:
-        """Whether neither machine has lost anything from a snapshot of other code."""
+        """Whether both machines loaded a snapshot of another version without losing data."""
         return all(machine.has_converted(part) for machine, part in self._parts(chunks))
 
     def _parts(
         self, chunks: Iterable[bytes]
     ) -> Iterator[tuple[TypedStateMachine, Iterator[bytes]]]:
-        """Yield each machine with its chunks. Read them before the next machine."""
+        """Yield each machine with its chunks, which must be consumed before the next machine."""
         for is_marked, part in groupby(chunks, lambda chunk: chunk[:1] == MARK):
             if is_marked:
                 yield self.objects, (chunk[1:] for chunk in part)
@@ -134,27 +134,36 @@ class Combined(StateMachine, Topics):
                 yield self.own, part
 
     def begin_anew(self, position: int) -> None:
-        """Let both machines forget what belonged to a lost log."""
+        """Let both machines discard the state that belonged to the log before a restore."""
         for machine in (self._active, self.objects):
             machine.run_kept(partial(machine.begin_anew, position))
 
     def run_undone(self, run: Callable[[], object]) -> None:
-        """Run this, and undo what it changes in the state of your machine."""
+        """Call `run`, and undo its changes to the state of your machine."""
         self.own.run_undone(run)
 
 
 class Nothing(TypedStateMachine):
-    """The state machine of a program that uses objects only."""
+    """The state machine of an application that uses only objects."""
 
     machine_name: ClassVar[str] = "paxos.objects"
 
 
 def with_objects(own: type[TypedStateMachine] = Nothing) -> type[Combined]:
-    """Return a state machine that is yours, and has objects too."""
+    """Return a state machine class that runs yours together with the objects.
+
+    `join` does this for you. Use it with `ticking` to serve objects from `serve_log`.
+
+    Args:
+        own: Your subclass of `TypedStateMachine`. By default, there are only objects.
+
+    Raises:
+        MisuseError: `own` is not a subclass of `TypedStateMachine`.
+    """
     if isinstance(own, TypedStateMachine):
-        raise MisuseError(f"the machine is a class, not an object of it: {own!r:.100}")
+        raise MisuseError(f"pass the state machine's class, not an instance: {own!r:.100}")
     if not getattr(own, "undoes_failures", False):
-        raise MisuseError(f"derive {own.__name__} from TypedStateMachine to have objects beside it")
+        raise MisuseError(f"derive {own.__name__} from TypedStateMachine to use it with objects")
     body = {
         "make": own,
         "version": version_of(Objects.version, own.version),

@@ -1,13 +1,4 @@
-"""Dicts, sets, counters and queues that all programs of a cluster share.
-
-    stock = cluster.dict[str, int]("stock")
-    await stock.set("bolt", 3)
-
-Reads reflect every write that was answered before. With `stale=True`, they reflect what one node
-has applied so far, and need no network if this program runs a node.
-
-A write with `holding` is refused unless this program still holds that lock.
-"""
+"""Replicated dicts, sets, counters and queues."""
 
 from __future__ import annotations
 
@@ -23,7 +14,7 @@ from paxos._compat import compatible
 from paxos.errors import MisuseError
 from paxos.heartbeat import NEVER
 from paxos.objects.base import Shared, paced
-from paxos.objects.contexts import Repeatable
+from paxos.objects.contexts import ReusableContext
 from paxos.objects.equality import are_equal
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.machine import LARGEST, ONLY, Objects, digest_of
@@ -34,17 +25,22 @@ V = TypeVar("V")
 D = TypeVar("D")
 
 THERE: Final = b""
-"""The value of each item of a set."""
+"""The value that is stored for each item of a set."""
 
 UNREADABLE_DELAY: Final = 1.0
-"""Seconds that `take` waits after it could decode none of the items in a queue."""
+"""Seconds that `take` waits after it has failed to decode every item of a queue."""
 
 log = logging.getLogger("paxos.objects")
 
 
 @dataclass(frozen=True, slots=True)
 class Changed(Generic[K, V]):
-    """A key with its new value, or with None if it was removed."""
+    """One change that `Dict.watch` or `Set.watch` reports.
+
+    Attributes:
+        key: The key of a dict, or the item of a set.
+        value: The new value, which is True for a set. None if the key was removed.
+    """
 
     key: K
     value: V | None
@@ -52,7 +48,12 @@ class Changed(Generic[K, V]):
 
 @compatible
 class Dict(Shared, Generic[K, V]):
-    """A dict. One key changes at a time. For more, write a command of your own."""
+    """A replicated dict. Get one with `cluster.dict[str, int]("stock")`.
+
+    Keys and values can have any type that msgspec supports. Each call changes one key atomically.
+    To change several together, write a command of your own state machine. Iterating yields the keys
+    of a `copy`.
+    """
 
     word: ClassVar[str] = "dict"
 
@@ -61,42 +62,64 @@ class Dict(Shared, Generic[K, V]):
     @overload
     async def get(self, key: K, default: D, *, stale: bool = False) -> V | D: ...
     async def get(self, key: K, default: D | None = None, *, stale: bool = False) -> V | D | None:
-        """Return the value of a key, or the default."""
-        found = await self._get(await self._place(key, stale=stale), stale=stale)
+        """Return the value of a key.
+
+        Args:
+            key: The key to look up.
+            default: What to return if the key is missing.
+            stale: Allow a result that misses recent writes. This needs no quorum.
+        """
+        found = await self._get(await self._stored_key(key, stale=stale), stale=stale)
         return default if found is None else self._value.decode(found)
 
     async def set(
         self, key: K, value: V, *, holding: HeldLock | None = None, ephemeral: bool = False
     ) -> None:
-        """Set a key to a value. If `ephemeral`, it is removed when this program ends.
+        """Set a key to a value.
 
-        That takes some seconds if the program dies. If it was only cut off, it sets the key again.
+        Args:
+            key: The key to set.
+            value: Its new value.
+            holding: Write only if this lock is still held. Cannot be combined with `ephemeral`.
+            ephemeral: Remove the key when this client closes, or 12 to 14 seconds after it loses
+                contact. A client that reconnects sets the key again, unless another client has set
+                it in the meantime.
+
+        Raises:
+            MisuseError: The key or the value is too large, or would not be read back intact.
         """
-        data, place = self._value.encode(value), await self._place(key, to_store=True)
+        data, stored_key = self._value.encode(value), await self._stored_key(key, to_store=True)
         if not ephemeral:
-            call = Objects.put.call(self.name, self.kind, place, data)
-            await self._change_own(call, holding, place)
+            call = Objects.put.call(self.name, self.kind, stored_key, data)
+            await self._write(call, holding, stored_key)
             return
         if holding is not None:
-            raise MisuseError("a key can be ephemeral, or depend on a lock, but not both")
-        put = partial(Objects.put_under.call, self.name, self.kind, place, data)
-        self._cluster.marked(put(LARGEST, [LARGEST]))  # or it is refused
-        await self._cluster.locks.keep(self.name, place, put)
+            raise MisuseError("pass `ephemeral` or `holding`, but not both")
+        put = partial(Objects.put_under.call, self.name, self.kind, stored_key, data)
+        self._cluster.marked(put(LARGEST, [LARGEST]))  # check the size
+        await self._cluster.locks.keep(self.name, stored_key, put)
 
     async def compare_and_set(
         self, key: K, old: V | None, new: V | None, *, holding: HeldLock | None = None
     ) -> bool:
-        """Change a key if it still has the old value, and return whether it had.
+        """Atomically change a key if its value equals `old`.
 
-        None stands for no value.
+        Args:
+            key: The key to change.
+            old: The expected value, or None if the key must be missing.
+            new: The new value, or None to remove the key.
+            holding: Write only if this lock is still held.
+
+        Returns:
+            Whether the key had the expected value, and so was changed.
         """
         before = None if old is None else self._value.encode(old, to_store=False)
         after = None if new is None else self._value.encode(new)
-        place = await self._place(key, to_store=new is not None)
-        while not await self._replace(place, before, after, holding):
+        stored_key = await self._stored_key(key, to_store=new is not None)
+        while not await self._replace(stored_key, before, after, holding):
             if before is None or self._value.is_exact:
                 return False
-            found = await self._get(place)  # an equal value may have other bytes
+            found = await self._get(stored_key)  # an equal value may have a different encoding
             if found is None or not self._equals(found, old):
                 return False
             before = found
@@ -109,15 +132,15 @@ class Dict(Shared, Generic[K, V]):
             return False
 
     async def _replace(
-        self, place: bytes, before: bytes | None, after: bytes | None, holding: HeldLock | None
+        self, stored_key: bytes, before: bytes | None, after: bytes | None, holding: HeldLock | None
     ) -> bool:
-        call = Objects.replace.call(self.name, self.kind, place, before, after)
+        call = Objects.replace.call(self.name, self.kind, stored_key, before, after)
         if before is not None and not self._cluster.fits(call, holding):  # older nodes lack `swap`
-            call = Objects.swap.call(self.name, self.kind, place, digest_of(before), after)
-        put = Objects.put.call(self.name, self.kind, place, after or b"")  # the limit of `set`
+            call = Objects.swap.call(self.name, self.kind, stored_key, digest_of(before), after)
+        put = Objects.put.call(self.name, self.kind, stored_key, after or b"")  # the limit of `set`
         if before == after:
             return await self._cluster.change(call, holding, sized_as=put)
-        return await self._change_own(call, holding, place, removes=after is None, sized_as=put)
+        return await self._write(call, holding, stored_key, removes=after is None, sized_as=put)
 
     @overload
     async def pop(
@@ -128,21 +151,34 @@ class Dict(Shared, Generic[K, V]):
     async def pop(
         self, key: K, default: D | None = None, *, holding: HeldLock | None = None
     ) -> V | D | None:
-        """Remove a key, and return its value, or the default."""
-        place = await self._place(key)
-        call = Objects.remove.call(self.name, self.kind, place)
-        found = await self._change_own(call, holding, place, removes=True)
+        """Remove a key, and return its value.
+
+        Args:
+            key: The key to remove.
+            default: What to return if the key is missing.
+            holding: Write only if this lock is still held.
+
+        Raises:
+            MisuseError: This client cannot decode the value. The entry is put back.
+        """
+        stored_key = await self._stored_key(key)
+        call = Objects.remove.call(self.name, self.kind, stored_key)
+        found = await self._write(call, holding, stored_key, removes=True)
         if found is None:
             return default
         try:
             return self._value.decode(found)
-        except MisuseError:  # put it back
-            back = Objects.replace.call(self.name, self.kind, place, None, found)
-            await self._cluster.change(back, sized_as=call)
+        except MisuseError:
+            restore = Objects.replace.call(self.name, self.kind, stored_key, None, found)
+            await self._cluster.change(restore, sized_as=call)
             raise
 
     async def copy(self, *, stale: bool = False) -> dict[K, V]:
-        """Return everything in it, as it was at one moment."""
+        """Return the contents at one point in time, as a Python dict.
+
+        Args:
+            stale: Allow a result that misses recent writes. This needs no quorum.
+        """
         entries = await self._read(stale=stale)
         return {
             self._key.decode_key(key): self._value.decode(value)
@@ -154,7 +190,11 @@ class Dict(Shared, Generic[K, V]):
             yield key
 
     async def watch(self) -> AsyncGenerator[Changed[K, V]]:
-        """Yield what is in it, and then each change, in order."""
+        """Yield every current entry, and then every change, in order.
+
+        A watcher that falls too far behind gets only the latest value of each changed key. During
+        an outage, this logs warnings and retries.
+        """
         async for key, value in self._updates():
             yield Changed(
                 self._key.decode(key), None if value is None else self._value.decode(value)
@@ -171,27 +211,55 @@ class Dict(Shared, Generic[K, V]):
 
 @compatible
 class Set(Shared, Generic[V]):
-    """A set."""
+    """A replicated set. Get one with `cluster.set[str]("seen")`.
+
+    Items can have any hashable type that msgspec supports. Iterating yields the items of a `copy`.
+    """
 
     word: ClassVar[str] = "set"
 
     async def add(self, item: V, *, holding: HeldLock | None = None) -> bool:
-        """Add an item, and return whether it is new."""
-        key = await self._place(item, to_store=True)
+        """Add an item.
+
+        Args:
+            item: The item to add.
+            holding: Write only if this lock is still held.
+
+        Returns:
+            Whether the item is new. If several clients add the same item, only one gets True.
+        """
+        key = await self._stored_key(item, to_store=True)
         call = Objects.replace.call(self.name, self.kind, key, None, THERE)
         return await self._cluster.change(call, holding)
 
     async def discard(self, item: V, *, holding: HeldLock | None = None) -> bool:
-        """Remove an item, and return whether it was there."""
-        call = Objects.remove.call(self.name, self.kind, await self._place(item))
+        """Remove an item, if it is present.
+
+        Args:
+            item: The item to remove.
+            holding: Write only if this lock is still held.
+
+        Returns:
+            Whether the item was present.
+        """
+        call = Objects.remove.call(self.name, self.kind, await self._stored_key(item))
         return await self._cluster.change(call, holding) is not None
 
     async def contains(self, item: V, *, stale: bool = False) -> bool:
-        """Return whether it has this item."""
-        return await self._get(await self._place(item, stale=stale), stale=stale) is not None
+        """Return whether an item is in the set.
+
+        Args:
+            item: The item to look up.
+            stale: Allow a result that misses recent writes. This needs no quorum.
+        """
+        return await self._get(await self._stored_key(item, stale=stale), stale=stale) is not None
 
     async def copy(self, *, stale: bool = False) -> set[V]:
-        """Return everything in it, as it was at one moment."""
+        """Return the contents at one point in time, as a Python set.
+
+        Args:
+            stale: Allow a result that misses recent writes. This needs no quorum.
+        """
         entries = await self._read(stale=stale)
         return {self._item.decode_key(key) async for key in paced(entries)}
 
@@ -200,7 +268,11 @@ class Set(Shared, Generic[V]):
             yield item
 
     async def watch(self) -> AsyncGenerator[Changed[V, bool]]:
-        """Yield each item with True, and then each change, in order. A removed item has None."""
+        """Yield every current item, and then every change, in order.
+
+        `Changed.value` is True for an item that is present, and None for one that was removed. Slow
+        watchers and outages are handled as in `Dict.watch`.
+        """
         async for key, value in self._updates():
             yield Changed(self._item.decode(key), None if value is None else True)
 
@@ -210,42 +282,79 @@ class Set(Shared, Generic[V]):
 
 
 class Counter(Shared):
-    """A number that begins with 0."""
+    """A replicated 64-bit integer that starts at 0. Get one with `cluster.counter("hits")`."""
 
     word: ClassVar[str] = "counter"
     _number: ClassVar = Coder[int](int)
 
     async def add(self, amount: int = 1, *, holding: HeldLock | None = None) -> int:
-        """Add to the number, and return the new one."""
-        self._number.encode(amount)  # or it is refused
+        """Atomically add to the counter, and return its new value.
+
+        This is not idempotent: a retry after `UnknownOutcomeError` may count twice.
+
+        Args:
+            amount: What to add. It may be negative.
+            holding: Write only if this lock is still held.
+
+        Raises:
+            CommandError: The new value would not fit into 64 bits.
+        """
+        self._number.encode(amount)  # check the type
         return await self._cluster.change(Objects.add.call(self.name, self.kind, amount), holding)
 
     async def get(self, *, stale: bool = False) -> int:
-        """Return the number."""
+        """Return the current value.
+
+        Args:
+            stale: Allow a result that misses recent writes. This needs no quorum.
+        """
         found = await self._get(ONLY, stale=stale)
         return 0 if found is None else self._number.decode(found)
 
     async def watch(self) -> AsyncGenerator[int]:
-        """Yield the number, if it was ever changed, and then each new one, in order."""
+        """Yield the current value, if the counter exists, and then every new value, in order.
+
+        Deleting the counter yields 0. Slow watchers and outages are handled as in `Dict.watch`.
+        """
         async for _, value in self._updates():
             yield 0 if value is None else self._number.decode(value)
 
 
 @compatible
 class Queue(Shared, Generic[V]):
-    """A queue: first in, first out."""
+    """A replicated first-in, first-out queue. Get one with `cluster.queue[str]("jobs")`.
+
+    Items can have any type that msgspec supports.
+    """
 
     word: ClassVar[str] = "queue"
 
     async def put(self, item: V, *, holding: HeldLock | None = None) -> None:
-        """Add an item at the end."""
+        """Append an item.
+
+        This is not idempotent: a retry after `UnknownOutcomeError` may append the item twice.
+
+        Args:
+            item: The item to append.
+            holding: Write only if this lock is still held.
+
+        Raises:
+            MisuseError: The item is too large, or would not be read back intact.
+        """
         call = Objects.append.call(self.name, self.kind, self._item.encode(item))
         await self._cluster.change(call, holding)
 
     async def pop(self, *, holding: HeldLock | None = None) -> V | None:
-        """Remove the first item, and return it. None if there is none.
+        """Remove and return the first item, or return None if the queue is empty.
 
-        Nobody else gets this item, even if this program dies before it is done with it.
+        Delivery is at most once: the item is lost if this process crashes before it has handled it.
+        Use `take` to avoid that.
+
+        Args:
+            holding: Write only if this lock is still held.
+
+        Raises:
+            MisuseError: This client cannot decode the item. It is moved to the end of the queue.
         """
         found = await self._cluster.change(Objects.pop_first.call(self.name, self.kind), holding)
         if found is None:
@@ -257,15 +366,25 @@ class Queue(Shared, Generic[V]):
             raise
 
     def take(self, *, timeout: float | None = None) -> AbstractAsyncContextManager[V]:
-        """Wait for the first item, and work on it in a block.
+        """Return a context manager that waits for the first item and holds it for the block.
 
-        When the block ends well, the item is gone. If the block fails, or this program dies, the
-        item returns, and somebody else gets it. Raises `TimeoutError` if none comes in time, and
-        `LockLostError` if the item was lost meanwhile.
+        Only a normal exit of the block acknowledges the item. After an exception, a cancellation or
+        a crash, the item returns to the front of the queue. Delivery is at least once, so make the
+        work idempotent. An item can be lost to another worker in the same way as a lock: see
+        `ObjectCluster.lock`.
 
-        An item that this program cannot decode is logged, and moves to the end of the queue.
+        An item that this client cannot decode is logged and moved to the end of the queue.
+
+        Args:
+            timeout: How many seconds to wait for an item. By default, there is no limit.
+
+        Raises:
+            TimeoutError: A quorum confirmed that the queue was still empty after `timeout`.
+            UnavailableError: The cluster did not respond within one more second. This is a subclass
+                of `TimeoutError`.
+            LockLostError: The item was returned to the queue while the block was running.
         """
-        return Repeatable(partial(self._take, timeout), "queue.take(...) as item")
+        return ReusableContext(partial(self._take, timeout), "queue.take(...) as item")
 
     @asynccontextmanager
     async def _take(self, timeout: float | None) -> AsyncGenerator[V]:
@@ -292,13 +411,17 @@ class Queue(Shared, Generic[V]):
             timeout = None if timeout is None else max(0.0, deadline - now())
 
     async def _requeue(self, data: bytes, error: MisuseError | None) -> None:
-        """Append an item that this program cannot decode. Log it, if the error is given."""
+        """Append an item that this client cannot decode, and log `error`, if given."""
         if error is not None:
             log.warning("%r: moving the item %.200r to the end: %s", self, data, error)
         await self._cluster.change(Objects.append.call(self.name, self.kind, data))
 
     async def copy(self, *, stale: bool = False) -> list[V]:
-        """Return all items that nobody has taken, as they were at one moment."""
+        """Return the waiting items at one point in time, in order. Taken items are not included.
+
+        Args:
+            stale: Allow a result that misses recent writes. This needs no quorum.
+        """
         entries = await self._read(stale=stale)
         return [self._item.decode(entries[key]) async for key in paced(sorted(entries))]
 

@@ -1,6 +1,6 @@
-"""Blocks that can be entered again and again, as `asyncio.Lock` and `threading.Lock`.
+"""Context managers that are reusable, like `asyncio.Lock` and `threading.Lock`.
 
-A forgotten `async with` raises an error that shows how to write it.
+Forgetting `async with` raises an error that shows the correct usage.
 """
 
 from __future__ import annotations
@@ -24,48 +24,45 @@ T = TypeVar("T")
 B = TypeVar("B")
 
 
-class Entered(Generic[B]):
-    """The blocks that were entered, and not left yet."""
+class OpenBlocks(Generic[B]):
+    """The blocks that have been entered and not yet left, with their tasks or threads."""
 
     def __init__(self) -> None:
-        """Begin without any."""
+        """Start with no open block."""
         self._blocks: dict[B, object] = {}
 
-    def add(self, who: object, block: B) -> None:
-        """Note that this task or thread has entered a block."""
-        self._blocks[block] = who
+    def add(self, owner: object, block: B) -> None:
+        """Record that this task or thread has entered a block."""
+        self._blocks[block] = owner
 
-    def of(self, who: object) -> list[B]:
-        """Return the blocks that it has entered."""
-        return [block for block, owner in self._blocks.copy().items() if owner == who]
+    def of(self, owner: object) -> list[B]:
+        """Return the open blocks of this task or thread."""
+        return [block for block, entered_by in self._blocks.copy().items() if entered_by == owner]
 
-    def innermost(self, who: object) -> B:
-        """Return the block that it entered last, to leave it.
+    def innermost(self, owner: object) -> B:
+        """Return the block that this task or thread entered last.
 
-        If another task or thread entered it, this is the oldest one. After a lock was lost, there
-        may be two, and the younger one may still hold the lock.
+        If it has entered none, it is leaving for another task or thread: return the oldest block.
+        After a lock is lost, two blocks may be open, and the newer one may still hold the lock.
         """
-        return (self.of(who)[-1:] or [*self._blocks])[0]
+        return (self.of(owner)[-1:] or [*self._blocks])[0]
 
     def remove(self, block: B) -> None:
-        """Forget a block, if it is known."""
+        """Forget a block. This is idempotent."""
         self._blocks.pop(block, None)
 
 
-class Repeatable(AsyncContextDecorator, AbstractAsyncContextManager[T]):
-    """Makes a new block each time. Several tasks may be in theirs at once."""
+class ReusableContext(AsyncContextDecorator, AbstractAsyncContextManager[T]):
+    """Creates a new context manager on each entry, so several tasks can use it concurrently."""
 
-    how: str = ""
-    """The words behind `async with` in a program."""
-
-    def __init__(self, make: Callable[[], AbstractAsyncContextManager[T]], how: str) -> None:
-        """Use this function to make a block."""
+    def __init__(self, make: Callable[[], AbstractAsyncContextManager[T]], usage: str) -> None:
+        """Create each context manager with `make`. Errors show `async with {usage}:`."""
         self._make = make
-        self.how = how
-        self._entered = Entered[AsyncExitStack]()
+        self.usage = usage
+        self._entered = OpenBlocks[AsyncExitStack]()
 
     async def __aenter__(self) -> T:
-        block = AsyncExitStack()  # which can be left twice
+        block = AsyncExitStack()  # exiting it twice is harmless
         try:
             value = await block.enter_async_context(self._make())
             self._entered.add(asyncio.current_task(), block)
@@ -93,29 +90,31 @@ class Repeatable(AsyncContextDecorator, AbstractAsyncContextManager[T]):
         self._entered.remove(block)
         await block.__aexit__(type(interrupt), interrupt, interrupt.__traceback__)
 
-    if not TYPE_CHECKING:  # which finds these mistakes by itself
+    if not TYPE_CHECKING:  # a type checker reports these mistakes itself
 
         def __getattr__(self, name: str) -> Never:
-            raise AttributeError(f"there is no {name!r} before the block: write {self._remedy}")
+            raise AttributeError(
+                f"{name!r} is not available outside the block: write {self._remedy}"
+            )
 
         def _refuse(self, *_: object) -> Never:
-            raise MisuseError(f"this needs a block: write {self._remedy}")
+            raise MisuseError(f"this is an asynchronous context manager: write {self._remedy}")
 
         __await__ = __enter__ = __exit__ = _refuse
 
         @property
         def _remedy(self) -> str:
-            return f"`async with {self.how}:`"
+            return f"`async with {self.usage}:`"
 
 
-def block(function: Callable[P, AsyncGenerator[T]]) -> Callable[P, Repeatable[T]]:
-    """Do what `asynccontextmanager` does, for a function that opens a cluster."""
+def block(function: Callable[P, AsyncGenerator[T]]) -> Callable[P, ReusableContext[T]]:
+    """Like `asynccontextmanager`, but reusable. For functions that open a cluster."""
     manager = asynccontextmanager(function)
 
     @wraps(function)
-    def made(*args: P.args, **kwargs: P.kwargs) -> Repeatable[T]:
+    def wrapper(*args: P.args, **kwargs: P.kwargs) -> ReusableContext[T]:
         make = partial(manager, *args, **kwargs)
-        make()  # refuses wrong arguments at once
-        return Repeatable(make, f"{function.__name__}(...) as cluster")
+        make()  # reject invalid arguments immediately
+        return ReusableContext(make, f"{function.__name__}(...) as cluster")
 
-    return made
+    return wrapper

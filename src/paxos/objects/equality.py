@@ -17,10 +17,10 @@ _COLLECTIONS: Final[tuple[type, ...]] = (*_SEQUENCES, set, frozenset)
 
 
 def is_preserved(given: Any, decoded: Any, *, converts: bool) -> bool:
-    """Whether `decoded` has everything that `given` has.
+    """Whether `decoded` has all the information in `given`.
 
-    Beyond `==`, this accepts NaN and records without `__eq__`. If `converts`, it also accepts a
-    lossless conversion to the declared type, such as a list to a tuple.
+    Beyond `==`, this accepts NaN and records without `__eq__`. If `converts` is true, it also
+    accepts a lossless conversion to the declared type, such as from a list to a tuple.
     """
     if are_equal(given, decoded):
         return True
@@ -40,7 +40,7 @@ def is_preserved(given: Any, decoded: Any, *, converts: bool) -> bool:
         return _starts_with(given, decoded, converts=converts)
     if isinstance(given, _COLLECTIONS) and isinstance(decoded, _COLLECTIONS):
         return _has_items(given, decoded, converts=converts)
-    if kind is datetime and isinstance(given, datetime):  # `==` fails in the hour that repeats
+    if kind is datetime and isinstance(given, datetime):  # `==` fails in the repeated DST hour
         return not given - decoded
     if isinstance(given, int | float | Decimal) and kind in {float, Decimal}:
         return str(given).lower() == str(decoded).lower()  # NaN, or 0.1 for a Decimal
@@ -53,14 +53,14 @@ def _starts_with(given: Any, decoded: Any, *, converts: bool) -> bool:
 
 
 def _has_items(given: Any, decoded: Any, *, converts: bool) -> bool:
-    with suppress(TypeError):  # an item without a hash
+    with suppress(TypeError):  # an unhashable item
         if {*given} == {*decoded}:
             return True
     return _starts_with(_sorted(given), _sorted(decoded), converts=converts)
 
 
 def _sorted(items: Any) -> list[Any]:
-    """Sort by encoding, without duplicates. That pairs items with what they were converted to."""
+    """Sort by encoding and drop duplicates, which pairs items with their converted forms."""
     encoded = {msgpack.encode(item): item for item in items}
     return [encoded[data] for data in sorted(encoded)]
 

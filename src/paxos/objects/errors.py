@@ -1,4 +1,4 @@
-"""Every error that `join`, `connect` and the calls of objects raise, or its base class."""
+"""The errors that `join`, `connect` and the calls of objects raise, or their base classes."""
 
 from paxos.errors import FaultError, MisuseError, PaxosError
 from paxos.objects.client import OlderNodeError

@@ -1,12 +1,13 @@
-"""The locks of one program: what to ask of the log, and what is still held by the program's clock.
+"""The client side of a lease: which calls to send, and which locks are still held.
 
-A holder does no I/O and reads no clock. It says what to send, and hears how that ended. All its
-locks depend on one lease, which it renews as long as it wants any. It ends the lease by its own
-clock, one length after it sent the last renewal that worked. The log does so later: one length
-after that renewal was applied. So nobody else has a lock as long as this program believes in it.
+`Holder` does no I/O and reads no clock. It returns the calls to send, and is given their outcomes.
+All its locks depend on one lease, which it renews while it needs any. By the client's clock, the
+lease expires one lease duration after the last successful renewal was sent. In the log, it expires
+later, because the log counts from when that renewal was applied. So no other client gets a lock
+while this one still considers it held.
 
-Items that were taken from a queue are held in the same way. Ephemeral keys end with the lease, too.
-If the program lives on, it sets them again under the next one.
+Items taken from a queue are held in the same way. Ephemeral keys also end with the lease. A client
+that is still running sets them again under its next lease.
 """
 
 from __future__ import annotations
@@ -23,157 +24,159 @@ from paxos.objects.machine import Objects
 from paxos.state_machine.application import Call
 
 RETRY_DELAY: Final = 0.1
-"""Seconds until a waiting program asks again whose turn it is, and until a failed call is repeated.
-"""
+"""Seconds between two checks of pending requests, and until a failed call is retried."""
 
 MARGIN: Final = 1.2
-"""How much longer the log's lease is. So a cancelled block has a moment to end, and clocks of nodes
-may be a little too fast."""
+"""The factor by which a lease lasts longer in the log than in the client. This gives a cancelled
+block time to exit, and tolerates node clocks that run slightly fast.
+"""
 
 MAX_PUTS: Final = 500
-"""How many ephemeral keys are being set at a time, for example under a new lease."""
+"""How many writes of ephemeral keys may be in flight, for example under a new lease."""
 
 RENEWALS: Final = 3
-"""How often a lease is renewed in its length."""
+"""How many times a lease is renewed per lease duration."""
 
 
 @dataclass(eq=False, slots=True)
 class LockRequest:
-    """A lock, or an item of a queue, that this program holds or waits for."""
+    """A lock or a queue item that this client holds or is waiting for."""
 
     lock: str
     """The name of the lock or queue."""
 
     claim: Callable[[int, int], Call[int | None]]
-    """Makes the command that claims it, for a lease and the number of the claim."""
+    """Returns the command that claims it, given the lease and the claim number."""
 
     number: int
     token: int = 0
-    """0 while it waits."""
+    """The fencing token, or 0 while waiting."""
 
     is_lost: bool = False
     in_line: bool = False
-    """Whether the log knows this claim under the present lease."""
+    """Whether the log has this claim under the current lease."""
 
     claimed_under: int = 0
-    """The lease of the claim that is under way, or 0."""
+    """The lease of the claim that is in flight, or 0."""
 
     claim_at: float = -NEVER
-    patient_until: float = NEVER
-    """When the program stops waiting in line."""
+    deadline: float = NEVER
+    """When the caller stops waiting."""
 
     is_busy: bool = False
-    """Whether the log has confirmed that it was still waiting after `patient_until`."""
+    """Whether the log has confirmed that the claim was still waiting after `deadline`."""
 
     @property
     def is_there(self) -> bool:
-        """Whether the program has it, or had it for a moment: then it must hear of the loss."""
+        """Whether it was granted. It may have been lost since, which the caller must learn."""
         return self.token > 0 or self.is_lost
 
 
 @dataclass(eq=False, slots=True)
 class Ephemeral:
-    """A key that stands as long as this program lives."""
+    """A key that exists as long as this client does."""
 
     place: tuple[str, bytes]
     """The name of the object, and the key."""
 
     put: Callable[[int, list[int]], Call[bool | None]]
-    """Makes the command that sets it, for a lease and the earlier ones."""
+    """Returns the command that sets the key, given the lease and the earlier leases."""
 
     is_there: bool = False
-    """Whether it was set."""
+    """Whether the key has been set."""
 
     leases: list[int] = field(default_factory=list[int])
-    """The leases under which it was set, or may have been."""
+    """The leases under which the key was set, or may have been."""
 
     under: int = 0
-    """The lease under which it is set, or is being set."""
+    """The lease under which the key is set, or is being set."""
 
     put_at: float = -NEVER
 
 
 @dataclass(frozen=True, slots=True)
 class Order:
-    """A call to send. Report how it ended: `answered(answer, now)` or `failed(now)`."""
+    """A call to send. Report its outcome with `answered(result, now)` or `failed(now)`."""
 
     call: Call[Any]
     answered: Callable[[Any, float], None]
     failed: Callable[[float], None]
     about: LockRequest | Ephemeral | None = None
-    """The one to tell if the call is refused. None stands for all."""
+    """The request or key that a refusal concerns, or None for all of them."""
 
 
 class Holder:
-    """Decides for one program. Belongs to one thread. Times are in seconds, monotonic."""
+    """The lease of one client. Not thread-safe. Times are monotonic seconds."""
 
-    def __init__(self, length: float, rng: random.Random) -> None:
-        """Begin without a lease. `length` is that of each one, in seconds."""
+    def __init__(self, duration: float, rng: random.Random) -> None:
+        """Start without a lease. Each lease lasts `duration` seconds."""
         self.good_until = -NEVER
-        """When the locks are lost, unless a renewal is answered before."""
+        """When the locks are lost, unless a renewal succeeds first."""
 
-        self._length = length
+        self._duration = duration
         self._rng = rng
         self._lease = 0
         self._is_opening = self._is_renewing = False
         self._next_call = -NEVER
         """When to open or renew the lease."""
 
-        self._wanted: dict[int, LockRequest] = {}
+        self._requests: dict[int, LockRequest] = {}
         self._next_claim = 1
-        self._unwanted: list[tuple[int, int]] = []
-        """Claims to give back: the lease and the number of each."""
+        self._releases: list[tuple[int, int]] = []
+        """The lease and the number of each claim to release."""
 
-        self._asked_under = 0
-        """The lease of the question that is under way, or 0. It is about all claims at once."""
+        self._polled_under = 0
+        """The lease of the long poll that is in flight, or 0. One poll covers all claims."""
 
-        self._ask_at = -NEVER
+        self._poll_at = -NEVER
         self._keys: dict[str, dict[bytes, Ephemeral]] = {}
         """Ephemeral keys, by object and key."""
 
         self._unset: dict[Ephemeral, None] = {}
-        """The keys that may have to be set under the present lease."""
+        """The keys that may have to be set under the current lease."""
 
         self._puts = 0
-        """How many keys are being set."""
+        """How many writes of keys are in flight."""
 
     @property
     def is_idle(self) -> bool:
-        """Whether it has no more orders until it wants something else."""
-        return not (self._wanted or self._unwanted or self._keys)
+        """Whether there will be no more orders until the next request."""
+        return not (self._requests or self._releases or self._keys)
 
     @property
     def lease(self) -> int:
-        """The present lease, or 0."""
+        """The current lease, or 0."""
         return self._lease
 
     @property
     def requests(self) -> list[LockRequest]:
-        """All locks and items that it holds or waits for."""
-        return [*self._wanted.values()]
+        """All locks and items that are held or awaited."""
+        return [*self._requests.values()]
 
     def want(self, lock: str, note: str = "") -> LockRequest:
-        """Wait for a lock. It has a token as soon as it is held."""
-        return self._want(lock, lambda lease, number: Objects.claim.call(lock, lease, number, note))
+        """Request a lock. The request gets a token when the lock is granted."""
+        return self._add_request(
+            lock, lambda lease, number: Objects.claim.call(lock, lease, number, note)
+        )
 
     def take(self, queue: str, kind: str) -> LockRequest:
-        """Wait for an item of a queue. The claim has a token as soon as there is one."""
-        return self._want(queue, partial(Objects.take.call, queue, kind))
+        """Request an item of a queue. The request gets a token when it has an item."""
+        return self._add_request(queue, partial(Objects.take.call, queue, kind))
 
-    def finished(self, wanted: LockRequest) -> None:
-        """Note that a taken item is gone for good, and the claim with it."""
-        self._wanted.pop(wanted.number, None)
+    def finished(self, request: LockRequest) -> None:
+        """Forget a request whose item has been acknowledged."""
+        self._requests.pop(request.number, None)
 
     def keep(
         self, name: str, key: bytes, put: Callable[[int, list[int]], Call[bool | None]]
     ) -> Ephemeral:
-        """Keep this key of an object as long as the program lives."""
-        made = self._keys.setdefault(name, {})[key] = Ephemeral((name, key), put)
-        self._unset[made] = None
-        return made
+        """Set an ephemeral key, and set it again under every new lease."""
+        ephemeral = self._keys.setdefault(name, {})[key] = Ephemeral((name, key), put)
+        self._unset[ephemeral] = None
+        return ephemeral
 
     def forget(self, name: str, key: bytes | None = None) -> list[Ephemeral]:
-        """Keep this key no longer, or none of this object. They stay in the log. Return them."""
+        """Stop maintaining one key, or all of an object, and return them. They are not removed."""
         keys = self._keys.get(name, {})
         if key is not None and key not in keys:
             return []
@@ -182,42 +185,43 @@ class Holder:
         return [*self._keys.pop(name, {}).values()]
 
     def remember(self, ephemeral: Ephemeral) -> None:
-        """Go on to keep a key after `forget`, unless it was set again meanwhile."""
+        """Resume maintaining a key after `forget`, unless it has been set again since."""
         name, key = ephemeral.place
         self._keys.setdefault(name, {}).setdefault(key, ephemeral)
         self._unset[ephemeral] = None
 
     def end(self) -> Call[None] | None:
-        """End the lease, unless something is held. The program must not use this holder again."""
-        return Objects.end_lease.call(self._lease) if self._lease and not self._wanted else None
+        """Return the command that ends the lease, unless a lock is held. Call this last."""
+        return Objects.end_lease.call(self._lease) if self._lease and not self._requests else None
 
-    def give_back(self, wanted: LockRequest) -> None:
+    def give_back(self, request: LockRequest) -> None:
         """Release a lock, or stop waiting for it."""
-        wanted.token = 0
-        if self._wanted.pop(wanted.number, None) is not None and self._lease:
-            self._unwanted.append((self._lease, wanted.number))
+        request.token = 0
+        if self._requests.pop(request.number, None) is not None and self._lease:
+            self._releases.append((self._lease, request.number))
 
     def orders(self, now: float) -> list[Order]:
-        """Return what to send now. Call this often."""
+        """Return the calls to send now. Call this every `RETRY_DELAY`."""
         if self._lease and now >= self.good_until:
             self._end_lease()
-        unwanted, self._unwanted = self._unwanted, []
-        orders = [self._release(*each) for each in unwanted if each[0] == self._lease]
-        if not (self._wanted or self._keys):
+        releases, self._releases = self._releases, []
+        orders = [self._release(*claim) for claim in releases if claim[0] == self._lease]
+        if not (self._requests or self._keys):
             return orders
         if now >= self._next_call and not (self._is_opening or self._is_renewing):
             orders.append(self._renew(now) if self._lease else self._open(now))
         if not self._lease:
             return orders
-        waiting = [wanted for wanted in self._wanted.values() if not wanted.token]
-        for wanted in waiting:
-            # A claim is idempotent. Repeating it at the deadline tells a busy lock from an outage.
-            is_known = wanted.is_busy or (wanted.in_line and now < wanted.patient_until)
-            if not is_known and wanted.claimed_under != self._lease and now >= wanted.claim_at:
-                orders.append(self._claim(wanted, now))
-        is_asking = self._asked_under == self._lease or now < self._ask_at
-        if not is_asking and any(wanted.in_line for wanted in waiting):
-            orders.append(self._ask())
+        waiting = [request for request in self._requests.values() if not request.token]
+        for request in waiting:
+            # A claim is idempotent. Repeating it at the deadline distinguishes a busy lock from an
+            # outage.
+            is_known = request.is_busy or (request.in_line and now < request.deadline)
+            if not is_known and request.claimed_under != self._lease and now >= request.claim_at:
+                orders.append(self._claim(request, now))
+        is_polling = self._polled_under == self._lease or now < self._poll_at
+        if not is_polling and any(request.in_line for request in waiting):
+            orders.append(self._poll())
         return orders + self._next_puts(now)
 
     def _next_puts(self, now: float) -> list[Order]:
@@ -234,23 +238,23 @@ class Holder:
     def _open(self, now: float) -> Order:
         lease, self._is_opening = self._rng.getrandbits(62) + 1, True
 
-        def answered(_: None, heard_at: float) -> None:
+        def answered(_: None, received_at: float) -> None:
             self._is_opening = False
-            if heard_at < now + self._length:
+            if received_at < now + self._duration:
                 self._lease = lease
                 kept = (keys.values() for keys in self._keys.values())
                 self._unset = dict.fromkeys(chain.from_iterable(kept))
                 self._extend(now)
 
-        def failed(heard_at: float) -> None:
-            self._is_opening, self._next_call = False, heard_at + RETRY_DELAY
+        def failed(received_at: float) -> None:
+            self._is_opening, self._next_call = False, received_at + RETRY_DELAY
 
-        length = int(self._length * MARGIN * 1000)
-        return Order(Objects.open_lease.call(lease, length), answered, failed)
+        duration = int(self._duration * MARGIN * 1000)
+        return Order(Objects.open_lease.call(lease, duration), answered, failed)
 
     def _renew(self, now: float) -> Order:
         lease, self._is_renewing = self._lease, True
-        known = {number: wanted.token for number, wanted in self._wanted.items()}
+        known = {number: request.token for number, request in self._requests.items()}
 
         def answered(tokens: list[int | None] | None, _: float) -> None:
             if lease != self._lease:
@@ -261,103 +265,103 @@ class Holder:
                 return
             self._extend(now)
             for (number, before), token in zip(known.items(), tokens, strict=True):
-                if before not in {0, token}:  # somebody has freed it by hand
+                if before not in {0, token}:  # it was force-released
                     self._lose(number)
 
-        def failed(heard_at: float) -> None:
+        def failed(received_at: float) -> None:
             if lease == self._lease:
-                self._is_renewing, self._next_call = False, heard_at + RETRY_DELAY
+                self._is_renewing, self._next_call = False, received_at + RETRY_DELAY
 
         call = Objects.renew.call(lease, self._next_claim, [*known])
         return Order(call, answered, failed)
 
     def _extend(self, sent_at: float) -> None:
-        self.good_until = sent_at + self._length
-        self._next_call = sent_at + self._length / RENEWALS
+        self.good_until = sent_at + self._duration
+        self._next_call = sent_at + self._duration / RENEWALS
 
     def _end_lease(self) -> None:
-        """Lose all locks. Those that wait go to the end of the line, under a new lease."""
+        """Lose all locks. Waiting requests go to the back of the queue under a new lease."""
         self._lease, self._is_renewing, self._next_call = 0, False, -NEVER
-        for number, wanted in list(self._wanted.items()):
-            wanted.in_line = False
-            if wanted.token:
+        for number, request in list(self._requests.items()):
+            request.in_line = False
+            if request.token:
                 self._lose(number)
 
     def _lose(self, number: int) -> None:
-        wanted = self._wanted.pop(number, None)
-        if wanted is not None:
-            wanted.token, wanted.is_lost = 0, True
+        request = self._requests.pop(number, None)
+        if request is not None:
+            request.token, request.is_lost = 0, True
 
     # Locks.
 
-    def _claim(self, wanted: LockRequest, sent_at: float) -> Order:
-        lease = wanted.claimed_under = self._lease
+    def _claim(self, request: LockRequest, sent_at: float) -> Order:
+        lease = request.claimed_under = self._lease
 
         def answered(token: int | None, now: float) -> None:
             ended()
             if lease != self._lease:
-                return  # this lease ends by itself, and its claims with it
-            if wanted.number not in self._wanted:
-                self._unwanted.append((lease, wanted.number))
+                return  # that lease will expire, along with its claims
+            if request.number not in self._requests:
+                self._releases.append((lease, request.number))
             elif token is None:
                 self._end_lease()
             else:
-                self._take(wanted, token, now)
-                wanted.is_busy = not token and sent_at >= wanted.patient_until
+                self._note_token(request, token, now)
+                request.is_busy = not token and sent_at >= request.deadline
 
         def failed(now: float) -> None:
             ended()
-            wanted.claim_at = now + RETRY_DELAY
+            request.claim_at = now + RETRY_DELAY
 
         def ended() -> None:
-            if wanted.claimed_under == lease:
-                wanted.claimed_under = 0
+            if request.claimed_under == lease:
+                request.claimed_under = 0
 
-        return Order(wanted.claim(lease, wanted.number), answered, failed, wanted)
+        return Order(request.claim(lease, request.number), answered, failed, request)
 
-    def _ask(self) -> Order:
-        """Ask for all claims of the lease whether it is this program's turn.
+    def _poll(self) -> Order:
+        """Return a long poll for the tokens of all claims of the lease.
 
-        This is the only query. Answer it when the answer changes, or from time to time.
+        This is the only query. Report its result when it changes, or when the poll expires.
         """
-        lease = self._asked_under = self._lease
+        lease = self._polled_under = self._lease
 
         def answered(tokens: dict[int, int] | None, now: float) -> None:
             if lease != self._lease:
                 return
-            self._asked_under = 0
+            self._polled_under = 0
             if tokens is None:
                 self._end_lease()
                 return
-            for number, wanted in self._wanted.items():
+            for number, request in self._requests.items():
                 if number in tokens:
-                    self._take(wanted, tokens[number], now)
-                else:  # somebody has freed it by hand, or the claim is under way
-                    wanted.in_line = False
+                    self._note_token(request, tokens[number], now)
+                else:  # it was force-released, or the claim is in flight
+                    request.in_line = False
 
         def failed(now: float) -> None:
             if lease == self._lease:
-                self._asked_under, self._ask_at = 0, now + RETRY_DELAY
+                self._polled_under, self._poll_at = 0, now + RETRY_DELAY
 
         return Order(Objects.tokens.call(lease), answered, failed)
 
-    def _take(self, wanted: LockRequest, token: int, now: float) -> None:
-        """Note that a claim is in line, or that it has the lock. A lock is never taken twice."""
-        wanted.in_line = True
+    def _note_token(self, request: LockRequest, token: int, now: float) -> None:
+        """Record that a claim is queued or granted. A request keeps its first token."""
+        request.in_line = True
         if now < self.good_until:
-            wanted.token = wanted.token or token
+            request.token = request.token or token
 
-    def _want(self, lock: str, claim: Callable[[int, int], Call[int | None]]) -> LockRequest:
-        wanted = LockRequest(lock, claim, self._next_claim)
+    def _add_request(self, lock: str, claim: Callable[[int, int], Call[int | None]]) -> LockRequest:
+        request = LockRequest(lock, claim, self._next_claim)
         self._next_claim += 1
-        self._wanted[wanted.number] = wanted
-        return wanted
+        self._requests[request.number] = request
+        return request
 
     def _release(self, lease: int, number: int) -> Order:
         def answered(_was_there: bool, _now: float) -> None: ...
 
         def failed(_now: float) -> None:
-            self._unwanted.append((lease, number))
+            self._releases.append((lease, number))
 
         return Order(Objects.release.call(lease, number), answered, failed)
 
@@ -376,7 +380,7 @@ class Holder:
                 ephemeral.is_there, ephemeral.leases = True, [lease]
             elif is_there is None and lease == self._lease:
                 self._end_lease()
-            elif is_there is False:  # somebody else has set it meanwhile
+            elif is_there is False:  # another client has set it in the meantime
                 self.drop(ephemeral)
 
         def failed(now: float) -> None:
@@ -388,7 +392,7 @@ class Holder:
         return Order(ephemeral.put(lease, earlier), answered, failed, ephemeral)
 
     def drop(self, ephemeral: Ephemeral) -> None:
-        """Keep this key no longer, unless it was set again meanwhile."""
+        """Stop maintaining this key, unless it has been set again since."""
         self._unset.pop(ephemeral, None)
         if self._keeps(ephemeral):
             self.forget(*ephemeral.place)

@@ -1,4 +1,4 @@
-"""A lock that this program holds, as its block sees it."""
+"""The handle of a held lock, and the errors of locks."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from paxos.errors import FaultError
 
 
 class LockLostError(FaultError):
-    """This program lost a lock while it used it. Somebody else may have it by now."""
+    """A lock or a queue item was lost while its block was running. Another client may have it."""
 
 
 class UnavailableError(FaultError, TimeoutError):
@@ -20,25 +20,36 @@ class UnavailableError(FaultError, TimeoutError):
 @compatible
 @dataclass(frozen=True, slots=True)
 class HeldLock:
-    """A lock that this program holds."""
+    """A held lock, as a `lock` or `lead` block receives it.
+
+    Pass it as `holding` to make a write conditional on the lock.
+
+    Attributes:
+        lock: The name of the lock.
+        fencing_token: A number that is higher than that of every earlier holder of any lock. Send
+            it to other services, so that they can reject requests with a lower one.
+    """
 
     lock: str
     fencing_token: int
-    """Higher than that of each earlier holder of any lock. Let other services refuse lower ones."""
 
     _is_lost: Callable[[], bool] = field(default=lambda: False, repr=False, compare=False)
     _what: str = field(default="the lock", repr=False, compare=False)
 
     def check(self) -> None:
-        """Raise `LockLostError` if the lock was lost. Any thread may ask.
+        """Raise `LockLostError` if the lock has been lost.
 
-        Call this after code that nothing can cancel: in a thread, or after a long computation.
+        This sends nothing, and is safe to call from any thread. Call it where a cancellation cannot
+        reach you: in a thread, or after a long computation.
         """
         if self._is_lost():
             raise self.lost()
 
     def lost(self) -> LockLostError:
-        """Return the error that says so."""
+        """Return the error that reports the loss.
+
+        :meta private:
+        """
         return LockLostError(
             f"{self._what} {self.lock!r} was lost: somebody else may have it by now"
         )

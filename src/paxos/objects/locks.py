@@ -1,8 +1,4 @@
-"""Locks and elections: one program at a time. Also all else that ends with a program.
-
-async with cluster.lock("invoices") as held:
-    await stock.set("bolt", 4, holding=held)
-"""
+"""The asyncio driver of a client's lease: locks, elections, taken items and ephemeral keys."""
 
 from __future__ import annotations
 
@@ -18,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 from paxos._compat import compatible
 from paxos.errors import FaultError, MisuseError, PaxosError
 from paxos.heartbeat import NEVER
-from paxos.objects.contexts import Repeatable
+from paxos.objects.contexts import ReusableContext
 from paxos.objects.lease_client import RETRY_DELAY, Ephemeral, Holder, LockRequest, Order
 from paxos.objects.lock_handle import HeldLock, LockLostError, UnavailableError
 from paxos.objects.machine import LARGEST, Objects
@@ -30,34 +26,34 @@ from paxos.state_machine.application import Call
 if TYPE_CHECKING:
     from paxos.objects.client import Calling
 
-LENGTH: Final = 10.0
-"""After how many seconds without a sign of life a program loses its locks."""
+LEASE_DURATION: Final = 10.0
+"""Seconds after its last successful renewal at which a client loses its locks."""
 
 MAX_LOCKS: Final = 500
-"""How many locks one program may hold and wait for. Each renewal names them all."""
+"""How many locks one client may hold or wait for. Every renewal lists them all."""
 
-ASKING_TIMEOUT: Final = 1.0
-"""How many seconds after its timeout a waiter gives the cluster to confirm that a lock is busy."""
+CONFIRM_TIMEOUT: Final = 1.0
+"""Seconds after its timeout that a waiter gives the cluster to confirm that a lock is busy."""
 
 RELEASE_TIMEOUT: Final = 1.0
-"""How many seconds a block waits at its end until the lock is free. After that, the program goes on
-to free it in the background."""
+"""Seconds that the exit of a block waits for the release, which then goes on in the background."""
 
 CANCEL_TIMEOUT: Final = 4.0
-"""How many seconds `close` waits for a task that holds a lock, before and after a second cancel."""
+"""Seconds that `close` waits for a task that holds a lock, after each of two cancellations."""
 
 LOCK: Final = "the lock"
 ITEM: Final = "the hold on an item of the queue"
+CLOSED: Final = "the cluster was closed before this lock was free"
 
-ASKING: ContextVar[object] = ContextVar("asking", default=None)
-"""The thread that asks for a lock. None if the current task does."""
+CALLING_THREAD: ContextVar[object] = ContextVar("asking", default=None)
+"""The thread on whose behalf a task requests a lock. None if the task requests it for itself."""
 
 log = logging.getLogger("paxos.objects")
 
 
 @dataclass(eq=False, slots=True)
 class _Block:
-    """A block that runs under a lock, or works on an item."""
+    """A running block that holds a lock or a queue item."""
 
     held: HeldLock
     what: str
@@ -72,47 +68,44 @@ class _Block:
 
 
 class Locks:
-    """The locks of one connection to a cluster. Performs what a `Holder` orders."""
+    """The locks of one client. Sends the calls that a `Holder` orders."""
 
-    def __init__(self, cluster: Calling, length: float = LENGTH) -> None:
-        """Begin without any lock. After `length` seconds of silence, all are lost."""
+    def __init__(self, cluster: Calling, duration: float = LEASE_DURATION) -> None:
+        """Start without locks. The lease lasts `duration` seconds."""
         self._cluster = cluster
-        self._holder = Holder(length, cluster.client.rng)
+        self._holder = Holder(duration, cluster.client.rng)
         self._waiting: dict[LockRequest | Ephemeral, asyncio.Future[None]] = {}
         self._blocks: dict[LockRequest, _Block] = {}
         self._calls: set[asyncio.Task[None]] = set()
         self._puts: dict[asyncio.Task[None], Ephemeral] = {}
-        """Ephemeral keys that are being set."""
+        """The writes of ephemeral keys that are in flight."""
 
-        self._question: asyncio.Task[None] | None = None
-        """Waits until the log grants a lock."""
+        self._poller: asyncio.Task[None] | None = None
+        """The long poll that waits for the log to grant a lock."""
 
-        self._heard: bytes | None = None
-        """The last answer to it."""
+        self._polled: bytes | None = None
+        """The last result of the long poll."""
 
-        self._turning: asyncio.Task[None] | None = None
-        self._is_closing = self._is_closed = self._will_turn = False
+        self._stepper: asyncio.Task[None] | None = None
+        self._is_closing = self._is_closed = self._is_step_scheduled = False
 
     @asynccontextmanager
     async def hold(
         self, lock: str, note: str | None, timeout: float | None
     ) -> AsyncGenerator[HeldLock]:
-        """Wait for a lock, and hold it as long as the block lasts.
-
-        See `ObjectCluster.lock`.
-        """
+        """Acquire a lock, and hold it for the block."""
         if note is None:
             server = self._cluster.server
             note = "" if server is None else server.identity.node_id
         check_text("the name of a lock", lock)
         check_text("a note", note)
-        self._cluster.marked(Objects.claim.call(lock, LARGEST, LARGEST, note))  # or it is refused
-        self._check_room()
+        self._cluster.marked(Objects.claim.call(lock, LARGEST, LARGEST, note))  # check the size
+        self._check_usable()
         check_seconds(timeout)
-        asking = ASKING.get() or asyncio.current_task()
+        caller = CALLING_THREAD.get() or asyncio.current_task()
         if timeout is None and any(
-            wanted.lock == lock and block.what == LOCK and (block.thread or block.task) is asking
-            for wanted, block in self._blocks.items()
+            request.lock == lock and block.what == LOCK and (block.thread or block.task) is caller
+            for request, block in self._blocks.items()
         ):
             log.warning("the lock %r is held by the code that waits for it: use one block", lock)
         async with self._holding(partial(self._holder.want, lock, note), timeout) as (_, held):
@@ -120,50 +113,44 @@ class Locks:
 
     @asynccontextmanager
     async def take(self, queue: str, kind: str, timeout: float | None) -> AsyncGenerator[bytes]:
-        """Wait for an item of a queue. It is gone when the block ends well.
-
-        Otherwise, it returns. Raises the errors of `hold`.
-        """
-        self._check_room()
+        """Wait for an item of a queue, and acknowledge it if the block exits normally."""
+        self._check_usable()
         check_seconds(timeout)
-        request = partial(self._holder.take, queue, kind)
-        async with self._holding(request, timeout, ITEM) as (wanted, _):
+        make_request = partial(self._holder.take, queue, kind)
+        async with self._holding(make_request, timeout, ITEM) as (request, _):
             lease = self._holder.lease
-            item = await self._cluster.read(Objects.item.call(lease, wanted.number))
+            item = await self._cluster.read(Objects.item.call(lease, request.number))
             if item is None:
-                raise self._report_loss(wanted)
+                raise self._report_loss(request)
             yield item  # an exception of any kind skips the acknowledgment
-            if not await self._until_answered(Objects.finish.call(lease, wanted.number)):
-                raise self._report_loss(wanted)
-            self._holder.finished(wanted)
+            if not await self._call_until_answered(Objects.finish.call(lease, request.number)):
+                raise self._report_loss(request)
+            self._holder.finished(request)
 
-    async def _until_answered(self, call: Call[bool]) -> bool:
-        """Repeat this command until the log answers, or the lease ends.
+    async def _call_until_answered(self, call: Call[bool]) -> bool:
+        """Retry this command until it has a result. Losing the lease cancels this.
 
-        The client repeats it under the same number, so it gets the first answer. A second command
-        could not tell that the first one has removed the item.
+        The client resends the command under the same sequence number, and so gets the first result.
+        A separate command could not detect that the first one had removed the item.
         """
         marked = self._cluster.marked(call)
         while True:
             try:
                 return await self._cluster.client.call(marked, timeout=NEVER)
             except FaultError as error:
-                log.warning("no answer to %s, and trying again: %s", call.name, error)
+                log.warning("no answer to %s, retrying: %s", call.name, error)
                 await asyncio.sleep(RETRY_DELAY)
 
     async def keep(
         self, name: str, key: bytes, put: Callable[[int, list[int]], Call[bool | None]]
     ) -> None:
-        """Set a key of an object, and keep it as long as this program lives.
-
-        Raises the errors of `LogClient`. Then an earlier value is kept.
-        """
-        self._check_room()
+        """Set an ephemeral key. If this fails, an earlier ephemeral value is still maintained."""
+        self._check_usable()
         earlier = await self.forget(name, key)
         ephemeral = self._holder.keep(name, key, put)
         is_set = self._waiting[ephemeral] = asyncio.get_running_loop().create_future()
         try:
-            self._turn()
+            self._step()
             await is_set
         finally:
             del self._waiting[ephemeral]
@@ -172,73 +159,73 @@ class Locks:
                 self.remember(earlier)
 
     async def forget(self, name: str, key: bytes | None = None) -> list[Ephemeral]:
-        """Keep this key no longer, or none of this object, because this program changes it.
+        """Stop maintaining one ephemeral key, or all of an object, before a write to them.
 
-        If it is just being set, first wait until that has ended: otherwise it could come back.
-        Returns what was kept. If the change fails, give that to `remember`.
+        This first waits for writes of these keys that are in flight, which could otherwise bring
+        them back. If the caller's write fails, it must pass the result to `remember`.
         """
         self._cluster.client.check_loop()
-        while under_way := [
+        while in_flight := [
             ending
-            for each, ending in self._being_set()
-            if each.place[0] == name and key in {None, each.place[1]}
+            for ephemeral, ending in self._being_set()
+            if ephemeral.place[0] == name and key in {None, ephemeral.place[1]}
         ]:
-            await asyncio.wait(under_way)
+            await asyncio.wait(in_flight)
         return self._holder.forget(name, key)
 
     def _being_set(self) -> Iterator[tuple[Ephemeral, asyncio.Future[None]]]:
-        """Yield each key that a task sets, or that is being set again, and what ends then."""
-        for each, is_set in self._waiting.items():
-            if isinstance(each, Ephemeral):
-                yield each, is_set
-        for task, each in self._puts.items():
-            yield each, task
+        """Yield each key that is being set, with a future for the end of that write."""
+        for ephemeral, is_set in self._waiting.items():
+            if isinstance(ephemeral, Ephemeral):
+                yield ephemeral, is_set
+        for task, ephemeral in self._puts.items():
+            yield ephemeral, task
 
     def remember(self, forgotten: list[Ephemeral]) -> None:
-        """Go on to keep these keys, because they were not changed."""
-        for each in forgotten:
-            self._holder.remember(each)
+        """Resume maintaining these keys, because they were not changed."""
+        for ephemeral in forgotten:
+            self._holder.remember(ephemeral)
         if forgotten:
-            self._turn()
+            self._step()
 
-    def _check_room(self) -> None:
+    def _check_usable(self) -> None:
         self._cluster.client.check_loop()
         if self._is_closing:
-            raise MisuseError("the cluster is closed: use it inside the block of `join`, `connect`")
+            raise MisuseError("the cluster is closed: use it inside its `async with` block")
         if len(self._waiting) >= MAX_LOCKS:
-            raise MisuseError(f"this program has {MAX_LOCKS} locks, or waits for them: use fewer")
+            raise MisuseError(f"a client can hold or await at most {MAX_LOCKS} locks: use fewer")
 
     @asynccontextmanager
     async def _holding(
-        self, request: Callable[[], LockRequest], timeout: float | None, what: str = LOCK
+        self, make_request: Callable[[], LockRequest], timeout: float | None, what: str = LOCK
     ) -> AsyncGenerator[tuple[LockRequest, HeldLock]]:
-        wanted, is_reachable = request(), True
+        request, is_reachable = make_request(), True
         try:
-            await self._until_granted(wanted, timeout, f"{what} {wanted.lock!r}")
-            async with self._guarding(wanted, what) as held:
-                yield wanted, held
+            await self._wait_for_grant(request, timeout, f"{what} {request.lock!r}")
+            async with self._guarding(request, what) as held:
+                yield request, held
         except UnavailableError:
-            is_reachable = wanted.is_there  # or the error came from the block
+            is_reachable = request.is_there  # true if the block raised the error
             raise
         finally:
-            self._waiting.pop(wanted, None)
-            self._blocks.pop(wanted, None)
-            self._holder.give_back(wanted)
-            releasing = self._turn()
-            if releasing and is_reachable and not wanted.is_lost:
+            self._waiting.pop(request, None)
+            self._blocks.pop(request, None)
+            self._holder.give_back(request)
+            releasing = self._step()
+            if releasing and is_reachable and not request.is_lost:
                 await asyncio.wait(releasing, timeout=RELEASE_TIMEOUT)
 
-    async def _until_granted(self, wanted: LockRequest, timeout: float | None, what: str) -> None:
+    async def _wait_for_grant(self, request: LockRequest, timeout: float | None, what: str) -> None:
         """Wait for a lock or an item. Only the log's reply can make this a plain `TimeoutError`."""
         loop = asyncio.get_running_loop()
-        granted = self._waiting[wanted] = loop.create_future()
-        wanted.patient_until = NEVER if timeout is None else loop.time() + timeout
-        self._turn()
+        granted = self._waiting[request] = loop.create_future()
+        request.deadline = NEVER if timeout is None else loop.time() + timeout
+        self._step()
         if timeout:
             await asyncio.wait([granted], timeout=timeout)
-            self._turn()
+            self._step()
         try:
-            async with asyncio.timeout(None if timeout is None else ASKING_TIMEOUT):
+            async with asyncio.timeout(None if timeout is None else CONFIRM_TIMEOUT):
                 await granted
         except TimeoutError:
             raise UnavailableError(
@@ -246,26 +233,26 @@ class Locks:
                 "a quorum of its nodes is running and reachable"
             ) from None
         if self._is_closing:
-            raise MisuseError("the cluster was closed before this lock was free")
-        if not wanted.is_there:
+            raise MisuseError(CLOSED)
+        if not request.is_there:
             raise TimeoutError(f"{what} was not granted in time")
 
     @asynccontextmanager
-    async def _guarding(self, wanted: LockRequest, what: str) -> AsyncGenerator[HeldLock]:
+    async def _guarding(self, request: LockRequest, what: str) -> AsyncGenerator[HeldLock]:
         """Cancel the block when the lock is lost, and raise `LockLostError`."""
-        thread, now = ASKING.get(), asyncio.get_running_loop().time
+        thread, now = CALLING_THREAD.get(), asyncio.get_running_loop().time
 
         def is_lost() -> bool:
-            return not wanted.token or now() >= self._holder.good_until
+            return not request.token or now() >= self._holder.good_until
 
         def must_stop() -> bool:
             return is_lost() or (self._is_closing and thread is not None)
 
-        held = HeldLock(wanted.lock, wanted.token, must_stop, what)
+        held = HeldLock(request.lock, request.token, must_stop, what)
         guard = asyncio.timeout_at(self._holder.good_until)
         try:
             async with guard:
-                self._blocks[wanted] = _Block(held, what, guard, asyncio.current_task(), thread)
+                self._blocks[request] = _Block(held, what, guard, asyncio.current_task(), thread)
                 held.check()
                 yield held
         except TimeoutError:
@@ -274,94 +261,96 @@ class Locks:
         finally:
             was_lost = guard.expired() or is_lost()
             if was_lost:
-                self._report_loss(wanted)
+                self._report_loss(request)
         if was_lost:
             raise held.lost()
 
-    def _report_loss(self, wanted: LockRequest) -> LockLostError:
-        """Log once that a block has lost its lock, and return the error for it."""
-        block = self._blocks[wanted]
+    def _report_loss(self, request: LockRequest) -> LockLostError:
+        """Log the loss of a block's lock, once, and return the error to raise."""
+        block = self._blocks[request]
         if not block.is_reported:
             block.is_reported = True
-            log.warning("%s %r was lost: somebody else may have it by now", block.what, wanted.lock)
+            log.warning(
+                "%s %r was lost: somebody else may have it by now", block.what, request.lock
+            )
         return block.held.lost()
 
     def begin_closing(self) -> None:
         """Grant no more locks, wake all waiters, and let `held.check()` stop threads."""
         self._is_closing = True
-        for wanted, granted in self._waiting.items():
-            if isinstance(wanted, LockRequest) and not granted.done():
+        for request, granted in self._waiting.items():
+            if isinstance(request, LockRequest) and not granted.done():
                 granted.set_result(None)
 
     def _running(self, closer: object) -> dict[LockRequest, _Block]:
-        """Return the blocks that may still be at work, apart from those of the closing task."""
+        """Return the blocks that may still be running, except those of the closing task."""
         return {
-            wanted: block
-            for wanted, block in self._blocks.items()
+            request: block
+            for request, block in self._blocks.items()
             if block.task is not None and block.task is not closer and not block.task.done()
         }
 
     async def close(self, closer: object, *, cancel_holders: bool) -> None:
         """Cancel and await the tasks that hold locks, except `closer`, and then end the lease.
 
-        If a block is still running in the end, its lock is not released, but expires.
+        The lock of a block that is still running afterward is not released. It expires.
         """
-        for insists in (False, True) if cancel_holders else ():
+        for is_second_try in (False, True) if cancel_holders else ():
             blocks = self._running(closer).values()
             tasks = dict.fromkeys(b.task for b in blocks if b.task and b.thread is None)
             for task in tasks:
-                if insists or not task.cancelling():  # do not interrupt its cleanup
+                if is_second_try or not task.cancelling():  # do not interrupt its cleanup
                     task.cancel()
             if tasks:
                 await asyncio.wait(tasks, timeout=CANCEL_TIMEOUT)
         running = self._running(closer)
-        for wanted in self._holder.requests:
-            if wanted not in running:
-                self._holder.give_back(wanted)
-        self._turn()
+        for request in self._holder.requests:
+            if request not in running:
+                self._holder.give_back(request)
+        self._step()
         if self._calls:
             await asyncio.wait(self._calls, timeout=RELEASE_TIMEOUT)
         self._is_closed = True
-        self._turn()
-        ending = [*self._calls, *filter(None, [self._turning, self._question])]
+        self._step()
+        ending = [*self._calls, *filter(None, [self._stepper, self._poller])]
         for task in ending:
             task.cancel()
         await asyncio.gather(*ending, return_exceptions=True)
         end = self._holder.end()
         if end is not None:
-            with suppress(PaxosError):  # then it ends by itself, but later
+            with suppress(PaxosError):  # the lease will expire instead
                 client = self._cluster.client
                 await client.call(self._cluster.marked(end), timeout=RELEASE_TIMEOUT)
 
-    def _turn(self) -> list[asyncio.Task[None]]:
-        """Do what the holder orders now, and tell those who wait for a lock, or have lost one."""
-        self._will_turn = False
+    def _step(self) -> list[asyncio.Task[None]]:
+        """Send the holder's orders, wake the waiters, and cancel the blocks that lost a lock."""
+        self._is_step_scheduled = False
         if self._is_closed:
-            self._refuse(MisuseError("the cluster was closed before this lock was free"))
+            self._fail_waiters(MisuseError(CLOSED))
             return []
         now = asyncio.get_running_loop().time()
-        begun = list(filter(None, map(self._begin, self._holder.orders(now))))
-        for wanted, granted in self._waiting.items():
-            is_busy = isinstance(wanted, LockRequest) and wanted.is_busy
-            if (wanted.is_there or is_busy) and not granted.done():
+        started = list(filter(None, map(self._send, self._holder.orders(now))))
+        for request, granted in self._waiting.items():
+            is_busy = isinstance(request, LockRequest) and request.is_busy
+            if (request.is_there or is_busy) and not granted.done():
                 granted.set_result(None)
-        for wanted, block in self._blocks.items():
-            if wanted.is_lost:
-                self._report_loss(wanted)
-            when = now if wanted.is_lost else self._holder.good_until
+        for request, block in self._blocks.items():
+            if request.is_lost:
+                self._report_loss(request)
+            when = now if request.is_lost else self._holder.good_until
             if when != block.guard.when() and not block.guard.expired():
                 block.guard.reschedule(when)
-        if self._turning is None or self._turning.done():
-            self._turning = asyncio.create_task(self._turn_often())
-        return begun
+        if self._stepper is None or self._stepper.done():
+            self._stepper = asyncio.create_task(self._step_until_idle())
+        return started
 
-    def _begin(self, order: Order) -> asyncio.Task[None] | None:
-        """Send a call. Return its task, unless it is the question, which waits for long."""
+    def _send(self, order: Order) -> asyncio.Task[None] | None:
+        """Send a call, and return its task, unless it is the long poll."""
         task = asyncio.create_task(self._perform(order))
         if order.call.kind == "query":
-            if self._question is not None:
-                self._question.cancel()  # it is about an earlier lease
-            self._question = task
+            if self._poller is not None:
+                self._poller.cancel()  # it polls an earlier lease
+            self._poller = task
             return None
         self._calls.add(task)
         task.add_done_callback(self._calls.discard)
@@ -370,78 +359,103 @@ class Locks:
             task.add_done_callback(self._puts.pop)
         return task
 
-    async def _turn_often(self) -> None:
+    async def _step_until_idle(self) -> None:
         while not self._holder.is_idle:
             await asyncio.sleep(RETRY_DELAY)
-            self._turn()
+            self._step()
 
-    def _refuse(self, error: PaxosError, about: LockRequest | Ephemeral | None = None) -> None:
-        """Give this error to the one who waits for this, or to all who wait for anything."""
+    def _fail_waiters(
+        self, error: PaxosError, about: LockRequest | Ephemeral | None = None
+    ) -> None:
+        """Raise this error in the waiter for `about`, or in all waiters."""
         for waiting, granted in self._waiting.items():
             if about in {None, waiting} and not granted.done():
                 granted.set_exception(error)
 
     async def _perform(self, order: Order) -> None:
-        perform = self._ask if order.call.kind == "query" else self._cluster.change
+        perform = self._poll if order.call.kind == "query" else self._cluster.change
         now = asyncio.get_running_loop().time
         try:
-            answer = await perform(order.call)
+            result = await perform(order.call)
         except PaxosError as error:
             order.failed(now())
             self._failed(order, error)
         else:
-            order.answered(answer, now())
-            if not self._will_turn:  # once for all answers that come together
-                self._will_turn = True
-                asyncio.get_running_loop().call_soon(self._turn)
+            order.answered(result, now())
+            if not self._is_step_scheduled:  # one step for all results that arrive together
+                self._is_step_scheduled = True
+                asyncio.get_running_loop().call_soon(self._step)
 
     def _failed(self, order: Order, error: PaxosError) -> None:
-        """Tell whom it concerns. Only locks and items are waited for until a fault has passed."""
+        """Report a failed call. Waiters for locks and items keep waiting through a fault."""
         about = order.about
         if not isinstance(error, FaultError):
-            self._refuse(error, about)
+            self._fail_waiters(error, about)
             if isinstance(about, Ephemeral):
                 self._holder.drop(about)
-        for waiting in [each for each in self._waiting if isinstance(each, Ephemeral)]:
+        for waiting in [
+            ephemeral for ephemeral in self._waiting if isinstance(ephemeral, Ephemeral)
+        ]:
             if about is waiting or not self._holder.lease:
-                self._refuse(error, waiting)
+                self._fail_waiters(error, waiting)
         if isinstance(error, FaultError) or about not in self._waiting:
             log.warning("%s failed: %s", order.call.name, error)
 
-    async def _ask(self, call: Call[Any]) -> Any:
-        """Return the answer to the holder's question when it changes, or after a moment."""
-        news = await self._cluster.read_when_changed(call, self._heard)
-        self._heard = self._heard if news is None else news
-        return None if self._heard is None else call.decode(self._heard)
+    async def _poll(self, call: Call[Any]) -> Any:
+        """Return the result of the holder's query when it changes, or when the poll expires."""
+        changed = await self._cluster.read_when_changed(call, self._polled)
+        self._polled = self._polled if changed is None else changed
+        return None if self._polled is None else call.decode(self._polled)
 
 
 @compatible
 class Election:
-    """An election. Its leader holds a lock, and may leave a note for others: its address, say."""
+    """A leader election. Get one with `cluster.election("scheduler")`.
+
+    The leader holds the lock of the same name, and can publish a note, such as its address.
+    """
 
     def __init__(self, cluster: Calling, name: str) -> None:
-        """Use the election of this name."""
+        """Refer to the election with this name."""
         self.name = check_text("a name", name)
         self._cluster = cluster
 
     def lead(
         self, note: str | None = None, *, timeout: float | None = None
     ) -> AbstractAsyncContextManager[HeldLock]:
-        """Wait until this program leads, and lead as long as the block lasts. See `Locks.hold`."""
-        return Repeatable(
+        """Return a context manager that waits for the leadership and holds it for the block.
+
+        The leadership can be lost in the same way as a lock: see `ObjectCluster.lock`.
+
+        Args:
+            note: What `leader` and `watch` return while this client leads. The default is the ID of
+                this process's node, if it runs one.
+            timeout: How many seconds to wait. By default, there is no limit.
+
+        Raises:
+            TimeoutError: A quorum confirmed that another client still led after `timeout`.
+            UnavailableError: The cluster did not respond within one more second. This is a subclass
+                of `TimeoutError`.
+            LockLostError: The leadership was lost while the block was running.
+        """
+        return ReusableContext(
             partial(self._cluster.locks.hold, self.name, note, timeout),
             "election.lead(...) as held",
         )
 
     async def leader(self) -> str | None:
-        """Return the note of the leader, or None if nobody leads."""
+        """Return the note of the current leader, or None if there is no leader."""
         line = await self._cluster.read(Objects.line.call(self.name))
         return line[0].note if line else None
 
     async def watch(self) -> AsyncGenerator[str | None]:
-        """Yield the note of the leader, and again when another one leads, or nobody."""
+        """Yield the note of the current leader, and again whenever the leader changes.
+
+        None means that there is no leader. Short-lived leaders may be skipped. During an outage,
+        this logs warnings and retries.
+        """
         call = Objects.line.call(self.name)
-        leader: Claim | None = Claim(0, 0, "", 0)  # another one than any answer has
+        leader: Claim | None = Claim(0, 0, "", 0)  # differs from every real result
         ask = partial(self._cluster.read_when_changed, call)
         async with aclosing(answers(ask, f"election {self.name!r}")) as lines:
             async for line in lines:

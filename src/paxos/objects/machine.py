@@ -1,7 +1,7 @@
-"""The replicated state of all objects of a log: a typed state machine like any other.
+"""The replicated state of all objects, as an ordinary typed state machine.
 
-Keys and values are bytes here, because only clients know their types. Each call names the type that
-its program declares. So two programs that disagree get an error instead of each other's bytes.
+Keys and values are bytes here, because only clients know their types. Every call includes the type
+that its client declared, so clients that disagree get an error instead of misreading the data.
 """
 
 from typing import Any, ClassVar
@@ -40,7 +40,7 @@ __all__ = [
 class Objects(LeaseStore, Topics):
     """Dicts, counters, sets, queues and locks, by name.
 
-    Commands with `since` need all nodes to know that version. The first use activates it.
+    A command with `since` requires that version on all nodes. Its first use activates the version.
     """
 
     version: ClassVar[int] = 3
@@ -51,7 +51,7 @@ class Objects(LeaseStore, Topics):
         if call[0] in {"tokens", "line"}:
             return call[1:]
         names: list[Topic] = [watched[0] for watched in call[1]] if call[0] == "news" else []
-        # A watcher of a missing object moves on with the changes of all others.
+        # A watcher of a missing object advances with the changes of all other objects.
         return names if names and all(name in self.objects for name in names) else None
 
     def take_touched(self) -> list[Topic] | None:
@@ -59,14 +59,14 @@ class Objects(LeaseStore, Topics):
         return self._touched.take()
 
     def begin_anew(self, position: int) -> None:
-        """End all leases with all that depends on them, and count all changes as dropped.
+        """After a restore, end all leases, and discard the change history.
 
-        Tokens and numbers of changes go on from `position`, so that none of the lost log's returns.
+        Tokens and change numbers continue from `position`, so none from the old log is reused.
         """
-        self.locks.clear()  # first, so that nobody is next in line
-        taken = [each for lease in self.leases.values() for each in lease.taken.values()]
-        for each in sorted(taken, key=lambda it: it.token, reverse=True):
-            self._put_back(each)
+        self.locks.clear()  # first, so that no waiter is granted a lock
+        taken = [item for lease in self.leases.values() for item in lease.taken.values()]
+        for item in sorted(taken, key=lambda it: it.token, reverse=True):
+            self._put_back(item)
         for lease in self.leases.values():
             lease.taken.clear()
         self._end(*self.leases)

@@ -1,9 +1,9 @@
-"""Copying and watching an object of any size in small steps, without I/O.
+"""Copy and watch an object of any size in small steps, without I/O.
 
-The methods of `ObjectReader` are generators. Their driver performs what they yield:
+The methods of `ObjectReader` are generators. Their driver handles what they yield:
 
-- A `Call` is a query. Send back its answer, or `UNSUPPORTED` if the node does not know it.
-- A `Watched` waits for changes. Send back the next ones, or None if some are no longer kept.
+- A `Call` is a query. Send back its result, or `UNSUPPORTED` if the node does not know it.
+- A `Watched` is a long poll. Send back the next changes, or None if some have been dropped.
 - A list has `Update`s for the user.
 - A float is a pause in seconds. 0 lets other tasks run.
 """
@@ -20,13 +20,13 @@ from paxos.objects.records import Page, RawChange, Watched
 from paxos.state_machine.application import Call
 
 RETRY_DELAY: Final = 0.1
-"""Seconds until a watcher tries again after an error."""
+"""Seconds until a watcher retries after an error."""
 
 MAX_TRIES: Final = 10
-"""How often a copy starts again."""
+"""How many attempts a copy makes."""
 
 MAX_BACKLOG: Final = 100_000
-"""How many changes a watcher collects while it reads the entries that precede them."""
+"""How many changes a watcher buffers while it reads the initial entries."""
 
 BATCH: Final = 500
 """How many entries a client handles in one step of its event loop."""
@@ -43,7 +43,7 @@ Steps: TypeAlias = Generator[Step, Any, T]
 
 
 class MissedError(FaultError):
-    """Some changes are no longer kept, or the node has not applied them yet."""
+    """Changes that a reader needs have been dropped, or the node has not applied them yet."""
 
 
 class ObjectReader:
@@ -52,13 +52,13 @@ class ObjectReader:
     def __init__(self, name: str, kind: str) -> None:
         self._name, self._kind = name, kind
         self._number: int = 0
-        """The latest change that was received."""
+        """The number of the latest change received."""
 
         self._backlog: list[RawChange] = []
-        """The changes that were received after the entries."""
+        """The changes received since the entries were read."""
 
     def copy(self) -> Steps[Entries]:
-        """Return all entries as they were at one moment."""
+        """Return a consistent copy of all entries."""
         for attempt in range(MAX_TRIES):
             entries = yield from self._read(attempt, follows=False)
             if entries is not None:
@@ -66,7 +66,7 @@ class ObjectReader:
         raise MissedError(f"{self._name!r} changes faster than it can be read: try again later")
 
     def watch(self) -> Steps[NoReturn]:
-        """Yield each entry, and then each change. After missing some, yield the differences."""
+        """Yield every entry, and then every change. After a gap, yield the differences."""
         known, attempts = Entries(), count()
         while True:
             entries = yield from self._read(next(attempts) % MAX_TRIES, follows=True)
@@ -82,24 +82,26 @@ class ObjectReader:
             changes: list[RawChange] | None = self._backlog
             self._backlog = []
             while changes is not None:
-                for batch in batches(it for change in changes for it in applied(change, known)):
+                for batch in batches(
+                    update for change in changes for update in applied(change, known)
+                ):
                     yield 0.0 if batch is None else batch
                 changes = yield Watched(self._name, self._kind, self._number)
                 self._number = changes[-1].number if changes else self._number
 
     def _read(self, attempt: int, *, follows: bool) -> Steps[Entries | None]:
         """Read from a view on the node. If `follows`, also collect the changes after it."""
-        if attempt >= MAX_TRIES // 2:  # the node has no room for all views
+        if attempt >= MAX_TRIES // 2:  # the node keeps evicting the view
             return (yield from self._read_live())
         entries, page = Entries(), Page(0, 0, [])
         while True:
             is_first = not page.start
-            answer = yield Objects.view.call(self._name, self._kind, page.number, page.start)
-            if answer is UNSUPPORTED:
+            result = yield Objects.view.call(self._name, self._kind, page.number, page.start)
+            if result is UNSUPPORTED:
                 return (yield from self._read_live())
-            if answer is None:
+            if result is None:
                 return None
-            page = answer
+            page = result
             if is_first:
                 self._number, self._backlog = page.number, []
             entries.update(page.entries)
@@ -110,7 +112,7 @@ class ObjectReader:
                 yield from self._follow()
 
     def _read_live(self) -> Steps[Entries | None]:
-        """Read pages of the changing object, and apply what has changed since the first one."""
+        """Read pages of the live object, and apply the changes made since the first page."""
         page: Page | None = yield Objects.page.call(self._name, self._kind, None, 0)
         pages: list[Page] = []
         self._number, self._backlog = 0 if page is None else page.number, []
@@ -130,13 +132,13 @@ class ObjectReader:
             entries.update(reversed(pages.pop().entries))
             yield 0.0
         changes, self._backlog = self._backlog, []
-        for batch in batches(it for change in changes for it in applied(change, entries)):
+        for batch in batches(update for change in changes for update in applied(change, entries)):
             if batch is None:
                 yield 0.0
         return entries
 
     def _follow(self) -> Steps[list[RawChange] | None]:
-        """Add the next changes to the backlog before the node drops them. None if it has."""
+        """Add the next changes to the backlog. Return None if the node has dropped some."""
         if len(self._backlog) >= MAX_BACKLOG:
             yield 0.0
             return None
@@ -149,7 +151,7 @@ class ObjectReader:
 
 
 def batches(items: Iterable[T]) -> Iterator[list[T] | None]:
-    """Yield the items in lists of at most `BATCH`. None follows each full one: pause there."""
+    """Yield the items in lists of at most `BATCH`. None follows each full list, for a pause."""
     rest = iter(items)
     while batch := [*islice(rest, BATCH)]:
         yield batch
@@ -158,7 +160,7 @@ def batches(items: Iterable[T]) -> Iterator[list[T] | None]:
 
 
 def applied(change: RawChange, entries: Entries) -> Iterable[Update]:
-    """Apply a change, and return each key that it concerns with its new value."""
+    """Apply a change to `entries`, and return each affected key with its new value."""
     if change.key is None:
         keys = [*entries]
         entries.clear()
@@ -171,8 +173,8 @@ def applied(change: RawChange, entries: Entries) -> Iterable[Update]:
 
 
 def _differences(old: Entries, new: Entries) -> Iterator[list[Update] | None]:
-    """Yield the updates that turn `old` into `new`, with pauses as `batches` has them."""
+    """Yield the updates that turn `old` into `new`, with pauses as in `batches`."""
     for keys in batches(old):
         yield None if keys is None else [(key, None) for key in keys if key not in new]
     for keys in batches(new):
-        yield None if keys is None else [(it, new[it]) for it in keys if old.get(it) != new[it]]
+        yield None if keys is None else [(k, new[k]) for k in keys if old.get(k) != new[k]]

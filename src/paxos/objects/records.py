@@ -1,6 +1,6 @@
-"""The parts of the replicated state of objects. A field with `Since` came with that version."""
+"""The records in the replicated state of objects. `Since` marks the version that added a field."""
 
-from typing import Annotated  # no future annotations: their texts take longer to read
+from typing import Annotated  # no future annotations: evaluating strings slows the import
 
 from msgspec import Struct
 
@@ -11,23 +11,23 @@ class Stored(Struct, forbid_unknown_fields=True):
     """One object."""
 
     kind: str
-    """Its type, as programs declare it: `dict[str, int]`, say."""
+    """The declared type, such as `dict[str, int]`."""
 
     entries: dict[bytes, bytes] = {}
     changed: int = 0
     """The number of its latest change."""
 
     dropped: int = 0
-    """The number of its latest change that is no longer kept."""
+    """The number of its latest change that has been dropped from the history."""
 
     first: int = 0
-    """The number of a queue's first item. Items stand under their numbers."""
+    """The number of a queue's first item. The key of an item is its number."""
 
     end: int = 0
     """The number of a queue's next item."""
 
     leased: Annotated[dict[bytes, int], Since(2)] = {}
-    """The keys that end with a lease, and its number."""
+    """The lease of each ephemeral key."""
 
 
 class RawChange(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -36,14 +36,14 @@ class RawChange(Struct, frozen=True, array_like=True, forbid_unknown_fields=True
     number: int
     name: str
     key: bytes | None
-    """None if the object was deleted, and all its keys with it."""
+    """None if the whole object was deleted."""
 
     value: bytes | None
     """None if the key was removed."""
 
 
 class Watched(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """An object, and the last of its changes that a watcher knows."""
+    """An object, and the number of the last change that a watcher has seen."""
 
     name: str
     kind: str
@@ -51,55 +51,55 @@ class Watched(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
 
 
 class Page(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """Some entries of an object: the answer to `page` or `view`."""
+    """Some entries of an object: the result of `page` or `view`."""
 
     number: int
     """The number of the latest change that the entries reflect."""
 
     start: int
-    """Which position to ask for next, or 0 after the last page."""
+    """The position to request next, or 0 after the last page."""
 
     entries: list[tuple[bytes, bytes]]
 
 
 class Taken(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """An item that was taken from a queue. It returns unless the program finishes it."""
+    """An item that was taken from a queue. It returns there unless it is acknowledged."""
 
     token: int
     queue: str | None
-    """None if the queue was deleted meanwhile."""
+    """None if the queue has been deleted since."""
 
     item: bytes
 
 
 class LockLease(Struct, forbid_unknown_fields=True):
-    """The sign of life of one program. All that it claims ends with it."""
+    """The lease of one client. All its claims end with it."""
 
     length: int
-    """In milliseconds, as `ends`."""
+    """The duration in milliseconds."""
 
     ends: int | None = None
-    """In the log's time. None until the next tick, because some of what it adds had passed before.
+    """The expiry in log time. None until the next tick, which also counts time that had passed
+    before the renewal.
     """
 
     claims: dict[int, str] = {}
-    """The locks that it holds or waits for, by the number of the claim. Those who wait for an item
-    of a queue stand in a line of their own, too: see `line_of`."""
+    """The lock that each claim holds or waits for, by claim number. For a queue, see `line_of`."""
 
     taken: Annotated[dict[int, Taken], Since(2)] = {}
-    """The items of queues that it has taken, by the number of the claim."""
+    """The queue items that the client has taken, by claim number."""
 
     objects: Annotated[dict[str, None], Since(2)] = {}
-    """The objects in which it has set keys under version 2. See `LeaseStore.owned`."""
+    """The objects in which the client set keys under version 2. See `LeaseStore.owned`."""
 
 
 class Claim(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """A program that holds a lock, or waits for it."""
+    """A client that holds a lock or is waiting for it."""
 
     lease: int
     number: int
     note: str
-    """A text for others, such as an address."""
+    """A string for other clients, such as an address."""
 
     token: int
-    """Higher than that of each earlier holder of any lock. 0 while it waits."""
+    """The fencing token, or 0 while waiting."""

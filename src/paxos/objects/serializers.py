@@ -1,4 +1,4 @@
-"""Values of a declared type as bytes, and the type as a text that programs can compare."""
+"""Encode values of a declared type, and describe the type as a string that clients compare."""
 
 from __future__ import annotations
 
@@ -33,14 +33,14 @@ class Coder(Generic[T]):
     """Encodes and decodes values of one type."""
 
     def __init__(self, annotation: Any) -> None:
-        """Read the type. Raises `MisuseError` if msgspec cannot encode it."""
+        """Inspect the type. Raises `MisuseError` if msgspec does not support it."""
         try:
-            found = inspect.type_info(annotation)
-            self.kind = _text(found)
+            info = inspect.type_info(annotation)
+            self.kind = _describe(info)
             self._decoder = msgspec.msgpack.Decoder[T](annotation)
         except (TypeError, ValueError, RecursionError) as error:
             raise MisuseError(f"objects cannot hold {shown(annotation)}: {error}") from error
-        self._types = _types_in(found)
+        self._types = _types_in(info)
         self.is_exact = all(isinstance(inner, _EXACT) for inner in self._types)
         """Whether equal values always have equal bytes."""
 
@@ -48,7 +48,8 @@ class Coder(Generic[T]):
         """Encode a value.
 
         Raises:
-            MisuseError: It has another type, or it is `to_store` and would not come back whole.
+            MisuseError: The value has the wrong type, or it is `to_store` and would not be read
+                back intact.
         """
         try:
             decoded = self._decoder.decode(_encode(value))  # 1 may become 1.0
@@ -59,7 +60,7 @@ class Coder(Generic[T]):
                 f"this {self.kind} is nested too deeply, or contains itself: flatten it"
             ) from None
         except (TypeError, AttributeError, OverflowError, *UNREADABLE) as error:
-            raise MisuseError(f"this is no {self.kind}: {shown(value)} ({error})") from error
+            raise MisuseError(f"expected {self.kind}, got {shown(value)} ({error})") from error
         raise MisuseError(
             f"{shown(value)} would be read back as {shown(decoded)}, because the declared type is "
             f"{self.kind}: convert the value first, or declare its exact type"
@@ -69,7 +70,7 @@ class Coder(Generic[T]):
         """Return the encoding that this encoded key shares with all equal keys."""
         if self.is_exact:
             return data
-        with suppress(TypeError, OverflowError, *UNREADABLE):  # then it has no other form
+        with suppress(TypeError, OverflowError, *UNREADABLE):  # the key has no other form
             key = self._decoder.decode(data)
             same = self._lenient.decode(_encode_as_is(_in_order(key, canonical)))
             if are_equal(same, key):
@@ -77,46 +78,46 @@ class Coder(Generic[T]):
         return data
 
     def decode(self, data: bytes) -> T:
-        """Decode a value. Raises `MisuseError` if it was written with another type of that name."""
+        """Decode a value. Raises `MisuseError` if its writer defined the type differently."""
         try:
             value: T = self._decoder.decode(data)
         except Exception as error:  # a `__post_init__` may raise anything
             raise MisuseError(
-                f"another program has written a {self.kind} that does not fit this one's: {error}"
+                f"cannot decode a {self.kind} written with a different definition: {error}"
             ) from error
         return value
 
     def decode_key(self, data: bytes) -> T:
-        """Decode a key or an item for a dict or set of Python, which must be able to hash it."""
+        """Decode a key or a set item, and check that it is hashable."""
         key = self.decode(data)
         try:
             hash(key)
         except TypeError as error:
             raise MisuseError(
-                f"Python can hold no {key!r:.100} as a key or in a set: {error}. Make its class "
+                f"{key!r:.100} cannot be a dict key or a set item: {error}. Make its class "
                 "frozen, or declare a tuple"
             ) from error
         return key
 
     @cached_property
     def _converts(self) -> bool:
-        """Whether a change of type is one that the declaration asks for. `Any` asks for none."""
+        """Whether values may be converted to the declared type. Not if that contains `Any`."""
         return not any(isinstance(inner, inspect.AnyType) for inner in self._types)
 
     @cached_property
     def _nests_sets(self) -> bool:
-        """Whether there are sets of sets. msgspec sorts them by `<`, which is no total order."""
+        """Whether there are sets of sets. msgspec sorts them by `<`, which is not a total order."""
         items = [_types_in(inner.item_type) for inner in self._types if isinstance(inner, _SETS)]
         return any(isinstance(inner, _SETS) for types in items for inner in types)
 
     @cached_property
     def _lenient(self) -> msgspec.msgpack.Decoder[T]:
-        """Also reads 1 as True, where the type has no integer."""
+        """A decoder that also reads 1 as True, if the type allows no integer."""
         return msgspec.msgpack.Decoder[T](self._decoder.type, strict=False)
 
 
 def check_text(what: str, text: str) -> str:
-    """Return this name or note. Raises `MisuseError` for what no text stands for."""
+    """Return this name or note. Raises `MisuseError` if it cannot be encoded as a string."""
     try:
         _TEXTS.encode(text, to_store=False)
     except MisuseError:
@@ -125,7 +126,7 @@ def check_text(what: str, text: str) -> str:
 
 
 def check_seconds(timeout: float | None) -> None:
-    """Raise `MisuseError` if this is no time limit."""
+    """Raise `MisuseError` unless this is a number or None."""
     try:
         _ = timeout is None or 0.0 + timeout
     except TypeError:
@@ -135,7 +136,7 @@ def check_seconds(timeout: float | None) -> None:
 def _encode(value: Any) -> bytes:
     try:
         return _encode_in_order(value)
-    except TypeError:  # msgspec sorts only text keys, and items that Python can compare
+    except TypeError:  # msgspec sorts only string keys and comparable items
         return _encode_as_is(_in_order(value))
 
 
@@ -154,15 +155,15 @@ def _in_order(value: Any, scalar: Callable[[object], object] = lambda it: it) ->
     inside = {name: _in_order(field, scalar) for name, field in fields.items()}
     if not isinstance(known, msgspec.Struct):
         return inside
-    ordered = copy(known)  # `replace` would show sorted lists to a `__post_init__` that wants sets
+    ordered = copy(known)  # `replace` would pass lists to a `__post_init__` that expects sets
     for name, field in inside.items():
         msgspec.structs.force_setattr(ordered, name, field)
     return ordered
 
 
-def _types_in(found: inspect.Type) -> list[inspect.Type]:
+def _types_in(info: inspect.Type) -> list[inspect.Type]:
     """Return this type and all types inside it. A type may contain itself."""
-    parts: list[Any] = [found]
+    parts: list[Any] = [info]
     seen = set[int]()
     for part in parts:  # grows during the loop
         known: object = part
@@ -172,31 +173,31 @@ def _types_in(found: inspect.Type) -> list[inspect.Type]:
     return [part for part in parts if isinstance(part, inspect.Type)]
 
 
-def _text(found: Any) -> str:
-    """Describe a type. Limits and fields are left out, so that they may change."""
-    match found:
+def _describe(info: Any) -> str:
+    """Describe a type. Constraints and fields are omitted, so that they can change."""
+    match info:
         case inspect.Metadata(type=inside):
-            return _text(inside)
+            return _describe(inside)
         case inspect.CustomType(cls=cls):
             raise TypeError(f"make {cls.__name__} a msgspec.Struct or a dataclass")
         case inspect.UnionType(types=types):
-            return _union({*map(_text, types)})
+            return _union({*map(_describe, types)})
         case inspect.LiteralType(values=values):
             return _union({type(value).__name__ for value in values})
         case inspect.TupleType(item_types=types):
-            return f"tuple[{', '.join(map(_text, types))}]"
+            return f"tuple[{', '.join(map(_describe, types))}]"
         case inspect.VarTupleType(item_type=inside):
-            return f"tuple[{_text(inside)}, ...]"
+            return f"tuple[{_describe(inside)}, ...]"
         case inspect.DictType(key_type=key, value_type=value):
-            return f"dict[{_text(key)}, {_text(value)}]"
+            return f"dict[{_describe(key)}, {_describe(value)}]"
         case inspect.AnyType() | inspect.NoneType():
-            return type(found).__name__.removesuffix("Type")
+            return type(info).__name__.removesuffix("Type")
         case _:
             pass
-    if hasattr(found, "cls"):
-        return str(found.cls.__name__)
-    name = type(found).__name__.removesuffix("Type").lower()
-    return f"{name}[{_text(found.item_type)}]" if hasattr(found, "item_type") else name
+    if hasattr(info, "cls"):
+        return str(info.cls.__name__)
+    name = type(info).__name__.removesuffix("Type").lower()
+    return f"{name}[{_describe(info.item_type)}]" if hasattr(info, "item_type") else name
 
 
 def _union(names: set[str]) -> str:

@@ -1,7 +1,7 @@
 """Graceful shutdown: SIGTERM cancels the `async with` block before the process exits.
 
-By default, SIGTERM ends a process immediately. Others then wait for its locks, and for a new
-leader, as after a crash.
+By default, SIGTERM terminates a process immediately. Other clients then have to wait for its locks
+to expire and for a new leader, as after a crash.
 """
 
 from __future__ import annotations
@@ -17,17 +17,17 @@ from contextlib import contextmanager, suppress
 from typing import Any, Final
 
 DELAY: Final = 0.05
-"""Seconds that a cancelled task has to cancel others."""
+"""Seconds that a cancelled task has to cancel other tasks itself."""
 
 log = logging.getLogger("paxos.objects")
 
 
 @contextmanager
-def ending_by_sigterm() -> Generator[None]:
-    """Let the first SIGTERM cancel this task. After the block, the process ends by that signal.
+def cancel_on_sigterm() -> Generator[None]:
+    """Cancel this task on SIGTERM, and terminate the process by that signal after the block.
 
-    A second one ends it at once. This does nothing outside the main thread, or if the program
-    handles SIGTERM itself.
+    A second SIGTERM terminates it immediately. This does nothing outside the main thread, or if the
+    application handles SIGTERM itself.
     """
     handler, task = _installed(), asyncio.current_task()
     if handler is None or task is None:
@@ -76,11 +76,11 @@ class _Handler:
         loop.call_later(DELAY, self._cancel_one, loop)
 
     def _running(self) -> list[asyncio.Task[Any]]:
-        """Return the tasks that can be cancelled. A block may outlive the task that began it."""
+        """Return the tasks that can be cancelled. A block may outlive the task that entered it."""
         return [task for task in self.tasks if not task.done() and task.get_loop().is_running()]
 
     def leave(self, task: asyncio.Task[Any]) -> None:
-        """End one block of this task. After the last one, end the process if SIGTERM has come."""
+        """Unregister one block. After the last one, terminate if SIGTERM was received."""
         self.tasks.remove(task)
         if self.was_called and not self._running():
             for stream in filter(None, (sys.stdout, sys.stderr)):
@@ -92,7 +92,7 @@ class _Handler:
 
 
 def _installed() -> _Handler | None:
-    """Return the handler, or None if another one is set, or this is not the main thread."""
+    """Return the handler, or None if the application has one, or outside the main thread."""
     handler = signal.getsignal(signal.SIGTERM)
     if handler is signal.SIG_DFL:
         handler = _Handler()
@@ -131,4 +131,4 @@ if sys.platform != "win32":
 def _end_process() -> None:
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
     signal.raise_signal(signal.SIGTERM)
-    sys.exit(128 + signal.SIGTERM)  # the first process of a container ignores the default handler
+    sys.exit(128 + signal.SIGTERM)  # PID 1 of a container ignores the default action

@@ -1,8 +1,7 @@
-"""The log's own time: one node measures how much passes, and says so in a command.
+"""The log's clock: the leader measures elapsed time, and records it with `tick` commands.
 
-Only the leader ticks, and only while somebody has a lease. Without a leader, no time passes.
-
-The leader also lets a log with objects take up their newest version, once all nodes know it.
+The leader ticks only while a lease exists. Without a leader, log time stops. The leader also
+activates the newest version of objects once all nodes support it.
 """
 
 from __future__ import annotations
@@ -29,31 +28,31 @@ TICK: Final = 0.5
 """Seconds between two ticks."""
 
 BUSY_TICK: Final = 0.01
-"""Seconds between two ticks while they have keys of ended leases to remove."""
+"""Seconds between two ticks while keys of ended leases remain to be removed."""
 
 TIMEOUT: Final = 5.0
-"""Seconds until a tick without an answer is repeated."""
+"""Seconds until a tick without a reply is retried."""
 
 
 class Ticker:
-    """Measures, by one node's clock, for how long the log's time has stood still."""
+    """Measures, by one node's clock, how long ago the log time last advanced."""
 
     def __init__(self) -> None:
         self._seen = -1
         self._since = 0.0
 
     def due(self, objects: Objects, now: float) -> Call[None] | None:
-        """Return the next tick, or None if it is too early. `now` is in seconds, monotonic.
+        """Return the next tick, or None if it is too early. `now` is in monotonic seconds.
 
-        Time before this node has seen the last tick does not count. So the log's time is not faster
-        than the fastest clock of a node, however many nodes tick.
+        Time counts only from when this node saw the last tick. So log time never runs faster than
+        the fastest node clock, no matter how many nodes tick.
         """
         if objects.now != self._seen:
             self._seen, self._since = objects.now, now
-        passed = now - self._since
-        if passed < interval(objects) or not (objects.leases or objects.ended):
+        elapsed = now - self._since
+        if elapsed < interval(objects) or not (objects.leases or objects.ended):
             return None
-        return Objects.tick.call(self._seen, int(passed * 1000))
+        return Objects.tick.call(self._seen, int(elapsed * 1000))
 
 
 def interval(objects: Objects) -> float:
@@ -63,13 +62,20 @@ def interval(objects: Objects) -> float:
 
 @asynccontextmanager
 async def ticking(server: LogServer) -> AsyncGenerator[None]:
-    """Let the log's time pass while this node leads. `join` does it.
+    """Advance the clock that expires leases, whenever this node is the leader.
 
-    If no node did, a program that dies would keep its locks for ever.
+    `join` does this for you. If you serve objects from `serve_log`, run every node inside this
+    context manager. Otherwise, a crashed client keeps its locks forever.
+
+    Args:
+        server: A node whose state machine comes from `with_objects`.
+
+    Raises:
+        MisuseError: The node has no objects.
     """
     machine = server.replica.machine
     if not isinstance(machine, Combined):
-        raise MisuseError("this node has no objects: give `serve_log` what `with_objects` returns")
+        raise MisuseError("this node has no objects: pass `with_objects(...)` to `serve_log`")
     running = asyncio.create_task(_Clock(server).run())
     try:
         yield
@@ -79,7 +85,11 @@ async def ticking(server: LogServer) -> AsyncGenerator[None]:
 
 
 class _Clock:
-    """The ticker of a running node. To its service, it looks like a client."""
+    """The ticker of a running node.
+
+    It feeds calls to the service directly. Unlike `server.client()`, that needs no session, and
+    still works when the node has reached its connection limit.
+    """
 
     def __init__(self, server: LogServer) -> None:
         self._server = server
@@ -90,7 +100,7 @@ class _Clock:
         while True:
             await asyncio.sleep(interval(self._machine.objects) / 2)
             now = asyncio.get_running_loop().time()
-            with suppress(PaxosError):  # the program hears what has ended the node
+            with suppress(PaxosError):  # the node reports its own failure
                 if self._server.leads and self._is_outdated:
                     version = version_of(Objects.version, 1)
                     self._server.world.feed_soon(Called(self, AskToActivate(0, version)))
@@ -101,19 +111,19 @@ class _Clock:
                     self._server.world.feed_soon(Called(self, Submit(0, request)))
 
     def reply(self, _: LogReply) -> None:
-        """Look at the time again, because what passes from now on counts."""
+        """Restart the measurement, because the tick has been applied."""
         self._next_at = -NEVER
         self._due()
 
     @property
     def _machine(self) -> Combined:
-        machine = self._server.replica.machine  # another one after a snapshot
+        machine = self._server.replica.machine  # loading a snapshot replaces it
         assert isinstance(machine, Combined)  # noqa: S101 - checked at the start
         return machine
 
     @property
     def _is_outdated(self) -> bool:
-        """Whether the log has objects of an earlier version. The leader knows if all nodes do."""
+        """Whether the log runs an earlier version of objects."""
         machine = self._machine
         return machine.has_objects and machine.objects.active_version < Objects.version
 

@@ -1,4 +1,4 @@
-"""The watchers of one program. One question to the log serves all of them."""
+"""Long polls for the watchers of one client. One poll serves many watchers."""
 
 from __future__ import annotations
 
@@ -11,83 +11,85 @@ from paxos.errors import MisuseError, PaxosError
 from paxos.objects.records import RawChange, Watched
 
 MAX_BYTES: Final = 32_000
-"""How long one question may be. That is enough for hundreds of objects."""
+"""The maximum size of one poll. That is enough for hundreds of objects."""
 
-MAX_QUESTIONS: Final = 3
-"""How many questions wait at once. One more would replace the newest, and ask for both."""
+MAX_POLLS: Final = 3
+"""How many polls may be in flight. Beyond that, a new poll is merged with the latest one."""
 
 Changes: TypeAlias = list[RawChange] | None
-"""The next changes of an object, or None if some are no longer kept."""
+"""The next changes of an object, or None if some have been dropped."""
 
 Group: TypeAlias = dict[asyncio.Future[Changes], Watched]
 
 
-class News:
-    """Brings each watcher the next changes of its object."""
+class ChangePoller:
+    """Delivers the next changes of an object to each of its watchers."""
 
-    def __init__(self, ask: Callable[[list[Watched]], Awaitable[dict[int, Changes]]]) -> None:
-        """`ask` waits for changes of any of these objects, and returns them by place."""
-        self._ask = ask
-        self._unasked: Group = {}
-        self._questions: dict[asyncio.Task[None], Group] = {}
-        self._will_ask = False
+    def __init__(self, fetch: Callable[[list[Watched]], Awaitable[dict[int, Changes]]]) -> None:
+        """`fetch` waits for changes to any of the given objects, and returns them by index."""
+        self._fetch = fetch
+        self._pending: Group = {}
+        self._polls: dict[asyncio.Task[None], Group] = {}
+        self._is_scheduled = False
 
     async def after(self, watched: Watched) -> Changes:
-        """Wait for the next changes. Raises the error of the question, if it fails."""
-        heard: asyncio.Future[Changes] = asyncio.get_running_loop().create_future()
-        self._unasked[heard] = watched
-        self._ask_soon()
-        return await heard
+        """Wait for the next changes. Raises the error of a failed poll."""
+        waiter: asyncio.Future[Changes] = asyncio.get_running_loop().create_future()
+        self._pending[waiter] = watched
+        self._poll_soon()
+        return await waiter
 
     async def close(self) -> None:
-        """Ask nothing more, and tell those who wait."""
-        questions = dict(self._questions)
-        for question in questions:
-            question.cancel()
-        await asyncio.gather(*questions, return_exceptions=True)
-        for heard in chain(self._unasked, *questions.values()):
-            if not heard.done():
-                heard.set_exception(MisuseError("the cluster was closed: watch inside its block"))
+        """Stop polling, and raise `MisuseError` in all waiters."""
+        polls = dict(self._polls)
+        for poll in polls:
+            poll.cancel()
+        await asyncio.gather(*polls, return_exceptions=True)
+        for waiter in chain(self._pending, *polls.values()):
+            if not waiter.done():
+                waiter.set_exception(MisuseError("the cluster was closed: watch inside its block"))
 
-    def _ask_soon(self) -> None:
-        """Ask once for all watchers that come in this turn of the loop."""
-        if not self._will_ask:
-            self._will_ask = True
-            asyncio.get_running_loop().call_soon(self._ask_for_all)
+    def _poll_soon(self) -> None:
+        """Schedule one poll for all watchers that arrive in this iteration of the event loop."""
+        if not self._is_scheduled:
+            self._is_scheduled = True
+            asyncio.get_running_loop().call_soon(self._poll_all)
 
-    def _ask_for_all(self) -> None:
-        self._will_ask = False
-        if len(self._questions) >= MAX_QUESTIONS:
-            question, group = self._questions.popitem()
-            question.cancel()
-            self._unasked = group | self._unasked
-        unasked = {heard: each for heard, each in self._unasked.items() if not heard.done()}
-        while unasked:
+    def _poll_all(self) -> None:
+        self._is_scheduled = False
+        if len(self._polls) >= MAX_POLLS:
+            poll, group = self._polls.popitem()
+            poll.cancel()
+            self._pending = group | self._pending
+        pending = {
+            waiter: watched for waiter, watched in self._pending.items() if not waiter.done()
+        }
+        while pending:
             group, room = Group(), MAX_BYTES
-            while unasked and room > 0:
-                heard, watched = next(iter(unasked.items()))
-                group[heard] = unasked.pop(heard)
+            while pending and room > 0:
+                waiter, watched = next(iter(pending.items()))
+                group[waiter] = pending.pop(waiter)
                 room -= len(watched.name) + len(watched.kind) + 16
-            question = asyncio.create_task(self._hear(group))
-            self._questions[question] = group
-            question.add_done_callback(lambda ended: self._questions.pop(ended, None))
-        self._unasked = {}
+            poll = asyncio.create_task(self._poll(group))
+            self._polls[poll] = group
+            poll.add_done_callback(lambda ended: self._polls.pop(ended, None))
+        self._pending = {}
 
-    async def _hear(self, group: Group) -> None:
-        """Ask for these watchers. Those without news are asked for again, with others."""
+    async def _poll(self, group: Group) -> None:
+        """Poll for these watchers. Those without changes join the next poll."""
         try:
-            found = await self._ask([*group.values()])
+            found = await self._fetch([*group.values()])
         except PaxosError as error:
-            for heard in group:
-                if not heard.done():
-                    heard.set_exception(error)
+            for waiter in group:
+                if not waiter.done():
+                    waiter.set_exception(error)
             return
-        for place, heard in enumerate(group):
-            if heard.done():
-                continue  # nobody waits for it any more
-            if place in found:
-                heard.set_result(found[place])
+        for index, waiter in enumerate(group):
+            if waiter.done():
+                continue  # it was cancelled
+            if index in found:
+                waiter.set_result(found[index])
             else:
-                self._unasked[heard] = group[heard]
-        if self._unasked:
-            self._ask_soon()
+                self._pending[waiter] = group[waiter]
+        if self._pending:
+            self._poll_soon()

@@ -1,6 +1,6 @@
-"""Leases, and what ends with them: locks, taken items of queues, and ephemeral keys."""
+"""Leases and everything that depends on them: locks, taken queue items and ephemeral keys."""
 
-from itertools import islice  # no future annotations: their texts take longer to read
+from itertools import islice  # no future annotations: evaluating strings slows the import
 from typing import Annotated, ClassVar, Final
 
 from msgspec.structs import replace
@@ -10,48 +10,48 @@ from paxos.objects.records import Claim, LockLease, Stored, Taken
 from paxos.state_machine.application import CommandError, Since, command, query
 
 LONGEST_TICK: Final = 2000
-"""Milliseconds. So a node that was paused for an hour does not end all leases at once."""
+"""The most milliseconds that one tick adds, so that a paused node cannot expire all leases."""
 
 BOUNDED: Final = 3
 """The version from which leases end together, and their keys are removed in batches."""
 
 QUEUE: Final = "\0queue "
-"""Begins the names of lines for items of queues. Those of locks begin with other letters."""
+"""The prefix of the pseudo-lock on which clients wait for the items of a queue."""
 
 
 class LeaseStore(ObjectStore):
     """Adds queues, locks and ephemeral keys.
 
-    The log has a clock of its own, which only `tick` advances. So all nodes end a lease at the same
-    place in the log.
+    The log has its own clock, which only `tick` advances. So all nodes expire a lease at the same
+    position in the log.
     """
 
     max_removed: ClassVar[int] = 500
-    """How many keys of ended leases one command removes. The next ticks remove the others."""
+    """How many keys of ended leases one command removes. Later ticks remove the rest."""
 
     locks: dict[str, list[Claim]]
     """The claims to each lock, in order. The first one holds it."""
 
     leases: dict[int, LockLease]
     now: int = 0
-    """The log's time, in milliseconds."""
+    """The log time in milliseconds."""
 
     token: int = 0
-    """That of the latest holder."""
+    """The latest fencing token."""
 
     owned: Annotated[dict[int, dict[str, dict[bytes, None]]], Since(BOUNDED)]
     """The ephemeral keys of each lease, by object."""
 
     ended: Annotated[dict[int, None], Since(BOUNDED)]
-    """The leases that have ended, and still own keys."""
+    """The leases that have ended but still own keys."""
 
     # Queues.
 
     @command
     def append(self, name: str, kind: str, item: bytes) -> None:
         """Add an item to the end of a queue."""
-        queue = self._made(name, kind)
-        self._set(queue, name, _place(queue.end), item)
+        queue = self._get_or_create(name, kind)
+        self._set(queue, name, _item_key(queue.end), item)
         queue.end += 1
         if self.locks.get(line_of(name)):
             self._grant(line_of(name))
@@ -59,46 +59,46 @@ class LeaseStore(ObjectStore):
     @command
     def pop_first(self, name: str, kind: str) -> bytes | None:
         """Remove the first item of a queue, and return it."""
-        queue = self._found(name, kind)
+        queue = self._lookup(name, kind)
         if queue is None or queue.first == queue.end:
             return None
         return self._pop(queue, name)
 
     @command(since=2)
     def take(self, name: str, kind: str, lease: int, number: int) -> int | None:
-        """Take the first item of a queue, or wait in line for one. Answers as `claim` does.
+        """Take the first item of a queue, or wait for one. The result is that of `claim`.
 
-        The item returns when the claim ends, unless `finish` comes before.
+        The item returns to the queue when the claim ends, unless `finish` was called.
         """
-        self._made(name, kind)
+        self._get_or_create(name, kind)
         return self.claim(line_of(name), lease, number, "")
 
     @command(since=2)
     def finish(self, lease: int, number: int) -> bool:
-        """Remove a taken item for good. False if it was given to somebody else meanwhile."""
+        """Acknowledge a taken item. Return False if the claim no longer has it."""
         found = self.leases.get(lease)
         if found is None or found.taken.pop(number, None) is None:
             return False
         self._drop({lease: [number]})
         return True
 
-    # Keys that end with a lease.
+    # Ephemeral keys.
 
     @command(since=2)
     def put_under(
         self, name: str, kind: str, key: bytes, value: bytes, lease: int, earlier: list[int]
     ) -> bool | None:
-        """Set a key that is removed when this lease ends. None if it has ended.
+        """Set a key that is removed when this lease ends. Return None if it has already ended.
 
-        A program that was cut off sets its keys again, and names its earlier leases. Then a value
-        that somebody else has set stays, and the answer is False.
+        A client that reconnects sets its keys again, and lists its earlier leases. In that case, a
+        value that another client has set is kept, and the result is False.
         """
         if lease not in self.leases:
             return None
-        stored = self._made(name, kind)
-        there, owner = stored.entries.get(key), stored.leased.get(key)
-        is_own = there == value and owner in {lease, *earlier}
-        if earlier and there is not None and not is_own and owner not in self.ended:
+        stored = self._get_or_create(name, kind)
+        current, owner = stored.entries.get(key), stored.leased.get(key)
+        is_own = current == value and owner in {lease, *earlier}
+        if earlier and current is not None and not is_own and owner not in self.ended:
             return False
         if not (earlier and is_own):
             self._set(stored, name, key, value)
@@ -115,9 +115,9 @@ class LeaseStore(ObjectStore):
 
     @command
     def tick(self, seen: int, passed: int) -> None:
-        """Let time pass, if nobody else has done so since the caller saw the time.
+        """Advance the log time, unless it has advanced since the caller saw it.
 
-        So several callers together are not faster than the fastest of their clocks.
+        So several callers together are no faster than the fastest of their clocks.
         """
         if seen != self.now:
             return
@@ -132,23 +132,23 @@ class LeaseStore(ObjectStore):
 
     @command
     def open_lease(self, lease: int, length: int) -> None:
-        """Begin a lease. The caller draws its number."""
+        """Create a lease with an ID that the client has chosen at random."""
         self.leases[lease] = LockLease(length)
-        self.ended.pop(lease, None)  # a client with a fixed seed draws the same number again
+        self.ended.pop(lease, None)  # a client with a fixed seed chooses the same ID again
         self._touched.add(lease)
 
     @command(since=2)
     def end_lease(self, lease: int) -> None:
-        """End a lease before its time, because the program ends."""
+        """End a lease early, because its client is closing."""
         if lease in self.leases:
             self._end(lease)
 
     @command
     def renew(self, lease: int, next_claim: int, wanted: list[int]) -> list[int | None] | None:
-        """Renew a lease, and drop its older claims that are no longer wanted.
+        """Renew a lease, and drop its claims below `next_claim` that are not in `wanted`.
 
-        Return what `token_of` says of the wanted ones. None if the lease has ended. Claims from
-        `next_claim` on are younger than this call.
+        Return `token_of` for each wanted claim, or None if the lease has ended. Claims from
+        `next_claim` on were made after this call was sent.
         """
         found = self.leases.get(lease)
         if found is None:
@@ -156,13 +156,13 @@ class LeaseStore(ObjectStore):
         found.ends = None
         kept = {*wanted}
         self._drop({lease: [it for it in found.claims if it < next_claim and it not in kept]})
-        return [self.token_of(lease, each) for each in wanted]
+        return [self.token_of(lease, number) for number in wanted]
 
     @command
     def claim(self, lock: str, lease: int, number: int, note: str) -> int | None:
-        """Take a lock and return its token, or wait in line and return 0.
+        """Acquire a lock and return its token, or join its waiters and return 0.
 
-        None if the lease has ended. A repeated call has no effect.
+        Return None if the lease has ended. This is idempotent.
         """
         found = self.leases.get(lease)
         if found is None:
@@ -176,15 +176,15 @@ class LeaseStore(ObjectStore):
 
     @command
     def release(self, lease: int, number: int) -> bool:
-        """Drop a claim. Return whether it was there."""
-        is_there = lease in self.leases and number in self.leases[lease].claims
-        if is_there:
+        """Drop a claim. Return whether it existed."""
+        exists = lease in self.leases and number in self.leases[lease].claims
+        if exists:
             self._drop({lease: [number]})
-        return is_there
+        return exists
 
     @command
     def guarded(self, lock: str, token: int, call: bytes) -> bytes:
-        """Carry out another command, if the lock is still held with this token."""
+        """Apply another command if the lock is still held with this token."""
         line = self.locks.get(lock)
         if not line or line[0].token != token:
             raise CommandError(f"the lock {lock!r} is no longer held with token {token}")
@@ -212,7 +212,7 @@ class LeaseStore(ObjectStore):
 
     @query
     def line(self, lock: str) -> list[Claim]:
-        """Return who holds a lock, and then who waits for it. Of many, only the first ones."""
+        """Return the holder of a lock and then its waiters, as many as fit into one page."""
         return self._page((size_of(it.note, None, None), it) for it in self.locks.get(lock, []))
 
     @query
@@ -222,11 +222,11 @@ class LeaseStore(ObjectStore):
         taken = None if found is None else found.taken.get(number)
         return None if taken is None else taken.item
 
-    # Steps.
+    # Helpers.
 
     def _end(self, *leases: int) -> None:
         """End leases, with all claims and keys that depend on them."""
-        if self.active_version >= BOUNDED:  # one pass over each line
+        if self.active_version >= BOUNDED:  # one pass over the waiters of each lock
             self._drop({lease: [*self.leases[lease].claims] for lease in leases})
         unindexed: dict[tuple[str, int], list[bytes]] = {}
         for name in {name: None for lease in leases for name in self.leases[lease].objects}:
@@ -271,12 +271,12 @@ class LeaseStore(ObjectStore):
         super()._disown(stored, name, key)
 
     def _drop(self, claims: dict[int, list[int]]) -> None:
-        """Drop these claims, listed by lease, and give what they held to the next in line."""
+        """Drop these claims, listed by lease, and pass what they held to the next waiters."""
         dropped = dict.fromkeys((lease, it) for lease, numbers in claims.items() for it in numbers)
         locks = dict.fromkeys([self.leases[lease].claims.pop(it) for lease, it in dropped])
         taken = [self.leases[lease].taken.pop(it, None) for lease, it in dropped]
-        for each in sorted(filter(None, taken), key=lambda it: -it.token):  # in their old order
-            self._put_back(each)
+        for item in sorted(filter(None, taken), key=lambda it: -it.token):  # keeps their order
+            self._put_back(item)
         for lease, _ in dropped:
             self._touched.add(lease)
         for lock in filter(self.locks.__contains__, locks):
@@ -291,18 +291,18 @@ class LeaseStore(ObjectStore):
                 del self.locks[lock]
 
     def _grant(self, lock: str) -> None:
-        """Give a lock to the first in line, unless it has it. Or give out items of a queue."""
+        """Grant a lock to its first claim if it is not held yet, or deliver queue items."""
         line = self.locks[lock]
         self._touched.add(lock)
         if lock.startswith(QUEUE):
-            self._give_out(lock.removeprefix(QUEUE), line)
+            self._deliver(lock.removeprefix(QUEUE), line)
         elif not line[0].token:
             self.token += 1
             line[0] = replace(line[0], token=self.token)
             self._touched.add(line[0].lease)
 
-    def _give_out(self, name: str, line: list[Claim]) -> None:
-        """Give the first items of a queue to those who wait in line."""
+    def _deliver(self, name: str, line: list[Claim]) -> None:
+        """Give the first items of a queue to its waiters."""
         queue = self.objects.get(name)
         while line and queue is not None and queue.first < queue.end:
             claim, self.token = line.pop(0), self.token + 1
@@ -313,14 +313,14 @@ class LeaseStore(ObjectStore):
             del self.locks[line_of(name)]
 
     def _pop(self, queue: Stored, name: str) -> bytes:
-        place = _place(queue.first)
+        place = _item_key(queue.first)
         item = queue.entries[place]
         self._set(queue, name, place, None)
         queue.first += 1
         return item
 
     def _forget_queue(self, name: str) -> None:
-        """After a queue was deleted: taken items do not return, and those who wait claim anew."""
+        """Clean up after a deleted queue: taken items will not return, and waiters claim again."""
         for claim in self.locks.pop(line_of(name), []):
             del self.leases[claim.lease].claims[claim.number]
             self._touched.add(claim.lease)
@@ -331,18 +331,18 @@ class LeaseStore(ObjectStore):
                     lease.taken[number] = replace(taken, queue=None)
 
     def _put_back(self, taken: Taken) -> None:
-        """Put an item back as the first one of its queue, unless that was deleted meanwhile."""
+        """Return an item to the front of its queue, unless the queue has been deleted."""
         if taken.queue in self.objects:
             queue = self.objects[taken.queue]
             queue.first -= 1
-            self._set(queue, taken.queue, _place(queue.first), taken.item)
+            self._set(queue, taken.queue, _item_key(queue.first), taken.item)
 
 
 def line_of(queue: str) -> str:
-    """Return under which name programs stand in line for the items of a queue."""
+    """Return the name of the pseudo-lock on which clients wait for the items of a queue."""
     return QUEUE + queue
 
 
-def _place(number: int) -> bytes:
+def _item_key(number: int) -> bytes:
     """Return the key of a queue's item."""
     return number.to_bytes(8, "big")

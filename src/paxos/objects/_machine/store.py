@@ -1,6 +1,6 @@
 """Named objects of keys and values, and the history of their changes."""
 
-from collections.abc import Iterable  # no future annotations: their texts take longer to read
+from collections.abc import Iterable  # no future annotations: strings slow the import
 from hashlib import blake2b
 from itertools import islice
 from typing import TYPE_CHECKING, ClassVar, Final, Self, TypeVar
@@ -13,29 +13,28 @@ from paxos.objects.records import Page, RawChange, Stored, Watched
 from paxos.state_machine.application import CommandError, TypedStateMachine, command, query
 
 MAX_CHANGES: Final = 4096
-"""How many changes are kept for watchers. One that is further behind reads the object anew."""
+"""How many changes are kept for watchers. A watcher that is further behind rereads the object."""
 
 MAX_CHANGE_BYTES: Final = 1 << 20
 PAGE_BYTES: Final = 500_000
-"""How many bytes one answer may hold. Only a single larger item exceeds it."""
+"""The maximum size of one result. Only a single larger item exceeds it."""
 
 PAGE_ITEMS: Final = 1000
-"""How many entries a page of a view has at most."""
+"""The maximum number of entries in one page of a view."""
 
 VIEW_CHANGES: Final = 16_384
-"""A view that nobody reads is dropped after once to twice this many changes."""
+"""An unused view is dropped after one to two times this many changes."""
 
 ITEM_BYTES: Final = 64
 """The approximate size of an item without its key and value."""
 
 MAX_SEARCHED: Final = 256
-"""How many changes are searched for those of an object that does not exist. Then its watcher moves
-on to the latest one."""
+"""How far a watcher of a missing object may lag before it is advanced to the latest change."""
 
 LARGEST: Final = (1 << 63) - 1
 
 ONLY: Final = b""
-"""The key of a counter's number."""
+"""The key under which a counter stores its value."""
 
 
 T = TypeVar("T")
@@ -47,7 +46,7 @@ class ObjectStore(TypedStateMachine):
     __slots__ = ("_touched", "_views")  # not in `vars`, so they are not replicated
     if TYPE_CHECKING:
         _touched: Touched
-        """The names and leases whose waiting queries may have another answer by now."""
+        """The names and leases whose waiting queries may have a new result."""
 
         _views: Views
 
@@ -58,14 +57,14 @@ class ObjectStore(TypedStateMachine):
 
     objects: dict[str, Stored]
     changes: dict[int, RawChange]
-    """The latest changes of all objects, under their numbers."""
+    """The latest changes of all objects, by number."""
 
     change_bytes: int = 0
     last: int = 0
     """The number of the latest change."""
 
     def __new__(cls) -> Self:
-        """Add what belongs to this node alone."""
+        """Add the state that is local to this node."""
         store = super().__new__(cls)
         store._touched, store._views = Touched(), Views()
         return store
@@ -75,18 +74,18 @@ class ObjectStore(TypedStateMachine):
     @command
     def put(self, name: str, kind: str, key: bytes, value: bytes) -> None:
         """Set a key to a value."""
-        self._set(self._made(name, kind), name, key, value)
+        self._set(self._get_or_create(name, kind), name, key, value)
 
     @command
     def replace(
         self, name: str, kind: str, key: bytes, old: bytes | None, new: bytes | None
     ) -> bool:
-        """Change a key if it still has the old value. None stands for no value."""
-        found = self._found(name, kind)
+        """Change a key if it still has the old value. None means that the key is missing."""
+        found = self._lookup(name, kind)
         if (None if found is None else found.entries.get(key)) != old:
             return False
         if new != old:
-            self._set(self._made(name, kind), name, key, new)
+            self._set(self._get_or_create(name, kind), name, key, new)
         return True
 
     @command(since=3)
@@ -100,7 +99,7 @@ class ObjectStore(TypedStateMachine):
     @command
     def remove(self, name: str, kind: str, key: bytes) -> bytes | None:
         """Remove a key, and return its value."""
-        found = self._found(name, kind)
+        found = self._lookup(name, kind)
         value = None if found is None else found.entries.get(key)
         if found is not None and value is not None:
             self._set(found, name, key, None)
@@ -108,8 +107,8 @@ class ObjectStore(TypedStateMachine):
 
     @command
     def delete(self, name: str, kind: str) -> bool:
-        """Delete an object with all that it holds. Return whether it existed."""
-        found = self._found(name, kind)
+        """Delete an object and its contents. Return whether it existed."""
+        found = self._lookup(name, kind)
         if found is not None:
             self._delete(found, name)
         return found is not None
@@ -118,12 +117,12 @@ class ObjectStore(TypedStateMachine):
 
     @command
     def add(self, name: str, kind: str, amount: int) -> int:
-        """Add to a counter, and return its new number."""
-        found = self._found(name, kind)
+        """Add to a counter, and return its new value."""
+        found = self._lookup(name, kind)
         total = amount if found is None else decode(found.entries[ONLY], type=int) + amount
         if not -LARGEST <= total <= LARGEST:
             raise CommandError(f"{name!r} would exceed 64 bits")
-        self._set(self._made(name, kind), name, ONLY, encode(total))
+        self._set(self._get_or_create(name, kind), name, ONLY, encode(total))
         return total
 
     # Reading.
@@ -131,22 +130,22 @@ class ObjectStore(TypedStateMachine):
     @query
     def get(self, name: str, kind: str, key: bytes) -> bytes | None:
         """Return the value of a key."""
-        found = self._found(name, kind)
+        found = self._lookup(name, kind)
         return None if found is None else found.entries.get(key)
 
     @query
     def size(self, name: str, kind: str) -> int:
         """Return the number of keys or items."""
-        found = self._found(name, kind)
+        found = self._lookup(name, kind)
         return 0 if found is None else len(found.entries)
 
     @query
     def view(self, name: str, kind: str, number: int, start: int) -> Page | None:
         """Return the entries from position `start` on, as they were after the change `number`.
 
-        A `start` of 0 chooses the latest change. None if this node no longer has that view.
+        A `start` of 0 selects the latest change. Return None if this node no longer has the view.
         """
-        found = self.objects.get(name) if start else self._found(name, kind)
+        found = self.objects.get(name) if start else self._lookup(name, kind)
         if not start:
             if found is None:
                 return Page(self.last, 0, [])
@@ -167,17 +166,17 @@ class ObjectStore(TypedStateMachine):
 
     @query
     def page(self, name: str, kind: str, end: int | None, number: int) -> Page | None:
-        """Return some of the first `end` entries, the last one first. No `end` stands for all.
+        """Return a page of the first `end` entries, or of all if it is None, in reverse order.
 
-        New entries come last, and if one is removed, later ones move forward. So a reader that goes
-        from the end to the beginning misses no entry that stays. The answer is None if this node
-        has not applied the change `number` yet.
+        New entries come last, and a removal moves later entries forward. So a reader that goes
+        backward misses no entry that stays. Return None if this node has not applied the change
+        `number` yet.
 
-        This takes time in proportion to the entries after `end`. Prefer `view`.
+        The cost is proportional to the number of entries after `end`. Prefer `view`.
         """
         if number > self.last:
             return None
-        found = self._found(name, kind)
+        found = self._lookup(name, kind)
         entries: dict[bytes, bytes] = {} if found is None else found.entries
         end = len(entries) if end is None else min(end, len(entries))
         before = islice(reversed(entries.items()), len(entries) - end, None)
@@ -186,58 +185,58 @@ class ObjectStore(TypedStateMachine):
 
     @query
     def since(self, name: str, kind: str, number: int) -> list[RawChange] | None:
-        """Return the next changes of an object after this one.
+        """Return the changes of an object after the change `number`.
 
-        None if some are no longer kept, or if this node has not heard of that change yet.
+        Return None if some have been dropped, or if this node has not applied that change yet.
         """
-        found = self._found(name, kind)
+        found = self._lookup(name, kind)
         dropped = self._dropped if found is None else found.dropped
         if not dropped <= number <= self.last:
             return None
         if found is not None and found.changed <= number:
             return []
         first = max(number, self._dropped) + 1
-        later = (self.changes[each] for each in range(first, self.last + 1))
+        later = (self.changes[at] for at in range(first, self.last + 1))
         return self._page((_change_size(change), change) for change in later if change.name == name)
 
     @query
     def news(self, watched: list[Watched]) -> dict[int, list[RawChange] | None]:
-        """Return what `since` says of these objects, by their places in this list.
+        """Return the result of `since` for each of these objects, by its index in the list.
 
-        Those without news are left out, and so are the last ones if the answer becomes too long.
+        Unchanged objects are omitted, and so are the last ones if the result gets too large.
         """
         news: dict[int, list[RawChange] | None] = {}
         room = self.page_bytes
-        for place, each in enumerate(watched):
-            found = self.objects.get(each.name)
-            if found is not None and found.changed <= each.number and found.kind == each.kind:
-                continue  # as most of them, so this is quick
-            changes = self._news_of(each)
+        for index, watch in enumerate(watched):
+            found = self.objects.get(watch.name)
+            if found is not None and found.changed <= watch.number and found.kind == watch.kind:
+                continue  # the fast path
+            changes = self._changes_of(watch)
             room -= sum(map(_change_size, changes or ()))
             if news and room < 0:
                 break
             if changes != []:
-                news[place] = changes
+                news[index] = changes
         return news
 
-    # Steps.
+    # Helpers.
 
-    def _news_of(self, watched: Watched) -> list[RawChange] | None:
-        """Return what `since` says of this object. None if it has another type by now."""
+    def _changes_of(self, watched: Watched) -> list[RawChange] | None:
+        """Return the result of `since` for this object, or None if its type has changed."""
         name, kind, number = watched.name, watched.kind, watched.number
         found = self.objects.get(name)
         if found is not None:
             return self.since(name, kind, number) if found.kind == kind else None
         changes = self.since(name, kind, number)
         if changes == [] and number < self.last - MAX_SEARCHED:
-            return [RawChange(self.last, name, None, None)]  # there is still nothing
+            return [RawChange(self.last, name, None, None)]  # the object is still missing
         return changes
 
     def _entries(self, entries: Iterable[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
         return self._page((size_of("", *it), it) for it in islice(entries, self.page_items))
 
     def _page(self, items: Iterable[tuple[int, T]]) -> list[T]:
-        """Take as many items as one answer may hold, but at least one. Each comes with its size."""
+        """Take as many (size, item) pairs as fit into one result, but at least one."""
         page: list[T] = []
         room = self.page_bytes
         for size, item in items:
@@ -249,19 +248,18 @@ class ObjectStore(TypedStateMachine):
 
     @property
     def _dropped(self) -> int:
-        """The number of the latest change of any object that is no longer kept."""
+        """The number of the latest change that has been dropped from the history."""
         return self.last - len(self.changes)
 
-    def _found(self, name: str, kind: str) -> Stored | None:
-        """Return an object, or None if there is none. Raises `CommandError` for another type."""
+    def _lookup(self, name: str, kind: str) -> Stored | None:
+        """Return an object, or None. Raises `CommandError` if it has a different type."""
         found = self.objects.get(name)
         if found is not None and found.kind != kind:
             raise CommandError(f"{name!r} is a {found.kind}, not a {kind}")
         return found
 
-    def _made(self, name: str, kind: str) -> Stored:
-        """Return an object, and make it if there is none."""
-        found = self._found(name, kind)
+    def _get_or_create(self, name: str, kind: str) -> Stored:
+        found = self._lookup(name, kind)
         if found is None:
             # Changes of an earlier object of this name may have been dropped by now.
             found = Stored(kind, dropped=self._dropped)
@@ -269,24 +267,24 @@ class ObjectStore(TypedStateMachine):
         return found
 
     def _set(self, stored: Stored, name: str, key: bytes, value: bytes | None) -> None:
-        """Set or remove a key, and keep the change for watchers."""
+        """Set or remove a key, and record the change for watchers."""
         if key in stored.leased:
             self._disown(stored, name, key)
         if value is None:
             del stored.entries[key]
         else:
             stored.entries[key] = value
-        stored.changed = self._note(name, key, value)
+        stored.changed = self._record_change(name, key, value)
 
     def _delete(self, stored: Stored, name: str) -> None:
-        self._note(name, None, None)
+        self._record_change(name, None, None)
         del self.objects[name]
 
     def _disown(self, stored: Stored, name: str, key: bytes) -> None:
         """Make an ephemeral key permanent."""
         del stored.leased[key]
 
-    def _note(self, name: str, key: bytes | None, value: bytes | None) -> int:
+    def _record_change(self, name: str, key: bytes | None, value: bytes | None) -> int:
         self.last += 1
         self._touched.add(name)
         if not self.last % VIEW_CHANGES:
@@ -302,7 +300,7 @@ class ObjectStore(TypedStateMachine):
 
 
 def digest_of(value: bytes) -> bytes:
-    """Return the hash that stands for a value in a comparison."""
+    """Return the hash that `swap` compares instead of the value."""
     return blake2b(value, digest_size=16).digest()
 
 

@@ -1,6 +1,6 @@
 """Shallow copies of large objects, which clients read page by page while others write.
 
-They belong to one node, and are not replicated. A client whose view is gone starts again.
+Views are local to a node, and are not replicated. A client whose view is gone starts over.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Final
 
 MAX_ENTRIES: Final = 4_000_000
-"""How many entries all views may have, at 16 bytes each. Only a single larger one exceeds it."""
+"""The total entries of all views, at 16 bytes each. Only a single larger view exceeds this."""
 
 MAX_VIEWS: Final = 1024
 
@@ -29,7 +29,7 @@ class Views:
 
     def __init__(self) -> None:
         self._views: dict[tuple[str, int], ObjectView] = {}
-        """The least recently used one first."""
+        """Least recently used first."""
 
     def __len__(self) -> int:
         return len(self._views)
@@ -48,14 +48,14 @@ class Views:
         return view
 
     def leave(self, name: str, number: int) -> None:
-        """Note that a client has read the last page."""
+        """Record that a client has read the last page."""
         view = self._views[name, number]
         view.readers -= 1
         if view.readers <= 0:
             del self._views[name, number]
 
     def drop_idle(self) -> None:
-        """Drop the views that nobody has read since the previous call."""
+        """Drop the views that have not been read since the previous call."""
         self._views = {key: view for key, view in self._views.items() if not view.is_idle}
         for view in self._views.values():
             view.is_idle = True
