@@ -23,6 +23,8 @@ from paxos.cli.arguments import program
 
 ROOT = Path(__file__).parents[1]
 API = ROOT / "docs" / "api"
+INHERITING = ("paxos.objects", "paxos.blocking")
+"""The packages whose classes get public methods from private base classes."""
 
 
 def setup(app: Sphinx) -> None:
@@ -57,6 +59,8 @@ def write_api_pages(_: Sphinx) -> None:
             n: homes[c] for n, c in classes.items() if homes.setdefault(c, package) != package
         }
         page = f"{package}\n{'=' * len(package)}\n\n.. automodule:: {package}\n"
+        if package in INHERITING:
+            page += "   :inherited-members: BaseException\n"
         if shared:
             links = ", ".join(f"`~{home}.{name}`" for name, home in shared.items())
             page += f"   :exclude-members: {', '.join(shared)}\n\nAlso exported here: {links}.\n"

@@ -48,9 +48,9 @@ async def test_pop_loses_nothing_that_it_cannot_read(local: AsyncLocalCluster) -
     jobs, running = local.queue[Job]("jobs"), local.dict[str, Job]("running")
     await jobs.put(Job("wash"))
     await running.set("A", Job("dry"))
-    with pytest.raises(MisuseError, match="another program has written"):
+    with pytest.raises(MisuseError, match="written with a different definition"):
         await Queue[newer](local, "jobs").pop()
-    with pytest.raises(MisuseError, match="another program has written"):
+    with pytest.raises(MisuseError, match="written with a different definition"):
         await Dict[str, newer](local, "running").pop("A")
     assert await jobs.pop() == Job("wash")
     assert await running.pop("A") == Job("dry")
@@ -81,7 +81,7 @@ async def test_a_copy_needs_keys_with_a_hash(local: AsyncLocalCluster) -> None:
 @in_event_loop
 async def test_a_counter_takes_whole_numbers_only() -> None:
     half: Any = 0.5
-    with pytest.raises(MisuseError, match=r"this is no int: 0\.5"):
+    with pytest.raises(MisuseError, match=r"expected int, got 0\.5"):
         await Counter(NOWHERE, "hits").add(half)
 
 

@@ -96,9 +96,9 @@ def test_equal_values_give_equal_bytes(annotation: Any, one: Any, other: Any) ->
 
 
 def test_a_value_of_another_type_is_refused() -> None:
-    with pytest.raises(MisuseError, match=r"this is no int: 'three' \(Expected `int`, got `str`"):
+    with pytest.raises(MisuseError, match=r"expected int, got 'three' \(Expected `int`, got `str`"):
         Coder(int).encode("three")
-    with pytest.raises(MisuseError, match="this is no int"):
+    with pytest.raises(MisuseError, match="expected int"):
         Coder(int).encode(1 << 70)
 
 
@@ -112,5 +112,5 @@ def test_a_struct_may_get_a_field_with_a_default() -> None:
 
 
 def test_a_struct_that_does_not_fit_is_named() -> None:
-    with pytest.raises(MisuseError, match="another program has written a Job that does not fit"):
+    with pytest.raises(MisuseError, match="cannot decode a Job written with a different"):
         Coder(Job).decode(Coder(int).encode(3))

@@ -124,7 +124,7 @@ async def test_a_new_watcher_misses_no_change_during_a_long_first_read(cluster: 
         seen += [change.value] * (change.key == 0)
     assert seen == [*range(seen[0], seen[0] + 150)]
     await changes.aclose()
-    await cluster.news.close()
+    await cluster.poller.close()
 
 
 @in_event_loop
@@ -234,7 +234,7 @@ async def test_all_watchers_of_a_program_share_a_few_questions(cluster: Direct) 
     for each in heard[1::2]:
         each.cancel()
     await asyncio.gather(*heard, return_exceptions=True)
-    await cluster.news.close()
+    await cluster.poller.close()
 
 
 @in_event_loop
@@ -245,7 +245,7 @@ async def test_a_watcher_hears_that_the_cluster_was_closed(cluster: Direct) -> N
     cluster.read_when_changed = never
     heard = asyncio.ensure_future(anext(cluster.counter("hits").watch()))
     await turns(9)
-    await cluster.news.close()
+    await cluster.poller.close()
     with pytest.raises(MisuseError, match="the cluster was closed"):
         await heard
 

@@ -354,7 +354,7 @@ async def test_pop_puts_back_an_unreadable_value_of_any_size(local: AsyncLocalCl
             continue
         break
     for reader in (OldJob, PickyJob):
-        with pytest.raises(MisuseError, match="another program has written"):
+        with pytest.raises(MisuseError, match="written with a different definition"):
             await Dict[str, reader](local, "jobs").pop("a")
         assert await jobs.get("a") == NewJob("x" * size)
 

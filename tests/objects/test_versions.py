@@ -49,5 +49,5 @@ async def test_a_question_that_an_older_release_does_not_know_says_so(
     known = [each for each in Objects._queries if each.name != "tokens"]
     async with joined(one, "A") as (cluster,):
         monkeypatch.setattr(Objects, "_queries", type(Objects._queries)(known))
-        with pytest.raises(OlderNodeError, match="an older release of the library leads"):
+        with pytest.raises(OlderNodeError, match="the leader runs an older release"):
             await cluster.read(Objects.tokens.call(1))

@@ -165,7 +165,7 @@ class Shared:
     async def _perform(self, step: Step, *, stale: bool = False) -> object:
         """Do the I/O for one step of an `ObjectReader`, and return its result."""
         if isinstance(step, Watched):
-            return await self._cluster.news.after(step)
+            return await self._cluster.poller.after(step)
         if isinstance(step, Call):
             try:
                 return await self._cluster.read(step, stale=stale)

@@ -68,7 +68,7 @@ class Calling:
         self._awaits_leader = server is not None and timeout is None
         self._leader_wait = asyncio.Lock()
         self.locks = Locks(self)
-        self.news = ChangePoller(self._changes_of)
+        self.poller = ChangePoller(self._changes_of)
 
     async def call(self, call: Call[R], *, timeout: float | None = None) -> R:
         """Run a command of your own state machine, and return its result.
@@ -196,8 +196,8 @@ class Calling:
         size, limit = len(call.payload) + len(MARK), self._settings.value_bytes
         if size > limit:
             raise MisuseError(
-                f"this call takes {size} bytes, but the cluster allows {limit}: write less at once, "
-                "or raise value_bytes in the cluster.toml of all nodes and clients"
+                f"this call takes {size} bytes, but the cluster allows {limit}: write less, or "
+                "raise value_bytes in the cluster.toml of all nodes and clients"
             )
         return replace(call, payload=MARK + call.payload)
 

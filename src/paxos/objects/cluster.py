@@ -299,7 +299,7 @@ async def _close(cluster: ObjectCluster, *, cancel_holders: bool) -> None:
 
     async def close() -> None:
         await cluster.locks.close(closer, cancel_holders=cancel_holders)
-        await cluster.news.close()
+        await cluster.poller.close()
 
     cluster.locks.begin_closing()
     await run_to_completion(close())

@@ -205,7 +205,7 @@ class ObjectStore(TypedStateMachine):
 
         Unchanged objects are omitted, and so are the last ones if the result gets too large.
         """
-        news: dict[int, list[RawChange] | None] = {}
+        updates: dict[int, list[RawChange] | None] = {}
         room = self.page_bytes
         for index, watch in enumerate(watched):
             found = self.objects.get(watch.name)
@@ -213,11 +213,11 @@ class ObjectStore(TypedStateMachine):
                 continue  # the fast path
             changes = self._changes_of(watch)
             room -= sum(map(_change_size, changes or ()))
-            if news and room < 0:
+            if updates and room < 0:
                 break
             if changes != []:
-                news[index] = changes
-        return news
+                updates[index] = changes
+        return updates
 
     # Helpers.
 
