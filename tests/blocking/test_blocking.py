@@ -23,7 +23,7 @@ from runtime.log_loopback import log_loopback
 
 @contextmanager
 def on_a_thread(function: Callable[[], Any]) -> Generator[list[Any]]:
-    """Run this beside the block, and note its result or its error."""
+    """Run a function on another thread during the block, and record its result or error."""
     told: list[Any] = []
 
     def run() -> None:
@@ -103,7 +103,7 @@ def test_one_thread_at_a_time_holds_a_lock(paxos_cluster: LocalCluster) -> None:
 
 
 @pytest.mark.long
-def test_errors_of_a_block_pass_and_free_the_lock(paxos_cluster: LocalCluster) -> None:
+def test_an_error_in_a_block_propagates_and_releases_the_lock(paxos_cluster: LocalCluster) -> None:
     for error in (KeyError, StopIteration, KeyboardInterrupt):
         with pytest.raises(error) as caught, paxos_cluster.lock("invoices"):
             raise error
@@ -125,10 +125,10 @@ def test_a_thread_learns_that_it_has_lost_its_lock(paxos_cluster: LocalCluster) 
         hold()
 
 
-# The end.
+# Closing and interrupts.
 
 
-def test_whoever_waits_when_the_cluster_is_closed_hears_so() -> None:
+def test_closing_the_cluster_fails_a_waiting_thread() -> None:
     cluster = LocalCluster()
     watching = cluster.dict[str, int]("stock").watch()
     with on_a_thread(lambda: next(watching)) as told:
@@ -155,7 +155,7 @@ def test_ctrl_c_ends_a_call(paxos_cluster: LocalCluster) -> None:
     assert paxos_cluster.counter("hits").add() == 1
 
 
-def test_a_forked_process_is_told_to_connect_itself(paxos_cluster: LocalCluster) -> None:
+def test_a_forked_child_must_open_the_cluster_again(paxos_cluster: LocalCluster) -> None:
     hits = paxos_cluster.counter("hits")
     reading, writing = os.pipe()
     child = os.fork()
@@ -187,7 +187,7 @@ def test_a_node_and_a_client_run_in_one_program_without_asyncio(tmp_path: Path) 
         node.check()
 
 
-def test_what_cannot_be_opened_leaves_no_thread(tmp_path: Path) -> None:
+def test_a_failed_open_leaves_no_thread(tmp_path: Path) -> None:
     before = {*threading.enumerate()}
     with pytest.raises(MisuseError, match="cannot read"):
         blocking.connect(tmp_path / "none.toml")

@@ -1,4 +1,4 @@
-"""The blocking classes offer what the asynchronous ones do."""
+"""The blocking classes have the methods and the documentation of the asynchronous ones."""
 
 import inspect
 
@@ -8,9 +8,17 @@ from paxos import blocking, objects
 
 
 @pytest.mark.parametrize("name", ["Counter", "Dict", "Election", "Queue", "Set"])
-def test_nothing_public_is_missing(name: str) -> None:
+def test_every_public_method_has_a_blocking_version(name: str) -> None:
     of_asyncio, of_threads = getattr(objects, name), getattr(blocking, name)
     for method, found in inspect.getmembers(of_asyncio, inspect.isfunction):
         if not method.startswith("_"):
             ours = getattr(of_threads, method)
             assert [*inspect.signature(ours).parameters] == [*inspect.signature(found).parameters]
+
+
+@pytest.mark.parametrize("name", ["Counter", "Dict", "Election", "ObjectCluster", "Queue", "Set"])
+def test_a_method_has_the_docstring_of_its_asynchronous_version(name: str) -> None:
+    of_asyncio, of_threads = getattr(objects, name), getattr(blocking, name)
+    for method, found in inspect.getmembers(of_threads, inspect.isfunction):
+        if hasattr(of_asyncio, method) and not method.startswith("_") and method != "close":
+            assert found.__doc__ == getattr(of_asyncio, method).__doc__, method

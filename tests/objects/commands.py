@@ -1,4 +1,4 @@
-"""Random commands of every kind, over so few names and leases that they often meet."""
+"""Random commands of every kind, over so few names and leases that they often collide."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ LEASES = range(1, 6)
 
 
 def random_calls(objects: Any, rng: random.Random) -> Iterator[Any]:
-    """Yield calls for this machine without end. Apply each before you take the next."""
+    """Yield calls for this machine forever. Apply each one before taking the next."""
     calls = type(objects)
     while True:
         lease, number = rng.choice(LEASES), rng.randrange(1, 5)

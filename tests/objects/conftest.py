@@ -1,4 +1,4 @@
-"""What the tests of objects need: the logs of the runtime's tests, under shorter names."""
+"""The cluster fixtures of the runtime tests, under shorter names."""
 
 from __future__ import annotations
 

@@ -1,7 +1,4 @@
-"""Programs that compete for a lock, while clocks differ, programs pause and calls are lost.
-
-The log is one copy of the real state. All else is drawn from a seed.
-"""
+"""Clients that compete for a lock while clocks drift, clients pause and calls are lost."""
 
 from __future__ import annotations
 
@@ -17,12 +14,12 @@ from paxos.objects.machine import Objects
 from paxos.objects.ticking import Ticker
 
 LENGTH = 3.0
-"""Of a lease, in seconds."""
+"""The lease duration in seconds."""
 
 
 @dataclass(eq=False)
 class Program:
-    """One program: its clock, its holder, and the lock that it wants."""
+    """One client: its clock, its holder, and its lock request."""
 
     holder: Holder
     rate: float
@@ -35,27 +32,27 @@ class Program:
         return now * self.rate + self.offset
 
     def believes(self, now: float) -> bool:
-        """Whether its code may go on now, even if it pauses."""
+        """Whether the client considers the lock held now, even if it is paused."""
         wanted = self.wanted
         return wanted is not None and wanted.token > 0 and self.clock(now) < self.holder.good_until
 
 
 @dataclass
 class Contest:
-    """All of it, in true time."""
+    """The whole simulation, in true time."""
 
     seed: int
     node_rates: tuple[float, float] = (1.0, MARGIN)
     """The slowest and the fastest clock of a node. Programs have 1.0 to 1.01."""
 
     trouble: float = 0.15
-    """How often a call is lost, or its answer; and how often a program pauses."""
+    """The probability that a call or its reply is lost, and that a client pauses."""
 
     now: float = 0.0
     grants: dict[int, Program] = field(default_factory=dict[int, Program])
     has_ended: bool = False
     meetings: int = 0
-    """How often two programs believed that they hold the lock."""
+    """How often two clients considered the lock held at the same time."""
 
     def __post_init__(self) -> None:
         self.draw = random.Random(self.seed)
@@ -74,7 +71,7 @@ class Contest:
             self.tick(Ticker(), self.draw.uniform(*self.node_rates))
 
     def end(self) -> None:
-        """From now on, nobody wants the lock, and all works."""
+        """Stop all requests for the lock, and all faults."""
         self.trouble, self.has_ended = 0.0, True
 
     def after(self, seconds: float, event: Callable[[], None]) -> None:
@@ -87,12 +84,12 @@ class Contest:
             self.meetings += sum(program.believes(self.now) for program in self.programs) > 1
 
     def way(self) -> float:
-        """How long a message takes: mostly little."""
+        """Return a message delay, which is usually short."""
         is_slow = self.draw.random() < self.trouble / 3
         return self.draw.uniform(0, 2 * LENGTH) if is_slow else self.draw.expovariate(100)
 
     def tick(self, ticker: Ticker, rate: float) -> None:
-        """A node looks at its copy, which is up to date, and sends a tick if it is time."""
+        """Let a node check its up-to-date replica, and send a tick if one is due."""
         call = ticker.due(self.log, self.now * rate)
         if call is not None:
 
@@ -105,7 +102,7 @@ class Contest:
         self.after(pause, lambda: self.tick(ticker, rate))
 
     def turn(self, program: Program) -> None:
-        """A program runs for a moment, unless it pauses."""
+        """Run one step of a client, unless it is paused."""
         if self.draw.random() < self.trouble / 50:
             program.paused_until = self.now + self.draw.uniform(0, 2 * LENGTH)
         if self.now >= program.paused_until:
@@ -115,7 +112,7 @@ class Contest:
         self.after(0.1, lambda: self.turn(program))
 
     def decide(self, program: Program) -> None:
-        """Want the lock, or leave it after a while, or while waiting for it."""
+        """Request the lock, or give it up after holding or awaiting it for a while."""
         wanted = program.wanted
         if wanted is None:
             if self.draw.random() < 0.05 and not self.has_ended:
@@ -129,7 +126,7 @@ class Contest:
             program.wanted = None
 
     def send(self, program: Program, order: Order) -> None:
-        """Lose the call, or its answer, or deliver both. A given-up call may be applied later."""
+        """Lose the call or its reply, or deliver both. An abandoned call may be applied later."""
         lost, patience = self.draw.random() < self.trouble, self.draw.uniform(0.1, 1.0) * LENGTH
         run = self.log.query if order.call.kind == "query" else self.log.apply
 

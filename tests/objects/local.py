@@ -31,7 +31,7 @@ def on_local_nodes(
 
 @asynccontextmanager
 async def programs(cluster: AsyncLocalCluster, *names: str) -> AsyncGenerator[list[ObjectCluster]]:
-    """Let these programs use the cluster, as long as the block lasts."""
+    """Connect clients with these names for the duration of the block."""
     async with AsyncExitStack() as stack:
         yield [await stack.enter_async_context(cluster.connect(name)) for name in names]
 

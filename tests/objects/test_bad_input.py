@@ -1,4 +1,4 @@
-"""Mistakes of programs: a clear error, and nothing is lost."""
+"""Bad input raises a clear error, and nothing is lost."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from paxos.testing import AsyncLocalCluster, LocalCluster, run_in_virtual_time
 from runtime.event_loop import in_event_loop
 
 NOWHERE: Any = None
-"""Stands for a cluster that nobody asks."""
+"""A placeholder for a cluster that is never used."""
 
 
 class Job(Struct):
@@ -27,13 +27,13 @@ class Job(Struct):
 
 @dataclass
 class Place:
-    """A class whose objects have no hash."""
+    """An unhashable class."""
 
     row: int
 
 
 def newer_job() -> type[Struct]:
-    """Return the class that a newer program has under this name, with one more field."""
+    """Return a newer class of the same name, with one more field."""
 
     class Job(Struct):
         name: str
@@ -56,7 +56,7 @@ async def test_pop_loses_nothing_that_it_cannot_read(local: AsyncLocalCluster) -
     assert await running.pop("A") == Job("dry")
 
 
-def test_a_name_that_is_no_text_is_refused() -> None:
+def test_a_name_that_is_not_a_string_is_refused() -> None:
     number: Any = 42
     with pytest.raises(MisuseError, match="a name must be UTF-8 text, not 42"):
         Counter(NOWHERE, number)
@@ -64,7 +64,7 @@ def test_a_name_that_is_no_text_is_refused() -> None:
         Election(NOWHERE, number)
 
 
-def test_a_name_may_be_what_a_text_stands_for() -> None:
+def test_a_name_may_be_any_value_that_encodes_as_a_string() -> None:
     day: Any = date(2026, 1, 2)
     assert Counter(NOWHERE, day).name == day
 
@@ -127,7 +127,7 @@ def test_a_forgotten_with_is_named() -> None:
 
 
 @on_local_nodes
-async def test_a_time_limit_is_a_number_and_a_refused_one_leaves_no_claim(
+async def test_an_invalid_timeout_is_refused_and_leaves_no_claim(
     local: AsyncLocalCluster,
 ) -> None:
     limit: Any = timedelta(seconds=5)
@@ -170,7 +170,7 @@ def test_code_that_waits_for_its_own_lock_is_warned(caplog: pytest.LogCaptureFix
 
 
 @on_local_nodes
-async def test_only_a_claim_can_be_freed(local: AsyncLocalCluster) -> None:
+async def test_force_release_requires_a_claim(local: AsyncLocalCluster) -> None:
     name: Any = "invoices"
     with pytest.raises(
         MisuseError, match="`force_release` takes a claim that `contenders` has returned"
@@ -178,7 +178,7 @@ async def test_only_a_claim_can_be_freed(local: AsyncLocalCluster) -> None:
         await local.force_release(name)
 
 
-def test_a_machine_is_a_class_of_its_own_kind() -> None:
+def test_the_machine_must_be_a_typed_state_machine_class() -> None:
     for machine, reason in ((KeyValues(), "is a class, not an object"), (dict, "derive dict from")):
         wrong: Any = machine
         with pytest.raises(MisuseError, match=reason):

@@ -1,4 +1,4 @@
-"""What objects forget when a new log begins from a backup."""
+"""What objects discard when a cluster is restored from a backup."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ POSITION = 1 << 46
 
 @pytest.fixture
 def objects() -> Objects:
-    """Two programs hold and await locks and items."""
+    """Two clients hold and await locks and items."""
     made = Objects()
     made.active_version = 2
     for lease in (1, 2):
@@ -31,7 +31,7 @@ def objects() -> Objects:
     return made
 
 
-def test_all_that_depends_on_programs_of_the_lost_log_ends(objects: Objects) -> None:
+def test_a_restore_ends_all_leases(objects: Objects) -> None:
     objects.begin_anew(POSITION)
     assert not objects.leases
     assert not objects.locks
@@ -39,10 +39,10 @@ def test_all_that_depends_on_programs_of_the_lost_log_ends(objects: Objects) -> 
     assert objects.objects["hosts"].entries == {b"db": b"10.0.0.1"}
 
 
-def test_no_number_of_the_lost_log_comes_again(objects: Objects) -> None:
+def test_a_restore_reuses_no_token_or_change_number(objects: Objects) -> None:
     known = objects.last
     objects.begin_anew(POSITION)
-    assert objects.since(*HOSTS, known) is None  # so a watcher reads the dict anew
+    assert objects.since(*HOSTS, known) is None  # so a watcher rereads the dict
     assert objects.since(*HOSTS, objects.last) == []
     objects.open_lease(3, 10_000)
     assert (objects.claim("invoices", 3, 1, "") or 0) > POSITION

@@ -1,4 +1,4 @@
-"""Programs that share objects: real nodes, in one event loop."""
+"""Clients that share objects, on real nodes in one event loop."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from runtime.log_loopback import Ledger, LogLoopback
 async def joined(
     log: LogLoopback, names: str, **options: Any
 ) -> AsyncGenerator[list[ObjectCluster]]:
-    """Run these nodes as programs do."""
+    """Run these nodes with `join`."""
     async with AsyncExitStack() as stack:
         yield [
             await stack.enter_async_context(
@@ -109,7 +109,7 @@ async def test_your_own_machine_lives_in_the_same_log(cluster: AsyncLocalCluster
 
 @pytest.mark.long
 @in_event_loop
-async def test_an_existing_log_takes_up_objects_once_all_nodes_know_them(
+async def test_an_existing_log_activates_objects_once_all_nodes_support_them(
     three: LogLoopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(calling, "RETRY_DELAY", 0.01)
@@ -128,7 +128,7 @@ async def test_an_existing_log_takes_up_objects_once_all_nodes_know_them(
 
 
 @on_local_nodes
-async def test_a_watcher_hears_what_is_there_and_then_each_change(
+async def test_a_watcher_receives_the_contents_and_then_each_change(
     cluster: AsyncLocalCluster,
 ) -> None:
     stock = cluster.program("A").dict[str, int]("stock")
@@ -147,7 +147,7 @@ async def test_a_watcher_hears_what_is_there_and_then_each_change(
 
 
 @pytest.mark.long
-def test_a_watcher_goes_on_after_an_outage_and_says_so(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_watcher_logs_an_outage_and_resumes(caplog: pytest.LogCaptureFixture) -> None:
     @on_local_nodes
     async def watch(cluster: AsyncLocalCluster) -> None:
         stock = cluster.dict[str, int]("stock")
@@ -218,7 +218,7 @@ async def test_a_program_that_has_had_a_leader_waits_ten_seconds(
 
 
 @in_event_loop
-async def test_a_given_time_binds_from_the_start(three: LogLoopback) -> None:
+async def test_an_explicit_timeout_applies_from_the_start(three: LogLoopback) -> None:
     async with joined(three, "A", timeout=0.1) as (a,):
         with pytest.raises(UnreachableError):
             await a.counter("hits").add()
@@ -233,11 +233,13 @@ async def test_calls_of_an_own_machine_wait_for_the_first_leader(three: LogLoopb
             assert await adding == 1
 
 
-# Folders.
+# Data directories.
 
 
 @in_event_loop
-async def test_the_folder_appears_beside_the_cluster_file(tmp_path: Path, one: LogLoopback) -> None:
+async def test_the_data_directory_is_created_next_to_the_cluster_file(
+    tmp_path: Path, one: LogLoopback
+) -> None:
     file = tmp_path / "cluster.toml"
     write_cluster_file(file, one.cluster)
     async with join(str(file), "A") as cluster:
@@ -246,14 +248,14 @@ async def test_the_folder_appears_beside_the_cluster_file(tmp_path: Path, one: L
 
 
 @in_event_loop
-async def test_a_node_does_not_run_on_the_folder_of_another(three: LogLoopback) -> None:
+async def test_a_node_refuses_the_data_directory_of_another(three: LogLoopback) -> None:
     with pytest.raises(MisuseError, match="belongs to node B"):
         async with join(three.cluster, "A", folder=three.folder("B")):
             pass
 
 
 @in_event_loop
-async def test_a_program_that_joins_twice_is_told_so(one: LogLoopback) -> None:
+async def test_joining_twice_is_refused(one: LogLoopback) -> None:
     async with join(one.cluster, "A", folder=one.folder("A")):
         with pytest.raises(LockedError) as caught:
             async with join(one.cluster, "A", folder=one.folder("A")):
@@ -262,7 +264,7 @@ async def test_a_program_that_joins_twice_is_told_so(one: LogLoopback) -> None:
 
 
 @in_event_loop
-async def test_the_folder_of_another_machine_is_refused(one: LogLoopback) -> None:
+async def test_the_data_directory_of_another_machine_is_refused(one: LogLoopback) -> None:
     async with serve_log(one.cluster, one.folder("A"), Ledger), one.client() as client:
         await client.call(Ledger.add.call("tea"))
     with pytest.raises(MisuseError, match="holds the state of Ledger, not of paxos"):

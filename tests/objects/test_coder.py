@@ -1,4 +1,4 @@
-"""Declared types: their texts, and their values as bytes."""
+"""Declared types: their descriptions, and the encoding of their values."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ class Plan:
         (Any, "Any"),
     ],
 )
-def test_a_type_has_one_text(annotation: Any, text: str) -> None:
+def test_a_type_has_one_description(annotation: Any, text: str) -> None:
     assert Coder[Any](annotation).kind == text
 
 

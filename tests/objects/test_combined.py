@@ -32,7 +32,7 @@ OBJECTS = activate(version_of(1, 1))
 
 
 def test_without_objects_a_log_keeps_its_digests_and_snapshots() -> None:
-    """So nodes of the last release and of this one go on together."""
+    """This lets nodes of the previous release and of this one run together."""
     old, new = Replica(Inventory), Replica(InventoryWithObjects)
     for entry in (OWN_PUT, PUT, NOTE, OWN_PUT):
         assert apply_next(old, entry) == apply_next(new, entry)

@@ -1,4 +1,4 @@
-"""The ten lines, run by three processes. One of them is killed."""
+"""The README's program, run by three processes, one of which is killed."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def test_the_readme_shows_the_whole_program() -> None:
 
 @contextmanager
 def running(folder: Path, name: str) -> Generator[subprocess.Popen[str]]:
-    """Run this node. Its folder may be missing."""
+    """Start this node. Its data directory may not exist yet."""
     program = subprocess.Popen(
         [sys.executable, PROGRAM, name], cwd=folder, text=True,
         env={**os.environ, "PYTHONUNBUFFERED": "1"}, stdout=subprocess.PIPE,
@@ -49,7 +49,7 @@ def hear(program: subprocess.Popen[str], *lines: str) -> None:
         missing.discard(line.strip())
 
 
-def test_three_processes_share_a_dict_and_go_on_when_one_is_killed(tmp_path: Path) -> None:
+def test_three_processes_share_a_dict_and_survive_a_kill(tmp_path: Path) -> None:
     async def set_bolts(cluster: Cluster) -> None:
         async with connect(cluster, timeout=60) as client:
             await client.dict[str, int]("stock").set("bolt", 7)

@@ -1,4 +1,4 @@
-"""Locks: what a program may believe, whatever is lost, late or paused."""
+"""When a client may consider a lock held, despite lost calls, delays and pauses."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from paxos.state_machine import CommandError
 
 
 def compete(seeds: range) -> None:
-    """Let programs compete, and then want nothing more."""
+    """Let clients compete, and then stop all requests."""
     for seed in seeds:
         contest = Contest(seed, trouble=0.1 * (seed % 5))
         contest.run(300)
@@ -26,32 +26,32 @@ def compete(seeds: range) -> None:
         assert not left, f"seed {seed}: a lock stays taken, and nobody wants it"
 
 
-def test_one_program_at_a_time_holds_a_lock_while_nodes_clocks_are_hardly_faster() -> None:
+def test_a_lock_has_one_holder_under_bounded_clock_drift() -> None:
     compete(range(2))
 
 
 @pytest.mark.long
-def test_more_programs_that_compete() -> None:
+def test_a_lock_has_one_holder_for_more_seeds() -> None:
     compete(range(2, 150))
 
 
 @pytest.mark.long
 def test_with_faster_clocks_of_nodes_tokens_still_differ() -> None:
-    """Two programs may then believe that they hold the lock. A `Contest` compares all tokens."""
+    """Two clients may then both consider the lock held. A `Contest` compares all tokens."""
     contest = Contest(1, node_rates=(2.0, 3.0))
     contest.run(300)
     assert contest.meetings > 0
 
 
 def order(holder: Holder, now: float, name: str) -> Order:
-    """The only order, which has this name."""
+    """Return the only order, which must have this name."""
     (found,) = holder.orders(now)
     assert found.call.name == name
     return found
 
 
 def holding(answer_at: float) -> tuple[Holder, Any]:
-    """A program that asked for a lock at once, and was granted it at this time."""
+    """Return a client that requested a lock immediately, and was granted it at this time."""
     holder = Holder(10.0, random.Random(1))
     wanted = holder.want("invoices")
     order(holder, 0.0, "open_lease").answered(None, 0.0)
@@ -89,7 +89,7 @@ def test_a_lock_is_lost_if_the_log_has_ended_the_lease_or_the_claim() -> None:
         assert wanted.is_lost
 
 
-def test_who_waits_while_its_lease_ends_claims_anew() -> None:
+def test_a_waiter_claims_again_after_its_lease_ends() -> None:
     holder = Holder(10.0, random.Random(1))
     wanted = holder.want("invoices")
     order(holder, 0.0, "open_lease").answered(None, 0.0)
@@ -103,7 +103,7 @@ def test_who_waits_while_its_lease_ends_claims_anew() -> None:
     assert wanted.token == 2
 
 
-def test_one_question_serves_all_waiting_locks() -> None:
+def test_one_poll_serves_all_waiting_locks() -> None:
     holder = Holder(10.0, random.Random(1))
     wanted = [holder.want(f"order {number}") for number in range(300)]
     order(holder, 0.0, "open_lease").answered(None, 0.0)
@@ -124,7 +124,7 @@ def test_a_grant_counts_although_the_answer_to_the_claim_comes_later() -> None:
     assert second.token == 7
 
 
-def test_a_claim_that_was_freed_by_hand_while_it_waited_goes_to_the_end_of_the_line() -> None:
+def test_a_force_released_waiter_goes_to_the_back_of_the_queue() -> None:
     holder = Holder(10.0, random.Random(1))
     holder.want("invoices")
     order(holder, 0.0, "open_lease").answered(None, 0.0)
@@ -133,7 +133,7 @@ def test_a_claim_that_was_freed_by_hand_while_it_waited_goes_to_the_end_of_the_l
     order(holder, 1.2, "claim").answered(0, 1.3)
 
 
-def test_a_claim_that_is_granted_after_it_was_given_up_is_given_back() -> None:
+def test_a_claim_that_is_granted_after_it_was_abandoned_is_released() -> None:
     holder = Holder(10.0, random.Random(1))
     wanted = holder.want("invoices")
     order(holder, 0.0, "open_lease").answered(None, 0.0)
@@ -147,7 +147,7 @@ def test_a_claim_that_is_granted_after_it_was_given_up_is_given_back() -> None:
 
 
 def test_a_suspended_program_cannot_write_with_its_lock() -> None:
-    """Its clock stood still, so it believes that it has the lock. The log knows better."""
+    """Its clock was stopped, so it still considers the lock held. The log does not."""
     log, holder = Objects(), Holder(10.0, random.Random(1))
     wanted = holder.want("invoices")
     while not wanted.token:
@@ -165,7 +165,7 @@ def test_a_suspended_program_cannot_write_with_its_lock() -> None:
     assert wanted.is_lost
 
 
-def test_a_release_without_an_answer_is_repeated() -> None:
+def test_an_unanswered_release_is_retried() -> None:
     holder, wanted = holding(0.1)
     holder.give_back(wanted)
     for now in (1.0, 2.0, 3.0):
@@ -175,7 +175,7 @@ def test_a_release_without_an_answer_is_repeated() -> None:
 
 
 def test_a_lock_that_is_granted_and_lost_during_a_pause_is_reported() -> None:
-    """Otherwise, its block would wait for ever."""
+    """Otherwise, its block would wait forever."""
     holder, wanted = holding(9.0)
     holder.orders(11.0)
     assert wanted.is_there

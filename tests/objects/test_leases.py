@@ -1,4 +1,4 @@
-"""Leases and locks in the replicated state, and the log's own time."""
+"""Leases, locks and log time in the replicated state."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ LOCK = "invoices"
 
 @pytest.fixture
 def objects() -> Objects:
-    """Two programs, 1 and 2, have leases of five seconds."""
+    """Clients 1 and 2 have leases of five seconds."""
     made = Objects()
     made.active_version = 2
     for lease in (1, 2):
@@ -55,7 +55,7 @@ def test_a_lease_ends_with_all_that_it_holds(objects: Objects) -> None:
     assert objects.locks.keys() == {LOCK}
 
 
-def test_of_several_ticks_for_the_same_time_one_counts(objects: Objects) -> None:
+def test_only_one_tick_counts_for_the_same_log_time(objects: Objects) -> None:
     objects.tick(0, 500)
     objects.tick(0, 400)
     assert objects.now == 500
@@ -68,8 +68,8 @@ def test_a_node_that_was_paused_for_an_hour_ends_no_lease(objects: Objects) -> N
     assert objects.leases.keys() == {1, 2}
 
 
-def test_a_renewal_drops_older_claims_that_nobody_wants(objects: Objects) -> None:
-    """Such as one whose answer was lost, or that was applied after its release."""
+def test_a_renewal_drops_older_claims_that_it_does_not_list(objects: Objects) -> None:
+    """For example, a claim whose reply was lost, or that was applied after its release."""
     objects.claim(LOCK, 1, 1, "")
     objects.claim("younger", 1, 5, "")
     assert objects.renew(1, 5, [3, 5]) == [None, 2]
@@ -88,7 +88,7 @@ def test_a_write_can_depend_on_a_lock(objects: Objects) -> None:
     assert objects.last == 1
 
 
-def test_a_node_ticks_only_while_somebody_has_a_lease(objects: Objects) -> None:
+def test_a_node_ticks_only_while_a_lease_exists(objects: Objects) -> None:
     ticker = Ticker()
     assert ticker.due(Objects(), 10.0) is None
     assert ticker.due(Objects(), 20.0) is None
@@ -173,8 +173,8 @@ def test_an_item_does_not_return_to_a_deleted_queue(objects: Objects) -> None:
     assert objects.finish(2, 1), "its program is not to blame"
 
 
-def test_nobody_waits_for_items_of_a_deleted_queue(objects: Objects) -> None:
-    """A new one may have another type."""
+def test_deleting_a_queue_drops_its_waiters(objects: Objects) -> None:
+    """A new queue of that name may have another type."""
     objects.take(*JOBS, 1, 1)
     objects.delete(*JOBS)
     objects.append("jobs", "queue[str]", b"a")
@@ -184,7 +184,7 @@ def test_nobody_waits_for_items_of_a_deleted_queue(objects: Objects) -> None:
 
 @pytest.mark.parametrize("seed", range(10))
 def test_no_item_is_lost_or_given_twice(seed: int, objects: Objects) -> None:
-    """Whatever programs do, and whenever their leases end."""
+    """This holds for any client behavior and any lease expiry."""
     draw, done, put = random.Random(seed), list[bytes](), 0
     for _ in range(400):
         lease, claim = draw.randrange(1, 5), draw.randrange(1, 4)
@@ -221,7 +221,7 @@ def test_an_ephemeral_key_is_removed_when_its_lease_ends(objects: Objects) -> No
     assert objects.since(*ALIVE, 3)[-1].value is None, "watchers hear of it"
 
 
-def test_a_program_that_was_cut_off_gets_its_key_back_but_not_from_others(objects: Objects) -> None:
+def test_a_reconnecting_client_restores_its_key_unless_it_was_overwritten(objects: Objects) -> None:
     objects.put_under(*ALIVE, b"a", b"1", 1, [])
     before = objects.last
     assert objects.put_under(*ALIVE, b"a", b"1", 2, [1])
@@ -232,7 +232,7 @@ def test_a_program_that_was_cut_off_gets_its_key_back_but_not_from_others(object
     assert objects.put_under(*ALIVE, b"a", b"1", 2, [1]) is False
 
 
-def test_an_equal_value_that_was_set_to_last_does_not_become_ephemeral(objects: Objects) -> None:
+def test_an_equal_permanent_value_does_not_become_ephemeral(objects: Objects) -> None:
     objects.put_under(*ALIVE, b"a", b"1", 1, [])
     objects.end_lease(1)
     objects.put(*ALIVE, b"a", b"1")
@@ -241,7 +241,7 @@ def test_an_equal_value_that_was_set_to_last_does_not_become_ephemeral(objects: 
     assert objects.get(*ALIVE, b"a") == b"1"
 
 
-# Mistakes that others have made.
+# Bugs known from other systems.
 
 
 def test_an_old_holder_changes_nothing_for_the_new_one(objects: Objects) -> None:
@@ -257,7 +257,7 @@ def test_an_old_holder_changes_nothing_for_the_new_one(objects: Objects) -> None
 
 
 def test_leases_end_although_leaders_change_all_the_time(objects: Objects) -> None:
-    """No node leads for as long as it takes until a tick is due."""
+    """No node stays the leader for a whole tick interval."""
     tickers, now = [Ticker() for _ in range(3)], 100.0
     while objects.leases:
         now += 0.1

@@ -1,4 +1,4 @@
-"""Locks, elections, and what else ends with a program: real nodes, in virtual time."""
+"""Locks, elections, taken items and ephemeral keys, on real nodes in virtual time."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def cut_off_during(local: AsyncLocalCluster, command: bytes, *, seconds: float) 
 
 
 @on_one_node
-async def test_one_program_at_a_time_holds_a_lock(local: AsyncLocalCluster) -> None:
+async def test_one_client_at_a_time_holds_a_lock(local: AsyncLocalCluster) -> None:
     tokens, inside = [], set[int]()
 
     async def work(number: int, cluster: ObjectCluster) -> None:
@@ -59,7 +59,7 @@ async def test_one_program_at_a_time_holds_a_lock(local: AsyncLocalCluster) -> N
 
 
 @on_one_node
-async def test_who_waits_too_long_leaves_the_line(local: AsyncLocalCluster) -> None:
+async def test_a_waiter_that_times_out_leaves_the_queue(local: AsyncLocalCluster) -> None:
     async with programs(local, "a", "b") as (a, b), a.lock("invoices", note="a"):
         with pytest.raises(TimeoutError):
             async with b.lock("invoices", note="b", timeout=0.2):
@@ -68,7 +68,9 @@ async def test_who_waits_too_long_leaves_the_line(local: AsyncLocalCluster) -> N
 
 
 @on_one_node
-async def test_errors_of_a_block_pass_and_free_the_lock(local: AsyncLocalCluster) -> None:
+async def test_an_error_in_a_block_propagates_and_releases_the_lock(
+    local: AsyncLocalCluster,
+) -> None:
     async with programs(local, "a") as (a,):
         for error in (TimeoutError, KeyError):
             with pytest.raises(error):
@@ -78,7 +80,7 @@ async def test_errors_of_a_block_pass_and_free_the_lock(local: AsyncLocalCluster
 
 
 @on_one_node
-async def test_a_silent_program_loses_its_lock_before_another_gets_it(
+async def test_a_partitioned_client_loses_its_lock_before_another_gets_it(
     local: AsyncLocalCluster,
 ) -> None:
     told = []
@@ -106,7 +108,7 @@ async def test_a_silent_program_loses_its_lock_before_another_gets_it(
 
 
 @on_one_node
-async def test_a_lock_can_be_taken_away_by_hand(local: AsyncLocalCluster) -> None:
+async def test_force_release_takes_a_lock_away(local: AsyncLocalCluster) -> None:
     async def hold(a: ObjectCluster, b: ObjectCluster) -> None:
         async with a.lock("invoices", note="10.0.0.5"):
             (claim,) = await b.contenders("invoices")
@@ -121,7 +123,7 @@ async def test_a_lock_can_be_taken_away_by_hand(local: AsyncLocalCluster) -> Non
 
 
 @on_one_node
-async def test_a_lock_that_cannot_be_asked_for_harms_no_other(local: AsyncLocalCluster) -> None:
+async def test_an_invalid_lock_request_does_not_affect_others(local: AsyncLocalCluster) -> None:
     async with programs(local, "a") as (a,), a.lock("invoices"):
         with pytest.raises(MisuseError, match="must be UTF-8 text"):
             await a.lock("caf\udce9.txt").__aenter__()
@@ -132,7 +134,7 @@ async def test_a_lock_that_cannot_be_asked_for_harms_no_other(local: AsyncLocalC
 
 
 @on_one_node
-async def test_who_waits_for_a_lock_hears_that_the_cluster_is_closed(
+async def test_closing_the_cluster_fails_a_lock_waiter(
     local: AsyncLocalCluster,
 ) -> None:
     async with programs(local, "b") as (b,), b.lock("invoices"):
@@ -170,7 +172,7 @@ async def hold_and_fall_silent(cluster: ObjectCluster) -> None:
 
 @pytest.mark.long
 @in_event_loop
-async def test_a_dead_program_loses_its_lock_on_nodes_of_paxos_node(one: LogLoopback) -> None:
+async def test_a_crashed_client_loses_its_lock_under_paxos_node(one: LogLoopback) -> None:
     file = one.root / "cluster.toml"
     write_cluster_file(file, one.cluster)
     node = NodeProcess(one.cluster, file, "A", one.folder("A"))
@@ -190,7 +192,7 @@ async def test_a_dead_program_loses_its_lock_on_nodes_of_paxos_node(one: LogLoop
 
 
 @on_one_node
-async def test_a_taken_item_is_gone_when_the_block_ends_well(local: AsyncLocalCluster) -> None:
+async def test_a_normal_exit_acknowledges_a_taken_item(local: AsyncLocalCluster) -> None:
     async with programs(local, "a", "b") as (a, b):
         jobs = a.queue[str]("jobs")
         await jobs.put("wash")
@@ -232,7 +234,7 @@ async def test_workers_wait_in_line_for_items(local: AsyncLocalCluster) -> None:
 
 
 @on_one_node
-async def test_the_item_of_a_silent_program_goes_to_another(local: AsyncLocalCluster) -> None:
+async def test_the_item_of_a_partitioned_worker_goes_to_another(local: AsyncLocalCluster) -> None:
     async def work(a: ObjectCluster) -> None:
         async with a.queue[int]("jobs").take():
             local.cut("a")
@@ -247,7 +249,7 @@ async def test_the_item_of_a_silent_program_goes_to_another(local: AsyncLocalClu
 
 
 @on_one_node
-async def test_an_item_is_done_although_the_answer_is_late(local: AsyncLocalCluster) -> None:
+async def test_an_item_is_acknowledged_although_the_reply_is_late(local: AsyncLocalCluster) -> None:
     async with programs(local, "a") as (a,):
         a.timeout = 2.0
         await a.queue[int]("jobs").put(7)
@@ -277,7 +279,7 @@ async def test_a_worker_that_gives_up_waiting_loses_no_item(local: AsyncLocalClu
 
 @pytest.mark.long
 @on_one_node
-async def test_a_queue_of_another_type_gives_nothing(local: AsyncLocalCluster) -> None:
+async def test_take_rejects_a_queue_of_another_type(local: AsyncLocalCluster) -> None:
     async with programs(local, "a") as (a,), a.lock("invoices"):
         await a.queue[int]("jobs").put(7)
         with pytest.raises(CommandError, match=r"'jobs' is a queue\[int\], not a queue\[str\]"):
@@ -290,7 +292,7 @@ async def test_a_queue_of_another_type_gives_nothing(local: AsyncLocalCluster) -
 
 
 @on_one_node
-async def test_an_ephemeral_key_ends_with_its_program(local: AsyncLocalCluster) -> None:
+async def test_an_ephemeral_key_is_removed_when_its_client_closes(local: AsyncLocalCluster) -> None:
     async with programs(local, "a") as (a,):
         heard = a.dict[str, str]("alive").watch()
         async with local.connect("b") as b:
@@ -301,7 +303,7 @@ async def test_an_ephemeral_key_ends_with_its_program(local: AsyncLocalCluster) 
 
 
 @on_one_node
-async def test_a_program_that_was_cut_off_sets_its_ephemeral_keys_again(
+async def test_a_client_that_reconnects_sets_its_ephemeral_keys_again(
     local: AsyncLocalCluster,
 ) -> None:
     async with programs(local, "a", "b") as (a, b):
@@ -316,7 +318,7 @@ async def test_a_program_that_was_cut_off_sets_its_ephemeral_keys_again(
 
 
 @on_one_node
-async def test_a_key_that_was_set_anew_is_no_longer_ephemeral(local: AsyncLocalCluster) -> None:
+async def test_an_overwritten_key_is_no_longer_ephemeral(local: AsyncLocalCluster) -> None:
     async with programs(local, "a") as (a,):
         async with local.connect("b") as b:
             alive = b.dict[str, int]("alive")
@@ -382,7 +384,7 @@ async def test_a_removed_key_does_not_come_back_because_it_was_being_set_again(
 
 
 @on_one_node
-async def test_tasks_that_set_one_ephemeral_key_at_once_do_so_in_turn(
+async def test_concurrent_writes_of_an_ephemeral_key_are_serialized(
     local: AsyncLocalCluster,
 ) -> None:
     async with programs(local, "a") as (a,):
@@ -458,7 +460,7 @@ async def test_a_key_stays_ephemeral_if_it_is_not_changed(local: AsyncLocalClust
 
 
 @on_one_node
-async def test_one_lock_serves_several_tasks_again_and_again(local: AsyncLocalCluster) -> None:
+async def test_several_tasks_can_reuse_one_lock_object(local: AsyncLocalCluster) -> None:
     lock, tokens = local.lock("invoices"), list[int]()
 
     async def work() -> None:
@@ -472,7 +474,7 @@ async def test_one_lock_serves_several_tasks_again_and_again(local: AsyncLocalCl
 
 
 @on_one_node
-async def test_a_program_that_does_not_wait_gets_a_free_lock(local: AsyncLocalCluster) -> None:
+async def test_a_zero_timeout_acquires_a_free_lock(local: AsyncLocalCluster) -> None:
     async with local.lock("invoices", timeout=0):
         began = local.now
         with pytest.raises(TimeoutError):
@@ -482,7 +484,7 @@ async def test_a_program_that_does_not_wait_gets_a_free_lock(local: AsyncLocalCl
 
 
 @on_one_node
-async def test_who_lost_a_shared_lock_does_not_free_that_of_the_next(
+async def test_a_task_that_lost_a_lock_does_not_release_the_next_holder(
     local: AsyncLocalCluster,
 ) -> None:
     async def enter() -> int:

@@ -21,7 +21,7 @@ def entries(objects: Objects) -> dict[bytes, bytes]:
     return dict(reversed(objects.page(*STOCK, None, 0).entries))
 
 
-def test_two_programs_that_declare_different_types_are_told() -> None:
+def test_a_different_declared_type_is_rejected() -> None:
     objects = Objects()
     objects.put(*STOCK, b"bolt", b"3")
     text = r"^'stock' is a dict\[str, int\], not a counter$"
@@ -95,7 +95,7 @@ def test_an_item_may_be_larger_than_a_page(monkeypatch: pytest.MonkeyPatch) -> N
     assert entries(objects) == {b"bolt": b"3"}
 
 
-def test_a_watcher_hears_each_change_of_its_object_in_order() -> None:
+def test_a_watcher_receives_each_change_of_its_object_in_order() -> None:
     objects = Objects()
     objects.put(*STOCK, b"bolt", b"3")
     objects.add(*HITS, 1)
@@ -109,7 +109,9 @@ def test_a_watcher_hears_each_change_of_its_object_in_order() -> None:
     assert objects.since(*STOCK, 4) == []
 
 
-def test_only_a_watcher_that_missed_something_is_told_so(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_gap_is_reported_only_to_a_watcher_that_missed_changes(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(Objects, "max_changes", 5)
     objects = Objects()
     objects.put(*STOCK, b"bolt", b"3")
@@ -171,7 +173,7 @@ def test_a_watcher_that_applies_the_changes_knows_the_object(
     assert 0 < misses < 35
 
 
-def test_one_question_brings_the_changes_of_many_objects() -> None:
+def test_one_poll_returns_the_changes_of_many_objects() -> None:
     objects = Objects()
     objects.put(*STOCK, b"bolt", b"3")
     objects.add(*HITS, 1)
@@ -188,8 +190,8 @@ def test_an_answer_about_many_objects_has_a_limit(monkeypatch: pytest.MonkeyPatc
     assert objects.news([Watched(*name, 0) for name in names]).keys() == {0}
 
 
-def test_a_watcher_of_nothing_moves_on_with_a_busy_log() -> None:
-    """Otherwise, each question would search all changes."""
+def test_a_watcher_of_a_missing_object_advances_with_the_log() -> None:
+    """Otherwise, every poll would search all changes."""
     objects = Objects()
     for _ in range(machine.MAX_SEARCHED + 1):
         objects.add(*HITS, 1)

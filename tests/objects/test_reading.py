@@ -57,8 +57,8 @@ def cluster(monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest) -> 
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_a_copy_is_of_one_moment(seed: int, cluster: Direct) -> None:
-    """A writer counts all keys up, one after the other, and replaces one of them for ever."""
+def test_a_copy_is_consistent(seed: int, cluster: Direct) -> None:
+    """A writer increments all keys in turn, and keeps replacing one of them."""
     draw, stock = random.Random(seed), cluster.dict[int, int]("stock")
 
     async def write() -> None:
@@ -156,7 +156,7 @@ def test_abandoned_views_take_bounded_memory(monkeypatch: pytest.MonkeyPatch) ->
 
 
 @in_event_loop
-async def test_a_long_copy_ends_although_others_go_on_to_write(cluster: Direct) -> None:
+async def test_a_long_copy_finishes_while_others_write(cluster: Direct) -> None:
     stock, reads = cluster.dict[int, int]("stock"), count()
     for key in range(30):
         await stock.set(key, 0)
@@ -171,8 +171,8 @@ async def test_a_long_copy_ends_although_others_go_on_to_write(cluster: Direct) 
 
 
 @in_event_loop
-async def test_a_watcher_that_missed_changes_hears_the_differences(cluster: Direct) -> None:
-    """Also of keys that were removed meanwhile."""
+async def test_a_watcher_that_missed_changes_receives_the_differences(cluster: Direct) -> None:
+    """This includes keys that were removed in the meantime."""
     stock = cluster.dict[str, int]("stock")
     await stock.set("bolt", 3)
     await stock.set("nut", 1)
@@ -186,7 +186,7 @@ async def test_a_watcher_that_missed_changes_hears_the_differences(cluster: Dire
 
 
 @in_event_loop
-async def test_a_watcher_hears_of_each_key_of_a_deleted_object(cluster: Direct) -> None:
+async def test_a_watcher_receives_each_key_of_a_deleted_object(cluster: Direct) -> None:
     seen = cluster.set[str]("seen")
     heard = seen.watch()
     await seen.add("a")
@@ -199,7 +199,7 @@ async def test_a_watcher_hears_of_each_key_of_a_deleted_object(cluster: Direct) 
 
 
 @in_event_loop
-async def test_a_watcher_of_an_empty_object_hears_each_change(cluster: Direct) -> None:
+async def test_a_watcher_of_an_empty_object_receives_each_change(cluster: Direct) -> None:
     hits = cluster.counter("hits")
     numbers = hits.watch()
     first = asyncio.ensure_future(anext(numbers))
@@ -211,7 +211,7 @@ async def test_a_watcher_of_an_empty_object_hears_each_change(cluster: Direct) -
 
 
 @in_event_loop
-async def test_all_watchers_of_a_program_share_a_few_questions(cluster: Direct) -> None:
+async def test_all_watchers_of_a_client_share_a_few_polls(cluster: Direct) -> None:
     asked, has_news = list[int](), asyncio.Event()
     real = cluster.read_when_changed
 
@@ -238,7 +238,7 @@ async def test_all_watchers_of_a_program_share_a_few_questions(cluster: Direct) 
 
 
 @in_event_loop
-async def test_a_watcher_hears_that_the_cluster_was_closed(cluster: Direct) -> None:
+async def test_closing_the_cluster_fails_a_watcher(cluster: Direct) -> None:
     async def never(*_: object) -> None:
         await asyncio.Event().wait()
 
@@ -251,7 +251,7 @@ async def test_a_watcher_hears_that_the_cluster_was_closed(cluster: Direct) -> N
 
 
 @in_event_loop
-async def test_a_watcher_misses_nothing_between_its_first_read_and_its_first_question(
+async def test_a_watcher_misses_nothing_before_its_first_poll(
     cluster: Direct,
 ) -> None:
     stock = cluster.dict[str, int]("stock")

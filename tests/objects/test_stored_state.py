@@ -1,4 +1,4 @@
-"""What the first version of objects wrote: answers, a snapshot, and the folder of a node."""
+"""Data from earlier versions of objects: results, snapshots, and a data directory."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ SNAPSHOT = [bytes.fromhex(chunk) for chunk in WRITTEN["snapshot"]]
 
 
 def answer(objects: Objects, command: bytes) -> str:
-    """The answer as the fixture has it."""
+    """Return the result in the format of the fixture."""
     try:
         return objects.apply(command).hex()
     except CommandError as error:
         return str(error)
 
 
-def test_nodes_of_both_versions_answer_alike_and_have_equal_snapshots() -> None:
+def test_nodes_of_both_versions_have_equal_results_and_snapshots() -> None:
     objects = Objects()
     for command, answered in WRITTEN["commands"]:
         assert answer(objects, bytes.fromhex(command)) == answered
@@ -43,7 +43,7 @@ def test_commands_of_the_second_version_replay_to_the_same_snapshot() -> None:
     assert [chunk.hex() for chunk in objects.snapshot()] == written["snapshot"]
 
 
-def test_a_snapshot_of_the_first_version_opens_and_goes_on() -> None:
+def test_a_snapshot_of_the_first_version_loads_and_accepts_commands() -> None:
     objects = Objects()
     objects.restore(SNAPSHOT)
     assert [*objects.snapshot()] == SNAPSHOT
@@ -61,8 +61,8 @@ def test_a_snapshot_of_the_first_version_opens_and_goes_on() -> None:
 
 @pytest.mark.long
 @in_event_loop
-async def test_a_node_of_the_first_version_goes_on_with_its_folder(one: LogLoopback) -> None:
-    """It takes up the present version by itself."""
+async def test_a_data_directory_of_the_first_version_opens(one: LogLoopback) -> None:
+    """The node activates the current version automatically."""
     with tarfile.open(FIXTURES / "node-1.tar.xz") as packed:
         packed.extractall(one.root, filter="data")
     async with join(one.cluster, "A", folder=one.root / "shop-A", timeout=60) as cluster:

@@ -1,4 +1,4 @@
-"""Programs watch and work while nodes crash and links are cut: in virtual time, from a seed."""
+"""Clients watch and work while nodes crash and links are cut, in seeded virtual time."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ async def disturb(local: AsyncLocalCluster, draw: random.Random) -> None:
 
 @asynccontextmanager
 async def storm(local: AsyncLocalCluster, seed: int) -> AsyncGenerator[list[ObjectCluster]]:
-    """Two programs, and trouble as long as the block lasts."""
+    """Provide two clients, and inject faults for the duration of the block."""
     async with programs(local, "one", "two") as clusters:
         disturbing = asyncio.create_task(disturb(local, random.Random(seed)))
         yield clusters
@@ -52,7 +52,7 @@ async def storm(local: AsyncLocalCluster, seed: int) -> AsyncGenerator[list[Obje
 
 
 async def insist(write: Callable[[], Awaitable[object]]) -> None:
-    """Repeat a write until it is answered."""
+    """Retry a write until it is acknowledged."""
     while True:
         with suppress(FaultError):
             await write()
@@ -60,7 +60,7 @@ async def insist(write: Callable[[], Awaitable[object]]) -> None:
 
 
 @pytest.mark.parametrize("seed", first_quick(range(2)))
-def test_a_watcher_hears_each_change_in_order(seed: int) -> None:
+def test_a_watcher_receives_each_change_in_order(seed: int) -> None:
     async def run(local: AsyncLocalCluster) -> None:
         async def count_up(cluster: ObjectCluster) -> None:
             for number in range(COUNT):
@@ -82,7 +82,7 @@ def test_a_watcher_hears_each_change_in_order(seed: int) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", first_quick([1, 0]))
-def test_each_job_is_done_and_by_one_program_at_a_time(seed: int) -> None:
+def test_each_job_is_done_by_one_worker_at_a_time(seed: int) -> None:
     async def run(local: AsyncLocalCluster) -> None:
         done, held, numbers = set[int](), set[tuple[int, int]](), count()
 

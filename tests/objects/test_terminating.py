@@ -1,4 +1,4 @@
-"""SIGTERM ends a program that uses objects, and its locks with it."""
+"""SIGTERM shuts down a process that uses objects, and releases its locks."""
 
 from __future__ import annotations
 
@@ -157,7 +157,7 @@ asyncio.run(main())
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Generator[Cluster]:
-    """A cluster of one node, described in the folder."""
+    """Write the cluster file for a single node."""
     with free_addresses(1) as (address,):
         cluster = Cluster("shop", {"A": address}, Quorums.majority("A"), is_log=True)
         write_cluster_file(tmp_path / "cluster.toml", cluster)
@@ -190,7 +190,7 @@ def stopped(program: str, folder: Path) -> Generator[subprocess.Popen[str]]:
     ids=["asyncio", "blocking", "background task", "daemon thread", "web server"],
 )
 @in_event_loop
-async def test_a_stopped_program_frees_its_locks(
+async def test_a_terminated_process_releases_its_locks(
     program: str, code: int, tmp_path: Path, cluster: Cluster
 ) -> None:
     with stopped(program, tmp_path) as process:
@@ -212,7 +212,7 @@ def test_all_blocks_end_before_the_process_does(outer: str, tmp_path: Path) -> N
 
 @pytest.mark.long
 @pytest.mark.usefixtures("cluster")
-def test_a_second_signal_ends_the_process_at_once(tmp_path: Path) -> None:
+def test_a_second_signal_terminates_the_process_immediately(tmp_path: Path) -> None:
     with stopped(TIDIES_UP_FOR_LONG, tmp_path) as process:
         assert process.stdout is not None
         assert process.stdout.readline() == "tidies up\n"
@@ -221,7 +221,7 @@ def test_a_second_signal_ends_the_process_at_once(tmp_path: Path) -> None:
 
 
 @in_event_loop
-async def test_a_forked_child_ends_at_once(cluster: Cluster) -> None:
+async def test_a_forked_child_terminates_immediately(cluster: Cluster) -> None:
     here, there = Pipe()
 
     def work() -> None:
@@ -245,7 +245,7 @@ async def test_a_forked_child_ends_at_once(cluster: Cluster) -> None:
 
 
 @in_event_loop
-async def test_the_handler_of_the_program_stays(cluster: Cluster) -> None:
+async def test_an_existing_handler_is_kept(cluster: Cluster) -> None:
     def own(*_: object) -> None: ...
 
     before = signal.signal(signal.SIGTERM, own)

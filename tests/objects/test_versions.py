@@ -1,4 +1,4 @@
-"""Versions of the library's objects, while nodes of several releases work together."""
+"""Versions of objects in clusters whose nodes run different releases."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def version_in(cluster: ObjectCluster) -> int:
 
 
 @in_event_loop
-async def test_a_log_takes_up_new_objects_once_all_its_nodes_know_them(
+async def test_a_new_version_is_activated_once_all_nodes_support_it(
     three: LogLoopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(log_server, "new_origin", lambda *_: None)  # as an earlier release
@@ -32,8 +32,8 @@ async def test_a_log_takes_up_new_objects_once_all_its_nodes_know_them(
 
 
 @in_event_loop
-async def test_a_log_without_objects_does_not_take_them_up_by_itself(one: LogLoopback) -> None:
-    """So its nodes can still go back to a release that has none."""
+async def test_a_log_without_objects_does_not_activate_them_automatically(one: LogLoopback) -> None:
+    """So its nodes can still be downgraded to a release without objects."""
     async with joined(one, "A", machine=Ledger) as (a,):
         await a.call(Ledger.add.call("tea"))
         async with a.lock("invoices"):
@@ -42,10 +42,10 @@ async def test_a_log_without_objects_does_not_take_them_up_by_itself(one: LogLoo
 
 
 @in_event_loop
-async def test_a_question_that_an_older_release_does_not_know_says_so(
+async def test_a_query_unknown_to_an_older_node_raises_older_node_error(
     one: LogLoopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its node has objects. So "there are none yet" would be wrong."""
+    """The node has objects, so treating them as empty would be wrong."""
     known = [each for each in Objects._queries if each.name != "tokens"]
     async with joined(one, "A") as (cluster,):
         monkeypatch.setattr(Objects, "_queries", type(Objects._queries)(known))
