@@ -60,7 +60,7 @@ def write_api_pages(_: Sphinx) -> None:
         }
         page = f"{package}\n{'=' * len(package)}\n\n.. automodule:: {package}\n"
         if package in INHERITING:
-            page += "   :inherited-members: BaseException\n"
+            page += "   :inherited-members: BaseException, OSError\n"
         if shared:
             links = ", ".join(f"`~{home}.{name}`" for name, home in shared.items())
             page += f"   :exclude-members: {', '.join(shared)}\n\nAlso exported here: {links}.\n"

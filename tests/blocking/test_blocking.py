@@ -168,7 +168,7 @@ def test_a_forked_child_must_open_the_cluster_again(paxos_cluster: LocalCluster)
         os._exit(0)
     os.close(writing)
     with os.fdopen(reading) as told:
-        assert "forked: open it here, too" in told.read()
+        assert "forked: open it again" in told.read()
     assert os.waitpid(child, 0)[1] == 0
     assert hits.add() == 1
 

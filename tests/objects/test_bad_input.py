@@ -179,7 +179,7 @@ async def test_force_release_requires_a_claim(local: AsyncLocalCluster) -> None:
 
 
 def test_the_machine_must_be_a_typed_state_machine_class() -> None:
-    for machine, reason in ((KeyValues(), "is a class, not an object"), (dict, "derive dict from")):
+    for machine, reason in ((KeyValues(), "class, not an instance"), (dict, "derive dict from")):
         wrong: Any = machine
         with pytest.raises(MisuseError, match=reason):
             with_objects(wrong)

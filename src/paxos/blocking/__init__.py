@@ -106,7 +106,7 @@ D = TypeVar("D")
 class Calling(Blocking):
     """The base class of `ObjectCluster`, with the calls of your own state machine."""
 
-    asynchronous = client.Calling
+    _async_class = client.Calling
 
     def call(self, call: Call[R], *, timeout: float | None = None) -> R:
         """Run a command of your own state machine, and return its result."""
@@ -129,7 +129,7 @@ class ObjectCluster(Calling, Connected):
     call `close` when you are done.
     """
 
-    asynchronous = async_cluster.ObjectCluster
+    _async_class = async_cluster.ObjectCluster
 
     @cached_property
     def dict(self) -> DictMaker:
@@ -172,7 +172,7 @@ class ObjectCluster(Calling, Connected):
 class Shared(Blocking):
     """The base class of dicts, sets, counters and queues."""
 
-    asynchronous = async_base.Shared
+    _async_class = async_base.Shared
 
     def __init__(self, cluster: Calling, name: str) -> None:
         """Refer to the object with this name. Its first write creates it."""
@@ -200,7 +200,7 @@ class Shared(Blocking):
 class Counter(Shared):
     """A replicated 64-bit integer that starts at 0. Get one with `cluster.counter("hits")`."""
 
-    asynchronous = containers.Counter
+    _async_class = containers.Counter
 
     def add(self, amount: int = 1, *, holding: HeldLock | None = None) -> int:
         """Atomically add to the counter, and return its new value."""
@@ -219,7 +219,7 @@ class Counter(Shared):
 class Election(Blocking):
     """A leader election. Get one with `cluster.election("scheduler")`."""
 
-    asynchronous = locks.Election
+    _async_class = locks.Election
 
     def __init__(self, cluster: Calling, name: str) -> None:
         """Refer to the election with this name."""
@@ -248,7 +248,7 @@ class Election(Blocking):
 class DictMaker(BlockingMaker):
     """The type of `cluster.dict`."""
 
-    asynchronous = async_cluster.DictMaker
+    _async_class = async_cluster.DictMaker
 
     def __getitem__(self, types: tuple[type[K], type[V]]) -> Callable[[str], Dict[K, V]]:
         """Return a function that takes a name and returns the dict."""
@@ -259,7 +259,7 @@ class DictMaker(BlockingMaker):
 class Dict(Shared, Generic[K, V]):
     """A replicated dict. Get one with `cluster.dict[str, int]("stock")`."""
 
-    asynchronous = containers.Dict
+    _async_class = containers.Dict
 
     @overload
     def get(self, key: K, default: None = None, *, stale: bool = False) -> V | None: ...
@@ -310,7 +310,7 @@ class Dict(Shared, Generic[K, V]):
 class SetMaker(BlockingMaker):
     """The type of `cluster.set`."""
 
-    asynchronous = async_cluster.SetMaker
+    _async_class = async_cluster.SetMaker
 
     def __getitem__(self, item: type[V]) -> Callable[[str], Set[V]]:
         """Return a function that takes a name and returns the set."""
@@ -321,7 +321,7 @@ class SetMaker(BlockingMaker):
 class Set(Shared, Generic[V]):
     """A replicated set. Get one with `cluster.set[str]("seen")`."""
 
-    asynchronous = containers.Set
+    _async_class = containers.Set
 
     def add(self, item: V, *, holding: HeldLock | None = None) -> bool:
         """Add an item."""
@@ -350,7 +350,7 @@ class Set(Shared, Generic[V]):
 class QueueMaker(BlockingMaker):
     """The type of `cluster.queue`."""
 
-    asynchronous = async_cluster.QueueMaker
+    _async_class = async_cluster.QueueMaker
 
     def __getitem__(self, item: type[V]) -> Callable[[str], Queue[V]]:
         """Return a function that takes a name and returns the queue."""
@@ -361,7 +361,7 @@ class QueueMaker(BlockingMaker):
 class Queue(Shared, Generic[V]):
     """A replicated first-in, first-out queue. Get one with `cluster.queue[str]("jobs")`."""
 
-    asynchronous = containers.Queue
+    _async_class = containers.Queue
 
     def put(self, item: V, *, holding: HeldLock | None = None) -> None:
         """Append an item."""

@@ -25,7 +25,7 @@ _END = _End()
 class Blocking:
     """The base of all blocking classes."""
 
-    asynchronous: Any
+    _async_class: Any
 
     _inner: Any
     _thread: Portal
@@ -34,7 +34,7 @@ class Blocking:
         """Complete each docstring that is the summary line of the asynchronous method's."""
         super().__init_subclass__()
         for name, method in vars(cls).items():
-            full = getattr(getattr(cls, "asynchronous", None), name, None).__doc__ or ""
+            full = getattr(getattr(cls, "_async_class", None), name, None).__doc__ or ""
             if isfunction(method) and method.__doc__ and full.startswith(method.__doc__):
                 method.__doc__ = full
 
@@ -52,7 +52,7 @@ class Blocking:
         """Create the asynchronous object on first use: `__init__` cannot see type parameters."""
         if name != "_inner" or "_arguments" not in self.__dict__:
             raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}")
-        types, kind = get_args(getattr(self, "__orig_class__", None)), self.asynchronous
+        types, kind = get_args(getattr(self, "__orig_class__", None)), self._async_class
         self._inner = (kind[types] if types else kind)(*self._arguments)
         return self._inner
 

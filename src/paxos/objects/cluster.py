@@ -100,14 +100,20 @@ class ObjectCluster(Calling):
     a cluster.
     """
 
-    dict = cached_property(DictMaker)
-    """Provides dicts, as in `cluster.dict[str, int]("stock")`."""
+    @cached_property
+    def dict(self) -> DictMaker:
+        """Provides dicts, as in `cluster.dict[str, int]("stock")`."""
+        return DictMaker(self)
 
-    set = cached_property(SetMaker)
-    """Provides sets, as in `cluster.set[str]("seen")`."""
+    @cached_property
+    def set(self) -> SetMaker:
+        """Provides sets, as in `cluster.set[str]("seen")`."""
+        return SetMaker(self)
 
-    queue = cached_property(QueueMaker)
-    """Provides queues, as in `cluster.queue[str]("jobs")`."""
+    @cached_property
+    def queue(self) -> QueueMaker:
+        """Provides queues, as in `cluster.queue[str]("jobs")`."""
+        return QueueMaker(self)
 
     def counter(self, name: str) -> Counter:
         """Return the counter with this name."""
