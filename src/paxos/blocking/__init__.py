@@ -61,6 +61,7 @@ __all__ = [
     "AddressTakenError",
     "Calling",
     "Changed",
+    "Claim",
     "ClosedError",
     "ClusterMismatchError",
     "CommandError",

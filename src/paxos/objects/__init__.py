@@ -26,6 +26,7 @@ from typing import TYPE_CHECKING
 from paxos._lazy import lazy_exports
 from paxos.objects.combined import with_objects
 from paxos.objects.lock_handle import HeldLock, LockLostError, UnavailableError
+from paxos.objects.records import Claim
 from paxos.objects.ticking import ticking
 
 if TYPE_CHECKING:
@@ -57,6 +58,7 @@ else:  # these import the network code, which the simulator does not need
 __all__ = [
     "AddressTakenError",
     "Changed",
+    "Claim",
     "ClusterMismatchError",
     "CommandError",
     "Counter",

@@ -94,12 +94,16 @@ class LockLease(Struct, forbid_unknown_fields=True):
 
 
 class Claim(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """A client that holds a lock or is waiting for it."""
+    """A client's request for a lock, held or waiting, as `ObjectCluster.contenders` returns it.
+
+    Attributes:
+        lease: The ID of the client's lease.
+        number: The number of the request within that lease.
+        note: The note that the client gave, such as its address.
+        token: The fencing token, or 0 while the client is waiting.
+    """
 
     lease: int
     number: int
     note: str
-    """A string for other clients, such as an address."""
-
     token: int
-    """The fencing token, or 0 while waiting."""
