@@ -319,7 +319,7 @@ def test_an_invalid_count_is_a_usage_error(option: str, number: str, capsys: Cap
     with pytest.raises(SystemExit) as ended:
         main(["explore", f"{option}={number}"])
     assert ended.value.code == 2
-    assert "not a whole number from 1 up" in capsys.readouterr().err
+    assert "not an integer >= 1" in capsys.readouterr().err
 
 
 def test_an_interrupted_exploration_says_so(

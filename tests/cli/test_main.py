@@ -130,7 +130,7 @@ def test_without_a_command_it_lists_them_and_exits_with_two(capsys: Capture) -> 
 @pytest.mark.parametrize(
     ("words", "reason"),
     [
-        ("explore --nodes 0", "'0' is not a whole number from 1 up"),
+        ("explore --nodes 0", "'0' is not an integer >= 1"),
         ("put options --verbose", "put -- before text that starts with a dash"),
         ("put options tea --verbose", "put -- before text that starts with a dash"),
         ("decide -1e5", "put -- before text that starts with a dash"),

@@ -107,9 +107,7 @@ def _command(commands: Any, name: str, function: str, text: str, example: str) -
         description=f"{text[0].upper()}{text[1:]}.",
         epilog=f"example: paxos {name} {example}".rstrip(),
     )
-    command.add_argument(
-        "--json", action="store_true", help="print one JSON document instead of text"
-    )
+    _add_flag(command, "--json", "print one JSON document instead of text")
     command.set_defaults(function=function)
     return command
 
@@ -122,9 +120,7 @@ def whole_number(minimum: int) -> Callable[[str], int]:
 
     def parse(argument: str) -> int:
         if not re.fullmatch(r"[0-9]{1,18}", argument) or int(argument) < minimum:
-            raise argparse.ArgumentTypeError(
-                f"{argument!r} is not a whole number from {minimum} up"
-            )
+            raise argparse.ArgumentTypeError(f"{argument!r} is not an integer >= {minimum}")
         return int(argument)
 
     return parse
@@ -191,9 +187,7 @@ def directory_to_write(argument: str) -> Path:
 
 def _writable(path: Path, existing: Path) -> Path:
     if not os.access(existing, os.W_OK):
-        raise argparse.ArgumentTypeError(
-            f"no permission to write to {existing}: choose another path"
-        )
+        raise argparse.ArgumentTypeError(f"cannot write to {existing}: choose another path")
     return path
 
 
@@ -241,9 +235,7 @@ def _add(arguments: Any, name: str, text: str, **settings: Any) -> None:
 def _add_number(
     arguments: Any, name: str, minimum: int, text: str, default: int | None = None
 ) -> None:
-    arguments.add_argument(
-        name, type=whole_number(minimum), metavar="N", help=text, default=default
-    )
+    _add(arguments, f"{name} N", text, type=whole_number(minimum), default=default)
 
 
 def _add_flag(arguments: Any, name: str, text: str) -> None:
@@ -311,9 +303,7 @@ def _add_client_commands(commands: Any) -> None:
     _add(put, "VALUE", "any text")
     _add(get, "KEY", "any text; omit it to list all keys", nargs="?")
     _add(watch, "KEY", "any text")
-    _add_flag(
-        get, "--stale", "read from any node, even without a quorum; the value may be out of date"
-    )
+    _add_flag(get, "--stale", "read from any node, even without a quorum; the value may be old")
 
     text = "list or change the members of the cluster (log mode)"
     members = _command(commands, "members", "client:members", text, "--add D --remove B")
@@ -353,15 +343,9 @@ def _add_backup_commands(commands: Any) -> None:
     _add_certificates(backup)
     text = "create a data directory from a backup, for a node of a new cluster"
     restore = _command(commands, "restore", "backup:restore_node", text, "shop.backup --node A ./a")
-    _add(
-        restore,
-        "FILE",
-        "the backup, which must be the same for all nodes; - is standard input",
-        type=file_to_read,
-    )
-    restore.add_argument(
-        "data_dir", type=file_name, metavar="DIR", help="the data directory to create"
-    )
+    text = "the backup, which must be the same for all nodes; - is standard input"
+    _add(restore, "FILE", text, type=file_to_read)
+    restore.add_argument("data_dir", type=file_name, metavar="DIR", help="the new data directory")
     _add(restore, "--node ID", "the node's ID in the new cluster", required=True)
     _add_cluster(backup, restore)
 
@@ -371,9 +355,7 @@ def _add_certificates(*commands: argparse.ArgumentParser) -> None:
         files = command.add_argument_group("TLS options (override [tls] in the cluster file)")
         _add(files, "--cacert FILE", "the CA certificate", type=file_name)
         _add(files, "--cert FILE", "the client certificate", type=file_name)
-        _add(
-            files, "--private-key FILE", "the private key of the client certificate", type=file_name
-        )
+        _add(files, "--private-key FILE", "the client certificate's private key", type=file_name)
 
 
 def _add_cluster(*commands: argparse.ArgumentParser) -> None:

@@ -18,9 +18,7 @@ try:
     from cryptography.hazmat.primitives import hashes, serialization
     from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519
 except ModuleNotFoundError as error:
-    raise MisuseError(
-        "`paxos certs` needs the cryptography package: pip install cryptography"
-    ) from error
+    raise MisuseError("this command needs a package: pip install cryptography") from error
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.types import CertificateIssuerPrivateKeyTypes
@@ -51,9 +49,7 @@ def make_certificates(options: argparse.Namespace, out: Output) -> Answer:
     if not authority.exists():
         make_certificate("authority", x509.DNSName("authority"), authority, signer, signed_by=None)
     elif not signer.exists():
-        raise MisuseError(
-            f"{signer} does not exist; this CA key is needed to sign the new certificates"
-        )
+        raise MisuseError(f"{signer} does not exist, but is needed to sign new certificates")
     for name, (_, certificate, key) in ((name, entry.paths) for name, entry in files.items()):
         if certificate.exists():
             out.print(f"{name}  {certificate} exists, and is kept")

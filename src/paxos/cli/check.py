@@ -49,9 +49,8 @@ def check(options: argparse.Namespace, out: Output) -> Answer:
         out.print(f"ignored fields: {', '.join(history.ignored)}")
     if history.back_in_time is not None:
         out.print_wrapped(
-            f"line {history.back_in_time} has an earlier time than the event before it. Line "
-            "order determines event order: if you concatenated several files, sort the events by "
-            "time first"
+            f"line {history.back_in_time} has an earlier time than the event before it. Events "
+            "are ordered by line: if you merged several files, sort them by time first"
         )
     _show(result, elapsed, out)
     verdict = {True: OK, False: FAILED, None: UNKNOWN}[result.linearizable]

@@ -43,9 +43,7 @@ DECISION_OPTIONS = (
     *("values", "phase1", "phase2", "breaks", "like", "spec", "timeouts", "slow_disks"),
     *OUTPUT_OPTIONS,
 )
-NOT_WITH_SPEC = (
-    "cannot be used with --spec, which has one proposer per ballot, and no timers: omit it"
-)
+NOT_WITH_SPEC = "cannot be used with --spec, which has one proposer per ballot and no timers"
 
 STANDARD = (
     "--no-hints",
@@ -107,11 +105,7 @@ def add_arguments(command: argparse.ArgumentParser) -> None:
     search.add_argument("--max-states", type=whole_number(1), metavar="N", help=text)
     search.add_argument("--seconds", type=positive_number, metavar="S", help="stop after this time")
     search.add_argument("--depth-first", action="store_true", help=argparse.SUPPRESS)
-    for name in (
-        "--workers",
-        "--checkpoint",
-        "--resume",
-    ):  # accepted for compatibility, and ignored
+    for name in ("--workers", "--checkpoint", "--resume"):  # ignored, kept for compatibility
         search.add_argument(name, help=argparse.SUPPRESS)
 
 
@@ -128,10 +122,8 @@ def _add_fields(group: Any, kind: type[Any], skip: Mapping[str, str]) -> None:
         if option in skip:
             continue
         default, text = fields_of[name].default, fields_of[name].metadata["help"]
-        settings: dict[str, Any] = {
-            "metavar": "NODES",
-            "action": "append" if default == () else "store",
-        }
+        action = "append" if default == () else "store"
+        settings: dict[str, Any] = {"metavar": "NODES", "action": action}
         if isinstance(default, bool):
             is_on = default  # allow both forms, since a rule's bounds may turn it off
             settings = {"action": argparse.BooleanOptionalAction if is_on else "store_true"}
@@ -286,11 +278,7 @@ def specification_bounds(options: argparse.Namespace) -> Bounds:
     if options.kind not in (None, "roles"):
         raise MisuseError("the specification has separate roles: give --acceptors, not --kind")
     _refuse(options, ("timeouts", "proposers", "like"), NOT_WITH_SPEC)
-    _refuse(
-        options,
-        ("save", "svg", "mermaid"),
-        "needs a run, and counting states produces none: omit it",
-    )
+    _refuse(options, OUTPUT_OPTIONS, "needs a run, and counting states produces none: omit it")
     bounds = _bounds_of_roles(options)
     given = {"hints": False, **_given(options, Bounds)}
     return replace(bounds, cluster=_with_quorums(bounds, options), **given)
@@ -307,12 +295,10 @@ def log_bounds(options: argparse.Namespace) -> LogBounds:
         _refuse(options, ["nodes"], "cannot be used with --acceptors: omit one of them")
     members = options.acceptors or options.nodes or 3
     proposers = options.proposers or (2 if separate else min(2, members))
-    max_members = len(ascii_uppercase) - len(PROPOSER_NAMES)
-    if members > max_members or proposers > (len(PROPOSER_NAMES) if separate else members):
-        raise MisuseError(
-            f"there may be at most {max_members} members, and no more proposers than nodes"
-        )
-    names = tuple(ascii_uppercase[:members])
+    names, limit = tuple(ascii_uppercase[:members]), len(ascii_uppercase) - len(PROPOSER_NAMES)
+    candidates = PROPOSER_NAMES if separate else names
+    if members > limit or proposers > len(candidates):
+        raise MisuseError(f"there may be at most {limit} members, and no more proposers than nodes")
     given = _given(options, LogBounds)
     if options.taught is not None:
         given["taught"] = () if options.taught == "none" else _names(options.taught)
@@ -322,9 +308,7 @@ def log_bounds(options: argparse.Namespace) -> LogBounds:
         given["asked"] = _names(options.asked)
     given["changes"] = tuple(map(_names, options.change or ()))
     number = 1 if separate and proposers >= (options.ballots or 2) else None
-    return LogBounds(
-        names, tuple((PROPOSER_NAMES if separate else names)[:proposers]), number=number, **given
-    )
+    return LogBounds(names, tuple(candidates[:proposers]), number=number, **given)
 
 
 def _names(text: str) -> tuple[str, ...]:

@@ -167,10 +167,8 @@ def _run_many(options: argparse.Namespace, config: SimOptions, out: Output) -> A
     _show_summary(summary, seconds, parallel, out)
     findings = _shrink_some(summary, options)
     failures = [
-        _report(
-            failure, findings.get(failure.seed), config, options, out, is_shown=number < MAX_SHOWN
-        )
-        for number, failure in enumerate(summary.failures)
+        _report(failure, findings.get(failure.seed), config, options, out, is_shown=i < MAX_SHOWN)
+        for i, failure in enumerate(summary.failures)
     ]
     return _answer(summary, seconds, parallel, failures)
 

@@ -35,11 +35,7 @@ from paxos.state_machine.snapshots import STATE_DIGESTS, differing
 def cluster_of(options: argparse.Namespace) -> Cluster:
     """Read the cluster file. Certificates on the command line replace those in the file."""
     cluster = read_cluster_file(options.cluster)
-    given = {
-        "authority": options.cacert,
-        "certificate": options.cert,
-        "key": options.private_key,
-    }
+    given = {"authority": options.cacert, "certificate": options.cert, "key": options.private_key}
     in_file = {} if cluster.tls is None else asdict(cluster.tls)
     files = in_file | {name: path for name, path in given.items() if path is not None}
     if files and len(files) < len(given):
@@ -104,18 +100,18 @@ def problems_in(
         problems.append(f"no status from {', '.join(waiting)}: its reply gives the reason")
     if leaderless := [node_id for node_id, status in found.items() if _has_no_leader(status)]:
         problems.append(
-            _explain_no_leader(", ".join(leaderless), found.values(), is_missing=bool(silent))
+            _why_no_leader(", ".join(leaderless), found.values(), is_missing=bool(silent))
         )
     if differ:
         problems.append(
             f"the copies of {', '.join(differ)} differ: a stale data directory was restored, or "
-            "the state machine is not deterministic. Fix the cause, then stop and replace the "
-            "diverged nodes"
+            "the state machine is not deterministic. Fix that; stop and replace the diverged "
+            "nodes"
         )
     return problems
 
 
-def _explain_no_leader(
+def _why_no_leader(
     leaderless: str, found: Collection[Described | None], *, is_missing: bool
 ) -> str:
     """Explain why these nodes have no leader. `found` has None for members that were not asked."""

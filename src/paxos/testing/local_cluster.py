@@ -257,12 +257,10 @@ class AsyncLocalCluster(ObjectCluster):
         Raises:
             MisuseError: A name is unknown.
         """
-        names = {*self.nodes, *(client for client in self._hosts)}
-        for given in (name, *others):
-            if given not in names:
-                raise MisuseError(
-                    f"there is no node or client {given}, only {', '.join(sorted(names))}"
-                )
+        names = {*self.nodes, *self._hosts}
+        if unknown := [given for given in (name, *others) if given not in names]:
+            known = ", ".join(sorted(names))
+            raise MisuseError(f"there is no node or client {unknown[0]}, only {known}")
         pairs = [frozenset({name, other}) for other in others] or [frozenset({name})]
         self._network.cuts.update(pairs)
 

@@ -70,10 +70,7 @@ class LogAsStore:
         self._log = log
         before = log.label
         for number, batch in enumerate(log.batches):
-            check(
-                batch[:4] == _link(before),
-                f"batch {number} does not follow the batch that preceded it",
-            )
+            check(batch[:4] == _link(before), f"batch {number} does not follow the batch before it")
             before = batch
         self._newest = before
 
@@ -108,13 +105,11 @@ class WriteAheadLogSuite(StoreSuite):
 
     def create_log(self, disk: Disk, label: bytes) -> None:
         """Create an empty log in `folder`, with this label."""
-        raise NotImplementedError(
-            "a WriteAheadLogSuite needs a method create_log(self, disk, label)"
-        )
+        raise NotImplementedError("a log suite needs a method create_log(self, disk, label)")
 
     def open_log(self, disk: Disk) -> LogUnderTest:
         """Open the log in `folder` for exclusive use."""
-        raise NotImplementedError("a WriteAheadLogSuite needs a method open_log(self, disk)")
+        raise NotImplementedError("a log suite needs a method open_log(self, disk)")
 
     def create(self, disk: Disk, initial: bytes) -> None:
         """Create a log that acts as a store with this initial state."""
@@ -220,8 +215,6 @@ class WriteAheadLogSuite(StoreSuite):
         check(fault is None, f"{how}\nBut open raised {fault!r}")
         label, batches = found[0].label, found[0].batches
         check(label in labels, f"{how}\nThe label is {label!r}")
-        check(
-            len(batches) >= keep, f"{how}\n{keep} batches had to be kept; {len(batches)} are left"
-        )
+        check(len(batches) >= keep, f"{how}\n{keep} batches must remain; {len(batches)} are left")
         newest = list(map(self.batch, range(count - len(batches), count)))
         check(list(batches) == newest, f"{how}\nThe batches that are left are not the newest ones")

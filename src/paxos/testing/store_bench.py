@@ -152,9 +152,7 @@ class StoreBench:
         """Return the store's state. Raises `ContractError` if it is not acceptable."""
         found = self.look(state, how)
         if not (found in acceptable or (found is None and or_fault)):
-            raise ContractError(
-                f"{how}\n{_describe_mismatch(found, acceptable, or_fault=or_fault)}"
-            )
+            raise ContractError(f"{how}\n{_mismatch(found, acceptable, or_fault=or_fault)}")
         return found
 
     def require_opened(
@@ -166,9 +164,7 @@ class StoreBench:
         except Exception as error:
             raise ContractError(f"{how}\nBut open raised {error!r}") from error
         if store.state not in acceptable:
-            raise ContractError(
-                f"{how}\n{_describe_mismatch(store.state, acceptable, or_fault=False)}"
-            )
+            raise ContractError(f"{how}\n{_mismatch(store.state, acceptable, or_fault=False)}")
         return store
 
     def require_after_power_cuts(
@@ -250,7 +246,7 @@ class StoreBench:
         check(self.attempt(what, action, self.misuse) is not None, f"{what} was not refused")
 
 
-def _describe_mismatch(found: bytes | None, acceptable: Acceptable, *, or_fault: bool) -> str:
+def _mismatch(found: bytes | None, acceptable: Acceptable, *, or_fault: bool) -> str:
     expected_text = " or ".join(f"{short(state)}, {why}" for state, why in acceptable.items())
     what = "found a fault" if found is None else f"returned {short(found)}"
     (only, *others) = acceptable

@@ -195,9 +195,7 @@ class TestedNetwork:
     async def all_nodes(self) -> AsyncGenerator[list[TestedNode]]:
         """Run all nodes."""
         async with AsyncExitStack() as running:
-            yield [
-                await running.enter_async_context(self.node(node_id)) for node_id in self.addresses
-            ]
+            yield [await running.enter_async_context(self.node(name)) for name in self.addresses]
 
     def new_envelope(self, sender: TestedNode, recipient: str) -> AnyEnvelope:
         """Return a new envelope."""
@@ -293,9 +291,7 @@ def in_event_loop(test: Callable[P, Coroutine[Any, Any, None]]) -> Callable[P, N
                 async with asyncio.timeout(2 * patience):  # leave room for an inner timeout
                     await test(*args, **kwargs)
             except TimeoutError as error:
-                raise ContractError(
-                    f"the test did not finish within {2 * patience} seconds"
-                ) from error
+                raise ContractError(f"it did not finish within {2 * patience} seconds") from error
             check_no_tasks()
 
         asyncio.run(main())

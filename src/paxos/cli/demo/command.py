@@ -10,7 +10,6 @@ import shlex
 import tempfile
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any
 
 from rich.text import Text
 
@@ -37,11 +36,7 @@ def _play(options: argparse.Namespace, out: Output, directory: Path) -> Answer:
     asyncio.run(demo.play())
     checks = demo.checks()
     _show_checks(checks, out)
-    answer: dict[str, Any] = {
-        "seed": seed,
-        "seconds": round(demo.seconds, 3),
-        **demo.measurements(out),
-    }
+    answer = {"seed": seed, "seconds": round(demo.seconds, 3)} | demo.measurements(out)
     flags = "--log" if options.log else f"--nodes {len(demo.nodes)}"
     values = "".join(f" --value {shlex.quote(value)}" for value in options.value or ())
     out.print(f"\nRun it again: paxos demo {flags} --seed {seed}{values}")

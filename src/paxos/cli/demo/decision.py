@@ -149,7 +149,7 @@ class DecisionDemo(Demo[protocol.Status]):
             DemoCheck(
                 "recovery",
                 bool(returned)
-                and all(self._has_recovered(recovery, disks) for recovery in self.recoveries),
+                and all(self._has_recovered(node, disks) for node in self.recoveries),
                 f"restarted from disk with every promise and vote: {returned}",
             ),
             self._chosen_on_disk(answers, disks),

@@ -232,7 +232,7 @@ class LogDemo(Demo[LogStatus]):
     def checks(self) -> list[DemoCheck]:
         """Check the writes, the agreement of the nodes, the failover and the replacement."""
         writer, contents, members = self.writer, self.contents, self.members
-        acknowledged = set(writer.acknowledged)
+        acknowledged, unknown = set(writer.acknowledged), len(writer.unknown)
         lost = {name: len(acknowledged - node.keys) for name, node in contents.items()}
         missing = ", ".join(f"{name} lacks {number}" for name, number in lost.items() if number)
         present = f"{len(acknowledged)} acknowledged writes on {', '.join(contents)}"
@@ -241,26 +241,16 @@ class LogDemo(Demo[LogStatus]):
             for node in contents.values()
         )
         ends = {(node.status.digest, node.status.applied_below) for node in contents.values()}
-        memberships = {
-            tuple(member[0] for member in node.status.members) for node in contents.values()
-        }
+        views = {tuple(member[0] for member in node.status.members) for node in contents.values()}
         return [
             DemoCheck("all there", bool(acknowledged) and not missing, missing or present),
-            DemoCheck(
-                "once",
-                is_once,
-                f"each was applied once; {len(writer.unknown)} have an unknown outcome",
-            ),
+            DemoCheck("once", is_once, f"each was applied once; {unknown} have an unknown outcome"),
             DemoCheck("agreement", len(ends) == 1, f"{len(contents)} nodes have the same state"),
             DemoCheck(
                 "failover",
                 self.nodes[self.killed].starts == 2,
                 f"the leader {self.killed} was killed, and came back",
             ),
-            DemoCheck(
-                "replaced",
-                memberships == {members},
-                f"{NEW_MEMBER} took the place of {self.replaced}",
-            ),
+            DemoCheck("replaced", views == {members}, f"{NEW_MEMBER} replaced {self.replaced}"),
             self.clean_stop(),
         ]
