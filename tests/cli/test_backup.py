@@ -45,7 +45,7 @@ async def test_a_running_cluster_is_backed_up_and_the_backup_described(
 
 
 @in_event_loop
-async def test_a_folder_needs_the_class_of_its_state_machine(
+async def test_backing_up_a_data_directory_needs_its_state_machine_class(
     shop: LogLoopback, capsys: Capture
 ) -> None:
     file, folder = str(shop.root / "backup"), str(shop.folder("A"))

@@ -1,4 +1,4 @@
-"""`paxos explore` without bounds: it finds the mistakes of whoever has changed the algorithm."""
+"""`paxos explore` without bounds: it finds the bugs in a modified algorithm."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ Capture = pytest.CaptureFixture[str]
 FINDABLE = [r for r in RULES if r.found_by in (FoundBy.EXPLORER, FoundBy.EXACT_COUNT) or r.way]
 
 
-def test_a_slip_is_shown_with_its_line_and_the_steps_before_it(
+def test_a_bug_is_shown_with_its_line_and_the_steps_before_it(
     monkeypatch: pytest.MonkeyPatch, capsys: Capture
 ) -> None:
     def receive_accept(self: Any, accept: Any) -> Any:
@@ -40,13 +40,13 @@ def test_a_slip_is_shown_with_its_line_and_the_steps_before_it(
 
 @pytest.mark.long
 @pytest.mark.parametrize("rule", FINDABLE, ids=lambda rule: rule.id)
-def test_without_bounds_the_mistake_of_each_rule_is_found(rule: Rule) -> None:
+def test_the_default_searches_find_the_mutant_of_each_rule(rule: Rule) -> None:
     plan = Plan(watch=lambda so_far: "enough" if so_far.states > MAX_STATES_PER_SEARCH else None)
     searches = standard_searches(None, rule.id).values()
     assert any(search(plan).violation is not None for search in searches)
 
 
-# Classes of one's own.
+# Custom classes.
 
 
 @pytest.fixture
@@ -66,7 +66,7 @@ def my_file(tmp_path: Path) -> Path:
 
 
 @pytest.mark.parametrize("named", ["", ":VotesForEverything"])
-def test_a_class_of_ones_own_takes_the_place_of_ours(
+def test_a_custom_class_replaces_the_built_in_one(
     named: str, my_file: Path, capsys: Capture
 ) -> None:
     """Also in a log. `tests/docs/test_exercise.py` has one decision."""
@@ -103,7 +103,7 @@ def test_a_file_that_cannot_be_imported_is_named_with_its_line(
     assert "line 2" in said or f"{file}:2" in said
 
 
-def test_a_slip_in_a_class_of_ones_own_is_simulated_and_replayed_to_its_line(
+def test_a_bug_in_a_custom_class_is_simulated_and_replayed_to_its_line(
     tmp_path: Path, capsys: Capture
 ) -> None:
     file = tmp_path / "my.py"
@@ -145,7 +145,7 @@ def test_a_method_that_nothing_calls_or_that_returns_nothing_is_explained(
     assert error in capsys.readouterr().err
 
 
-def test_an_endless_loop_of_ones_own_is_named_when_it_is_interrupted(
+def test_an_infinite_loop_in_a_custom_class_is_located_on_interrupt(
     tmp_path: Path, capsys: Capture
 ) -> None:
     file = tmp_path / "my.py"
@@ -159,7 +159,7 @@ def test_an_endless_loop_of_ones_own_is_named_when_it_is_interrupted(
     assert f"paxos: interrupted at {file}:5: `raise Key" in capsys.readouterr().err
 
 
-# Quorums of one's own.
+# Custom quorums.
 
 
 def quorums_file(directory: Path, phase1: str, phase2: str) -> str:
@@ -183,7 +183,7 @@ OF_THREE = ["C", "AB", "A BC", "AB AC BC"]
 @pytest.mark.long
 @pytest.mark.parametrize("phase1", OF_THREE)
 @pytest.mark.parametrize("phase2", OF_THREE)
-def test_own_quorums_pass_if_and_only_if_they_intersect(
+def test_custom_quorums_pass_if_and_only_if_they_intersect(
     phase1: str, phase2: str, tmp_path: Path, capsys: Capture
 ) -> None:
     meet = all({*one} & {*other} for one in phase1.split() for other in phase2.split())
