@@ -111,7 +111,7 @@ class LogClient(Client):
         self.transport = cast("asyncio.Transport", transport)
         request = encode_request(OpenSession(time.time_ns()))
         self.transport.write(
-            wire.encode(wire.LogClientGreeting(CLUSTER)) + wire.encode(calls.Submit(0, request))
+            wire.encode(wire.LogClientHandshake(CLUSTER)) + wire.encode(calls.Submit(0, request))
         )
 
     def write(self, key: bytes, value: bytes) -> bytes:

@@ -23,6 +23,7 @@ MAX_FUNCTION_LINES = 70
 MAX_MODULE_LINES = 600
 
 LONG_MODULES: dict[str, str] = {
+    "src/paxos/runtime/log_client.py": "one public class, half of which is its documentation",
     "src/paxos/state_machine/replica.py": "one class, whose methods share all its state",
 }
 """The modules that may be longer, each with the reason why it is not split."""

@@ -41,6 +41,11 @@ ATTRIBUTES: Final = {
 
 EXPORTS: Final = {
     "paxos.runtime": {"back_up": "create_backup", "back_up_folder": "create_backup_from_dir"},
+    "paxos.runtime.protocol": {
+        "ClientGreeting": "ClientHandshake",
+        "PeerGreeting": "PeerHandshake",
+        "decode_greeting": "decode_handshake",
+    },
 }
 """For each package, the new name of each renamed export."""
 

@@ -68,7 +68,7 @@ def read_until(node: subprocess.Popen[str], pattern: str) -> str:
 @pytest.mark.long
 def test_the_first_of_three_nodes_says_for_whom_it_waits(folder: Path) -> None:
     with running(folder, "A") as node:
-        assert "WARNING" in read_until(node, "A waits for B and C: a log begins with all")
+        assert "WARNING" in read_until(node, "A is waiting for B and C: bootstrap needs all")
 
 
 @pytest.mark.parametrize("state", ["", "ab" * 32])
@@ -116,10 +116,10 @@ def test_a_node_that_was_refused_as_a_founder_joins_once_its_file_says_so(folder
     alone = replace(joining, joining=frozenset(), addresses={"A": three.addresses["A"]})
     write_cluster_file(file, alone)
     with running(folder, "A") as first:
-        read_until(first, "a new log begins")
+        read_until(first, "bootstrapping a new cluster")
         write_cluster_file(file, two)
         refused = paxos(folder, "node", "--node", "B")
-        assert "Write joins = true into [nodes.B]" in refused.stderr
+        assert "Set joins = true under [nodes.B]" in refused.stderr
         write_cluster_file(file, joining)
         with running(folder, "B"):
             added = paxos(folder, "members", "--add", "B", "--timeout", "60")
@@ -158,7 +158,7 @@ def test_a_node_id_in_place_of_a_folder_is_understood(
 def test_nothing_begins_anew_when_two_folders_of_three_are_lost(folder: Path) -> None:
     with ExitStack() as stack:
         for node in [stack.enter_context(running(folder, name)) for name in "ABC"]:
-            read_until(node, "a new log begins. Its founders are A, B, C")
+            read_until(node, "bootstrapping a new cluster with the initial members A, B, C")
         assert paxos(folder, "put", "tea", "hot", "--timeout", "60").returncode == 0
     for name in "AB":
         shutil.rmtree(folder / f"shop-{name}")
@@ -168,8 +168,9 @@ def test_nothing_begins_anew_when_two_folders_of_three_are_lost(folder: Path) ->
             again = paxos(folder, "init", "--node", name, f"shop-{name}")
             assert again.returncode == 1
             assert (
-                f"C knows another disk of {name}. Bring the folder of {name} back" in again.stderr
+                f"{name} was already bootstrapped with another data directory (reported by C)"
+                in again.stderr
             )
             started = paxos(folder, "node", "--node", name)
             assert started.returncode == 1
-            assert f"C knows another disk of {name}" in started.stderr
+            assert f"{name} was already bootstrapped with another" in started.stderr

@@ -66,7 +66,7 @@ def test_a_data_directory_that_peers_refuse_is_reported(folder: Path, capsys: Ca
     assert main(["inspect", str(folder), "--json"]) == 1
     found = told(capsys)
     assert found["chosen_below"] == 20
-    assert "its node runs from an older copy of its folder" in found["error"]
+    assert "its node runs from a stale data directory" in found["error"]
 
 
 def test_the_text_output_describes_a_sound_log(folder: Path, capsys: Capture) -> None:

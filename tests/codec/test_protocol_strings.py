@@ -45,7 +45,7 @@ CONSTANTS = {
     # Queries that the library answers itself.
     "state_machine.snapshots.STATE_DIGESTS": b"\0digests of the whole state",
     "state_machine.snapshots.APPLIED_BELOW": b"\0applied below",
-    "engine.stats.NODE_FIGURES": b"\0figures of this node",
+    "engine.stats.NODE_METRICS": b"\0figures of this node",
     "engine.long_poll.MARK": b"\0when changed",
     # Prefixes and keys in commands, frames and the replicated state.
     "state_machine.sessions.REQUEST_VERSION": b"\x01",
@@ -61,7 +61,7 @@ CONSTANTS = {
     "durable.store.UNFINISHED_FILE": "state.new",
     "durable.segment_files.UNFINISHED": "segment.new",
     "durable.write_ahead_log.NOTE_FILE": "peer-disks",
-    "runtime._bootstrap.first_start.FOUNDING": "founding",
+    "runtime._bootstrap.first_start.BOOTSTRAP_DIR": "founding",
     "runtime._bootstrap.from_backup.BACKUP": "backup",
     "runtime._bootstrap.from_backup.UNFINISHED": "log",
     "runtime._bootstrap.restore.UNFINISHED_COPY": "backup.new",

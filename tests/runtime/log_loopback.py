@@ -208,12 +208,12 @@ class OnSlowDisk:
 def put_on_slow_disks(monkeypatch: pytest.MonkeyPatch) -> dict[str, SlowDisk]:
     """From now on, `serve_log` opens its stores on such disks: one for each node."""
     disks: dict[str, SlowDisk] = {}
-    open_memory: Callable[..., LogStore] = recovering.open_log_memory
+    open_memory: Callable[..., LogStore] = recovering.open_node_log
 
     def open_slowly(*arguments: Any) -> LogStore:
         store = open_memory(*arguments)
         slow = disks.setdefault(store.owner.node_id, SlowDisk())
         return cast("LogStore", OnSlowDisk(store, slow))
 
-    monkeypatch.setattr(recovering, "open_log_memory", open_slowly)
+    monkeypatch.setattr(recovering, "open_node_log", open_slowly)
     return disks

@@ -10,8 +10,8 @@ from paxos.state_machine.sessions import DEFAULT_LIMITS, Outcome, SessionID, Ver
 MEMBER = ("A", "of A", "127.0.0.1:7001")
 OUTCOME = Outcome(SessionID(3, 1), 7, Verdict.ANSWERED, b"an answer")
 
-GREETINGS: dict[str, wire.LogGreeting] = {
-    "log peer": wire.LogPeerGreeting(
+GREETINGS: dict[str, wire.LogHandshake] = {
+    "log peer": wire.LogPeerHandshake(
         "shop",
         "A",
         "of A",
@@ -20,8 +20,8 @@ GREETINGS: dict[str, wire.LogGreeting] = {
         wire.SharedSettings.of("Ledger", 64, DEFAULT_LIMITS),
         2,
     ),
-    "log client": wire.LogClientGreeting("shop"),
-    "log guest": wire.LogGuestGreeting("shop"),
+    "log client": wire.LogClientHandshake("shop"),
+    "log guest": wire.LogGuestHandshake("shop"),
 }
 
 CALLS: dict[str, calls.LogCall] = {

@@ -13,10 +13,10 @@ from tempfile import TemporaryDirectory
 import pytest
 
 from paxos.durable import Owner
-from paxos.engine.bootstrap import Founding
+from paxos.engine.bootstrap import BootstrapPlan
 from paxos.log.entries import Configuration, Member
 from paxos.runtime import BackupError, create_backup_from_dir, read_backup
-from paxos.runtime._bootstrap.first_start import FOUNDING
+from paxos.runtime._bootstrap.first_start import BOOTSTRAP_DIR
 from paxos.runtime._bootstrap.from_backup import begin_restored
 from runtime.event_loop import in_event_loop
 from runtime.log_loopback import Ledger, LogLoopback, log_loopback
@@ -33,9 +33,9 @@ def found_alone(log: LogLoopback, file: Path) -> None:
     """Begin a log of one node with this backup."""
     new = restored(log, file, "A")
     folder, members = new.folder("A"), Configuration.of([Member("A", "of A")])
-    founding = Founding(0, members, read_backup(file).id, FIRST_SLOT)
+    founding = BootstrapPlan(0, members, read_backup(file).id, FIRST_SLOT)
     owner = Owner("shop-2", "A", "of A")
-    begin_restored(folder, folder / FOUNDING, owner, founding, new.cluster, Ledger)
+    begin_restored(folder, folder / BOOTSTRAP_DIR, owner, founding, new.cluster, Ledger)
 
 
 @pytest.fixture

@@ -38,7 +38,7 @@ from paxos.runtime import (
 from paxos.runtime._driver import loop as world
 from paxos.runtime._net import dial as connecting
 from paxos.runtime._net.outbound import Peers
-from paxos.runtime.tls import problem_of, warning_of_end
+from paxos.runtime.tls import expiry_warning, problem_of
 from runtime.event_loop import in_event_loop, turns, until
 from runtime.log_loopback import Ledger, LogLoopback, leader_of, log_loopback
 from runtime.loopback import HOST, Loopback, loopback
@@ -213,7 +213,7 @@ async def test_whoever_is_not_trusted_is_named_in_the_log_with_the_remedy(
     _, certificate, key = pair_of_log.cluster.tls.named("client").paths
     make_certificate("client", x509.DNSName("client"), certificate, key, signed_by=None)
     async with pair_of_log.serve("A"):
-        await demand_reason("its log may", pair_of_log.cluster, "A")
+        await demand_reason("check its log", pair_of_log.cluster, "A")
         assert "A refuses a connection: certificate verify failed" in caplog.text
         assert "sign all certificates with one CA" in caplog.text
 
@@ -355,8 +355,8 @@ def test_a_warning_names_the_certificate_that_ends_soon(
 ) -> None:
     renew(pair, name, timedelta(days=100), monkeypatch)
     contexts, now = pair.cluster.tls.load("A").of_node("A", HOST), time.time()
-    assert warning_of_end(contexts, now + 80 * 86400) == ("", False)
-    warning, has_ended = warning_of_end(contexts, now + 95 * 86400)
+    assert expiry_warning(contexts, now + 80 * 86400) == ("", False)
+    warning, has_ended = expiry_warning(contexts, now + 95 * 86400)
     assert warning.startswith(f"the certificate of {name} expires on ")
     assert not has_ended
 
@@ -365,7 +365,7 @@ def test_a_warning_names_the_certificate_that_ends_soon(
 async def test_a_node_hears_when_its_certificate_has_ended(
     pair: Loopback, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(tls, "LOOK_EVERY", 0)
+    monkeypatch.setattr(tls, "CHECK_INTERVAL", 0)
     heard = asyncio.Event()
 
     async def ended() -> None:
@@ -387,7 +387,7 @@ async def test_a_node_hears_when_its_certificate_has_ended(
 async def test_a_leader_whose_certificate_has_ended_hands_over(
     pair_of_log: LogLoopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(tls, "LOOK_EVERY", 0.01)
+    monkeypatch.setattr(tls, "CHECK_INTERVAL", 0.01)
     async with pair_of_log.serving("AB") as servers:
         leader = str(leader_of(servers))
         renew(pair_of_log, leader, timedelta(hours=-1), monkeypatch)
@@ -436,7 +436,7 @@ async def test_a_leader_goes_on_if_the_certificates_of_all_have_ended(
         return tried[-1]
 
     monkeypatch.setattr(world, "is_trusted", is_trusted)
-    monkeypatch.setattr(tls, "LOOK_EVERY", 0.01)
+    monkeypatch.setattr(tls, "CHECK_INTERVAL", 0.01)
     async with pair_of_log.serving("AB"):
         for name in "AB":
             renew(pair_of_log, name, timedelta(hours=-1), monkeypatch)

@@ -16,7 +16,7 @@ from paxos.log.events import Append
 from paxos.log.reads import Lease
 from paxos.runtime._driver import disk_thread
 from paxos.runtime._driver.disk_thread import DiskThread
-from paxos.runtime._net.log_protocol import LogPeerGreeting
+from paxos.runtime._net.log_protocol import LogPeerHandshake
 from paxos.store.jobs import KeepNote
 from runtime.event_loop import TIMEOUT, in_event_loop, turns, until
 from runtime.log_loopback import Ledger, put_on_slow_disks
@@ -44,7 +44,7 @@ def propose(server):
     """Propose a command in a cluster of one. Return its slot, which one saved vote decides."""
     slot = server.node.log.proposer.next_slot
     server._service._out.orders.append(Append((b"tea",)))
-    server._service._has_news = True
+    server._service._is_dirty = True
     server.world.feed()
     return slot
 
@@ -156,7 +156,7 @@ async def test_a_node_starts_anonymously_if_there_is_no_room_for_its_lineage(
 async def test_records_are_saved_when_a_node_stops(log_of_three):
     async with log_of_three.serve("A") as server:
         server._peer_disks.next_note = server.world.now() + TIMEOUT
-        peer = LogPeerGreeting("", "C", "of C", "", "A", server._common, 1)
+        peer = LogPeerHandshake("", "C", "of C", "", "A", server._settings, 1)
         server._compare_disks(peer, Piece(0, 0, encode_position(1, 1, 100)))
     assert saved_in(log_of_three, "A")._known["C", "of C"].synced == 100
 
@@ -196,7 +196,7 @@ async def test_each_start_draws_a_new_run_number(log_of_three):
 @in_event_loop
 async def test_a_peer_that_restarts_from_a_stale_copy_is_accused_on_connecting(log_of_three):
     async with log_of_three.serve("A") as a:
-        peer = LogPeerGreeting("", "B", "of B", "", "A", a._common, 1)
+        peer = LogPeerHandshake("", "B", "of B", "", "A", a._settings, 1)
         a._compare_disks(peer, Piece(0, 0, encode_position(1, 1, 100)))
         async with log_of_three.serve("B") as b:
             b._peer_disks.check("A", "of A", encode_position(1, 0, a._store.synced))
@@ -210,7 +210,7 @@ async def test_a_peer_with_another_incarnation_is_refused_in_the_handshake(log_o
         a = servers["A"]
         await until(lambda: "B" in dict(a.node.log.slots.blank.incarnations))
         with pytest.raises(MalformedError, match="lost its disk"):
-            a._admit(LogPeerGreeting("shop", "B", "wiped", "127.0.0.1:1", "A", a._common, 1))
+            a._admit(LogPeerHandshake("shop", "B", "wiped", "127.0.0.1:1", "A", a._settings, 1))
 
 
 @in_event_loop

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from paxos.runtime._driver import alarms as early_warnings
-from paxos.runtime._driver.alarms import ROOM, EarlyWarnings, longer_window, space_of
+from paxos.runtime._driver.alarms import MIN_FREE_BYTES, EarlyWarnings, longer_window, space_of
 from paxos.runtime._driver.disk_thread import DiskThread
 from runtime.event_loop import in_event_loop, until
 from runtime.log_loopback import Ledger, LogLoopback
@@ -111,8 +111,12 @@ class Looks(DiskThread):
 def test_a_disk_is_called_nearly_full_each_time_it_becomes_so(
     caplog: Said, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(early_warnings, "LOOK_EVERY", 0.0)
-    low, between, enough = (80 << 20, ROOM), (110 << 20, ROOM), (200 << 20, ROOM)
+    monkeypatch.setattr(early_warnings, "CHECK_INTERVAL", 0.0)
+    low, between, enough = (
+        (80 << 20, MIN_FREE_BYTES),
+        (110 << 20, MIN_FREE_BYTES),
+        (200 << 20, MIN_FREE_BYTES),
+    )
     looks = Looks(enough, low, between, low, enough, low)
     with pytest.raises(IndexError):
         asyncio.run(EarlyWarnings("A", 0.3).watch_space(looks))
@@ -123,8 +127,8 @@ def test_a_moment_without_threads_does_not_end_the_watch(
     caplog: Said, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An error would end the node."""
-    monkeypatch.setattr(early_warnings, "LOOK_EVERY", 0.0)
-    looks = Looks(RuntimeError("can't start new thread"), (80 << 20, ROOM))
+    monkeypatch.setattr(early_warnings, "CHECK_INTERVAL", 0.0)
+    looks = Looks(RuntimeError("can't start new thread"), (80 << 20, MIN_FREE_BYTES))
     with pytest.raises(IndexError):
         asyncio.run(EarlyWarnings("A", 0.3).watch_space(looks))
     assert len(caplog.messages) == 1
@@ -133,7 +137,7 @@ def test_a_moment_without_threads_does_not_end_the_watch(
 def test_a_node_may_need_as_much_again_as_it_has(tmp_path: Path) -> None:
     (tmp_path / "state").write_bytes(bytes(5000))
     free, wanted = space_of(tmp_path)
-    assert wanted == ROOM + 5000
+    assert wanted == MIN_FREE_BYTES + 5000
     assert 0 < free <= shutil.disk_usage(tmp_path).total
 
 

@@ -16,13 +16,13 @@ import pytest
 
 from paxos import durable
 from paxos.durable import LockedError
-from paxos.engine.bootstrap import BootstrapRecord, Founding
+from paxos.engine.bootstrap import BootstrapPlan, BootstrapRecord
 from paxos.errors import MisuseError
 from paxos.log.entries import Member
 from paxos.proof.sim.disk_state import old
 from paxos.proof.sim.simulated_disk import SimulatedDisk
 from paxos.runtime import TLS, LogClient, LogServer, RefusedError, log_status, serve_log
-from paxos.runtime._bootstrap.first_start import inspect_founding, prepare, require_unknown
+from paxos.runtime._bootstrap.first_start import inspect_bootstrap, prepare, require_unknown
 from paxos.runtime._bootstrap.protocol import SilentError, ask
 from runtime.event_loop import in_event_loop, until
 from runtime.log_loopback import Ledger, LogLoopback, log_loopback
@@ -94,9 +94,13 @@ async def test_two_wiped_disks_of_three_begin_nothing_anew(three: LogLoopback) -
     async with AsyncExitStack() as stack:
         await started(stack, three, "C")
         for name in "AB":
-            with pytest.raises(MisuseError, match=f"C knows another disk of {name}. Bring"):
+            with pytest.raises(
+                MisuseError, match=rf"{name} was already bootstrapped .* by C\). Bring"
+            ):
                 await started(stack, three, name)
-            with pytest.raises(MisuseError, match=f"C knows another disk of {name}. Bring"):
+            with pytest.raises(
+                MisuseError, match=rf"{name} was already bootstrapped .* by C\). Bring"
+            ):
                 await require_unknown(three.cluster, name)
 
 
@@ -109,7 +113,7 @@ async def test_a_disk_whose_log_was_deleted_does_not_found_it_again(three: LogLo
             file.unlink()
     async with AsyncExitStack() as stack:
         await started(stack, three, "BC")
-        with pytest.raises(MisuseError, match="knows another disk of A"):
+        with pytest.raises(MisuseError, match="A was already bootstrapped"):
             await started(stack, three, "A")
 
 
@@ -119,11 +123,11 @@ async def test_the_first_node_says_for_whom_it_waits(
 ) -> None:
     async with AsyncExitStack() as stack:
         waiting = asyncio.create_task(started(stack, three, "A"))
-        await until(lambda: "A waits for B and C" in caplog.text)
-        (record,) = [each for each in caplog.records if "waits for" in each.getMessage()]
+        await until(lambda: "A is waiting for B and C" in caplog.text)
+        (record,) = [each for each in caplog.records if "is waiting for" in each.getMessage()]
         assert record.levelno == logging.WARNING
-        assert "the last copy may be there" in record.getMessage()
-        with pytest.raises(RefusedError, match="A waits for B and C"):
+        assert "the last copy of the data may be there" in record.getMessage()
+        with pytest.raises(RefusedError, match="A is waiting for B and C"):
             await log_status(three.cluster, "A")
         waiting.cancel()
         await asyncio.wait([waiting])
@@ -135,7 +139,9 @@ async def test_a_file_of_a_log_that_has_begun_founds_none(three: LogLoopback) ->
         joining=frozenset("C"), quorums=type(three.cluster.quorums).majority("AB")
     )
     async with AsyncExitStack() as stack:
-        with pytest.raises(MisuseError, match=r"log has begun: its cluster\.toml has a node"):
+        with pytest.raises(
+            MisuseError, match=r"already bootstrapped: its cluster\.toml has a node"
+        ):
             await started(stack, begun, "A")
 
 
@@ -174,8 +180,8 @@ async def test_a_new_member_for_whom_a_founder_waits_hears_of_it(
     )
     async with AsyncExitStack() as stack:
         waiting = asyncio.create_task(started(stack, three, "A"))
-        await until(lambda: "A waits for B and C" in caplog.text)
-        with pytest.raises(MisuseError, match="A waits for C as a founder of the log: remove"):
+        await until(lambda: "A is waiting for B and C" in caplog.text)
+        with pytest.raises(MisuseError, match="A expects C to be an initial member: remove"):
             await started(stack, joining, "C")
         waiting.cancel()
         await asyncio.wait([waiting])
@@ -190,12 +196,12 @@ async def test_a_disk_that_has_joined_a_founding_is_no_new_member_at_once(
     )
     prepare(three.cluster, "C", three.folder("C"))
     with durable.open(three.folder("C") / "founding") as store:
-        card = BootstrapRecord("C", "disk", founding=Founding(0, three.cluster.founding))
+        card = BootstrapRecord("C", "disk", founding=BootstrapPlan(0, three.cluster.founding))
         store.save(msgspec.msgpack.encode(card))
     async with AsyncExitStack() as stack:
         with pytest.raises(MisuseError, match="If C is one, remove joins = true"):
             await started(stack, joining, "C")
-        joining.create_stores("AB")  # the log has begun without C
+        joining.create_stores("AB")  # the cluster was bootstrapped without C
         await started(stack, joining, "AB")
         (new,) = await started(stack, joining, "C")
         assert not new.node.log.is_member
@@ -256,7 +262,7 @@ async def test_noise_at_the_address_of_a_founder_does_not_disturb_it(
 ) -> None:
     async with AsyncExitStack() as stack:
         waiting = asyncio.create_task(started(stack, three, "AB"))
-        await until(lambda: "A waits for C" in caplog.text)
+        await until(lambda: "A is waiting for C" in caplog.text)
         for noise in (b"SSH-2.0-OpenSSH_9.2\r\n", b"\xff" * 100, b""):
             async with three.speaking("A", noise) as speaker:
                 speaker.writer.write_eof()
@@ -292,7 +298,7 @@ def test_a_power_cut_leaves_the_card_of_a_founder(three: LogLoopback) -> None:
     disk = SimulatedDisk()
     prepare(three.cluster, "A", Path("/A"), disk=disk)
     disk.power_cut(old)
-    assert inspect_founding(Path("/A"), disk) is not None
+    assert inspect_bootstrap(Path("/A"), disk) is not None
 
 
 @in_event_loop

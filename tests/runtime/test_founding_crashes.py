@@ -10,13 +10,13 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from paxos.engine.bootstrap import Founding
+from paxos.engine.bootstrap import BootstrapPlan
 from paxos.log.entries import Member
 from paxos.proof.sim.disk_state import Drawn, old
 from paxos.proof.sim.simulated_disk import SimulatedDisk
 from paxos.runtime import Cluster
 from paxos.runtime._bootstrap import first_start as founding
-from paxos.runtime._data_dir.create import open_log_memory
+from paxos.runtime._data_dir.create import open_node_log
 from paxos.runtime.protocol import decoded
 from paxos.store import create_log_store
 from runtime.log_loopback import Ledger, LogLoopback
@@ -31,19 +31,19 @@ def starts(cluster: Cluster, disk: SimulatedDisk) -> Iterator[str]:
     folder = Path("/data/A")
     store = founding._open(cluster, "A", folder, disk)
     if store is not None:
-        card = decoded(founding._cards, store.state)
+        card = decoded(founding._records, store.state)
         if card.founding is None:
             disks = {"A": card.disk, "B": "1", "C": "2"}
             members = tuple(Member(name, disks[name]) for name in disks)
             configuration = replace(cluster.founding, members=members)
-            card = replace(card, founding=Founding(0, configuration))
+            card = replace(card, founding=BootstrapPlan(0, configuration))
             store.save(founding._encode(card))
         yield card.disk
         assert card.founding is not None
-        founding._begin(cluster, card, card.founding, folder, Ledger, disk)
+        founding._create_log(cluster, card, card.founding, folder, Ledger, disk)
         store.close()
-        founding._forget_card(folder, disk)
-    with open_log_memory(folder, cluster, disk) as log:
+        founding._discard_record(folder, disk)
+    with open_node_log(folder, cluster, disk) as log:
         yield log.owner.incarnation
 
 

@@ -49,7 +49,7 @@ def issue_for_another_host(root: Path, name: str) -> None:
 async def test_a_leader_with_an_invalid_certificate_transfers_its_leadership(
     spoil, shop, monkeypatch, caplog
 ) -> None:
-    monkeypatch.setattr(tls, "LOOK_EVERY", 0.01)
+    monkeypatch.setattr(tls, "CHECK_INTERVAL", 0.01)
     async with shop.serving("AB") as servers:
         leader = str(leader_of(servers))
         spoil(shop.root, leader)
@@ -61,7 +61,7 @@ async def test_a_leader_with_an_invalid_certificate_transfers_its_leadership(
 async def test_a_node_that_has_never_trusted_its_own_certificate_keeps_leading(
     shop, monkeypatch
 ) -> None:
-    monkeypatch.setattr(tls, "LOOK_EVERY", 0)
+    monkeypatch.setattr(tls, "CHECK_INTERVAL", 0)
     sign_by_another_ca(shop.root, "A")
     contexts = shop.cluster.load_tls("A").of_node("A", HOST)
     watching = asyncio.create_task(tls.watch_certificates("A", contexts, pytest.fail))

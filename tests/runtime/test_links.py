@@ -14,10 +14,10 @@ import uvloop
 from paxos.runtime import Address, protocol
 from paxos.runtime._net import outbound as peers
 from paxos.runtime._net.outbound import PIECE_BYTES, SMALL_BYTES, FrameQueue, Link
-from paxos.runtime.protocol import PeerGreeting, Refused
+from paxos.runtime.protocol import PeerHandshake, Refused
 from runtime.event_loop import TOO_LONG, in_event_loop, turns, until
 
-GREETING = protocol.encode(PeerGreeting("shop", "A", "first"))
+GREETING = protocol.encode(PeerHandshake("shop", "A", "first"))
 HOST = "127.0.0.1"
 
 Peer = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]

@@ -194,12 +194,12 @@ async def test_what_is_declined_at_last_may_have_happened_before() -> None:
         asked += 1
         if asked == 1:
             return calls.Unclear(call.number)
-        return calls.Declined(call.number, "the members were changed meanwhile")
+        return calls.Declined(call.number, "the members were changed concurrently")
 
     async with node_that(says) as address, LogClient(cluster_at(address)) as client:
-        with pytest.raises(UnknownOutcomeError, match="the members were changed meanwhile"):
+        with pytest.raises(UnknownOutcomeError, match="the members were changed concurrently"):
             await client.change_members([Member("A", "of A", str(address))])
-        with pytest.raises(RefusedError, match="the members were changed meanwhile"):
+        with pytest.raises(RefusedError, match="the members were changed concurrently"):
             await client.change_members([Member("A", "of A", str(address))])
 
 
@@ -219,11 +219,11 @@ async def test_who_takes_a_query_for_a_command_is_told_before_anything_is_sent(
     log_of_three: LogLoopback,
 ) -> None:
     client = log_of_three.client()
-    with pytest.raises(MisuseError, match="count is a query: ask for it"):
+    with pytest.raises(MisuseError, match=r"count is a query: use client\.ask"):
         await client.call(Ledger.count.call("tea"))
-    with pytest.raises(MisuseError, match=r"is no call yet: .* as add\.call\(...\)"):
+    with pytest.raises(MisuseError, match=r"expected a Call, got .*; use add\.call\(...\)"):
         await client.call(Ledger.add)  # type: ignore[arg-type]  # that is the point
-    with pytest.raises(MisuseError, match="add is a command: call it"):
+    with pytest.raises(MisuseError, match=r"add is a command: use client\.call"):
         await client.ask(Ledger.add.call("tea"))
 
 
@@ -358,7 +358,7 @@ async def test_a_node_that_is_connected_and_says_nothing_is_left(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Its machine hangs, or lost its power: no connection is ever closed."""
-    monkeypatch.setattr(log_client, "WINDOWS_OF_SILENCE", 0.03)
+    monkeypatch.setattr(log_client, "SILENCE_TIMEOUTS", 0.03)
     soon = Timing(interval=0.0001, window=0.001, backoff=0.0001)
     async with node_that(lambda call: None) as mute, node_that(done) as other:
         cluster = replace(cluster_at(mute, other), timing=soon)

@@ -81,7 +81,7 @@ async def test_a_query_does_not_wait_for_slots_that_were_lost_with_their_leader(
         follower = next(name for name in servers if name != leader)
         replies: list[calls.LogReply] = []
         query = Query(Asker(replies), 1, Ledger.count.call("tea").payload)
-        servers[follower]._service._answering.answer_at(
+        servers[follower]._service._requests.answer_at(
             1000, query
         )  # which nobody else has heard of
         await servers[leader].world.transfer_leadership()

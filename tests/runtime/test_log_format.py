@@ -26,7 +26,7 @@ FROZEN: dict[str, str] = json.loads(
 WHOLE = tuple(body(frame) for frame in written().values())
 
 DECODERS: tuple[Callable[[bytes], object], ...] = (
-    wire.decode_greeting,
+    wire.decode_handshake,
     wire.decode_call,
     wire.decode_reply,
     wire.decode_part,

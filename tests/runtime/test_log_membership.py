@@ -64,14 +64,14 @@ def at_another_address(made: LogLoopback, node_id: str, address: Address) -> Log
 
 
 @asynccontextmanager
-async def greeted_at(address: Address) -> AsyncGenerator[asyncio.Queue[wire.LogGreeting]]:
+async def greeted_at(address: Address) -> AsyncGenerator[asyncio.Queue[wire.LogHandshake]]:
     """Who greets at this address, in the place of a node."""
-    greetings: asyncio.Queue[wire.LogGreeting] = asyncio.Queue()
+    greetings: asyncio.Queue[wire.LogHandshake] = asyncio.Queue()
 
     async def hear(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
             greetings.put_nowait(
-                wire.decode_greeting(await protocol.read_frame(reader, wire.GREETING_BYTES))
+                wire.decode_handshake(await protocol.read_frame(reader, wire.HANDSHAKE_BYTES))
             )
             await reader.read()
         finally:
@@ -110,7 +110,7 @@ async def test_an_address_that_earlier_versions_allowed_stops_no_node(
         with pytest.raises(RefusedError, match=r"'192\.0\.2\.256:7000' is not"):
             await client.change_members(wanted)
         with monkeypatch.context() as earlier:
-            earlier.setattr(log_server, "_flaw_in_addresses", lambda _: "")
+            earlier.setattr(log_server, "_why_invalid_addresses", lambda _: "")
             await client.change_members(wanted)
     async with log_of_one.serving("A") as servers, log_of_one.client() as client:
         assert str(impossible) in str(members_of(servers["A"]))
@@ -119,7 +119,7 @@ async def test_an_address_that_earlier_versions_allowed_stops_no_node(
 
 @in_event_loop
 async def test_clients_that_ask_nothing_hear_who_the_members_are(log_of_three: LogLoopback) -> None:
-    greeting = wire.encode(wire.LogClientGreeting(log_of_three.cluster.name))
+    greeting = wire.encode(wire.LogClientHandshake(log_of_three.cluster.name))
     with free_addresses(1) as (elsewhere,):
         async with (
             log_of_three.serving("ABC") as servers,
@@ -140,7 +140,7 @@ async def test_a_node_looks_for_members_where_its_own_log_says(log_of_three: Log
             await until(lambda: str(elsewhere) in str(members_of(servers["B"])))
         async with greeted_at(elsewhere) as greetings, log_of_three.serve("B"):
             greeting = await greetings.get()
-            assert isinstance(greeting, wire.LogPeerGreeting)
+            assert isinstance(greeting, wire.LogPeerHandshake)
             assert (greeting.node_id, greeting.recipient) == ("B", "C")
 
 
@@ -153,7 +153,7 @@ async def test_a_node_looks_where_its_file_says_if_the_log_is_behind(
         b_knows = at_another_address(log_of_three, "C", elsewhere)
         async with greeted_at(elsewhere) as greetings, b_knows.serve("B"):
             greeting = await greetings.get()
-            assert isinstance(greeting, wire.LogPeerGreeting)
+            assert isinstance(greeting, wire.LogPeerHandshake)
             assert greeting.recipient == "C"
 
 
@@ -208,7 +208,7 @@ async def test_a_newcomer_that_has_not_caught_up_is_refused(log_with_d: LogLoopb
             await client.call(TEA)
         leader = leader_of(servers)
         assert leader is not None
-        greeting = wire.LogPeerGreeting("shop", "D", "of D", str(address), leader, common, 1)
+        greeting = wire.LogPeerHandshake("shop", "D", "of D", str(address), leader, common, 1)
         async with (
             greeted_at(address) as greetings,
             log_with_d.speaking(leader, wire.encode(greeting)),
@@ -230,7 +230,7 @@ async def test_a_newcomer_that_runs_no_more_is_refused(log_with_d: LogLoopback) 
             await until(lambda: leader.node.log.proposer.learners)
         await client.call(TEA)  # meanwhile the leader sees that the connection has ended
         wanted = [*members_of(leader), joining(log_with_d, "D")]
-        with pytest.raises(RefusedError, match="start newcomers first: D is not connected"):
+        with pytest.raises(RefusedError, match="start the new members first: D is not connected"):
             await client.change_members(wanted)
         async with log_with_d.serve("D"):
             while len(members_of(leader)) < len(wanted):
@@ -266,7 +266,7 @@ async def test_a_second_node_of_a_name_does_not_cut_off_the_first(
         assert leader is not None
         other = "A" if leader != "A" else "B"
         await until(lambda: servers[leader]._service.is_connected(other))
-        greeting = wire.LogPeerGreeting("shop", other, "another", "a:1", leader, common, 1)
+        greeting = wire.LogPeerHandshake("shop", other, "another", "a:1", leader, common, 1)
         async with log_of_three.speaking(leader, wire.encode(greeting)) as second:
             assert "runs twice" in (await second.hear()).reason
         assert servers[leader]._service.is_connected(other)
@@ -339,7 +339,7 @@ async def test_who_changes_an_old_list_of_members_is_told(log_of_three: LogLoopb
     async with log_of_three.serving("ABC") as servers, log_of_three.client() as client:
         present = members_of(servers["A"])
         await client.change_members(present[:2], instead_of=present)
-        with pytest.raises(RefusedError, match="the members were changed meanwhile"):
+        with pytest.raises(RefusedError, match="the members were changed concurrently"):
             await client.change_members(present[1:], instead_of=present)
 
 
@@ -351,7 +351,7 @@ async def test_the_longest_list_of_members_is_read_whatever_the_size_of_commands
     longest = [Member(f"{number:064}", "i" * 64, address) for number in range(64)]
     made = log_of_three.with_cluster(value_bytes=16)
     async with made.serving("ABC"), made.client() as client:
-        with pytest.raises(RefusedError, match="the members were changed meanwhile"):
+        with pytest.raises(RefusedError, match="the members were changed concurrently"):
             await client.change_members(longest, instead_of=longest)
 
 
@@ -432,7 +432,7 @@ async def test_nobody_keeps_looking_for_a_node_that_was_removed(
 async def test_a_peer_with_other_limits_is_refused_and_told_which(
     log_of_three: LogLoopback, limits: wire.SharedSettings, why: str
 ) -> None:
-    greeting = wire.LogPeerGreeting("shop", "B", "of B", "127.0.0.1:1", "A", limits, 1)
+    greeting = wire.LogPeerHandshake("shop", "B", "of B", "127.0.0.1:1", "A", limits, 1)
     async with (
         log_of_three.serve("A"),
         log_of_three.speaking("A", wire.encode(greeting)) as speaker,

@@ -40,7 +40,7 @@ from paxos.state_machine.sessions import (
 from runtime.event_loop import in_event_loop, other_tasks, until
 from runtime.log_loopback import Asker, Ledger, LogLoopback, leader_of, put_on_slow_disks
 
-GREETING = wire.encode(wire.LogClientGreeting("shop"))
+GREETING = wire.encode(wire.LogClientHandshake("shop"))
 
 
 def follower_of(servers: dict[str, LogServer]) -> str:
@@ -320,7 +320,7 @@ async def test_who_waits_for_an_answer_while_its_session_ends_is_not_told_that_n
 
     async def play(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with closing(writer), suppress(protocol.ConnectionClosedError):
-            await protocol.read_frame(reader, wire.GREETING_BYTES)
+            await protocol.read_frame(reader, wire.HANDSHAKE_BYTES)
             while True:
                 call = wire.decode_call(await protocol.read_frame(reader, 1000))
                 if not isinstance(call, calls.Submit):
@@ -333,7 +333,7 @@ async def test_who_waits_for_an_answer_while_its_session_ends_is_not_told_that_n
     address = log_of_one.cluster.addresses["A"]
     playing = await asyncio.start_server(play, address.host, address.port)
     async with playing, log_of_one.client() as client:
-        with pytest.raises(UnknownOutcomeError, match="its session ended"):
+        with pytest.raises(UnknownOutcomeError, match="its session expired"):
             await client.call(Ledger.add.call("tea"))
     await until(lambda: other_tasks() == set())
 

@@ -34,19 +34,19 @@ def greeting(
 ) -> bytes:
     """What a peer of A says first."""
     return wire.encode(
-        wire.LogPeerGreeting("shop", node_id, incarnation, address, recipient, common, 1)
+        wire.LogPeerHandshake("shop", node_id, incarnation, address, recipient, common, 1)
     )
 
 
 PEER = greeting(incarnation="founder")
-CLIENT = wire.encode(wire.LogClientGreeting("shop"))
+CLIENT = wire.encode(wire.LogClientHandshake("shop"))
 
 BAD = {
     "noise": b"\xff" * 100,
     "another version": b"\0\0\0\1\xff.",
     "no greeting": wire.encode(calls.AskLogStatus(1)),
-    "a peer of one decision": protocol.encode(protocol.PeerGreeting("shop", "B", "first")),
-    "another cluster": wire.encode(wire.LogClientGreeting("bank")),
+    "a peer of one decision": protocol.encode(protocol.PeerHandshake("shop", "B", "first")),
+    "another cluster": wire.encode(wire.LogClientHandshake("bank")),
     "this node's own name": greeting(node_id="A"),
     "a peer nowhere": greeting(address="nowhere"),
     "a peer that means another": greeting(recipient="C"),

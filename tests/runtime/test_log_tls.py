@@ -54,7 +54,7 @@ def test_a_client_without_tls_that_is_hung_up_on_hears_what_it_may_lack(has_tls:
     heard = list[str]()
     client = SimpleNamespace(lost=lambda _, reason: heard.append(reason))
     NodeConnection(cast("LogClient", client), has_tls=has_tls).connection_lost(None)
-    assert ("your cluster file lacks its [tls]" in heard[0]) != has_tls
+    assert ("your cluster file has no [tls]" in heard[0]) != has_tls
 
 
 @in_event_loop

@@ -88,6 +88,6 @@ async def test_a_version_that_nobody_knows_stops_nobody(log_of_one: LogLoopback)
     async with log_of_one.serving("A"), log_of_one.client() as client:
         with pytest.raises(RefusedError, match=r"A knows version 1$"):
             await client.activate_version(2)
-        with pytest.raises(MisuseError, match="they begin at 1"):
+        with pytest.raises(MisuseError, match="versions start at 1"):
             await client.activate_version(0)
         assert await client.call(Ledger.add.call("tea")) == 1

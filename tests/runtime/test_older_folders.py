@@ -14,7 +14,7 @@ from paxos.durable.write_ahead_log import inspect
 from paxos.engine.rollback_detection import encode_position
 from paxos.engine.rpc import Piece
 from paxos.runtime import UnreachableError, create_store
-from paxos.runtime._net.log_protocol import LogPeerGreeting
+from paxos.runtime._net.log_protocol import LogPeerHandshake
 from runtime.event_loop import in_event_loop, turns, until
 from runtime.log_loopback import Ledger, LogLoopback
 from runtime.loopback import free_addresses
@@ -52,7 +52,7 @@ async def test_a_majority_with_older_folders_serves_nothing_outdated(
     async with AsyncExitStack() as running:
         c, a, b = [await running.enter_async_context(made.serve(name)) for name in "CAB"]
         await until(lambda: a._service.is_outdated and b._service.is_outdated)
-        assert "A runs from an older copy of its folder, so it neither votes" in caplog.text
+        assert "A runs from a stale data directory, so it neither votes" in caplog.text
         await until(lambda: not any(server.leads for server in (a, b, c)))
         assert a.status().leader == ""
         async with made.client("A", pinned=True) as client:
@@ -114,7 +114,7 @@ async def test_records_are_saved_although_no_further_report_arrives(
     log_of_three: LogLoopback,
 ) -> None:
     async with log_of_three.serve("A") as a:
-        peer = LogPeerGreeting("", "C", "of C", "", "A", a._common, 1)
+        peer = LogPeerHandshake("", "C", "of C", "", "A", a._settings, 1)
         a._peer_disks.next_note = a.world.now() + 0.05  # as after a recent save
         a._compare_disks(peer, Piece(0, 0, encode_position(1, 1, 100)))
         await until(lambda: b"of C" in (inspect(log_of_three.folder("A")).note))

@@ -41,7 +41,7 @@ async def test_marks_that_wait_for_other_messages_share_one_timer(
     addresses = {name: Address("127.0.0.1", 1) for name in "AB"}
     async with asyncio.TaskGroup() as tasks:
         peers = Peers(A, addresses, cast(ServerHooks, Mute()), tasks, lambda: 0.5, None)
-        peers.keep_to(dict.fromkeys("AB", ""))
+        peers.set_members(dict.fromkeys("AB", ""))
         for slot in range(10):
             peers.send([Envelope(A, "B", ChosenBelow(A1, slot))])
             peers.send([Envelope(A, "B", Heartbeat(A1, 0.0))])

@@ -19,11 +19,11 @@ from paxos.runtime import protocol
 from paxos.runtime.protocol import (
     AskStatus,
     ChosenOutcome,
-    ClientGreeting,
+    ClientHandshake,
     ConnectionClosedError,
     Decide,
     Happened,
-    PeerGreeting,
+    PeerHandshake,
     Refused,
     Status,
     Watch,
@@ -37,9 +37,9 @@ fuzz = settings(
     suppress_health_check=[HealthCheck.too_slow],  # the clock on the wall proves nothing
 )
 
-GREETINGS: dict[str, protocol.Greeting] = {
-    "greeting of a peer": PeerGreeting("shop", "A", "a1b2c3d4"),
-    "greeting of a client": ClientGreeting("shop"),
+GREETINGS: dict[str, protocol.Handshake] = {
+    "greeting of a peer": PeerHandshake("shop", "A", "a1b2c3d4"),
+    "greeting of a client": ClientHandshake("shop"),
 }
 CALLS: dict[str, protocol.Call] = {
     "decide": Decide(b"a value"),
@@ -59,7 +59,7 @@ REPLIES: dict[str, protocol.Reply] = {
 }
 
 DECODERS: dict[str, Callable[[bytes], object]] = {
-    **dict.fromkeys(GREETINGS, protocol.decode_greeting),
+    **dict.fromkeys(GREETINGS, protocol.decode_handshake),
     **dict.fromkeys(CALLS, protocol.decode_call),
     **dict.fromkeys(REPLIES, protocol.decode_reply),
 }
@@ -84,7 +84,7 @@ async def read(data: bytes, max_bytes: int = 100) -> bytes:
 
 
 def test_there_is_one_of_each_kind() -> None:
-    kinds = {*get_args(protocol.Greeting), *get_args(protocol.Call), *get_args(protocol.Reply)}
+    kinds = {*get_args(protocol.Handshake), *get_args(protocol.Call), *get_args(protocol.Reply)}
     assert {type(each) for each in ALL.values()} == kinds
     assert set(FROZEN) == set(ALL)
 
@@ -123,13 +123,13 @@ WRONG: dict[str, list[object]] = {
 @pytest.mark.parametrize("what", WRONG)
 def test_what_is_out_of_bounds_is_malformed(what: str) -> None:
     body = msgspec.msgpack.encode(WRONG[what])
-    for decode in (protocol.decode_greeting, protocol.decode_call, protocol.decode_reply):
+    for decode in (protocol.decode_handshake, protocol.decode_call, protocol.decode_reply):
         with pytest.raises(MalformedError):
             decode(body)
 
 
 def decodes_safely(body: bytes) -> None:
-    for decode in (protocol.decode_greeting, protocol.decode_call, protocol.decode_reply):
+    for decode in (protocol.decode_handshake, protocol.decode_call, protocol.decode_reply):
         with contextlib.suppress(MalformedError):
             said: Any = decode(body)
             assert decode(protocol.encode(said)[5:]) == said

@@ -267,7 +267,7 @@ async def test_a_restore_is_refused_where_it_would_do_harm(
         ({"name": "shop"}, "A", new.folder("other"), 'cluster = "shop-2"'),
         ({}, "A", new.folder("A"), "is in use"),
         ({}, "A", log_of_three.folder("A"), "is in use"),
-        ({"joining": frozenset("B")}, "B", new.folder("other"), "B is not a founder"),
+        ({"joining": frozenset("B")}, "B", new.folder("other"), "B is not an initial member"),
         ({"is_log": False}, "A", new.folder("other"), "makes one decision"),
         ({}, "X", new.folder("other"), "'X' is not a node"),
     ):
@@ -303,7 +303,7 @@ async def test_two_starts_at_once_build_one_log(log_of_one: LogLoopback, tmp_pat
     new = restored(log_of_one, tmp_path / "backup", "A")
     with Directory(real_disk(), new.folder("A")) as earlier:
         assert earlier.lock()
-        with pytest.raises(LockedError, match="another start of this node is still at work"):
+        with pytest.raises(LockedError, match="another start of this node is still in progress"):
             await begin(new, "A")
     await begin(new, "A")
 

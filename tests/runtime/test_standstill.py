@@ -18,7 +18,7 @@ from runtime.event_loop import TIMEOUT, in_event_loop, turns
 async def test_a_command_that_does_not_end_is_named_while_it_runs(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(standstill, "LOOK_EVERY", 0.001)
+    monkeypatch.setattr(standstill, "CHECK_INTERVAL", 0.001)
     records = caplog.records
     disk = DiskThread(lambda: None, Path("/disk/A"))
     while not records:
@@ -39,7 +39,7 @@ async def test_a_warning_that_cannot_be_logged_leaves_the_disk_at_work(
         looked.set()
         raise LookupError("request_id")
 
-    monkeypatch.setattr(standstill, "LOOK_EVERY", 0.001)
+    monkeypatch.setattr(standstill, "CHECK_INTERVAL", 0.001)
     monkeypatch.setattr(standstill.Watchdog, "look", fail)
     disk = DiskThread(lambda: None, Path("/disk/A"))
     await asyncio.to_thread(looked.wait)
@@ -52,6 +52,6 @@ async def test_a_warning_that_cannot_be_logged_leaves_the_disk_at_work(
 async def test_an_idle_loop_does_not_stand_still(caplog: pytest.LogCaptureFixture) -> None:
     watch = standstill.Watchdog(Path("/disk/A"))
     for _ in range(3):
-        watch.look()
+        watch.check()
         await turns(2)
     assert not caplog.messages

@@ -18,7 +18,7 @@ from paxos.codec import encode_envelope
 from paxos.messages import Chosen
 from paxos.runtime import SyncHungError, client, protocol, server
 from paxos.runtime._driver import loop as world
-from paxos.runtime.protocol import ClientGreeting, PeerGreeting
+from paxos.runtime.protocol import ClientHandshake, PeerHandshake
 from runtime.event_loop import (
     TOO_LONG,
     connection,
@@ -33,7 +33,7 @@ from runtime.event_loop import (
 from runtime.loopback import Loopback
 from runtime.slow_store import DISK_FAILED, SlowStore, put_on_slow_disk
 
-HELLO_FROM_B = protocol.encode(PeerGreeting("shop", "B", "first"))
+HELLO_FROM_B = protocol.encode(PeerHandshake("shop", "B", "first"))
 
 
 class BodyError(Exception):
@@ -385,7 +385,7 @@ async def test_what_is_asked_after_the_stop_ends_at_once(pair: Loopback) -> None
 @in_event_loop
 async def test_a_status_call_that_was_never_finished_ends_with_the_node(alone: Loopback) -> None:
     async with alone.serve("A"), connection(*alone.where("A")) as (reader, writer):
-        writer.write(protocol.encode(ClientGreeting("shop"))[:3])
+        writer.write(protocol.encode(ClientHandshake("shop"))[:3])
         await until(lambda: len(other_tasks()) >= 2)
     assert await reader.read() == b""
 

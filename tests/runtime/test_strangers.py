@@ -34,17 +34,17 @@ from paxos.runtime import NodeServer, RefusedError, client, inspect_store, proto
 from paxos.runtime._net import listen as listening
 from paxos.runtime._net import log_protocol
 from paxos.runtime.protocol import (
-    ClientGreeting,
+    ClientHandshake,
     ConnectionClosedError,
     Decide,
-    PeerGreeting,
+    PeerHandshake,
     Refused,
 )
 from runtime.event_loop import TOO_LONG, connection, in_event_loop, until
 from runtime.loopback import Loopback
 from variants import first_quick
 
-HELLO = protocol.encode(ClientGreeting("shop"))
+HELLO = protocol.encode(ClientHandshake("shop"))
 B1 = ProposalID(1, "B")
 
 
@@ -105,9 +105,9 @@ GARBAGE = {
     "a call with too many fields": HELLO + framed(["status", 1]),
     "a call longer than the cluster allows": HELLO + (10_000).to_bytes(4, "big") + b"\x01",
     "a second greeting": HELLO + HELLO,
-    "a peer's frame that is no envelope": protocol.encode(PeerGreeting("shop", "B", "first"))
+    "a peer's frame that is no envelope": protocol.encode(PeerHandshake("shop", "B", "first"))
     + framed(["hello"]),
-    "a peer's envelope that is no Unicode": protocol.encode(PeerGreeting("shop", "B", "first"))
+    "a peer's envelope that is no Unicode": protocol.encode(PeerHandshake("shop", "B", "first"))
     + from_peer("B", Prepare(B1)).replace(b"\xa4shop", b"\xa4sho\xff"),
 }
 
@@ -140,7 +140,7 @@ async def test_no_noise_disturbs_a_node(alone_with_b: Loopback, seed: int) -> No
     draw = random.Random(seed)
     good = [
         HELLO + protocol.encode(protocol.AskStatus()),
-        protocol.encode(PeerGreeting("shop", "B", "first")) + from_peer("B", Prepare(B1)),
+        protocol.encode(PeerHandshake("shop", "B", "first")) + from_peer("B", Prepare(B1)),
     ]
     async with alone_with_b.serve("A"):
         for _ in range(100):
@@ -174,7 +174,7 @@ async def test_a_client_of_another_cluster_is_told_so(alone: Loopback) -> None:
 @in_event_loop
 async def test_who_takes_one_decision_for_a_log_is_told(alone: Loopback) -> None:
     async with undisturbed(alone):
-        greeting = log_protocol.encode(log_protocol.LogClientGreeting("shop"))
+        greeting = log_protocol.encode(log_protocol.LogClientHandshake("shop"))
         (reply,) = await answer_to(alone, greeting)
         assert isinstance(reply, Refused)
         assert "this node makes one decision" in reply.reason
@@ -184,7 +184,7 @@ async def test_who_takes_one_decision_for_a_log_is_told(alone: Loopback) -> None
 async def test_a_peer_of_another_cluster_is_told_so(alone_with_b: Loopback) -> None:
     async with undisturbed(alone_with_b):
         (reply,) = await answer_to(
-            alone_with_b, protocol.encode(PeerGreeting("bakery", "B", "first"))
+            alone_with_b, protocol.encode(PeerHandshake("bakery", "B", "first"))
         )
         assert reply == Refused("this is cluster shop, not bakery")
 
@@ -209,7 +209,7 @@ async def test_who_claims_to_be_no_other_node_is_refused(
 ) -> None:
     async with undisturbed(alone_with_b):
         (reply,) = await answer_to(
-            alone_with_b, protocol.encode(PeerGreeting("shop", node_id, "first"))
+            alone_with_b, protocol.encode(PeerHandshake("shop", node_id, "first"))
         )
         assert reply == Refused(f"{node_id} is not another node of this cluster")
 
@@ -224,7 +224,7 @@ async def test_a_peer_that_speaks_for_another_is_hung_up_on(
     lie = from_peer(sender, Chosen(Proposal(B1, b"a lie")), incarnation)
     async with three.serve("A") as (a,):
         before = a.node.chosen
-        (reply,) = await answer_to(three, protocol.encode(PeerGreeting("shop", "B", "first")), lie)
+        (reply,) = await answer_to(three, protocol.encode(PeerHandshake("shop", "B", "first")), lie)
         assert reply == Refused(f"B sent a message as {sender} of shop")
         assert a.node.chosen is before
 
@@ -234,7 +234,9 @@ async def test_a_peer_with_too_large_a_value_is_hung_up_on(alone_with_b: Loopbac
     large = Accept(Proposal(B1, bytes(alone_with_b.cluster.value_bytes + 1)))
     async with undisturbed(alone_with_b):
         (reply,) = await answer_to(
-            alone_with_b, protocol.encode(PeerGreeting("shop", "B", "first")), from_peer("B", large)
+            alone_with_b,
+            protocol.encode(PeerHandshake("shop", "B", "first")),
+            from_peer("B", large),
         )
         assert isinstance(reply, Refused)
         assert "3001 bytes: at most 3000" in reply.reason
@@ -248,7 +250,7 @@ async def test_a_peer_with_another_format_is_heard_of_and_not_listened_to(three:
         connection(*three.where("A")) as (_, writer),
     ):
         with a.watch() as events:
-            writer.write(protocol.encode(PeerGreeting("shop", "B", "first")))
+            writer.write(protocol.encode(PeerHandshake("shop", "B", "first")))
             writer.write(protocol.frame(encode_envelope(sent)))
             while not isinstance(event := await events.get(), EnvelopeRefused):
                 pass
@@ -265,7 +267,7 @@ async def test_what_is_refused_again_and_again_is_not_logged_each_time(
     sent = replace(Envelope(Identity("shop", "B", "first"), "A", Prepare(B1)), version=2)
     async with three.serve("A") as (a,), connection(*three.where("A")) as (_, writer):
         with a.watch() as events:
-            writer.write(protocol.encode(PeerGreeting("shop", "B", "first")))
+            writer.write(protocol.encode(PeerHandshake("shop", "B", "first")))
             writer.write(protocol.frame(encode_envelope(sent)) * 5)
             for _ in range(5):
                 while not isinstance(await events.get(), EnvelopeRefused):
@@ -279,7 +281,7 @@ async def test_a_peer_that_lost_its_disk_is_not_listened_to(three: Loopback) -> 
         with a.watch() as events:
             for incarnation in ("first", "second"):
                 async with connection(*three.where("A")) as (_, writer):
-                    writer.write(protocol.encode(PeerGreeting("shop", "B", incarnation)))
+                    writer.write(protocol.encode(PeerHandshake("shop", "B", incarnation)))
                     writer.write(from_peer("B", Prepare(B1), incarnation))
                     await until(lambda: a.node.node.incarnations == (("B", "first"),))
                     if incarnation == "second":
@@ -368,7 +370,7 @@ async def test_connections_of_one_peer_do_not_add_up(alone_with_b: Loopback) -> 
     async with undisturbed(alone_with_b), AsyncExitStack() as half_open:
         for _ in range(10):
             _, writer = await half_open.enter_async_context(connection(*alone_with_b.where("A")))
-            writer.write(protocol.encode(PeerGreeting("shop", "B", "first")))
+            writer.write(protocol.encode(PeerHandshake("shop", "B", "first")))
             await until_answered(alone_with_b)
 
 
@@ -409,7 +411,7 @@ def test_the_greatest_number_of_all_does_not_ruin_a_store(alone_with_b: Loopback
             alone_with_b.serve("A") as (a,),
             connection(*alone_with_b.where("A")) as (_, writer),
         ):
-            writer.write(protocol.encode(PeerGreeting("shop", "B", "first")))
+            writer.write(protocol.encode(PeerHandshake("shop", "B", "first")))
             writer.write(from_peer("B", Prepare(greatest)))
             await until(lambda: a.node.durable.promised == greatest)
             await a.decide(b"a value")

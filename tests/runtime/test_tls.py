@@ -20,7 +20,7 @@ from cryptography import x509
 from paxos.cli.certs import make_certificate
 from paxos.runtime import TLS, UnreachableError, client, protocol
 from paxos.runtime._net import listen as listening
-from paxos.runtime.protocol import ClientGreeting, ConnectionClosedError
+from paxos.runtime.protocol import ClientHandshake, ConnectionClosedError
 from runtime.event_loop import (
     TOO_LONG,
     connection,
@@ -190,7 +190,7 @@ def test_only_connections_to_the_own_listener_count() -> None:
 async def test_failed_handshakes_leave_room_before_the_garbage_collector_runs(
     alone: Loopback, tls: TLS, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(listening, "MAX_WITHOUT_ROOM", 0)
+    monkeypatch.setattr(listening, "MAX_OVERFLOW", 0)
     gc.disable()
     try:
         async with alone.with_cluster(connections=3).serve("A", tls=tls):
@@ -220,7 +220,7 @@ async def test_who_never_begins_tls_is_hung_up_on_as_who_never_greets(
 async def test_who_never_begins_tls_counts_among_the_connections(
     alone: Loopback, tls: TLS, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(listening, "MAX_WITHOUT_ROOM", 0)
+    monkeypatch.setattr(listening, "MAX_OVERFLOW", 0)
     async with alone.with_cluster(connections=3).serve("A", tls=tls):
         strangers = [await asyncio.open_connection(*alone.where("A")) for _ in range(5)]
         try:
@@ -237,7 +237,7 @@ async def test_a_client_that_does_not_end_tls_does_not_hold_up_a_stop(
 ) -> None:
     async with asyncio.timeout(TOO_LONG), alone.serve("A", tls=tls):
         reader, writer = await asyncio.open_connection(*alone.where("A"), ssl=tls.connecting)
-        writer.write(protocol.encode(ClientGreeting("shop")) + protocol.encode(protocol.Watch()))
+        writer.write(protocol.encode(ClientHandshake("shop")) + protocol.encode(protocol.Watch()))
         await protocol.read_frame(reader, 5000)
         stop_reading(writer)  # so that it never sees that the node wants to end it
     writer.transport.abort()
@@ -277,5 +277,5 @@ async def test_half_a_greeting_over_tls_disturbs_nobody(alone: Loopback, tls: TL
     async with alone.serve("A", tls=tls):
         where = alone.where("A")
         async with connection(*where, ssl=tls.connecting) as (_, writer):
-            writer.write(protocol.encode(ClientGreeting("shop"))[:9])
+            writer.write(protocol.encode(ClientHandshake("shop"))[:9])
         await client.status(alone.cluster, "A", tls=tls.connecting)

@@ -42,7 +42,7 @@ class LetsClientsActivateVersions(Service[Any]):
     """Any client can put the activation of a version into the log."""
 
     def _submit(self, client: Client, number: int, request: bytes) -> None:
-        self._put(client, number, request)
+        self._propose(client, number, request)
 
 
 class AnswersQueriesAtOnce(Service[Any]):
@@ -57,16 +57,16 @@ class SaysThatNothingWasDone(Service[Any]):
 
     def _give_up_calls(self) -> None:
         if self._lost_leadership:
-            self._answering.give_up_all(self._not_leader, but=self._proposing.waiting)
+            self._requests.give_up_all(self._not_leader, but=self._proposing.waiting)
         super()._give_up_calls()
 
 
 class KeepsCallsOfItsLeadership(Service[Any]):
     """Calls keep waiting after leadership is lost, and never free their capacity."""
 
-    def _hear_rare(self, event: LogEvent[bytes]) -> None:
+    def _on_rare_event(self, event: LogEvent[bytes]) -> None:
         if not isinstance(event, LeadershipLost):
-            super()._hear_rare(event)
+            super()._on_rare_event(event)
 
 
 class AppliesDuringSnapshots(Service[Any]):
@@ -74,7 +74,7 @@ class AppliesDuringSnapshots(Service[Any]):
 
     def __init__(self, *parts: Any, **limits: Any) -> None:
         super().__init__(*parts, **limits)
-        self._answering.hold = lambda: None  # type: ignore[method-assign] - the mutant
+        self._requests.hold = lambda: None  # type: ignore[method-assign] - the mutant
 
 
 class InstallsBeforeItSaves(Archive):

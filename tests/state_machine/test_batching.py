@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import pytest
 
-from paxos.engine.requests import LONGEST_WAIT, Batcher
+from paxos.engine.requests import MAX_BATCH_DELAY, Batcher
 from paxos.heartbeat import NEVER
 
 
 def batching(*, answered: int, took: float) -> Batcher[bytes]:
     """Of clients that were last answered together at the instant 0."""
-    batching = Batcher[bytes](most=100)
+    batching = Batcher[bytes](max_size=100)
     batching.waiting.append(b"first")
-    batching.next_batch(-took, is_under_way=False)
+    batching.next_batch(-took, in_flight=False)
     batching.answered(answered, now=0.0)
     return batching
 
@@ -20,30 +20,30 @@ def batching(*, answered: int, took: float) -> Batcher[bytes]:
 def test_a_lone_command_goes_at_once() -> None:
     waiting = batching(answered=1, took=0.002)
     waiting.waiting.append(b"a")
-    assert waiting.next_batch(0.0, is_under_way=False) == [b"a"]
+    assert waiting.next_batch(0.0, in_flight=False) == [b"a"]
     assert waiting.due == NEVER
 
 
 def test_as_many_commands_as_clients_were_answered_go_at_once() -> None:
     waiting = batching(answered=2, took=0.002)
     waiting.waiting += [b"a", b"b"]
-    assert waiting.next_batch(0.0, is_under_way=False) == [b"a", b"b"]
+    assert waiting.next_batch(0.0, in_flight=False) == [b"a", b"b"]
 
 
 def test_fewer_commands_wait_half_as_long_as_an_entry_takes() -> None:
     waiting = batching(answered=2, took=0.002)
     waiting.waiting.append(b"a")
-    assert waiting.next_batch(1.0, is_under_way=False) == []
+    assert waiting.next_batch(1.0, in_flight=False) == []
     assert waiting.due == 1.001
-    assert waiting.next_batch(1.001, is_under_way=False) == [b"a"]
+    assert waiting.next_batch(1.001, in_flight=False) == [b"a"]
 
 
 def test_another_command_renews_the_wait() -> None:
     waiting = batching(answered=3, took=0.002)
     waiting.waiting.append(b"a")
-    waiting.next_batch(1.0, is_under_way=False)
+    waiting.next_batch(1.0, in_flight=False)
     waiting.waiting.append(b"b")
-    assert waiting.next_batch(1.0005, is_under_way=False) == []
+    assert waiting.next_batch(1.0005, in_flight=False) == []
     assert waiting.due == pytest.approx(1.0015)
 
 
@@ -51,7 +51,7 @@ def test_the_first_command_waits_for_others_no_longer_than_an_entry_takes() -> N
     waiting = batching(answered=9, took=0.002)
     for milliseconds in (0.0, 0.9, 1.8):
         waiting.waiting.append(b"a")
-        assert waiting.next_batch(1 + milliseconds / 1000, is_under_way=False) == []
+        assert waiting.next_batch(1 + milliseconds / 1000, in_flight=False) == []
     assert waiting.due == 1.002
 
 
@@ -59,13 +59,13 @@ def test_commands_that_wait_already_join_those_of_the_answered_clients() -> None
     waiting = batching(answered=1, took=0.002)
     waiting.waiting.append(b"a")
     waiting.answered(1, now=1.0)
-    assert waiting.next_batch(1.0, is_under_way=False) == []
+    assert waiting.next_batch(1.0, in_flight=False) == []
     waiting.waiting.append(b"b")
-    assert waiting.next_batch(1.0001, is_under_way=False) == [b"a", b"b"]
+    assert waiting.next_batch(1.0001, in_flight=False) == [b"a", b"b"]
 
 
 def test_commands_never_wait_long() -> None:
     waiting = batching(answered=2, took=60.0)
     waiting.waiting.append(b"a")
-    assert waiting.next_batch(1.0, is_under_way=False) == []
-    assert waiting.due == 1.0 + LONGEST_WAIT
+    assert waiting.next_batch(1.0, in_flight=False) == []
+    assert waiting.due == 1.0 + MAX_BATCH_DELAY

@@ -149,7 +149,7 @@ def test_a_version_is_activated_only_if_all_connected_nodes_know_it():
 
 def test_who_asks_when_too_many_wait_is_pushed_back():
     node = Node()
-    node.service._most_waiting = 1
+    node.service._max_waiting = 1
     ask(node, OPEN)
     ask(node, Ask(0, Ledger.count.call("tea").payload, False), 2)
     ask(node, Submit(0, encode_request(OpenSession(8))), 3)
@@ -172,7 +172,7 @@ def test_a_change_that_was_made_from_an_old_list_is_declined():
         Called("other", AskForMembers(2, (("A", "of A", "a:2"),), ALONE)),
     )
     assert node.replies[1] == Done(1)
-    assert node.replies[2].reason.startswith("the members were changed meanwhile")
+    assert node.replies[2].reason.startswith("the members were changed concurrently")
 
 
 def test_a_change_that_is_made_already_is_done():
@@ -182,7 +182,7 @@ def test_a_change_that_is_made_already_is_done():
 
 def test_a_newcomer_must_be_connected():
     """It may have ended since it caught up, and a quorum might need it."""
-    reason = "start newcomers first: B is not connected"
+    reason = "start the new members first: B is not connected"
     assert Node().call(AskForMembers(0, WITH_B)) == Declined(1, reason)
 
 

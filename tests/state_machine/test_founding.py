@@ -14,20 +14,20 @@ FILE = Configuration(tuple(Member(name, "", f"{name.lower()}:7000") for name in 
 A, B, C = (BootstrapRecord(name, f"disk-{name}", ABC) for name in ABC)
 
 
-def having_heard(card: BootstrapRecord, *answers: BootstrapRecord | Voter) -> Bootstrapper:
+def having_heard(record: BootstrapRecord, *answers: BootstrapRecord | Voter) -> Bootstrapper:
     """A founder that has heard these answers, and has saved all that follows from them."""
-    founder = Bootstrapper(card, FILE)
+    founder = Bootstrapper(record, FILE)
     for answer in answers:
-        founder.hear(answer)
+        founder.receive(answer)
         while founder.to_save is not None:
             founder.saved()
     return founder
 
 
-LISTED = having_heard(A, B, C).card
+LISTED = having_heard(A, B, C).record
 """The card of A once it has listed and joined all disks."""
 
-B_JOINED, C_JOINED = (having_heard(card, LISTED).card for card in (B, C))
+B_JOINED, C_JOINED = (having_heard(record, LISTED).record for record in (B, C))
 
 
 def test_the_first_founder_lists_all_disks() -> None:
@@ -38,7 +38,7 @@ def test_the_first_founder_lists_all_disks() -> None:
 
 
 def test_nobody_is_listed_before_all_founders_have_answered() -> None:
-    assert having_heard(A, B).card.founding is None
+    assert having_heard(A, B).record.founding is None
 
 
 def test_other_founders_join_the_list_in_which_their_disk_is() -> None:
@@ -60,9 +60,9 @@ def test_a_disk_that_has_joined_votes_once_another_one_does() -> None:
 
 def test_what_is_being_saved_is_not_said_yet() -> None:
     founder = Bootstrapper(B, FILE)
-    founder.hear(LISTED)
+    founder.receive(LISTED)
     assert founder.to_save == B_JOINED
-    assert founder.card == B
+    assert founder.record == B
 
 
 def test_a_founder_alone_needs_nobody() -> None:
@@ -72,62 +72,62 @@ def test_a_founder_alone_needs_nobody() -> None:
 
 
 def test_a_founder_alone_waits_for_nobody() -> None:
-    card = BootstrapRecord("A", "disk-A", ("A",))
+    record = BootstrapRecord("A", "disk-A", ("A",))
     file = Configuration((Member("A", ""),))
-    assert Bootstrapper(card, file).not_ready_reason == "A prepares its log"
+    assert Bootstrapper(record, file).not_ready_reason == "A is bootstrapping a single-node cluster"
 
 
 def test_a_new_disk_does_not_begin_anew_with_one_that_has_joined() -> None:
     new = replace(A, disk="new")
-    assert having_heard(new, replace(B, disk="new"), C_JOINED).card.founding is None
+    assert having_heard(new, replace(B, disk="new"), C_JOINED).record.founding is None
 
 
 def test_with_one_new_disk_the_others_give_up_the_list_and_join_another() -> None:
     new = replace(C, disk="new")
     a = having_heard(LISTED, B_JOINED, new)
-    b = having_heard(B_JOINED, a.card, new)
-    a = having_heard(a.card, new, b.card)
-    joined = a.card.joined
+    b = having_heard(B_JOINED, a.record, new)
+    a = having_heard(a.record, new, b.record)
+    joined = a.record.joined
     assert joined is not None
     assert joined.disk_of("C") == new.incarnation(joined.round)
 
 
 def test_a_disk_keeps_its_list_if_the_lost_ones_may_have_decided_something() -> None:
-    assert having_heard(LISTED, replace(B, disk="new"), replace(C, disk="new")).card == LISTED
+    assert having_heard(LISTED, replace(B, disk="new"), replace(C, disk="new")).record == LISTED
 
 
 def test_a_list_without_a_founder_of_the_own_file_is_not_joined() -> None:
     file = Configuration((*FILE.members, Member("D", "")))
     founder = Bootstrapper(B, file)
-    founder.hear(LISTED)
+    founder.receive(LISTED)
     assert founder.to_save is None
 
 
 def test_no_list_is_made_while_the_files_name_different_founders() -> None:
-    assert having_heard(A, replace(B, founders=("B", "C")), C).card.founding is None
+    assert having_heard(A, replace(B, founders=("B", "C")), C).record.founding is None
 
 
 def test_the_highest_proposed_slot_is_the_first() -> None:
     founding = having_heard(
         replace(A, first_slot=5), replace(B, first_slot=9), replace(C, first_slot=7)
-    ).card.founding
+    ).record.founding
     assert founding is not None
     assert founding.first_slot == 9
 
 
 def test_founders_with_different_backups_refuse_each_other() -> None:
-    with pytest.raises(MisuseError, match="A begins with backup 1234, B begins with nothing"):
+    with pytest.raises(MisuseError, match="A starts from backup 1234, B starts from no backup"):
         having_heard(replace(A, state="1234"), B)
 
 
 def test_a_disk_that_the_log_does_not_know_is_refused() -> None:
     runs = Voter("A", (("A", "disk-A"), ("B", "disk-B"), ("C", "disk-C")))
-    with pytest.raises(MisuseError, match="A knows another disk of B"):
+    with pytest.raises(MisuseError, match=r"B was already bootstrapped .* by A"):
         having_heard(replace(B, disk="new"), runs)
 
 
 def test_a_founder_is_told_that_the_log_has_begun_without_it() -> None:
-    with pytest.raises(MisuseError, match=r"begun without B.* paxos members --add B"):
+    with pytest.raises(MisuseError, match=r"bootstrapped without B.* paxos members --add B"):
         having_heard(B, Voter("A", (("A", "disk-A"), ("C", "disk-C"))))
 
 
@@ -139,13 +139,13 @@ def test_beside_a_folder_of_paxos_init_the_same_is_asked_for_here() -> None:
 def test_a_founder_that_gave_up_the_log_of_another_one_says_what_to_do() -> None:
     given_up = replace(B_JOINED, round=1)
     runs = Voter("C", (("A", "disk-A"), ("B", "disk-B"), ("C", "disk-C")))
-    with pytest.raises(MisuseError, match="B gave up the log that C has begun"):
+    with pytest.raises(MisuseError, match="B abandoned the bootstrap that C completed"):
         having_heard(given_up, runs)
 
 
 def test_a_list_is_not_given_up_while_a_founder_is_silent_that_may_vote_by_now() -> None:
     founder = Bootstrapper(LISTED, FILE)
-    founder.hear(C_JOINED)
+    founder.receive(C_JOINED)
     founder.missed("C")
-    founder.hear(replace(B, disk="new"))
+    founder.receive(replace(B, disk="new"))
     assert founder.to_save is None

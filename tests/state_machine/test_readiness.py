@@ -13,7 +13,7 @@ def told(*reports: tuple[float, int]) -> LeaderReports:
     """What a node with a window of one second knows after these reports."""
     made = LeaderReports(1.0)
     for now, below in reports:
-        made.hear(below, now)
+        made.record(below, now)
     return made
 
 

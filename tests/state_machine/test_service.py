@@ -269,7 +269,7 @@ def filled(make, every):
     """Make a node whose state has several chunks, and that is about to take a snapshot."""
     node = Node(make, every=every)
     node.service.replica.machine.counts = {f"name-{number}": 1 for number in range(NAMES)}
-    while not (node.jobs or node.service._taking.is_gathering):
+    while not (node.jobs or node.service._snapshot.is_gathering):
         node.add()
     return node
 
@@ -277,7 +277,7 @@ def filled(make, every):
 @pytest.mark.parametrize("make", [Ledger, StillLedger])
 def test_commands_are_applied_while_the_disk_takes_a_snapshot(make):
     node = filled(make, every=3)
-    while node.service._taking.is_gathering:
+    while node.service._snapshot.is_gathering:
         node.wait()
     below = node.service.replica.applied_below
     node.do_jobs(until=lambda: isinstance(node.jobs[0], AddChunk))
@@ -323,7 +323,7 @@ def test_a_stale_query_changes_no_snapshot_that_is_being_taken():
         del node.service.replica.machine.counts[f"name-{number}"]
     node.wait()
     assert node.call(Ask(0, CuriousLedger.guess.call(2 * NAMES).payload, stale=True)) is None
-    while node.service._taking.is_gathering:
+    while node.service._snapshot.is_gathering:
         node.wait()
     assert isinstance(node.replies[node.number], Answered)
     node.do_jobs()
@@ -349,7 +349,7 @@ def test_a_snapshot_is_due_when_the_log_takes_more_room_than_it(monkeypatch):
     for size in (0, 3000):
         store = node.archive.store
         store.save_snapshot(store.chosen_below, ALONE, [bytes(size)])
-        node.service._taking.count_from(store.chosen_below)
+        node.service._snapshot.count_from(store.chosen_below)
         before = store.log_bytes
         while not node.jobs:
             node.add()
@@ -378,7 +378,7 @@ def test_a_node_goes_on_without_a_snapshot_that_its_machine_cannot_give(make):
     for _ in range(3):
         node.add()
         node.do_jobs()
-    while node.service._taking.is_under_way:
+    while node.service._snapshot.in_progress:
         node.wait()
         node.do_jobs()
     assert node.archive.store.snapshot is None
@@ -482,13 +482,13 @@ def test_a_snapshot_that_stands_still_is_asked_for_from_where_it_stopped():
     node = Fetcher()
     node.hear("A", offer(10, b"a stream"))
     node.hear("A", Piece(10, 0, b"a st"))
-    node.hear("B", offer(10, b"a stream"), catching_up.STALL)
+    node.hear("B", offer(10, b"a stream"), catching_up.STALL_TIMEOUT)
     assert node.out.parts == [("A", Want(10, 0)), ("A", Want(10, 4)), ("B", Want(10, 4))]
 
 
 def test_a_snapshot_that_stands_still_gives_way_to_another():
     node = Fetcher()
     node.hear("A", offer(10, b"a stream"))
-    node.hear("B", offer(11, b"another"), catching_up.STALL)
+    node.hear("B", offer(11, b"another"), catching_up.STALL_TIMEOUT)
     node.hear("A", Piece(10, 0, b"a st"))  # too late
     assert node.out.parts == [("A", Want(10, 0)), ("B", Want(11, 0))]

@@ -45,5 +45,5 @@ def test_a_client_hears_that_a_node_can_take_no_snapshot():
 
 def test_a_node_that_stops_sends_the_client_elsewhere():
     node = Node()
-    node.service._handing_over.is_stopping = True
+    node.service._leader_transfer.is_stopping = True
     assert "NotLeader" in repr(asked(node, 0))

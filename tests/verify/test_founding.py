@@ -82,16 +82,16 @@ def test_once_all_files_are_equal_a_log_begins_unless_a_late_message_has_divided
 
 def are_divided(nodes: list[FounderNode]) -> bool:
     """Whether one votes in a list that another will never vote in."""
-    founded = [each.card.founding for each in nodes if each.votes]
+    founded = [each.record.founding for each in nodes if each.votes]
     return any(
-        founding is not None and each.card.is_in(founding) and each.card.round > founding.round
+        founding is not None and each.record.is_in(founding) and each.record.round > founding.round
         for each in nodes
         for founding in founded
     )
 
 
 def _with_file(nodes: Iterable[FounderNode], file: tuple[str, ...]) -> list[FounderNode]:
-    return [node._replace(card=replace(node.card, founders=file)) for node in nodes]
+    return [node._replace(record=replace(node.record, founders=file)) for node in nodes]
 
 
 def settled(nodes: list[FounderNode]) -> list[FounderNode]:
@@ -107,21 +107,21 @@ def settled(nodes: list[FounderNode]) -> list[FounderNode]:
 
 
 def _next(node: FounderNode, others: list[FounderNode]) -> FounderNode:
-    founder = Bootstrapper(node.card, file_of(node.card.founders))
+    founder = Bootstrapper(node.record, file_of(node.record.founders))
     try:
         for each in others:
-            founder.hear(each.answer)
+            founder.receive(each.answer)
     except MisuseError:
         return node  # it comes too late
     if founder.may_vote:
         return node._replace(votes=True)
-    return node if founder.to_save is None else node._replace(card=founder.to_save)
+    return node if founder.to_save is None else node._replace(record=founder.to_save)
 
 
 def has_begun(nodes: list[FounderNode]) -> bool:
     """Whether a quorum votes in one log."""
     return any(
-        has_quorum(nodes, each.card.founding)
+        has_quorum(nodes, each.record.founding)
         for each in nodes
-        if each.votes and each.card.founding is not None
+        if each.votes and each.record.founding is not None
     )

@@ -33,7 +33,7 @@ from paxos.runtime._backup.format import regular_path
 from paxos.runtime._bootstrap.first_start import (
     data_dir_of,
     forget_unjoined,
-    inspect_founding,
+    inspect_bootstrap,
     is_unused,
     require_unknown,
 )
@@ -57,7 +57,7 @@ def init(options: argparse.Namespace, out: Output) -> Answer:
     if cluster.is_log:
         asyncio.run(require_unknown(cluster, options.node))
         forget_unjoined(options.data_dir)
-        if inspect_founding(options.data_dir) is not None:
+        if inspect_bootstrap(options.data_dir) is not None:
             raise MisuseError(
                 f"{options.data_dir} bootstraps its cluster without `paxos init`. Start it with: "
                 f"paxos node --node {options.node} {options.data_dir}"
@@ -231,7 +231,7 @@ def inspect(options: argparse.Namespace, out: Output) -> Answer:
     found_log = inspect_log(options.data_dir)
     if found_log is not None:
         return _show_log(options.data_dir, found_log, out)
-    record = inspect_founding(options.data_dir)
+    record = inspect_bootstrap(options.data_dir)
     if record is not None:
         return _show_bootstrap(record, out)
     found = inspect_store(options.data_dir)

@@ -24,7 +24,7 @@ from paxos.cli.status import (
     status_as_json,
     unreachable,
 )
-from paxos.engine.stats import NODE_FIGURES
+from paxos.engine.stats import NODE_METRICS
 from paxos.errors import FaultError, MisuseError
 from paxos.runtime import Cluster, LogClient, RefusedError
 from paxos.runtime._net.log_protocol import LogStatus
@@ -39,7 +39,7 @@ EXPIRY_WARNING = 30 * 86400.0
 """A certificate is mentioned if it expires within this many seconds."""
 
 Metrics: TypeAlias = Mapping[str, float]
-"""A node's reply to `NODE_FIGURES`. Empty for older releases."""
+"""A node's reply to `NODE_METRICS`. Empty for older releases."""
 
 
 @dataclass(frozen=True)
@@ -137,7 +137,7 @@ async def _ask(cluster: Cluster, nodes: Collection[str]) -> dict[str, tuple[Desc
             async with LogClient(cluster, node_id=node_id, pinned=True) as client:
                 status = await client.status(timeout=TIMEOUT)
                 try:
-                    metrics = await client.ask(NODE_FIGURES, stale=True, timeout=TIMEOUT)
+                    metrics = await client.ask(NODE_METRICS, stale=True, timeout=TIMEOUT)
                 except RefusedError:  # an older release
                     return status, {}
                 return status, metrics

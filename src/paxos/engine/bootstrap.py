@@ -1,13 +1,14 @@
-"""The founding rule: how empty disks become a log, and never become a second one. No I/O.
+"""The bootstrap protocol: how empty disks form one cluster, and never a second one. No I/O.
 
-Each founder's disk draws a number. The first founder lists the disks of all; the list is a
-`Founding`. A disk joins one founding at a time, and votes once all its disks have joined it. So a
-second log would need a new disk in the place of every founder, and then nothing is left to lose.
+The disk of each initial member gets a random ID. The first member collects the IDs of all disks
+into a `BootstrapPlan`. A disk joins one plan at a time, and votes only after all disks in the plan
+have joined it. A second cluster would therefore need a new disk for every initial member, and then
+no data is left to lose.
 
-A founder may lose its disk before the log begins. Then the others give up the list. They join the
-next one when so many have given it up that the rest could decide nothing.
+A member may lose its disk before the bootstrap completes. The others then abandon the plan. They
+join a new one only after so many have abandoned the old one that the rest could decide nothing.
 
-`Bootstrapper` holds for messages of any age: they may be delayed, repeated and lost.
+`Bootstrapper` tolerates delayed, duplicated and lost messages.
 """
 
 from __future__ import annotations
@@ -22,69 +23,69 @@ from paxos.log.entries import MAX_MEMBERS, Configuration, Member
 from paxos.messages import Name, Number
 
 MAX_DISK_LENGTH: Final = 40
-"""The longest number of a disk in characters. It leaves room for the round in an incarnation."""
+"""The maximum length of a disk ID. It leaves room for the round number in an incarnation."""
 
 Disk = Annotated[str, Meta(min_length=1, max_length=MAX_DISK_LENGTH)]
 Digest = Annotated[str, Meta(max_length=128)]
 
 
-class Founding(Encodable):
-    """A log that is about to begin. Its founders save this before any of them votes."""
+class BootstrapPlan(Encodable):
+    """A proposed new cluster. All initial members save it before any of them votes."""
 
     round: Number
-    """Foundings are tried one after the other. A disk joins at most one in each round."""
+    """Plans are tried in numbered rounds. A disk joins at most one plan per round."""
 
     configuration: Configuration
-    """The first members, with their disks."""
+    """The initial members, with their disks."""
 
     state: Digest = ""
-    """The digest of the backup with which the log begins. Empty for a new log."""
+    """The digest of the backup that the cluster starts from. Empty for a new cluster."""
 
     first_slot: Number = 0
-    """The first slot of the log: the highest that a founder has proposed."""
+    """The first slot of the log: the highest one that an initial member proposed."""
 
     def disk_of(self, node_id: str) -> str | None:
-        """Return the incarnation of this founder, or None if it is not one."""
+        """Return the incarnation of this node, or None if it is not an initial member."""
         return self.configuration.incarnation_of(node_id)
 
 
 class BootstrapRecord(Encodable):
-    """The disk of a founder, and what it has joined."""
+    """The bootstrap state of one initial member: its disk, and the plan that it has joined."""
 
     node_id: Name
     disk: Disk
-    """The number that the disk has drawn."""
+    """The disk's random ID."""
 
     founders: Annotated[tuple[Name, ...], Meta(max_length=MAX_MEMBERS)] = ()
-    """The founders in this node's cluster file, sorted."""
+    """The initial members in this node's cluster file, sorted."""
 
     round: Number = 0
-    """The disk votes in no founding of an earlier round, and joins none."""
+    """The disk never joins, or votes in, a plan of an earlier round."""
 
-    founding: Founding | None = None
-    """The founding that it has joined. If that is of an earlier round, it was given up."""
+    founding: BootstrapPlan | None = None
+    """The plan that the disk has joined. A plan of an earlier round has been abandoned."""
 
     state: Digest = ""
     first_slot: Number = 0
-    """With what this node would begin a log: see `Founding`."""
+    """This node's proposal for the fields of the same names in `BootstrapPlan`."""
 
     @property
-    def joined(self) -> Founding | None:
-        """The founding in which this disk will vote, as far as it knows."""
-        founding = self.founding
-        return founding if founding is not None and founding.round == self.round else None
+    def joined(self) -> BootstrapPlan | None:
+        """The plan that this disk has joined and not abandoned, if any."""
+        plan = self.founding
+        return plan if plan is not None and plan.round == self.round else None
 
     def incarnation(self, in_round: int) -> str:
-        """Return the name of this disk in a log that is founded in this round."""
+        """Return this disk's incarnation in a cluster that is bootstrapped in this round."""
         return f"{self.disk}-{in_round}" if in_round else self.disk
 
-    def is_in(self, founding: Founding) -> bool:
-        """Whether this disk is one of the founders'."""
-        return founding.disk_of(self.node_id) == self.incarnation(founding.round)
+    def is_in(self, plan: BootstrapPlan) -> bool:
+        """Return whether the plan lists this disk."""
+        return plan.disk_of(self.node_id) == self.incarnation(plan.round)
 
 
 class Voter(Immutable):
-    """The members of a log, as a node says that votes already."""
+    """The reply of a node that has already finished bootstrapping."""
 
     node_id: str
     members: tuple[tuple[str, str], ...]
@@ -95,211 +96,216 @@ Answer: TypeAlias = BootstrapRecord | Voter
 
 
 class Bootstrapper:
-    """One disk that is to found a log.
+    """The bootstrap protocol of one disk.
 
-    Save `to_save` before others hear of it, then call `saved`. Tell `card` to every founder that
-    asks, and `hear` what they say. Once `may_vote` is true, create the log of `card.founding`.
+    Persist `to_save`, then call `saved`. Send `record` to any initial member that asks, and pass
+    replies to `receive`. Once `may_vote` is true, create the log from `record.joined`.
     """
 
-    def __init__(self, card: BootstrapRecord, file: Configuration) -> None:
-        """Go on from a saved card. `file` has the founders and quorums of the cluster file."""
-        self.card = replace(card, founders=tuple(each.node_id for each in file.members))
-        """Saved on this disk. Others may hear it."""
+    def __init__(self, record: BootstrapRecord, file: Configuration) -> None:
+        """Resume from a saved record. `file` is the initial membership in the cluster file."""
+        self.record = replace(record, founders=tuple(member.node_id for member in file.members))
+        """The record that is on disk, and may therefore be sent to others."""
 
         self.to_save: BootstrapRecord | None = None
-        """The card to save next, or None."""
+        """The record to save next, or None."""
 
         self.may_vote = False
-        """Whether the log has begun for this disk."""
+        """Whether the bootstrap is complete for this disk."""
 
-        self.heard = dict[str, Answer]()
-        """The last answer of each founder that answers at present."""
+        self.replies = dict[str, Answer]()
+        """The latest reply of each initial member that is currently responding."""
 
         self._file = file
         self._decide()
 
     @property
     def others(self) -> tuple[Member, ...]:
-        """The founders to ask, with their addresses."""
-        founding = self.card.founding
-        asked = self._file if founding is None else founding.configuration
-        return tuple(each for each in asked.members if each.node_id != self.card.node_id)
+        """The other initial members, with their addresses."""
+        plan = self.record.founding
+        asked = self._file if plan is None else plan.configuration
+        return tuple(member for member in asked.members if member.node_id != self.record.node_id)
 
     @property
     def not_ready_reason(self) -> str:
-        """For what this founder waits, and what people can do about it."""
-        own, joined = self.card, self.card.founding
+        """What this node is waiting for, and what the operator can do about it."""
+        own, joined = self.record, self.record.founding
         if not self.others:
-            return f"{own.node_id} prepares its log"
-        cards = [each for each in self.heard.values() if isinstance(each, BootstrapRecord)]
-        for card in cards:
-            if joined is None and card.founders != own.founders:
-                return _differing_files(own, card)
-            if card.founding is not None and not own.is_in(card.founding):
-                return _lost_disks(own.node_id, card.node_id, own.node_id)
+            return f"{own.node_id} is bootstrapping a single-node cluster"
+        records = [peer for peer in self.replies.values() if isinstance(peer, BootstrapRecord)]
+        for record in records:
+            if joined is None and record.founders != own.founders:
+                return _differing_files(own, record)
+            if record.founding is not None and not own.is_in(record.founding):
+                return _lost_disks(own.node_id, record.node_id, own.node_id)
         if joined is not None:
-            lost = [each.node_id for each in cards if not each.is_in(joined)]
+            lost = [peer.node_id for peer in records if not peer.is_in(joined)]
             if lost:
                 return _lost_disks(own.node_id, own.node_id, _listing(lost))
-        ready = {each.node_id for each in cards if joined is None or each.joined == joined}
-        others = [each.node_id for each in self.others]
-        names = _listing([each for each in others if each not in ready] or others)
+        ready = {peer.node_id for peer in records if joined is None or peer.joined == joined}
+        others = [peer.node_id for peer in self.others]
+        names = _listing([peer for peer in others if peer not in ready] or others)
         return (
-            f"{own.node_id} waits for {names}: a log begins with all its founders. If a log ran "
-            f"under this name before, do not remove {names} from the cluster.toml: the last copy "
-            "may be there"
+            f"{own.node_id} is waiting for {names}: bootstrap needs all initial members. If a "
+            f"cluster with this name ran before, do not remove {names} from cluster.toml: the "
+            "last copy of the data may be there"
         )
 
-    def hear(self, answer: Answer) -> None:
-        """Take the answer of another founder.
+    def receive(self, answer: Answer) -> None:
+        """Handle a reply from another initial member.
 
-        Raises `MisuseError` if this disk can never found a log with that one.
+        Raises `MisuseError` if the two nodes can never bootstrap a cluster together.
         """
-        self.heard[answer.node_id] = answer
+        self.replies[answer.node_id] = answer
         if isinstance(answer, Voter):
-            self._require_own_log(answer)
-        elif answer.state != self.card.state:
-            raise MisuseError(_differing_states(self.card, answer))
+            self._check_voter(answer)
+        elif answer.state != self.record.state:
+            raise MisuseError(_differing_states(self.record, answer))
         self._decide()
 
     def missed(self, node_id: str) -> None:
-        """Forget the answer of a founder that is silent. It may have begun to vote since then."""
-        self.heard.pop(node_id, None)
+        """Forget the reply of an unresponsive member, which may have started voting since."""
+        self.replies.pop(node_id, None)
 
     def saved(self) -> None:
-        """Go on: `to_save` is on stable storage."""
+        """Report that `to_save` is on stable storage."""
         assert self.to_save is not None  # noqa: S101 - otherwise nothing was to be saved
-        self.card, self.to_save = self.to_save, None
+        self.record, self.to_save = self.to_save, None
         self._decide()
 
     def _decide(self) -> None:
         if self.to_save is not None or self.may_vote:
             return
-        card, founding = self.card, self.card.founding
-        if founding is None:
-            self.to_save = self._joining()
-        elif self._has_begun(founding):
+        record, plan = self.record, self.record.founding
+        if plan is None:
+            self.to_save = self._next_record()
+        elif self._is_agreed(plan):
             self.may_vote = True
-        elif card.joined is None:
-            if self._is_void(founding, self._refusing(founding)):
-                self.to_save = replace(card, founding=None)
-        elif self._is_hopeless(founding):
-            self.to_save = replace(card, round=card.round + 1)
+        elif record.joined is None:
+            if self._is_void(plan, self._refusing(plan)):
+                self.to_save = replace(record, founding=None)
+        elif self._is_hopeless(plan):
+            self.to_save = replace(record, round=record.round + 1)
 
-    # A disk that has joined nothing.
+    # Before joining a plan.
 
-    def _joining(self) -> BootstrapRecord | None:
-        """Return the card with which this disk joins a founding, or makes one, if it can."""
-        cards = [each for each in self.heard.values() if isinstance(each, BootstrapRecord)]
-        newest = max([each.round for each in (self.card, *cards)])
-        for card in cards:
-            founding = card.joined
-            if founding is not None and founding.round == newest and self._may_join(founding):
-                return replace(self.card, round=newest, founding=founding)
-        if self._may_list(cards):
-            return replace(self.card, round=newest, founding=self._listed(cards, newest))
-        return replace(self.card, round=newest) if newest > self.card.round else None
+    def _next_record(self) -> BootstrapRecord | None:
+        """Return the record with which this disk joins or proposes a plan, if it can."""
+        records = [
+            record for record in self.replies.values() if isinstance(record, BootstrapRecord)
+        ]
+        newest = max([record.round for record in (self.record, *records)])
+        for record in records:
+            plan = record.joined
+            if plan is not None and plan.round == newest and self._may_join(plan):
+                return replace(self.record, round=newest, founding=plan)
+        if self._may_propose(records):
+            return replace(self.record, round=newest, founding=self._new_plan(records, newest))
+        return replace(self.record, round=newest) if newest > self.record.round else None
 
-    def _may_join(self, founding: Founding) -> bool:
-        """Whether a founding has this disk, and lacks no founder of this node's file.
+    def _may_join(self, plan: BootstrapPlan) -> bool:
+        """Return whether a plan lists this disk, and every initial member in our cluster file.
 
-        A founder that somebody took out of another file may have the last copy of an older log.
+        A member that was deleted from another node's file may hold the last copy of an older
+        cluster.
         """
-        return self.card.is_in(founding) and None not in map(founding.disk_of, self.card.founders)
+        return self.record.is_in(plan) and None not in map(plan.disk_of, self.record.founders)
 
-    def _may_list(self, cards: list[BootstrapRecord]) -> bool:
-        """Whether this is the first founder, all are free, and their files name the same ones."""
+    def _may_propose(self, records: list[BootstrapRecord]) -> bool:
+        """Return whether this is the first member, none has a plan, and all files agree."""
         return (
-            self.card.node_id == self.card.founders[0]
-            and {each.node_id for each in cards} >= {each.node_id for each in self.others}
-            and all(each.founding is None and each.founders == self.card.founders for each in cards)
+            self.record.node_id == self.record.founders[0]
+            and {node.node_id for node in records} >= {node.node_id for node in self.others}
+            and all(
+                node.founding is None and node.founders == self.record.founders for node in records
+            )
         )
 
-    def _listed(self, cards: list[BootstrapRecord], newest: int) -> Founding:
-        """List the disks of all founders."""
-        founders = (self.card, *cards)
-        disks = {each.node_id: each.incarnation(newest) for each in founders}
+    def _new_plan(self, records: list[BootstrapRecord], newest: int) -> BootstrapPlan:
+        """Create a plan that lists the disks of all initial members."""
+        everyone = (self.record, *records)
+        disks = {node.node_id: node.incarnation(newest) for node in everyone}
         members = [
-            Member(each.node_id, disks[each.node_id], each.address) for each in self._file.members
+            Member(node.node_id, disks[node.node_id], node.address) for node in self._file.members
         ]
         configuration = replace(self._file, members=tuple(members))
-        first_slot = max(each.first_slot for each in founders)
-        return Founding(newest, configuration, self.card.state, first_slot)
+        first_slot = max(node.first_slot for node in everyone)
+        return BootstrapPlan(newest, configuration, self.record.state, first_slot)
 
-    # A disk that has joined a founding.
+    # After joining a plan.
 
-    def _has_begun(self, founding: Founding) -> bool:
-        """Whether all founders have joined it, or one votes already. Not if it was given up."""
-        if self.card.joined is None:
+    def _is_agreed(self, plan: BootstrapPlan) -> bool:
+        """Return whether we still follow the plan, and all have joined it or one is voting."""
+        if self.record.joined is None:
             return False
-        own = self.card.node_id, self.card.incarnation(founding.round)
-        answers = [self.heard.get(each.node_id) for each in self.others]
-        return any(isinstance(each, Voter) and own in each.members for each in answers) or all(
-            isinstance(each, BootstrapRecord) and each.joined == founding for each in answers
+        own = self.record.node_id, self.record.incarnation(plan.round)
+        answers = [self.replies.get(peer.node_id) for peer in self.others]
+        return any(isinstance(peer, Voter) and own in peer.members for peer in answers) or all(
+            isinstance(peer, BootstrapRecord) and peer.joined == plan for peer in answers
         )
 
-    def _is_hopeless(self, founding: Founding) -> bool:
-        """Whether it cannot begin any more, and giving it up helps.
+    def _is_hopeless(self, plan: BootstrapPlan) -> bool:
+        """Return whether the plan can no longer complete, and abandoning it helps.
 
-        It does not help if the lost disks alone could have decided something. Then this disk is the
-        witness of a log.
+        It does not help if the lost disks alone could have decided something. This disk is then the
+        only evidence that a cluster existed.
         """
-        answers = [self.heard.get(each.node_id) for each in self.others]
-        cards = [each for each in answers if isinstance(each, BootstrapRecord)]
-        if len(cards) < len(answers):
-            return False  # somebody may vote already
-        present = {each.node_id for each in cards if each.is_in(founding)} | {self.card.node_id}
-        is_whole = len(present) > len(cards) and not self._refusing(founding)
-        lacks_somebody = None in map(founding.disk_of, self.card.founders)
-        return (not is_whole or lacks_somebody) and self._is_void(founding, present)
+        answers = [self.replies.get(peer.node_id) for peer in self.others]
+        records = [peer for peer in answers if isinstance(peer, BootstrapRecord)]
+        if len(records) < len(answers):
+            return False  # a silent member may already be voting
+        present = {peer.node_id for peer in records if peer.is_in(plan)} | {self.record.node_id}
+        is_complete = len(present) > len(records) and not self._refusing(plan)
+        lacks_member = None in map(plan.disk_of, self.record.founders)
+        return (not is_complete or lacks_member) and self._is_void(plan, present)
 
-    def _refusing(self, founding: Founding) -> set[str]:
-        """Return the founders that never vote in it: their disks have gone on to a later round."""
-        cards = [
-            self.card,
-            *(each for each in self.heard.values() if isinstance(each, BootstrapRecord)),
+    def _refusing(self, plan: BootstrapPlan) -> set[str]:
+        """Return the members that will never vote in this plan, having moved to a later round."""
+        records = [
+            self.record,
+            *(record for record in self.replies.values() if isinstance(record, BootstrapRecord)),
         ]
         return {
-            each.node_id for each in cards if each.is_in(founding) and each.round > founding.round
+            record.node_id for record in records if record.is_in(plan) and record.round > plan.round
         }
 
     @staticmethod
-    def _is_void(founding: Founding, refusing: set[str]) -> bool:
-        """Whether nothing can be decided without these founders."""
-        quorums = founding.configuration.quorums
+    def _is_void(plan: BootstrapPlan, refusing: set[str]) -> bool:
+        """Return whether nothing can be decided without these members."""
+        quorums = plan.configuration.quorums
         return quorums.blocks_phase1(refusing) or quorums.blocks_phase2(refusing)
 
-    def _require_own_log(self, voter: Voter) -> None:
-        """Raise `MisuseError` if this node votes in a log in which this disk has no vote."""
-        card, founding = self.card, self.card.founding
-        known = dict(voter.members).get(card.node_id)
-        own = None if founding is None else card.incarnation(founding.round)
+    def _check_voter(self, voter: Voter) -> None:
+        """Raise `MisuseError` if `voter` belongs to a cluster in which this disk cannot vote."""
+        record, plan = self.record, self.record.founding
+        known = dict(voter.members).get(record.node_id)
+        own = None if plan is None else record.incarnation(plan.round)
         if known is None or known != own:
-            raise MisuseError(_why_too_late(card.node_id, voter.node_id, known))
-        if card.joined is None:
+            raise MisuseError(_why_too_late(record.node_id, voter.node_id, known))
+        if record.joined is None:
             raise MisuseError(
-                f"{card.node_id} gave up the log that {voter.node_id} has begun. If `paxos status` "
-                f"shows entries at {voter.node_id}, save them with `paxos backup`, and begin a new "
-                f"log with `paxos restore`. If not, remove the folder of {voter.node_id}, and "
-                "start both again"
+                f"{record.node_id} abandoned the bootstrap that {voter.node_id} completed. If "
+                f"`paxos status` shows entries on {voter.node_id}, save them with `paxos backup`, "
+                "and create a new cluster with `paxos restore`. If not, remove the data "
+                f"directory of {voter.node_id}, and restart both nodes"
             )
 
 
 def _why_too_late(node_id: str, other: str, known: str | None) -> str:
-    """Say what to do with a disk that comes too late. `known` is its name in the log, if any."""
+    """Explain that the cluster started without this disk. `known` is the expected incarnation."""
     if known is None:
         return (
-            f"the log has begun without {node_id}, as {other} says. Write joins = true into "
-            f"[nodes.{node_id}] of the cluster.toml, and run: paxos members --add {node_id}"
+            f"the cluster was bootstrapped without {node_id} (reported by {other}). Set joins = "
+            f"true under [nodes.{node_id}] in cluster.toml, and run: paxos members --add {node_id}"
         )
     if not known:
         return (
-            f"the folder of {other} comes from `paxos init`, so {other} does not know the disk of "
-            f"{node_id}. Create this one in the same way: paxos init --node {node_id}"
+            f"{other} was created with `paxos init`, so it does not know the data directory of "
+            f"{node_id}. Create this node in the same way: paxos init --node {node_id}"
         )
     return (
-        f"the log has begun, and {other} knows another disk of {node_id}. Bring the folder of "
-        f"{node_id} back. If it is lost, replace the node: it has broken its promises"
+        f"{node_id} was already bootstrapped with another data directory (reported by {other}). "
+        "Bring that directory back, or replace the node"
     )
 
 
@@ -307,26 +313,26 @@ _listing = " and ".join
 
 
 def _differing_files(own: BootstrapRecord, other: BootstrapRecord) -> str:
-    """Say whose cluster file names whom."""
     return (
-        f"{own.node_id} waits: its cluster.toml names the founders {_listing(own.founders)}, and "
-        f"that of {other.node_id} names {_listing(other.founders)}. Make the files equal"
+        f"{own.node_id} is waiting: its cluster.toml lists the initial members "
+        f"{_listing(own.founders)}, but that of {other.node_id} lists {_listing(other.founders)}. "
+        "Make the files equal"
     )
 
 
 def _lost_disks(own: str, witness: str, lost: str) -> str:
-    """Say what to do if a disk has joined a log together with others that are gone."""
+    """Explain that a disk joined a plan together with disks that are now missing."""
     return (
-        f"{own} waits: {witness} has founded a log with another disk of {lost}, and that log may "
-        f"hold something. Bring the folder of {lost} back. Only if that log never began, remove "
-        f"the folder of {witness}, too"
+        f"{own} is waiting: {witness} bootstrapped with another data directory of {lost}, and "
+        "that cluster may hold data. Bring that directory back. Only if that cluster never ran, "
+        f"remove the data directory of {witness} as well"
     )
 
 
 def _differing_states(own: BootstrapRecord, other: BootstrapRecord) -> str:
-    """Say who begins with a backup, and who does not."""
-    begins = [
-        f"{each.node_id} begins with {f'backup {each.state[:12]}' if each.state else 'nothing'}"
-        for each in (own, other)
+    """Explain that two nodes start from different backups."""
+    starts = [
+        f"{node.node_id} starts from {f'backup {node.state[:12]}' if node.state else 'no backup'}"
+        for node in (own, other)
     ]
-    return f"{', '.join(begins)}: run `paxos restore` for all founders, with the same file"
+    return f"{', '.join(starts)}: run `paxos restore` on all initial members, with the same file"

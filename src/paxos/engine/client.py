@@ -1,8 +1,8 @@
-"""A client of a log, without I/O: finds the leader, retries, and gives up.
+"""A sans-I/O client of a replicated log, with leader discovery and retries.
 
-A world passes a `Caller` the operations of its program, and reports connections, replies and time.
-The caller decides what to send and where to connect. It talks to one node at a time. Each command
-has a number in a session, so it is applied once, however often it is sent.
+The driver submits operations to a `Caller`, and reports connections, replies and the time. The
+caller decides where to connect and what to send, and talks to one node at a time. Each command has
+a sequence number in a session, so it is applied only once even if it is retried.
 """
 
 from __future__ import annotations
@@ -42,72 +42,75 @@ if TYPE_CHECKING:
     from random import Random
 
 RETRY_DELAY = 0.02
-"""About how many seconds to wait before another node is tried, or an overloaded one again."""
+"""The initial delay before trying another node or retrying an overloaded one, in seconds."""
 
 MAX_RETRY_DELAY = 0.5
 
-ASK_AGAIN = 60.0
-"""After how many seconds a client asks its node again who the members are."""
+MEMBERS_INTERVAL = 60.0
+"""Seconds between refreshes of the member list."""
 
 MAX_GROWTH = 4
-"""How many times longer than at first a caller waits for a silent node, at most."""
+"""The maximum factor by which the timeout for a silent node grows."""
 
 
 class Problem(enum.Enum):
-    """Why an operation has no answer."""
+    """The reason why an operation ended without a reply."""
 
     REFUSED = "refused"
-    """A node declined it, and nothing was done."""
+    """A node declined the operation. It had no effect."""
 
     UNREACHABLE = "unreachable"
-    """No node could be asked, and nothing was done."""
+    """No leader could be reached. The operation had no effect."""
 
     OVERLOADED = "overloaded"
-    """No node had room for it, and nothing was done."""
+    """The cluster or the session was overloaded. The operation had no effect."""
 
     UNKNOWN = "unknown"
-    """No node reported the outcome: it may have happened, or may still happen."""
+    """No node reported the outcome. The operation may have taken effect, or may still do so."""
 
     OTHER_CLUSTER = "other cluster"
-    """The cluster was replaced by another one, and nothing was done."""
+    """The cluster was replaced by another one. The operation had no effect."""
 
 
 @dataclass(eq=False)
 class PendingOperation:
-    """One operation that a program asked for, however often it is sent."""
+    """One client operation, across all of its retries."""
 
     call: LogCall
-    """The call to send. A session gives a command its request."""
+    """The request to send. For a command, the caller fills this in from its session."""
 
     command: bytes | None = None
-    """The command, if this is one. It needs a session."""
+    """The command to apply, if any. Commands need a session."""
 
     changes: bool = True
-    """Whether it may change the state. If so, its outcome can be unknown."""
+    """Whether the operation may change the state. Only then can its outcome be unknown."""
 
     session: SessionClient | None = None
     sequence: int = 0
-    """The number of the command in its session."""
+    """The command's sequence number in its session."""
 
     is_out: bool = False
-    """Whether it was sent on this connection and is not answered yet. It is never sent twice on one
-    connection, because a refusal of one copy would not tell about the other."""
+    """Whether the request is in flight on the current connection.
+
+    It is never in flight twice on one connection, because a refusal of one copy would say nothing
+    about the other.
+    """
 
     is_unclear: bool = False
     """Whether an earlier attempt was sent and never answered."""
 
     again_at: float = NEVER
-    """When to send it again, after a node had no room for it."""
+    """When to retry after a node was overloaded."""
 
     has_ended: bool = False
     reply: LogReply | None = None
     problem: Problem = Problem.UNREACHABLE
-    """How it ends if no answer comes."""
+    """The problem to report if no reply arrives."""
 
     reason: str = ""
 
     def refused(self, reason: str, problem: Problem = Problem.UNREACHABLE) -> None:
-        """Note why nothing was done so far."""
+        """Record why the latest attempt failed."""
         self.reason, self.problem = reason, problem
 
 
@@ -115,19 +118,29 @@ class CallerReady(NamedTuple):
     """The effects to perform now, in this order."""
 
     hang_up: bool
-    """Close the current connection. Do not report its end to the caller."""
+    """Close the current connection, without reporting that through `Caller.lost`."""
 
     connect: str | None
-    """Connect to this address, and report whether that worked."""
+    """Connect to this address, then call `Caller.connected` or `Caller.lost`."""
 
     send: list[LogCall]
     ended: list[PendingOperation]
-    """Operations that have a reply, or will never have one: see `PendingOperation.problem`."""
+    """Finished operations. Those without a reply have a `PendingOperation.problem`."""
 
 
 @compatible
 class Caller:
-    """One client of a log, with one session. Belongs to one thread."""
+    """A sans-I/O client with one session. Not thread-safe.
+
+    Args:
+        targets: The addresses of all known nodes, by node ID.
+        first: The ID of the node to try first.
+        pinned: Whether to use only that node.
+        silence: Seconds to wait for a reply before trying another node, because a node that hangs
+            or loses power does not close its connections. The timeout doubles each time, since the
+            whole cluster may be slow.
+        rng: The source of session numbers and retry jitter.
+    """
 
     def __init__(
         self,
@@ -138,38 +151,31 @@ class Caller:
         silence: float,
         rng: Random,
     ) -> None:
-        """Begin with the node `first`. `targets` gives the addresses of all known nodes.
-
-        If `pinned` is true, only that node is asked. If a node that owes an answer is silent for
-        `silence` seconds, the caller tries another: a node that hangs or has lost power closes no
-        connection. Each time it waits twice as long, because the whole cluster may be slow. `rng`
-        provides the random number of the session and the length of pauses.
-        """
         self.target = targets[first]
         """The address of the current node, connected or not."""
 
-        self._own = dict(targets)
+        self._configured = dict(targets)
         self._known = list(targets.values())
-        """Where to look for a node, in this order."""
+        """The addresses to try, in order."""
 
         self._known_below = 0
-        """The members are known as of the slots below this one."""
+        """The `chosen_below` of the status from which the member list was taken."""
 
         self._ask_at = NEVER
-        """When to ask the node who the members are."""
+        """When to refresh the member list."""
 
         self._unreachable: dict[str, str] = {}
-        """Addresses that did not answer, and why, if that is known."""
+        """Addresses that could not be reached, with the reason if it is known."""
 
         self._pinned = pinned
         self._silence = self._shortest_silence = silence
         self._rng = rng
         self._numbers = numbers_from(1)
         self._operations: dict[int, PendingOperation] = {}
-        """Operations that were begun, by the number of their call."""
+        """Started operations, by request number."""
 
         self._waiting: list[PendingOperation] = []
-        """Commands that wait for a session, or for room in it."""
+        """Commands that are waiting for a session, or for room in its window."""
 
         self._session: SessionClient | None = None
         self._opening: PendingOperation | None = None
@@ -177,27 +183,27 @@ class Caller:
 
         self._is_connected = self._is_connecting = self._hangs_up = False
         self._connect_at = -NEVER
-        self._pause = RETRY_DELAY
+        self._retry_delay = RETRY_DELAY
         self._moves = 0
-        """How often the caller has changed nodes since the last answer."""
+        """The number of redirects since the last successful reply."""
 
         self._silent_since = NEVER
-        """Since when the node has owed an answer without sending anything."""
+        """When the node last sent anything, if a reply is outstanding."""
 
         self._ended: list[PendingOperation] = []
         self._abandoned = ""
-        """Why no operation is sent any longer, or an empty string."""
+        """The reason given to `abandon`, or an empty string."""
 
     @property
     def deadline(self) -> float:
-        """When `ready` must be called at the latest (seconds)."""
-        again_at = min((each.again_at for each in self._operations.values()), default=NEVER)
+        """The time by which `ready` must be called, in seconds."""
+        again_at = min((op.again_at for op in self._operations.values()), default=NEVER)
         if self._is_connected:
             return min(again_at, self._silent_since + self._silence, self._ask_at)
         return NEVER if self._is_connecting else self._connect_at
 
     def begin(self, operation: PendingOperation) -> None:
-        """Begin an operation. It goes on until it has ended or is given up."""
+        """Start an operation. It is retried until it ends or `give_up` is called."""
         if self._abandoned:
             self._declined(operation, self._abandoned, Problem.OTHER_CLUSTER)
             return
@@ -209,36 +215,36 @@ class Caller:
             self._waiting.append(operation)
 
     def give_up(self, operation: PendingOperation) -> None:
-        """Stop asking. Unless the operation has ended, record what is known about its outcome."""
+        """Stop retrying an unfinished operation, and record what is known about its outcome."""
         if operation.has_ended:
             return
-        self._judge(operation)
+        self._classify(operation)
         if operation in self._waiting:
             self._waiting.remove(operation)
         self._forget(operation)
 
     def close(self) -> LogCall | None:
-        """Return a last call that closes the session, or None without a connection.
+        """Return a request that closes the session, or None without a session or connection.
 
-        If the call is lost, the session ends once it is the least recently used one. Sessions that
-        are never closed would displace those of quiet clients.
+        If the request is lost, the session is evicted once it is the least recently used. Sessions
+        that are never closed would evict those of idle clients.
         """
         session, self._session = self._session, None
         if session is None or not self._is_connected:
             return None
         return Submit(next(self._numbers), encode_request(CloseSession(session.id)))
 
-    # Reports from the world.
+    # Reports from the driver.
 
     def connected(self) -> None:
-        """Note that the connection to `target` is open."""
+        """Report that the connection to `target` is open."""
         self._is_connecting, self._is_connected = False, True
         self._unreachable.pop(self.target, None)
         self._silent_since = NEVER
         self._ask_at = NEVER if self._pinned else -NEVER
 
     def abandon(self, reason: str) -> None:
-        """Fail all operations from now on: a node of another cluster has ignored them."""
+        """Fail all current and future operations, because the node belongs to another cluster."""
         self._leave()
         self._abandoned, self._connect_at = reason, NEVER
         self._session = self._opening = None
@@ -247,34 +253,34 @@ class Caller:
             self._declined(operation, reason, Problem.OTHER_CLUSTER)
 
     def turned_away(self, reason: str, now: float) -> None:
-        """Try another node: this one has ignored all calls on the connection."""
+        """Try another node, because this one has ignored all requests on the connection."""
         for operation in self._operations.values():
             operation.is_out = False
             operation.refused(reason)
         self._redirected("", "", now)
 
     def lost(self, now: float, reason: str = "") -> None:
-        """Note that the connection has ended or failed, and the reason, if it is known."""
+        """Report that the connection closed or could not be opened, with the reason if known."""
         if self._hangs_up:
-            return  # we have left it already, for another node
+            return  # already abandoned for another node
         was_connected, self._is_connected, self._is_connecting = self._is_connected, False, False
         if not was_connected:
             self._unreachable[self.target] = f": {reason}" if reason else ""
-        self._expect_no_answers()
+        self._mark_unanswered()
         if was_connected and reason:
             for operation in self._operations.values():
-                operation.refused(f"{self.target} closes the connection: {reason}")
+                operation.refused(f"{self.target} closed the connection: {reason}")
         if was_connected and reason and not (self._operations or self._waiting):
-            self._connect_at = NEVER  # the node needs the room: wait for the next call
+            self._connect_at = NEVER  # the node is full: reconnect on the next call
         else:
             self._try_another(now)
 
     def heard(self, reply: LogReply, now: float) -> None:
-        """Handle the node's reply to a call."""
+        """Handle a reply from the node."""
         if isinstance(reply, LogStatus) and not reply.number:
-            self._learn(reply)
+            self._update_members(reply)
             return
-        owes_more = any(each.is_out for n, each in self._operations.items() if n != reply.number)
+        owes_more = any(op.is_out for n, op in self._operations.items() if n != reply.number)
         self._silent_since = now if owes_more else NEVER
         operation = self._operations.get(reply.number)
         if operation is None:
@@ -288,22 +294,22 @@ class Caller:
             case Overloaded():
                 self._send_later(operation, now)
             case Answered(_, outcome) if outcome.verdict is Verdict.TOO_FAR_AHEAD:
-                if operation.session is not None:  # tell the node which answers have arrived
+                if operation.session is not None:  # acknowledge the results received so far
                     request = operation.session.encoded(operation.sequence)
                     operation.call = Submit(operation.call.number, request)
                 self._send_later(operation, now)
             case Unclear():
                 operation.is_unclear = True
-                operation.again_at = now + self._some_pause()
+                operation.again_at = now + self._jittered_delay()
             case Declined(_, reason):
                 self._declined(operation, reason)
             case _:
-                self._pause, self._moves = RETRY_DELAY, 0
+                self._retry_delay, self._moves = RETRY_DELAY, 0
                 self._silence = max(0.9 * self._silence, self._shortest_silence)
                 self._answered(operation, reply)
 
     def ready(self, now: float) -> CallerReady:
-        """Return what to do at this instant."""
+        """Return the effects to perform at time `now`."""
         if self._is_connected and now >= self._silent_since + self._silence:
             self._silence = min(2 * self._silence, MAX_GROWTH * self._shortest_silence)
             self._leave()
@@ -311,7 +317,7 @@ class Caller:
         self._use_session()
         hang_up, self._hangs_up = self._hangs_up, False
         if hang_up:
-            self._expect_no_answers()
+            self._mark_unanswered()
         connect = None
         if not (self._is_connected or self._is_connecting) and now >= self._connect_at:
             self._is_connecting, connect = True, self.target
@@ -338,7 +344,7 @@ class Caller:
         if calls and self._silent_since == NEVER:
             self._silent_since = now
         if now >= self._ask_at:
-            self._ask_at = now + ASK_AGAIN
+            self._ask_at = now + MEMBERS_INTERVAL
             calls.append(AskLogStatus(0))  # operations count from 1
         return calls
 
@@ -364,15 +370,15 @@ class Caller:
         else:
             operation.refused(reason, problem)
         self._end(operation)
-        if operation is self._opening:  # commands that wait for this session end, too
+        if operation is self._opening:  # also fail the commands that wait for this session
             self._opening = None
             waiting, self._waiting = self._waiting, []
-            for each in waiting:
-                self._declined(each, reason)
+            for command in waiting:
+                self._declined(command, reason)
 
     def _send_later(self, operation: PendingOperation, now: float) -> None:
         operation.refused("the leader is overloaded", Problem.OVERLOADED)
-        operation.again_at = now + self._some_pause()
+        operation.again_at = now + self._jittered_delay()
 
     def _end(self, operation: PendingOperation) -> None:
         operation.has_ended = True
@@ -384,8 +390,8 @@ class Caller:
         if operation.session is not None:
             operation.session.give_up(operation.sequence)
 
-    def _judge(self, operation: PendingOperation) -> None:
-        """Record what is known about an operation that is given up."""
+    def _classify(self, operation: PendingOperation) -> None:
+        """Record what is known about the outcome of an abandoned operation."""
         if operation.changes and (operation.is_out or operation.is_unclear):
             reason = "no answer in time: it may have been applied, or may still be"
             operation.refused(reason, Problem.UNKNOWN)
@@ -405,7 +411,7 @@ class Caller:
     # The session.
 
     def _use_session(self) -> None:
-        """Give waiting commands their numbers, or open a session for them."""
+        """Assign sequence numbers to waiting commands, or open a session for them."""
         if self._waiting and self._session is None and self._opening is None:
             request = encode_request(OpenSession(self._rng.randrange(MAX_NUMBER)))
             self._opening = PendingOperation(Submit(0, request), changes=False)
@@ -429,7 +435,7 @@ class Caller:
         if self._session is session:  # another operation may have noticed this before
             self._session = None
         if operation.is_unclear:
-            reason = "its session ended before an answer came: ask whether it was applied"
+            reason = "its session expired before a reply arrived: check whether it was applied"
             operation.refused(reason, Problem.UNKNOWN)
             self._end(operation)
         else:
@@ -440,60 +446,63 @@ class Caller:
     # The connection.
 
     def _redirected(self, node_id: str, address: str, now: float) -> None:
-        """Connect to the leader, if it is named; otherwise to another node, after a pause.
+        """Connect to the named leader. If there is none, try another node after a delay.
 
-        Nodes may use addresses that clients cannot reach, so the configured address of the leader
-        comes first. That may be outdated: if it does not answer, the reported address is next.
+        Nodes may use addresses that clients cannot reach, so the leader's configured address is
+        tried first. It may be outdated, so the reported address is the fallback.
         """
         if not self._is_connected:
-            return  # an earlier answer of this node has already redirected us
+            return  # an earlier reply has already redirected us
         self._leave()
         if not address or address == self.target or self._pinned:
             self._try_another(now)
             return
-        own = self._own.get(node_id, address)
-        if {own, address} <= self._unreachable.keys():
+        configured = self._configured.get(node_id, address)
+        if {configured, address} <= self._unreachable.keys():
             self._unreachable.clear()  # it may be back
-        self.target = address if own in {self.target, *self._unreachable} else own
+        self.target = address if configured in {self.target, *self._unreachable} else configured
         self._moves += 1
         self._connect_at = now
-        if self._moves > 1:  # two nodes may name each other until they know better
-            self._rest(now)
+        if self._moves > 1:  # two nodes with outdated views may redirect to each other
+            self._back_off(now)
 
     def _leave(self) -> None:
-        """Leave this connection. Answers that have arrived already still count until `ready`."""
+        """Abandon the connection. Replies that were already received count until `ready`."""
         if self._is_connected:
             self._is_connected, self._hangs_up = False, True
 
-    def _expect_no_answers(self) -> None:
-        """Note that calls without an answer may have been applied, or still may be."""
+    def _mark_unanswered(self) -> None:
+        """Mark the requests in flight as having an unknown outcome."""
         for operation in self._operations.values():
             operation.is_unclear |= operation.is_out
             operation.is_out = False
 
-    def _learn(self, status: LogStatus) -> None:
-        """Look for members first from now on: in time, all nodes known before may be replaced.
+    def _update_members(self, status: LogStatus) -> None:
+        """Prefer the current members, because every configured node may eventually be replaced.
 
-        Clients may be outside the nodes' network, so their own addresses of members come first. A
-        new member that still learns the log reports those before it, who may be gone.
+        Clients may be outside the nodes' network, so configured addresses of members come first.
+        Older reports are ignored: a new member that is catching up lists earlier members, which may
+        be gone.
         """
         if status.chosen_below < self._known_below:
             return
         self._known_below = status.chosen_below
         members = {node_id: address for node_id, _, address in status.members if address}
-        own = [address for node_id, address in self._own.items() if node_id in members]
-        others = sorted(self._own.values(), key=self.target.__eq__)  # the present one comes last
+        own = [address for node_id, address in self._configured.items() if node_id in members]
+        others = sorted(
+            self._configured.values(), key=self.target.__eq__
+        )  # the current node comes last
         self._known = [*dict.fromkeys([*own, *members.values(), *others])]
 
     def _try_another(self, now: float) -> None:
         if not self._pinned:
             index = self._known.index(self.target) if self.target in self._known else -1
             self.target = self._known[(index + 1) % len(self._known)]
-        self._rest(now)
+        self._back_off(now)
 
-    def _rest(self, now: float) -> None:
-        self._connect_at = now + self._some_pause()
-        self._pause = min(1.25 * self._pause, MAX_RETRY_DELAY)
+    def _back_off(self, now: float) -> None:
+        self._connect_at = now + self._jittered_delay()
+        self._retry_delay = min(1.25 * self._retry_delay, MAX_RETRY_DELAY)
 
-    def _some_pause(self) -> float:
-        return self._pause * (0.5 + self._rng.random())
+    def _jittered_delay(self) -> float:
+        return self._retry_delay * (0.5 + self._rng.random())

@@ -1,6 +1,6 @@
-"""A node of a cluster that decides once, and the clients that wait for the decision.
+"""The sans-I/O service of a single-decision node and its waiting clients.
 
-It is driven like the service of a log: see ARCHITECTURE.md, "The contract".
+It is driven like `LogService`: see ARCHITECTURE.md, "The contract".
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from paxos.messages import (
 )
 from paxos.node import DurableState
 
-# Calls and replies. They are version 1 of the format, told apart by their tags.
+# Requests and replies, in format version 1. Their tags distinguish them.
 
 
 class Decide(Wire, tag="decide", frozen=True):
@@ -38,11 +38,11 @@ class AskStatus(Wire, tag="status", frozen=True):
 
 
 class Watch(Wire, tag="watch", frozen=True):
-    """Report all events from now on, beginning with a `Status`."""
+    """Send a `Status`, then stream all future events."""
 
 
 class ChosenOutcome(Wire, tag="chosen", frozen=True):
-    """This value is chosen, under this ID."""
+    """The chosen value and its proposal ID."""
 
     number: int
     node_id: str
@@ -50,15 +50,15 @@ class ChosenOutcome(Wire, tag="chosen", frozen=True):
 
 
 class Status(Wire, tag="state", frozen=True):
-    """A node's report on itself."""
+    """The status of a single-decision node."""
 
     node_id: str
     incarnation: str
     leader: str
-    """The ballot of the leader that the node currently hears."""
+    """The ballot of the leader that the node currently follows."""
 
     leads: bool
-    """Whether the node leads. After the decision, none does."""
+    """Whether the node is the leader. After the decision, there is no leader."""
 
     promised: str
     accepted: str
@@ -66,7 +66,7 @@ class Status(Wire, tag="state", frozen=True):
 
 
 class Happened(Wire, tag="event", frozen=True):
-    """One event of a node, by name and in words."""
+    """An event on a node: its class name and a description."""
 
     event: str
     text: Reason
@@ -77,7 +77,7 @@ Reply: TypeAlias = ChosenOutcome | Status | Happened
 
 
 class ClientLost(Immutable, gc=True):
-    """Input: that client is no longer connected."""
+    """Input: a client has disconnected."""
 
     client: Client
 
@@ -88,20 +88,20 @@ DecisionInput: TypeAlias = (
 
 
 class DecisionService:
-    """One node, and its clients. Belongs to one thread."""
+    """A single-decision node and its clients. Not thread-safe."""
 
     may_stop = True
-    """The others choose a new leader by themselves, so it need not hand over."""
+    """No leadership transfer is needed, because the remaining nodes elect a new leader."""
 
     def __init__(self, machine: Machine[HeartbeatNode[bytes], DurableState[bytes], bytes]) -> None:
-        """Take a machine that agrees with the store."""
+        """Wrap a machine whose durable state matches the store."""
         self._machine = machine
         self._now = float("-inf")
         self._waiting: list[Client] = []
         """The clients that wait for the decision."""
 
         self._watching: list[Client] = []
-        """The clients that want to hear of all events."""
+        """The clients that have subscribed to events."""
 
         self._replies: list[tuple[Client, Reply]] = []
 
@@ -122,11 +122,11 @@ class DecisionService:
 
     @property
     def outputs(self) -> int:
-        """How many effects wait to be taken."""
+        """The number of effects that `ready` has not returned yet."""
         return self._machine.outputs + len(self._replies)
 
     def receive(self, input: DecisionInput, now: float) -> None:
-        """Handle one input at this instant (seconds, monotonic). Ignored once it has stopped."""
+        """Handle one input at time `now` (monotonic seconds). Does nothing once stopped."""
         if self._machine.stopped is not None:
             return
         self._now = now
@@ -134,19 +134,19 @@ class DecisionService:
             case Called(client, call):
                 self._called(client, call)
             case ClientLost(client):
-                self._waiting = [each for each in self._waiting if each is not client]
-                self._watching = [each for each in self._watching if each is not client]
+                self._waiting = [other for other in self._waiting if other is not client]
+                self._watching = [other for other in self._watching if other is not client]
             case Stop():
                 pass
             case _:
                 self._machine.receive(input, now)
 
     def ready(self) -> Ready[DurableState[bytes], bytes]:
-        """Return what to do now. Perform it, and call again until nothing is left."""
+        """Return the pending effects. Perform them, and call again until none are left."""
         ready = self._machine.ready()
         for event in ready.events:
-            news = Happened(type(event).__name__, str(event)[:1000])
-            self._replies += [(client, news) for client in self._watching]
+            happened = Happened(type(event).__name__, str(event)[:1000])
+            self._replies += [(client, happened) for client in self._watching]
             if isinstance(event, ValueChosen):
                 waiting, self._waiting = self._waiting, []
                 self._replies += [(client, outcome_of(event.proposal)) for client in waiting]
@@ -154,18 +154,18 @@ class DecisionService:
         return Ready(ready.persist, ready.send, ready.send_after_persist, ready.events, replies)
 
     def persisted(self, now: float) -> None:
-        """See `Machine.persisted`."""
+        """Report that the pending save is on stable storage."""
         self._machine.persisted(now)
 
     def failed(self, error: FaultError) -> None:
-        """See `Machine.failed`."""
+        """Report that the pending save has failed, which stops the node."""
         self._machine.failed(error)
 
     def give_up(self) -> None:
-        """Leave it to the closed connections: clients may ask any node for the decision."""
+        """Do nothing. When their connection closes, clients can ask any node for the decision."""
 
     def status(self, now: float) -> Status:
-        """Report this node's status at this instant. After the decision, no input brings one."""
+        """Return the status at `now`. The time is a parameter because ticks may have stopped."""
         node = self.node
         identity, state, chosen = node.node.identity, node.durable, node.chosen
         return Status(

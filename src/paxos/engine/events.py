@@ -1,4 +1,4 @@
-"""Inputs and outputs of a service."""
+"""The inputs and outputs of a service."""
 
 from __future__ import annotations
 
@@ -20,55 +20,55 @@ M = TypeVar("M", bound=StateMachine)
 C = TypeVar("C")
 
 Client: TypeAlias = Any
-"""The world's own reference to a client."""
+"""The driver's own handle for a client. The service returns it with each reply."""
 
 
 class Called(Immutable, Generic[C], gc=True):
-    """Input: a client sent a call."""
+    """Input: a client sent a request."""
 
     client: Client
     call: C
 
 
 class PartReceived(Immutable):
-    """Input: another node sent a message about a snapshot."""
+    """Input: a peer sent a snapshot message."""
 
     sender: str
     part: Part
 
 
 class PeerConnected(Immutable):
-    """Input: a node has connected to this one. `version` is the newest one that its code knows."""
+    """Input: a peer has connected. `version` is the highest command version that it supports."""
 
     node_id: str
     version: int
 
 
 class PeerLost(Immutable):
-    """Input: that node is no longer connected to this one."""
+    """Input: a peer has disconnected."""
 
     node_id: str
 
 
 class RefusedByNode(Immutable):
-    """Input: that node refuses to hear this one, and says why."""
+    """Input: a peer has refused this node's connection."""
 
     node_id: str
     reason: str
 
 
 class Stop(Immutable):
-    """Input: the node should stop soon. Go on until `Service.may_stop` is true."""
+    """Input: shut down gracefully. Keep driving the service until `may_stop` is true."""
 
 
-class GiveWay(Immutable):
-    """Input: another member should lead, because new clients cannot connect to this node."""
+class StepDown(Immutable):
+    """Input: transfer leadership, because new clients cannot connect to this node."""
 
 
 class Restore(Immutable, Generic[M], gc=True):
-    """A job that may take long, and changes neither the log nor the replica.
+    """A long-running job that changes neither the log nor the replica.
 
-    Run it beside everything else, on its own thread if there are threads.
+    It can run concurrently with everything else, preferably on its own thread.
     """
 
     replica: Replica[M]
@@ -76,7 +76,7 @@ class Restore(Immutable, Generic[M], gc=True):
     chunks: Chunks
 
     def perform(self) -> Restored[M]:
-        """Restore the snapshot beside the replica. Raises `SnapshotError` if that fails."""
+        """Load the snapshot into a new machine. Raises `SnapshotError` if that fails."""
         try:
             return self.replica.restored(self.description, self.chunks)
         finally:
@@ -87,7 +87,7 @@ AnyJob: TypeAlias = Job | Restore[Any]
 
 
 class JobDone(Immutable, gc=True):
-    """Input: a job has ended, with a result or an error."""
+    """Input: a job has finished with a result or an error."""
 
     job: AnyJob
     result: Any = None
@@ -104,31 +104,31 @@ ServiceInput: TypeAlias = (
     | JobDone
     | Tick
     | Stop
-    | GiveWay
+    | StepDown
 )
 
 LogOrder: TypeAlias = ChangeMembers | Installed
-"""Inputs that the parts of a service have for the log's machine."""
+"""Inputs for the log's machine that components of the service produce."""
 
 
 CatchUpMessage: TypeAlias = Part | Decisions[bytes]
-"""A message to or from a node that has missed something: a part of a snapshot, or old entries."""
+"""A message to or from a lagging node: a snapshot message, or old entries."""
 
 
 class Note(NamedTuple):
-    """A line for the text log of the node. With an error, it is a warning."""
+    """A message for the node's text log. It is a warning if it has an error."""
 
     text: str
     error: Exception | None = None
 
 
 ServiceReady = Ready
-"""The name in earlier versions."""
+"""The name of `Ready` in earlier versions."""
 
 
 @dataclass(slots=True)
 class Outbox:
-    """Collects the outputs of a service's parts until `ready` returns them."""
+    """Collects the outputs of a service's components until `ready` returns them."""
 
     orders: list[LogOrder] = field(default_factory=list[LogOrder])
     replies: list[tuple[Client, LogReply]] = field(default_factory=list[tuple[Client, LogReply]])
@@ -154,10 +154,10 @@ class StoreView(Protocol):
 
     @property
     def sync_count(self) -> int:
-        """How many syncs the disk was asked for."""
+        """The number of syncs issued so far."""
         ...
 
     @property
     def log_bytes(self) -> int:
-        """How many bytes of log follow the snapshot that was there at opening."""
+        """The bytes of log after the snapshot that existed when the store was opened."""
         ...

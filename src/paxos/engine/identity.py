@@ -1,11 +1,10 @@
-"""Cluster identity: tells a cluster from an earlier one with the same name. No I/O.
+"""Cluster identity: distinguishes a cluster from an earlier one with the same name. No I/O.
 
-The first leader of a new cluster writes an `Origin` into the log, before any command. A cluster
-whose first commands come without one, because a node of an earlier release took part, derives its
-ID from its name.
+The first leader of a new cluster writes an `Origin` into the log, before any command. If a node of
+an earlier release takes part, there is no origin, and the cluster ID is derived from the name.
 
-Earlier releases close a connection on an unknown message, so nodes and clients use messages that
-those ignore: an empty snapshot offer, and a query.
+Earlier releases close the connection on an unknown message, so this protocol uses messages that
+they ignore: an empty snapshot offer, and a query.
 """
 
 from __future__ import annotations
@@ -33,8 +32,11 @@ from paxos.state_machine.sessions import (
 )
 
 SLOTS_A_SECOND: Final = 1 << 15
-"""More slots and fencing tokens than a cluster uses in a second. So a cluster that starts counting
-at its creation time repeats no number of an earlier one."""
+"""An upper bound on the slots and fencing tokens that a cluster uses per second.
+
+A cluster that starts counting at its creation time therefore never repeats a number of an earlier
+one.
+"""
 
 KNOWS_ORIGINS: Final = Offer(0, 0, b"")
 """Sent to each peer with the handshake: this node can apply an `Origin`."""
@@ -71,7 +73,7 @@ def cluster_id_of(replica: Replica[Any], name: str) -> str:
     return "" if replica.is_blank else f"{_hash(name):016x}"
 
 
-def founding_version(replica: Replica[Any]) -> int:
+def bootstrap_version(replica: Replica[Any]) -> int:
     """Return the version with the origin's objects, or 1. Activating it needs no absent node."""
     version = version_of(replica.origin.objects if replica.origin else 0, 1)
     return version if knows(replica.machine.version, version) else 1

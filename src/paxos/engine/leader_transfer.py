@@ -1,4 +1,4 @@
-"""How another member gets the leadership before a node stops, or when clients cannot reach it."""
+"""Leadership transfer before a node stops, or when clients cannot reach the leader."""
 
 from __future__ import annotations
 
@@ -8,15 +8,15 @@ from paxos.heartbeat import NEVER
 from paxos.log.events import Transfer
 from paxos.log.log_node import LogMachine
 
-MAX_HEIRS = 3
-"""How many members a stopping leader asks to take over: of five, two may be unable to."""
+MAX_SUCCESSORS = 3
+"""How many members a stopping leader asks to take over. Out of five, two may be down."""
 
 
 class LeaderTransfer:
-    """The members that were asked to take over.
+    """Asks members to take over as leader.
 
-    They are asked in turn, and each has one liveness window for it. If none of them can, the others
-    will find a leader by themselves.
+    They are asked in turn, and each gets one election timeout. If none succeeds, the cluster falls
+    back to a normal election.
     """
 
     def __init__(self, machine: LogMachine[bytes], connected: Container[str]) -> None:
@@ -29,38 +29,38 @@ class LeaderTransfer:
         self._asked: list[str] = []
 
     def begin(self, now: float, *, leads: bool, stops: bool) -> None:
-        """Ask a member to lead. If this node stops, ask others until one does."""
+        """Ask a member to take over. If this node is stopping, keep asking until one does."""
         if self.is_stopping:
             return
         if stops:
             self.is_stopping = True
             self.ask_next(now, leads=leads)
-        elif leads and (heir := self._best_heir()) is not None:
-            self._machine.receive(Transfer(heir), now)
+        elif leads and (successor := self._best_successor()) is not None:
+            self._machine.receive(Transfer(successor), now)
 
     def ask_next(self, now: float, *, leads: bool) -> None:
-        """Ask another member to lead, or let this node stop if there is none."""
-        heir = self._best_heir() if leads and len(self._asked) < MAX_HEIRS else None
-        if heir is None:
+        """Ask the next member to take over, or let this node stop if none is left."""
+        successor = self._best_successor() if leads and len(self._asked) < MAX_SUCCESSORS else None
+        if successor is None:
             self.end()
             return
-        self._asked.append(heir)
+        self._asked.append(successor)
         self.due = now + self._machine.node.heartbeats.timing.window
-        self._machine.receive(Transfer(heir), now)
+        self._machine.receive(Transfer(successor), now)
 
     def end(self) -> None:
-        """Another node leads now, or none can."""
+        """Finish the transfer, because another node is the leader or none can be."""
         if self.is_stopping:
             self.may_stop, self.due = True, NEVER
 
-    def _best_heir(self) -> str | None:
-        """Return the connected, remaining member that answered last.
+    def _best_successor(self) -> str | None:
+        """Return the connected member, not yet asked, that most recently answered a heartbeat.
 
-        A node that is paused, or whose disk hangs, answers no heartbeats. A leader does not know
-        how far each member has come.
+        A node that is paused or whose disk hangs answers no heartbeats. This is the best signal
+        available, because the leader does not track each member's progress.
         """
         node = self._machine.node
         answered = dict(node.heartbeats.answers)
         names = [member.node_id for member in node.log.configurations.newest.members]
-        able = [name for name in names if name not in self._asked and name in self._connected]
-        return max(able, key=lambda name: answered.get(name, 0.0), default=None)
+        candidates = [name for name in names if name not in self._asked and name in self._connected]
+        return max(candidates, key=lambda name: answered.get(name, 0.0), default=None)

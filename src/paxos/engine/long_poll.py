@@ -1,15 +1,15 @@
-"""Queries that wait until their answer changes.
+"""Long polls: queries that wait until their result changes.
 
-A watching client sends its query with a digest of the answer that it knows, and the node answers as
-soon as it has another one. After a moment it says that there is no news, and the client asks again.
-Each such question begins like any fresh read: the node must hear from the leader how far the log
-is chosen. So a node that is cut off never says "no news" for long.
+A watching client sends its query with a digest of the last result that it saw. The node replies as
+soon as the result differs. After a short timeout it replies "unchanged", and the client polls
+again. Each poll starts as a linearizable read, which needs the leader, so a partitioned node cannot
+keep reporting "unchanged".
 
-A machine with `Topics` says which names a query depends on. Then only a change of those runs the
-query again. Other queries run again after every entry.
+A machine that implements `Topics` declares what each query depends on, and the query is rerun only
+when one of those topics changes. Other queries are rerun after every entry.
 
-The question travels as the query of an `Ask`. A node of an earlier release would close the
-connection for a call that it does not know, but answers an unknown query with an error.
+A poll is encoded as the query of an `Ask`. A node of an earlier release would close the connection
+on an unknown request type, but it answers an unknown query with an error.
 """
 
 from __future__ import annotations
@@ -28,22 +28,23 @@ from paxos.heartbeat import NEVER
 from paxos.state_machine.sessions import Outcome, Verdict
 
 MARK: Final = b"\0when changed"
-"""The first bytes of such a question. No query of a typed machine begins with them."""
+"""The prefix of a long poll. No query of a typed machine starts with it."""
 
 DIGEST_BYTES: Final = 16
 NOTHING_KNOWN: Final = bytes(DIGEST_BYTES)
 
 CHANGED: Final = 1
 UNCHANGED: Final = 2
-"""The `sequence` of an outcome says which it is. Older nodes leave it at 0."""
+"""Values for the `sequence` of a poll's outcome. Older nodes leave it at 0."""
 
 LONG_POLL_WINDOWS: Final = 1.5
-"""After how many liveness windows a client hears that there is no news. It takes a node that is
-silent for longer for lost."""
+"""The duration of a poll, in election timeouts. Clients give up on nodes that stay silent."""
 
 DELAY: Final = 0.0005
-"""The queries of a topic run again after this many seconds for each of them, at the earliest. So
-watchers take little of a node's time, however many they are, and however busy the log."""
+"""The minimum delay before a topic's queries are rerun, in seconds per query.
+
+This bounds the time spent on watchers, regardless of their number and the write rate.
+"""
 
 MAX_WAITING: Final = 8192
 MAX_TOUCHED: Final = 4096
@@ -53,11 +54,11 @@ Topic: TypeAlias = str | int | None
 
 
 class Topics(ABC):
-    """A state machine that knows which waiting queries its commands concern."""
+    """A state machine that knows which queries each command can affect."""
 
     @abstractmethod
     def topics_of(self, query: bytes) -> list[Topic] | None:
-        """Return the topics of a valid query, or None if any entry may change its answer."""
+        """Return the topics of a valid query, or None if any entry may change its result."""
 
     @abstractmethod
     def take_touched(self) -> list[Topic] | None:
@@ -65,7 +66,7 @@ class Topics(ABC):
 
 
 class Touched:
-    """Collects changed topics. It stops if nobody takes them."""
+    """Collects changed topics, and gives up if too many accumulate."""
 
     def __init__(self) -> None:
         self._topics: dict[Topic, None] | None = None
@@ -84,7 +85,7 @@ class Touched:
 
 
 class Query(NamedTuple):
-    """A query that waits for its answer."""
+    """A pending query."""
 
     client: Client
     number: int
@@ -92,7 +93,7 @@ class Query(NamedTuple):
 
 
 class Waiting(NamedTuple):
-    """A query that waits until its answer is another one."""
+    """A query that waits for its result to change."""
 
     query: Query
     known: bytes
@@ -101,18 +102,18 @@ class Waiting(NamedTuple):
 
 
 def when_changed(query: bytes, known: bytes | None) -> bytes:
-    """Ask for the answer to this query as soon as it is not `known`. None stands for no answer."""
+    """Encode a poll that returns once the result differs from `known` (None: immediately)."""
     digest = NOTHING_KNOWN if known is None else _digest(known)
     return b"".join([MARK, digest, query])
 
 
 class LongPolls:
-    """The queries of one node that wait until their answer changes."""
+    """The pending long polls of one node."""
 
     def __init__(
         self, ask: Callable[[Query], LogReply], out: Outbox, machine: Callable[[], object] = object
     ) -> None:
-        """`ask` answers a query from the node's present state. `machine` returns that state."""
+        """`ask` runs a query against the current state. `machine` returns the state machine."""
         self._ask = ask
         self._out = out
         self._machine = machine
@@ -121,29 +122,29 @@ class LongPolls:
         """By ticket, the oldest first."""
 
         self._new: list[int] = []
-        """The tickets of those that have no deadline yet."""
+        """The tickets of the polls that have no deadline yet."""
 
         self._by_topic: dict[Topic, dict[int, None]] = {}
         self._dirty: dict[Topic, None] = {}
         """The topics that have changed since their queries last ran."""
 
-        self._resting: dict[Topic, float] = {}
+        self._throttled: dict[Topic, float] = {}
         """When the queries of a topic may run again."""
 
         self._seen_below: int = 0
-        """The slots that `_dirty` reflects."""
+        """`_dirty` reflects the slots below this one."""
 
         self._wake_at = NEVER
 
     @property
     def due(self) -> float:
-        """When to call `look` at the latest."""
+        """The time by which `poll` must be called."""
         if not self._waiting:
             return NEVER
         return min(next(iter(self._waiting.values())).until, self._wake_at)
 
     def begin(self, query: Query) -> None:
-        """Answer this question at once if the client does not know the answer."""
+        """Start a poll, or reply immediately if the result has already changed."""
         if len(self._waiting) >= MAX_WAITING:
             self._out.replies.append((query.client, Overloaded(query.number)))
             return
@@ -160,10 +161,10 @@ class LongPolls:
         for topic in topics:
             self._by_topic.setdefault(topic, {})[ticket] = None
 
-    def look(self, applied_below: int, window: float, now: float) -> None:
-        """Answer the queries whose answers have changed, and those that have waited long enough.
+    def poll(self, applied_below: int, window: float, now: float) -> None:
+        """Reply to the polls whose result has changed or whose time is up.
 
-        `window` is the liveness window, in seconds.
+        `window` is the election timeout in seconds.
         """
         if not self._waiting:
             return
@@ -181,24 +182,24 @@ class LongPolls:
             self._wake(now)
         while self._waiting and now >= self._waiting[oldest := next(iter(self._waiting))].until:
             query = self._remove(oldest)
-            nothing_new = Outcome(None, UNCHANGED, Verdict.ANSWERED)
-            self._out.replies.append((query.client, Answered(query.number, nothing_new)))
+            unchanged = Outcome(None, UNCHANGED, Verdict.ANSWERED)
+            self._out.replies.append((query.client, Answered(query.number, unchanged)))
 
     def withdraw(self) -> list[Query]:
-        """Return all queries that wait, and forget them."""
+        """Remove and return all pending polls."""
         self._new.clear()
         return [*map(self._remove, [*self._waiting])]
 
     def _wake(self, now: float) -> None:
-        """Run the queries of the changed topics that have rested long enough."""
-        self._resting = {topic: until for topic, until in self._resting.items() if until > now}
+        """Rerun the queries of changed topics that are not throttled."""
+        self._throttled = {topic: until for topic, until in self._throttled.items() if until > now}
         tickets: dict[int, None] = {}
-        for topic in [topic for topic in self._dirty if topic not in self._resting]:
+        for topic in [topic for topic in self._dirty if topic not in self._throttled]:
             del self._dirty[topic]
             group = self._by_topic.get(topic, {})
-            self._resting[topic] = now + DELAY * len(group)
+            self._throttled[topic] = now + DELAY * len(group)
             tickets |= group
-        self._wake_at = min((self._resting[topic] for topic in self._dirty), default=NEVER)
+        self._wake_at = min((self._throttled[topic] for topic in self._dirty), default=NEVER)
         for ticket in tickets:
             if self._has_answered(self._waiting[ticket]):
                 self._remove(ticket)

@@ -1,6 +1,7 @@
-"""Whether a node of a log is ready to serve clients.
+"""The readiness check of a log node.
 
-It is ready if the leader counts its votes, and if it has applied what was chosen a window ago.
+A node is ready if the leader counts its votes, and it has applied everything that was chosen one
+election timeout ago.
 """
 
 from __future__ import annotations
@@ -12,43 +13,43 @@ from paxos.heartbeat import NEVER
 from paxos.log.log_node import LogNode
 
 SAMPLES = 8
-"""How many reports of a window are kept."""
+"""The number of reports kept per election timeout."""
 
 
 class LeaderReports:
-    """The leader's reports: up to which slot the log is chosen, now and a window ago."""
+    """How far the leader reports the log to be chosen, now and one election timeout ago."""
 
     def __init__(self, window: float) -> None:
-        """Take the liveness window (seconds)."""
+        """`window` is the election timeout in seconds."""
         self.chosen_below = 0
-        """All slots below this one are chosen, by the newest report."""
+        """All slots below this one are chosen, according to the newest report."""
 
         self._window = window
-        self._heard_at = -NEVER
+        self._reported_at = -NEVER
         self._reports: deque[tuple[float, int]] = deque()
-        """Some reports of the last window and the newest one before it, each with its time."""
+        """Timestamped samples from the last election timeout, plus the newest one before it."""
 
-    def hear(self, chosen_below: int, now: float) -> None:
-        """Note a report of the leader. It sends one in each round of heartbeats."""
+    def record(self, chosen_below: int, now: float) -> None:
+        """Record a report, which the leader sends with each round of heartbeats."""
         if not self.is_fresh(now):
-            self._reports.clear()  # nobody knows what was chosen meanwhile
-        self._heard_at, self.chosen_below = now, chosen_below
+            self._reports.clear()  # more may have been chosen during the gap
+        self._reported_at, self.chosen_below = now, chosen_below
         if not self._reports or now >= self._reports[-1][0] + self._window / SAMPLES:
             self._reports.append((now, chosen_below))
         self._forget(now)
 
     def is_fresh(self, now: float) -> bool:
-        """Whether the leader has reported within the last window."""
-        return now < self._heard_at + self._window
+        """Return whether the leader has reported within the election timeout."""
+        return now < self._reported_at + self._window
 
     def is_settled(self, now: float) -> bool:
-        """Whether it is known what was chosen a window ago."""
+        """Return whether it is known what was chosen one election timeout ago."""
         self._forget(now)
         return self.is_fresh(now) and self._reports[0][0] <= now - self._window
 
     @property
     def settled_below(self) -> int:
-        """All slots below this one were chosen a window ago, if `is_settled`."""
+        """All slots below this one were chosen one election timeout ago, if `is_settled`."""
         return self._reports[0][1]
 
     def _forget(self, now: float) -> None:
@@ -59,10 +60,9 @@ class LeaderReports:
 def not_ready_reason(
     node: LogNode[Any], leader: str, reports: LeaderReports, applied_below: int, now: float
 ) -> str:
-    """Return why this node is not ready, or an empty text.
+    """Return why this node is not ready, or an empty string.
 
-    `leader` is the node that leads and hears this one. This one has applied all slots below
-    `applied_below`.
+    `leader` is the leader that receives this node's messages, if there is one.
     """
     if not node.log.is_member:
         return "it is not a member"

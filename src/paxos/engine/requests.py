@@ -1,6 +1,6 @@
-"""The calls that wait: commands for an entry and then for their answers, queries for theirs.
+"""Pending client requests: batching them, and replying once they are applied.
 
-A command is identified by its bytes, which hold the session and the number of the request.
+A command is identified by its bytes, which include its session and sequence number.
 """
 
 from __future__ import annotations
@@ -18,79 +18,81 @@ from paxos.log.entries import Commands, Entry
 from paxos.state_machine.application import MachineError
 from paxos.state_machine.replica import Replica, SlowCommandError
 
-LONGEST_WAIT = 0.004
-"""The longest time that requests wait for others, in seconds. Those of a lone client never wait."""
+MAX_BATCH_DELAY = 0.004
+"""The longest that a request waits for its batch to fill, in seconds. A lone client never waits."""
 
 T = TypeVar("T")
 
 
 class Batcher(Generic[T]):
-    """The commands that wait for an entry, or the queries that wait for a read point.
+    """Groups commands into log entries, or queries into read rounds.
 
-    An entry costs all nodes about the same whether it holds one command or a hundred. So commands
-    that arrive together share an entry, and commands that arrive while an entry is under way wait
-    for the next one. If several clients were answered at once, as many new commands are expected.
-    The first ones wait for the rest, until nothing comes for half the time that an entry takes, and
-    never longer than for one entry. Otherwise two groups of clients would form, and take turns with
-    twice as many entries.
+    An entry costs about the same whether it holds one command or a hundred. So commands that arrive
+    together share an entry, and commands that arrive while an entry is in flight wait for the next
+    one.
 
-    Queries share the messages that find a read point in the same way.
+    After several clients are answered together, the same number of new commands is expected. The
+    first ones wait for the rest, until none has arrived for half the latency of an entry, and never
+    for more than the full latency. Otherwise clients would split into two alternating groups, which
+    doubles the number of entries.
+
+    Queries share the messages of a read round in the same way.
     """
 
-    def __init__(self, most: int) -> None:
-        """A batch with `most` requests never waits for more."""
+    def __init__(self, max_size: int) -> None:
+        """A batch of `max_size` requests is released without waiting."""
         self.waiting: list[T] = []
         self.due = NEVER
-        """When the requests have waited long enough."""
+        """When the current batch is released, unless more requests arrive."""
 
-        self._most = most
+        self._max_size = max_size
         self._counted = 0
         """How many requests waited when `due` was set."""
 
         self._latest = 0.0
-        """When the first of them has waited long enough, however many still come."""
+        """When the current batch is released, even if requests keep arriving."""
 
-        self._began = 0.0
-        """When the oldest batch that is under way was begun."""
+        self._started = 0.0
+        """When the oldest batch in flight was started."""
 
         self._took = 0.0
-        """How many seconds the last batch took, from its beginning to its answers."""
+        """The latency of the last batch, in seconds."""
 
         self._expected = 1
-        """How many requests to expect: from all who were answered together, and those waiting."""
+        """The expected batch size: the clients answered last time, plus those waiting."""
 
     def answered(self, clients: int, now: float) -> None:
-        """Note how many clients were answered together: as many requests may follow."""
-        self._expected, self._took = clients + len(self.waiting), now - self._began
+        """Record how many clients were answered together. As many requests may follow."""
+        self._expected, self._took = clients + len(self.waiting), now - self._started
 
-    def next_batch(self, now: float, *, is_under_way: bool) -> list[T]:
-        """Return the next batch, if it is time. `is_under_way`: another one is in flight."""
+    def next_batch(self, now: float, *, in_flight: bool) -> list[T]:
+        """Return the next batch if it is due. `in_flight` says whether another is pending."""
         count = len(self.waiting)
         if not count:
             return []
-        is_enough = count >= self._most or (count >= self._expected and not is_under_way)
+        is_enough = count >= self._max_size or (count >= self._expected and not in_flight)
         if not is_enough:
             if not self._counted:
-                self._latest = now + min(self._took, LONGEST_WAIT)
+                self._latest = now + min(self._took, MAX_BATCH_DELAY)
             if count > self._counted:
                 self._counted, self.due = count, min(now + self._took / 2, self._latest)
             if now < self.due:
                 return []
-        if not is_under_way:
-            self._began = now
+        if not in_flight:
+            self._started = now
         batch, self.waiting, self.due, self._counted = self.waiting, [], NEVER, 0
         return batch
 
 
 class PendingRequests:
-    """Applies entries to the replica in order, and answers the clients that wait for them."""
+    """Applies entries to the replica in order, and replies to the waiting clients."""
 
     def __init__(self, replica: Replica[Any], out: Outbox) -> None:
         self.replica = replica
         self.answered = 0
-        """How many clients were answered whose commands were applied. The service resets it."""
+        """The number of clients whose commands were applied. The service resets it."""
 
-        self._watching = LongPolls(self._answer_to, out, lambda: self.replica.machine)
+        self._polls = LongPolls(self._answer_to, out, lambda: self.replica.machine)
         self._out = out
         self._commands: dict[bytes, list[tuple[Client, int]]] = {}
         self._queries: list[tuple[int, int, Query]] = []
@@ -101,14 +103,11 @@ class PendingRequests:
 
     @property
     def waiting(self) -> int:
-        """How many calls wait for an answer."""
+        """The number of pending requests."""
         return len(self._commands) + len(self._queries)
 
     def wait_for(self, request: bytes, client: Client, number: int) -> bool:
-        """Answer this client when the request is applied.
-
-        Return whether it is the first to wait.
-        """
+        """Reply to this client once the request is applied. Return False for a duplicate."""
         clients = self._commands.get(request)
         if clients is None:
             self._commands[request] = [(client, number)]
@@ -117,15 +116,15 @@ class PendingRequests:
         return False
 
     def give_up(self, requests: Iterable[bytes], reply: Callable[[int], LogReply]) -> None:
-        """Give this reply to all clients that wait for these requests."""
+        """Send this reply to all clients that wait for these requests."""
         for request in requests:
             for client, number in self._commands.pop(request, ()):
                 self._out.replies.append((client, reply(number)))
 
     def give_up_all(self, reply: Callable[[int], LogReply], but: Iterable[bytes] = ()) -> None:
-        """Give this reply to all waiting clients, except those that wait for a request in `but`."""
+        """Send this reply to all waiting clients, except for the requests in `but`."""
         kept = frozenset(but)
-        self.give_up([each for each in self._commands if each not in kept], reply)
+        self.give_up([request for request in self._commands if request not in kept], reply)
 
     def chosen(self, slot: int, entry: Entry[bytes]) -> None:
         """Apply this entry, now or after `release`. Raises the errors of `Replica.apply`.
@@ -156,58 +155,60 @@ class PendingRequests:
             heappush(self._queries, (slot, next(self._tickets), query))
 
     def withdraw_watched(self) -> list[Query]:
-        """Return the queries that wait for another answer, and forget them."""
-        return self._watching.withdraw()
+        """Remove and return the pending long polls."""
+        return self._polls.withdraw()
 
     def withdraw_queries(self) -> list[Query]:
-        """Return the queries that wait for a slot, the lowest slot first, and forget them."""
+        """Remove and return the queries that wait for a slot, lowest slot first."""
         waiting, self._queries = sorted(self._queries), []
         return [query for _, _, query in waiting]
 
     def answer(self, query: Query) -> None:
-        """Answer this query from the current state, or when its answer changes."""
+        """Answer a query from the current state, or start a long poll."""
         if query.payload.startswith(MARK):
-            self._watching.begin(query)
+            self._polls.begin(query)
         else:
             self._out.replies.append((query.client, self._answer_to(query)))
 
     @property
-    def look_at(self) -> float:
-        """When to call `look` at the latest."""
-        return NEVER if self._is_held else self._watching.due
+    def poll_at(self) -> float:
+        """The time by which `poll` must be called."""
+        return NEVER if self._is_held else self._polls.due
 
-    def look(self, window: float, now: float) -> None:
-        """Answer the queries whose answers have changed. See `LongPolls.look`."""
+    def poll(self, window: float, now: float) -> None:
+        """Reply to the long polls that are due."""
         if not self._is_held:
-            self._watching.look(self.replica.applied_below, window, now)
+            self._polls.poll(self.replica.applied_below, window, now)
 
     def _answer_to(self, query: Query) -> LogReply:
-        """Answer a query from the current state.
+        """Run a query against the current state.
 
-        An error in the machine's query method changes no state, so only the client is told. If it
-        stopped the node, a client that repeats the query would stop one node after the other.
+        An exception in a query changes no state, so it is only reported to the client. If it
+        stopped the node, a retrying client would stop one node after another.
         """
         try:
             return Answered(query.number, self.replica.query(query.payload))
         except MachineError as error:
-            self._out.notes.append(Note(f"has a mistake in a query: {error}", error))
+            self._out.notes.append(Note(f"caught an exception in a query: {error}", error))
             return Declined(query.number, str(error)[:1000])
         finally:
             if self.replica.mistakes:
-                self._log_mistakes()
+                self._log_errors()
 
-    def _log_mistakes(self) -> None:
+    def _log_errors(self) -> None:
         while self.replica.mistakes:
             error = self.replica.mistakes.popleft()
             if isinstance(error, SlowCommandError):
-                self._out.notes.append(Note(f"was held up by a command or query: {error}", error))
+                self._out.notes.append(
+                    Note(f"was blocked by a slow command or query: {error}", error)
+                )
             else:
-                self._out.notes.append(Note(f"has a mistake in a command: {error}", error))
+                self._out.notes.append(Note(f"caught an exception in a command: {error}", error))
 
     def _apply(self, slot: int, entry: Entry[bytes]) -> None:
         outcomes = self.replica.apply(slot, entry)
         if self.replica.mistakes:
-            self._log_mistakes()
+            self._log_errors()
         waiting, replies = self._commands, self._out.replies
         if waiting and isinstance(entry, Commands):
             for request, outcome in zip(entry.commands, outcomes, strict=True):
@@ -224,9 +225,9 @@ class PendingRequests:
 
 
 def read_numbers(draw: float) -> Iterator[int]:
-    """Number the reads of one run of a node. `draw` is from 0 to 1, and new for each run.
+    """Return read numbers for one run of a node. `draw` is a fresh random number from 0 to 1.
 
-    A leader's answer to the previous run may come late. If that run had used the same number, this
-    one would take an old slot for a new read, and the read would be stale.
+    A leader's reply to the previous run may arrive late. If both runs used the same number, the
+    node would take an old slot for a new read, and return stale data.
     """
     return numbers_from(int(draw * (1 << 53)) << 9)  # a float has 53 bits, and a number 62

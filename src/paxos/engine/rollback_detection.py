@@ -1,12 +1,13 @@
 """Detects nodes that run from a stale copy of their data directory. Does no I/O.
 
-A *run* is one start of a node, and has a random number. Each synced batch of a write-ahead log was
-written by one run, so the *lineage* of a data directory says which run wrote which batches. Two
-copies of a directory have different lineages once both have written, whatever their lengths.
+A *run* is one start of a node, identified by a random number. Each synced batch of a write-ahead
+log was written by one run, and the *lineage* of a data directory says which run wrote which
+batches. Two copies of a directory have different lineages once both have been written to, whatever
+their lengths.
 
-1. A node reports its lineage first on each connection, and again after syncs.
-2. A peer records the batches of a run that it hears from. It does not record what that run has
-   merely inherited, because a copy may have written that anywhere.
+1. A node reports its lineage at the start of each connection, and again after syncs.
+2. A peer records the batches of each run that reports to it. It does not record batches that the
+   run merely inherited, because a copy may have written those anywhere.
 3. A crash loses no synced batch. So a run that lacks recorded batches has lost promises or votes,
    and the peer refuses it. The record stays, so the original directory is still accepted.
 4. The refusal is an *accusation*, unless there is evidence that the peer is stale itself. An
@@ -30,7 +31,7 @@ from paxos.errors import FaultError
 from paxos.store.jobs import KeepNote
 
 NOTE_INTERVAL = 10.0
-"""How many seconds pass until the records are saved again, with one sync."""
+"""The minimum number of seconds between saves of the records. Each save costs one sync."""
 
 MAX_RUNS: Final = 64
 """The length of a lineage. A report must stay a small frame, so that no later one overtakes it."""
@@ -39,16 +40,16 @@ ANONYMOUS: Final = 0
 """The number of a run that could not save its lineage. Peers do not record its batches."""
 
 ACCUSATION = "is an older copy, and lacks what it promised since"
-"""By these words, a node knows why it is refused. All versions use them."""
+"""A node finds out that it is stale by matching this text in a refusal. Never change it."""
 
 
-class OlderCopyError(FaultError):
+class StaleDataError(FaultError):
     """This node's data directory is stale: its promises are gone."""
 
     def __init__(self) -> None:
         super().__init__(
-            "runs from an older copy of its folder, so it neither votes nor leads, and its answers "
-            "are outdated. Replace it as one that has lost its disk"
+            "runs from a stale data directory, so it neither votes nor leads, and its reads are "
+            "outdated. Replace it as if it had lost its disk"
         )
 
 
@@ -75,7 +76,7 @@ _Records: TypeAlias = dict[tuple[str, str], _Known]
 
 
 class _Report(Struct, frozen=True):
-    """What a node tells one peer."""
+    """A node's report to one peer."""
 
     lineage: Annotated[Lineage, Meta(min_length=1)]
     recorded: dict[str, _Known] = {}
@@ -126,7 +127,7 @@ class PeerDisks:
         Perform the returned job before the first report. If it fails, call `start_failed`.
         """
         self._position = DiskPosition(run, began, began)
-        earlier = [it for it in self._lineage_at(began) if it.began < it.synced]
+        earlier = [span for span in self._lineage_at(began) if span.began < span.synced]
         self._lineage = (*earlier, self._position)[-MAX_RUNS:]
         return KeepNote(self.note())
 
@@ -135,11 +136,11 @@ class PeerDisks:
         self._lineage = (DiskPosition(ANONYMOUS, self._position.began, self._position.began),)
 
     def report(self, node_id: str, synced: int) -> tuple[Piece, Piece]:
-        """Return the two messages that tell a peer about this directory, with `synced` batches.
+        """Return the two messages that describe this directory, with `synced` batches, to a peer.
 
         Releases up to 0.3.0 ignore the first one, and later releases ignore the second.
         """
-        recorded = [(disk, it) for (node, disk), it in self._known.items() if node == node_id]
+        recorded = [(disk, known) for (node, disk), known in self._known.items() if node == node_id]
         report = _Report(self._lineage_at(synced), dict(recorded[-1:]))
         position = encode_position(self._position.run, self._position.began, synced)
         return Piece(MAX_NUMBER, 0, _encode(report)), Piece(0, 1, position)
@@ -165,8 +166,8 @@ class PeerDisks:
             del self._known[next(iter(self._known))]  # the one that has been silent for longest
         if is_stale and self._may_accuse(found.recorded.get(self._own[1]), synced):
             raise MalformedError(
-                f"the folder of {node_id} {ACCUSATION}. Replace this node as one that has lost its "
-                "disk"
+                f"the data directory of {node_id} {ACCUSATION}. Replace this node as if it had "
+                "lost its disk"
             )
         if is_stale:
             raise MalformedError(
@@ -182,7 +183,7 @@ class PeerDisks:
         return KeepNote(self.note())
 
     def note(self) -> bytes:
-        """Encode all that must survive a restart."""
+        """Encode the state that must survive a restart."""
         if self.is_outdated:  # in the old format, so that no release lets this directory vote
             return _encode(self._known | {self._own: GONE})
         return _encode(_Note(self._known, self._lineage))
@@ -196,25 +197,26 @@ class PeerDisks:
 
     def _lineage_at(self, synced: int) -> Lineage:
         """Return this directory's lineage. The newest run has written all up to `synced`."""
-        runs = [it for it in self._lineage if it.began <= synced]
-        return (*runs[:-1], *(DiskPosition(it.run, it.began, synced) for it in runs[-1:]))
+        runs = [span for span in self._lineage if span.began <= synced]
+        return (*runs[:-1], *(DiskPosition(span.run, span.began, synced) for span in runs[-1:]))
 
     def _lacks(self, lineage: Lineage, known: DiskPosition | None) -> bool:
         """Whether a lineage ends before the recorded batches, or has others in their place."""
         return known is not None and (
-            any(it.synced < known.synced for it in lineage[-1:])
+            any(span.synced < known.synced for span in lineage[-1:])
             or any(
-                it.run != known.run and max(it.began, known.began) < min(it.synced, known.synced)
-                for it in lineage
+                span.run != known.run
+                and max(span.began, known.began) < min(span.synced, known.synced)
+                for span in lineage
             )
         )
 
     def _advanced(self, lineage: Lineage, known: _Known | None) -> _Known | None:
-        """Return the newest batches of a run that this node has heard from."""
-        heard = self._heard_runs(lineage, known)
-        for it in reversed(lineage):
-            if it.run in heard and it.began < it.synced:
-                return _Known(it.run, it.began, it.synced)
+        """Return the newest batches of a run that has reported to this node."""
+        observed = self._heard_runs(lineage, known)
+        for span in reversed(lineage):
+            if span.run in observed and span.began < span.synced:
+                return _Known(span.run, span.began, span.synced)
         return known
 
     def _heard_runs(self, lineage: Lineage, known: DiskPosition | None) -> set[int]:
@@ -222,7 +224,7 @@ class PeerDisks:
         return {lineage[-1].run, ANONYMOUS if known is None else known.run} - {ANONYMOUS}
 
     def _may_accuse(self, recorded: DiskPosition | None, synced: int) -> bool:
-        """Whether this directory is above suspicion, given what the peer has recorded for it."""
+        """Return whether this directory is consistent with what the peer has recorded for it."""
         return not (self.is_outdated or self._lacks(self._lineage_at(synced), recorded))
 
 

@@ -1,7 +1,7 @@
-"""Messages between clients and nodes of a log, and between nodes about snapshots.
+"""The requests and replies of log clients, and the snapshot messages between nodes.
 
-This is format version 1: arrays, told apart by their tags. The client numbers each call, and the
-answer repeats the number.
+In format version 1, each message is an array that starts with a tag. The client numbers each
+request, and the reply repeats the number.
 """
 
 from __future__ import annotations
@@ -24,19 +24,19 @@ MemberFields: TypeAlias = tuple[Name, Incarnation, Address]
 
 
 def numbers_from(start: int) -> Iterator[int]:
-    """Number calls from here on. Unlike `itertools.count`, the numbers can be copied."""
+    """Count from `start`. Unlike `itertools.count`, the iterator can be copied."""
     return iter(range(start, 1 << 63))
 
 
 class Submit(Wire, tag="submit", frozen=True):
-    """Put this request into the log, and answer when it is applied."""
+    """Request: append a session request to the log, and reply once it is applied."""
 
     number: Number
     request: Value
 
 
 class Ask(Wire, tag="ask", frozen=True):
-    """Answer this query. Unless `stale`, the answer reflects all commands acknowledged before."""
+    """Request: run a query. Unless `stale`, it sees all previously acknowledged commands."""
 
     number: Number
     query: Value
@@ -44,69 +44,69 @@ class Ask(Wire, tag="ask", frozen=True):
 
 
 class AskForMembers(Wire, tag="members", frozen=True):
-    """Change the members to these."""
+    """Request: change the membership."""
 
     number: Number
     members: Annotated[tuple[MemberFields, ...], Meta(min_length=1, max_length=MAX_MEMBERS)]
     instead_of: Annotated[tuple[MemberFields, ...], Meta(max_length=MAX_MEMBERS)] = ()
-    """If not empty: change them only if these are the current members. So of two clients that
-    change the members at once, one is told that its list is outdated."""
+    """If not empty, the change applies only if these are the current members.
 
-    phase1: Number = 0
-    """How many promises make a quorum from then on. If both phases are 0, quorums stay as they are.
+    Of two concurrent changes, one is then declined as outdated.
     """
 
+    phase1: Number = 0
+    """The new size of a phase 1 quorum. If both sizes are 0, the quorums are unchanged."""
+
     phase2: Number = 0
-    """How many votes make a quorum."""
+    """The new size of a phase 2 quorum."""
 
 
 class AskForTransfer(Wire, tag="transfer", frozen=True):
-    """Hand the leadership over to this member."""
+    """Request: transfer leadership to this member."""
 
     number: Number
     node_id: Name
 
 
 class AskToActivate(Wire, tag="activate", frozen=True):
-    """Let the log activate this version of the commands, if all nodes know it."""
+    """Request: activate this command version, if all nodes support it."""
 
     number: Number
     version: Number
 
 
 class AskLogStatus(Wire, tag="log status", frozen=True):
-    """Report this node's status."""
+    """Request: report the node's status."""
 
     number: Number
 
 
 class AskForSnapshot(Wire, tag="snapshot", frozen=True):
-    """Send a part of a snapshot that holds all slots below `below`, from byte `offset` on."""
+    """Request: send a part of a snapshot that covers the slots below `below`, from `offset` on."""
 
     number: Number
     reader: Number
-    """A random number, the same in all calls for one snapshot. The node keeps it for this reader.
-    """
+    """A random ID for one download. The node keeps the snapshot for this reader."""
 
     below: Number
     offset: Number
 
 
 class Answered(Wire, tag="answered", frozen=True):
-    """The command was applied, or the query answered, with this outcome."""
+    """Reply: the outcome of a command or query."""
 
     number: int
     outcome: Outcome
 
 
 class Done(Wire, tag="done", frozen=True):
-    """The requested change has happened or has begun."""
+    """Reply: the requested change has completed or started."""
 
     number: int
 
 
 class NotLeader(Wire, tag="not leader", frozen=True):
-    """Nothing was done: ask the named node, if there is one."""
+    """Reply: the request had no effect. Retry it on the named node, if there is one."""
 
     number: int
     node_id: str
@@ -114,29 +114,29 @@ class NotLeader(Wire, tag="not leader", frozen=True):
 
 
 class Overloaded(Wire, tag="overloaded", frozen=True):
-    """Nothing was done: ask again later."""
+    """Reply: the request had no effect. Retry it later."""
 
     number: int
 
 
 class Unclear(Wire, tag="unclear", frozen=True):
-    """The command was proposed, but its outcome is unknown. Repeat it with the same number.
+    """Reply: the command's outcome is unknown. Retry it with the same sequence number.
 
-    Also sent if the client had too many unread answers.
+    This is also sent in place of a result if the client has too many unread replies.
     """
 
     number: int
 
 
 class Declined(Wire, tag="declined", frozen=True):
-    """Nothing was done, and asking again would not help."""
+    """Reply: the request had no effect, and retrying will not help."""
 
     number: int
     reason: Reason
 
 
 class SnapshotPart(Wire, tag="snapshot part", frozen=True):
-    """A part of a snapshot. It is another snapshot than before if the description differs."""
+    """Reply: a part of a snapshot. A changed description means that the snapshot was replaced."""
 
     number: int
     machine: str
@@ -147,14 +147,14 @@ class SnapshotPart(Wire, tag="snapshot part", frozen=True):
 
 
 class LogStatus(Wire, tag="log state", frozen=True):
-    """A node's report on itself."""
+    """The status of a log node."""
 
     number: int
     node_id: str
     incarnation: str
     leads: bool
     leader: str
-    """The leader, as far as this node knows, or an empty text."""
+    """The leader, as far as this node knows, or an empty string."""
 
     promised: str
     chosen_below: int
@@ -163,19 +163,18 @@ class LogStatus(Wire, tag="log state", frozen=True):
     first_kept: int
     members: tuple[tuple[str, str, str], ...]
     digest: bytes
-    """The digest of all applied entries and answers: equal on nodes that have applied the same
-    slots."""
+    """The digest of all applied entries and results. It matches on nodes at the same slot."""
 
     syncs: int
     version: int
-    """The newest version of the commands that this node's code knows."""
+    """The highest command version that this node's code supports."""
 
     active_version: int
-    """The version that the log has activated, as far as this node has applied it."""
+    """The active command version, as of the last entry that this node has applied."""
 
 
 class Offer(Wire, tag="offer", frozen=True):
-    """The sender's log no longer has the entries you need. It has a snapshot of all slots below."""
+    """Offers a snapshot, because the sender has trimmed the entries that the recipient lacks."""
 
     chosen_below: Number
     size: Number
@@ -183,7 +182,7 @@ class Offer(Wire, tag="offer", frozen=True):
 
 
 class Want(Wire, tag="want", frozen=True):
-    """Send the offered snapshot, from this byte on."""
+    """Requests the offered snapshot from this offset on."""
 
     chosen_below: Number
     offset: Number

@@ -1,6 +1,6 @@
-"""The figures of a node of a log: how long things take, and how many there were.
+"""The counters and latency histograms of a log node.
 
-To count costs well below a microsecond, so it is always on. `/metrics` publishes it.
+Recording a value takes well under a microsecond, so it is always on. `/metrics` publishes them.
 """
 
 from __future__ import annotations
@@ -23,84 +23,86 @@ BOUNDS = (
     *(0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05),
     *(0.1, 0.15, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0),
 )
-"""The limits between short and long durations, in seconds."""
+"""The upper bounds of the histogram buckets, in seconds."""
 
 
-NODE_FIGURES: Final[Call[dict[str, float]]] = Call(
+NODE_METRICS: Final[Call[dict[str, float]]] = Call(
     "figures", "query", b"\0figures of this node", Decoder(dict[str, float])
 )
-"""A query that each node answers itself, if it is asked with `stale=True`: `Stats.figures`, and
-`certificate_end` with TLS. Older nodes refuse it."""
+"""A query that each node answers itself when it is sent with `stale=True`.
+
+It returns `Stats.figures`, plus `certificate_end` with TLS. Older nodes refuse it.
+"""
 
 
 class Durations:
-    """A histogram of durations: how many lasted up to each of `BOUNDS`."""
+    """A histogram of durations, with the buckets in `BOUNDS`."""
 
     def __init__(self) -> None:
         self.counts = [0] * (len(BOUNDS) + 1)
-        """How many lasted longer than one bound, and no longer than the next."""
+        """The number of durations in each bucket (not cumulative)."""
 
         self.total = 0.0
-        """All durations together, in seconds."""
+        """The sum of all durations, in seconds."""
 
     def add(self, seconds: float) -> None:
-        """Count a duration."""
+        """Record a duration."""
         self.counts[bisect_left(BOUNDS, seconds)] += 1
         self.total += seconds
 
     @property
     def count(self) -> int:
-        """How many there were."""
+        """The number of recorded durations."""
         return sum(self.counts)
 
     def up_to(self) -> list[tuple[float, int]]:
-        """Return how many lasted up to each bound, and at last how many there were."""
+        """Return the cumulative count for each bound, ending with infinity."""
         return list(zip((*BOUNDS, float("inf")), accumulate(self.counts), strict=True))
 
 
 class Stats:
-    """The figures of one node since its start."""
+    """The metrics of one node since it started."""
 
     def __init__(self, window: float) -> None:
-        """Take the liveness window (seconds)."""
+        """`window` is the election timeout in seconds."""
         self.reports = LeaderReports(window)
-        """How far the log is, as the leader has told."""
+        """How far the leader reports the log to be chosen."""
 
         self.saves = Durations()
         """How long the disk took to save each state."""
 
         self.commits = Durations()
-        """As leader: from the proposal of a batch of commands until it was chosen."""
+        """On the leader, the time from proposing a batch of commands until it is chosen."""
 
         self.heartbeats = Durations()
-        """From a round of heartbeats to the answer of another member."""
+        """The round-trip times of heartbeats."""
 
         self.commands = 0
-        """How many commands were chosen, of clients and of the library itself."""
+        """The number of chosen commands, including internal ones."""
 
         self.leaders = 0
-        """How often another leader was followed."""
+        """The number of leader changes."""
 
         self._proposed: dict[bytes, float] = {}
-        """The first command of each batch under way, and when it was proposed."""
+        """When each batch in flight was proposed, by its first command."""
 
     def figures(self) -> dict[str, float]:
-        """Return what `paxos status --watch` compares: counts, and seconds in total."""
+        """Return the cumulative counters that `paxos status --watch` samples."""
         return {
             "commands": self.commands,
             "saves": self.saves.count,
             "save_seconds": self.saves.total,
         }
 
-    def heard(self, message: object, heartbeats: Heartbeats, now: float) -> None:
-        """Note what another node has sent, if it tells how long it took or how far the log is."""
+    def observe(self, message: object, heartbeats: Heartbeats, now: float) -> None:
+        """Record the heartbeat latency or leader progress that a message reveals."""
         if isinstance(message, HeartbeatAnswer):
             self.heartbeats.add(max(0.0, now - message.round))
         elif isinstance(message, ChosenBelow) and message.id == heartbeats.follows(now):
-            self.reports.hear(message.slot, now)
+            self.reports.record(message.slot, now)
 
     def proposed(self, commands: Sequence[bytes], now: float) -> None:
-        """Note that this leader proposes a batch of commands."""
+        """Record that this leader has proposed a batch of commands."""
         self._proposed[commands[0]] = now
 
     def chosen(self, entry: Entry[Any], now: float) -> None:
@@ -108,10 +110,10 @@ class Stats:
         if isinstance(entry, Commands):
             self.commands += len(entry.commands)
             for command in entry.commands if self._proposed else ():
-                began = self._proposed.pop(command, None)  # an entry may hold several batches
-                if began is not None:
-                    self.commits.add(now - began)
+                started = self._proposed.pop(command, None)  # an entry may hold several batches
+                if started is not None:
+                    self.commits.add(now - started)
 
     def gave_up(self) -> None:
-        """Forget the batches under way, because some of them may never be chosen."""
+        """Forget the batches in flight, because some of them may never be chosen."""
         self._proposed.clear()

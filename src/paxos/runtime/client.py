@@ -78,8 +78,8 @@ async def _call(
             f"{node_id} at {address} does not answer: {reason_of(error)}"
         ) from error
     try:
-        greeting = protocol.encode(protocol.ClientGreeting(cluster.name))
-        writer.write(greeting + protocol.encode(call))
+        handshake = protocol.encode(protocol.ClientHandshake(cluster.name))
+        writer.write(handshake + protocol.encode(call))
         yield reader
     except protocol.ConnectionClosedError as error:
         raise protocol.ConnectionClosedError(f"{error}{client_certificate_hint(tls)}") from error

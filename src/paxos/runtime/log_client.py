@@ -1,16 +1,16 @@
-"""A client of a log: finds the leader, retries, and has each command applied exactly once.
+"""The client of a replicated log, with leader discovery, retries and exactly-once commands.
 
     async with LogClient(cluster) as client:
         left = await client.call(Inventory.reserve.call("bolt", 2))
-        all_of_it = await client.ask(Inventory.stock.call())
+        stock = await client.ask(Inventory.stock.call())
 
-The type of the result tells whether a command was applied:
+The outcome of a call shows whether its command was applied:
 
-- An answer, a `CommandError` of the machine, or a `RequestError` (the answer is too large to keep):
-  it was applied.
+- A result, a `CommandError` from the state machine, or a `RequestError` (the result is too large to
+  keep): the command was applied.
 - `RefusedError`, `OverloadedError` or `UnreachableError`: it was not applied, and never will be.
-- `UnknownOutcomeError`, or a cancelled wait: it may have been applied, or may still be. Time ran
-  out, or the session ended, before an answer came.
+- `UnknownOutcomeError`, or cancellation: it may have been applied, or may still be. The call timed
+  out, or the session expired, before a reply arrived.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ import msgspec
 from paxos._compat import compatible
 from paxos.codec.decision import MAX_NUMBER, UNREADABLE, MalformedError
 from paxos.codec.log import MAX_ENTRY_BYTES
-from paxos.engine import rpc as calls
+from paxos.engine import rpc
 from paxos.engine.client import Caller, PendingOperation, Problem
 from paxos.engine.identity import NodeInfo, identify
 from paxos.engine.long_poll import CHANGED, UNCHANGED, when_changed
@@ -48,20 +48,21 @@ from paxos.state_machine.application import Call
 from paxos.state_machine.sessions import Outcome
 
 DEFAULT_TIMEOUT = 10.0
-"""How many seconds a call may take by default."""
+"""The default timeout of a call, in seconds."""
 
-WINDOWS_OF_SILENCE = 2.5
-"""After how many liveness windows without an answer another node is asked. By then a leader that
-hangs has a successor."""
+SILENCE_TIMEOUTS = 2.5
+"""Election timeouts without a reply before the client tries another node.
+
+By then, a leader that hangs has been replaced.
+"""
 
 POLL_INTERVAL = 0.1
-"""Seconds until a watcher asks again if its node cannot tell it of changes."""
+"""Seconds between polls if the node does not support long polls."""
 
-POLLS_FOR = 30.0
-"""Seconds until a client that met a node of an earlier release tries again whether its node can
-tell it of changes."""
+POLL_FALLBACK_PERIOD = 30.0
+"""Seconds after which a client that fell back to polling tries a long poll again."""
 
-NO_REASON = "it gives no reason, but its log may"
+NO_REASON = "it gave no reason, so check its log"
 
 log = logging.getLogger("paxos.runtime")
 
@@ -69,18 +70,18 @@ R = TypeVar("R")
 
 
 class UnknownOutcomeError(FaultError):
-    """The call was sent, but no answer came in time. It may have taken effect, or may do so yet."""
+    """The request was sent, but no reply arrived. It may have taken effect, or may still do so."""
 
 
 class OverloadedError(FaultError):
-    """The leader was overloaded all the time.
+    """The leader stayed overloaded until the timeout.
 
-    Nothing was done: try again later, with fewer calls.
+    The request had no effect. Retry later, with fewer concurrent calls.
     """
 
 
 class ClusterMismatchError(RefusedError):
-    """The cluster was replaced by another one with the same name. Nothing was done.
+    """The cluster was replaced by another one with the same name. The request had no effect.
 
     Every later call of this client fails in the same way. A new client uses the new cluster.
     """
@@ -105,22 +106,22 @@ class NodeConnection(asyncio.Protocol):
 
         self._client = client
         self._frames = wire.Frames(MAX_ENTRY_BYTES + wire.CALL_OVERHEAD)
-        self._last_word = NO_REASON
+        self._close_reason = NO_REASON
         if not has_tls:
-            self._last_word += ". Perhaps it uses TLS, and your cluster file lacks its [tls]"
+            self._close_reason += ". Perhaps it uses TLS, and your cluster file has no [tls]"
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Keep the transport to write to."""
         self.transport = cast("asyncio.Transport", transport)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Report the end of the connection to the client."""
+        """Report the closed connection to the client."""
         self.transport = None
-        self._client.lost(self, self._last_word)
+        self._client.lost(self, self._close_reason)
 
     def data_received(self, data: bytes) -> None:
-        """Pass on the node's replies. Anything else ends the connection."""
-        self._last_word = ""
+        """Pass replies to the client. Close the connection on anything else."""
+        self._close_reason = ""
         try:
             for body in self._frames.cut(data):
                 reply = wire.decode_reply(body)
@@ -132,16 +133,24 @@ class NodeConnection(asyncio.Protocol):
             self.abort()
 
     def abort(self) -> None:
-        """Close the connection at once."""
+        """Close the connection immediately."""
         if self.transport is not None:
             self.transport.abort()
 
 
 @compatible
 class LogClient:
-    """A client with one session. Used in one event loop at a time, by any number of tasks.
+    """A client of a replicated log. Use it with `async with`.
 
-    A `Caller` decides what to do about leaders, silence and sessions.
+    It finds the leader, retries on other nodes, and uses a session so that each command is applied
+    only once. Any number of tasks in one event loop can share it.
+
+    Args:
+        cluster: The cluster's configuration.
+        node_id: The node to try first. By default, a random one.
+        pinned: Use only that node, for example for stale queries or `status`.
+        tls: A client context that overrides `[tls]` in the cluster file.
+        rng: The source of session numbers and retry jitter.
     """
 
     rng: random.Random
@@ -155,20 +164,15 @@ class LogClient:
         tls: ssl.SSLContext | None = None,
         rng: random.Random | None = None,
     ) -> None:
-        """Talk to this cluster, beginning with the node `node_id`, if given.
-
-        If `pinned` is true, only that node is asked: for stale queries, and for `status`. `rng`
-        provides the random number of the session, and the length of pauses.
-        """
         self._cluster = cluster
         self._first = cluster.require(node_id) if node_id else None
         self._pinned = pinned
         self._tls = tls or cluster.load_client_tls()
         self.rng = random.SystemRandom() if rng is None else rng
-        """Provides the random numbers of this program."""
+        """The client's source of randomness."""
 
         self.cluster_id = ""
-        """The ID of the first cluster that this client has met, or an empty string before that."""
+        """The ID of the first cluster that this client reached, or an empty string before that."""
 
         self._caller: Caller | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -178,18 +182,18 @@ class LogClient:
         self._timer: asyncio.TimerHandle | None = None
         self._will_perform = False
         self._context = Context()
-        """Of the task that opened the client. Its connections belong to no single call."""
+        """The context of the task that opened the client. Connections outlive single calls."""
 
         self._polls_until = -NEVER
-        self._is_outside = False
-        """Whether it was sent to an address that it cannot reach: the next node is to help."""
+        self._needs_relay = False
+        """Whether the last redirect was unreachable, so that the next node should relay."""
 
     async def __aenter__(self) -> Self:
         if self._caller is not None:
-            raise MisuseError("this client is open already: use it, or make another")
-        targets = {node_id: str(each) for node_id, each in self._cluster.addresses.items()}
+            raise MisuseError("this client is already open: use it, or create another")
+        targets = {node_id: str(address) for node_id, address in self._cluster.addresses.items()}
         first = self._first or self.rng.choice(list(targets))
-        silence = WINDOWS_OF_SILENCE * self._cluster.timing.window
+        silence = SILENCE_TIMEOUTS * self._cluster.timing.window
         self._loop, self._context = asyncio.get_running_loop(), copy_context()
         self._caller = Caller(targets, first, pinned=self._pinned, silence=silence, rng=self.rng)
         self._perform()
@@ -217,22 +221,35 @@ class LogClient:
                 answer.set_result(None)
 
     async def call(self, call: Call[R], *, timeout: float = DEFAULT_TIMEOUT) -> R:
-        """Have the cluster carry out this command of a typed machine; return its answer."""
-        _demand("command", call)
+        """Apply a command of a typed state machine, and return its result.
+
+        This is the typed form of `command`, and raises the same errors.
+        """
+        _check_call("command", call)
         return call.decode(await self.command(call.payload, timeout=timeout))
 
     async def ask(
         self, call: Call[R], *, stale: bool = False, timeout: float = DEFAULT_TIMEOUT
     ) -> R:
-        """Return the answer to this query of a typed machine: see `query`."""
-        _demand("query", call)
+        """Run a query of a typed state machine, and return its result. See `query`."""
+        _check_call("query", call)
         return call.decode(await self.query(call.payload, stale=stale, timeout=timeout))
 
     async def command(self, command: bytes, *, timeout: float = DEFAULT_TIMEOUT) -> bytes:
-        """Have the cluster apply this command once; return the machine's answer.
+        """Apply an encoded command exactly once, and return the encoded result.
 
-        `timeout` is in seconds. Raises the errors that the module's docstring lists, and
-        `MisuseError` for a command that this cluster does not allow.
+        Args:
+            command: The bytes to pass to `StateMachine.apply`.
+            timeout: Seconds to keep trying.
+
+        Raises:
+            CommandError: The state machine rejected the command.
+            RequestError: The command was applied, but its result is too large to keep.
+            UnknownOutcomeError: The command may have been applied, or may still be.
+            UnreachableError: No leader could be reached. The command was not applied.
+            OverloadedError: The leader was overloaded. The command was not applied.
+            RefusedError: A node refused the command. It was not applied.
+            MisuseError: The command is not bytes, or is too large.
         """
         self._cluster.require_value(command)
         return await self.submit(command, timeout)
@@ -242,60 +259,69 @@ class LogClient:
 
         :meta private:
         """
-        operation = PendingOperation(calls.Submit(0, b""), command)
-        return _outcome(await self._done(operation, timeout)).value()
+        operation = PendingOperation(rpc.Submit(0, b""), command)
+        return _outcome(await self._execute(operation, timeout)).value()
 
     async def query(
         self, query: bytes, *, stale: bool = False, timeout: float = DEFAULT_TIMEOUT
     ) -> bytes:
-        """Return the machine's answer to this query.
+        """Run an encoded query, and return the encoded result.
 
-        The answer reflects everything that was acknowledged to any client before. A `stale` one
-        reflects what the asked node has applied so far. A query changes nothing, so it is repeated
-        freely.
+        By default the read is linearizable: it sees every command that was acknowledged to any
+        client before the call. A query changes nothing, so it is always safe to retry.
+
+        Args:
+            query: The bytes to pass to `StateMachine.query`.
+            stale: Read whatever the connected node has applied so far, without a quorum.
+            timeout: Seconds to keep trying.
+
+        Raises:
+            UnreachableError: No node answered in time.
         """
         self._cluster.require_value(query)
-        operation = PendingOperation(calls.Ask(0, query, bool(stale)), changes=False)
-        return _outcome(await self._done(operation, timeout)).value()
+        operation = PendingOperation(rpc.Ask(0, query, bool(stale)), changes=False)
+        return _outcome(await self._execute(operation, timeout)).value()
 
     async def watch(self, call: Call[R]) -> AsyncGenerator[R]:
-        """Yield the answer to this query of a typed machine, and again whenever it has changed.
+        """Yield the result of a typed query, and then each changed result.
 
-        An answer that ends soon may be skipped. While too few nodes run, this logs warnings, and
-        goes on when they are back.
+        Short-lived results may be skipped. While the cluster has no quorum, this logs warnings and
+        keeps retrying.
         """
-        _demand("query", call)
+        _check_call("query", call)
         ask = partial(self.ask_when_changed, call.payload)
-        async with aclosing(answers(ask, call.name)) as heard:
-            async for answer in heard:
+        async with aclosing(answers(ask, call.name)) as results:
+            async for answer in results:
                 yield call.decode(answer)
 
     async def ask_when_changed(
         self, query: bytes, known: bytes | None, *, timeout: float = DEFAULT_TIMEOUT
     ) -> bytes | None:
-        """Return the answer to this query as soon as it is not `known`.
+        """Long-poll an encoded query until its result differs from `known`.
 
-        Returns None if there is no news for a moment: ask again. The answer reflects everything
-        that was acknowledged to any client before. Nodes of earlier releases answer at once, so
-        this asks them every 0.1 seconds.
+        The read is linearizable. Nodes of earlier releases do not support long polls, so they are
+        polled every 0.1 seconds instead.
+
+        Returns:
+            The new result, or None if nothing changed for a short time. In that case, call again.
         """
-        if len(query) > wire.MEMBERS_BYTES:  # any node reads shorter ones
+        if len(query) > wire.MEMBERS_BYTES:  # any node accepts shorter queries
             self._cluster.require_value(query)
         loop = asyncio.get_running_loop()
         if loop.time() >= self._polls_until:
-            asked = calls.Ask(0, when_changed(query, known), stale=False)
-            with suppress(RefusedError):  # an earlier release may fail here; then ask as before
-                reply = await self._done(PendingOperation(asked, changes=False), timeout)
+            asked = rpc.Ask(0, when_changed(query, known), stale=False)
+            with suppress(RefusedError):  # an earlier release: fall back to polling
+                reply = await self._execute(PendingOperation(asked, changes=False), timeout)
                 outcome = _outcome(reply)
                 if outcome.sequence == UNCHANGED:
                     return None
                 if outcome.sequence == CHANGED:
                     return outcome.value()
-        asked = calls.Ask(0, query, stale=False)
-        reply = await self._done(PendingOperation(asked, changes=False), timeout)
+        asked = rpc.Ask(0, query, stale=False)
+        reply = await self._execute(PendingOperation(asked, changes=False), timeout)
         answer = _outcome(reply).value()
         if loop.time() >= self._polls_until:
-            self._polls_until = loop.time() + POLLS_FOR
+            self._polls_until = loop.time() + POLL_FALLBACK_PERIOD
         if answer != known:
             return answer
         await asyncio.sleep(POLL_INTERVAL)
@@ -310,50 +336,59 @@ class LogClient:
         phase2: int = 0,
         timeout: float = DEFAULT_TIMEOUT,
     ) -> None:
-        """Replace the members; return when the change is chosen.
+        """Change the membership, and return once the change is chosen.
 
-        Removed nodes are still needed for a while. Switch each one off when it reports that it is
-        free (`LogServer.removed`; `paxos node` ends by itself).
+        Removed nodes are still needed for a while. Stop each one only after `LogServer.removed`
+        returns. `paxos node` exits by itself at that point.
 
-        If `expected` is given, the change is made only if those are the current members. A new
-        member is refused (`RefusedError`) until it runs and has caught up with the log. To change a
-        member's address, give the member with the new one; it keeps its incarnation.
+        Majority quorums stay majorities. Other quorums need new sizes if the number of members
+        changes.
 
-        Majorities stay majorities. For other quorums, a different number of members needs new
-        sizes: `phase1` promises, `phase2` votes.
+        Args:
+            members: The complete new membership. To move a member, pass it with its new address and
+                its existing incarnation.
+            expected: If given, make the change only if these are the current members.
+            phase1: The new size of a phase 1 quorum.
+            phase2: The new size of a phase 2 quorum.
+            timeout: Seconds to keep trying.
+
+        Raises:
+            RefusedError: `expected` does not match, or a new member is not running or has not
+                caught up.
+            UnknownOutcomeError: The change may have been made, or may still be.
         """
-        wanted, before = _written(members), _written(expected)
-        call = calls.AskForMembers(0, wanted, before, phase1, phase2)
-        await self._order(call, timeout)
+        wanted, before = _member_fields(members), _member_fields(expected)
+        call = rpc.AskForMembers(0, wanted, before, phase1, phase2)
+        await self._request(call, timeout)
 
     async def transfer_leadership(self, node_id: str, *, timeout: float = DEFAULT_TIMEOUT) -> None:
-        """Ask the leader to hand its leadership over to this member.
+        """Ask the leader to transfer leadership to this member.
 
-        Another member may lead in the end.
+        This is best effort: another member may end up as the leader.
         """
-        await self._order(calls.AskForTransfer(0, node_id), timeout, changes=False)
+        await self._request(rpc.AskForTransfer(0, node_id), timeout, changes=False)
 
     async def activate_version(self, version: int, *, timeout: float = DEFAULT_TIMEOUT) -> None:
-        """Activate this version of the commands; return when it is active.
+        """Activate a command version, and return once it is active. The call is idempotent.
 
-        Raises `RefusedError`, and does nothing, if some members are not connected to the leader or
-        run code that does not know the version. The error names them. Repeating this call does no
-        harm.
+        Raises:
+            RefusedError: Some members are not connected to the leader, or their code does not
+                support the version. The message names them.
         """
         if not 1 <= version <= MAX_NUMBER:
-            raise MisuseError(f"{version} is not a version of commands: they begin at 1")
-        await self._order(calls.AskToActivate(0, version), timeout)
+            raise MisuseError(f"{version} is not a valid command version: versions start at 1")
+        await self._request(rpc.AskToActivate(0, version), timeout)
 
-    async def status(self, *, timeout: float = DEFAULT_TIMEOUT) -> calls.LogStatus:
+    async def status(self, *, timeout: float = DEFAULT_TIMEOUT) -> rpc.LogStatus:
         """Return the status of the node to which this client is connected."""
-        operation = PendingOperation(calls.AskLogStatus(0), changes=False)
-        return protocol.expected(calls.LogStatus, await self._done(operation, timeout))
+        operation = PendingOperation(rpc.AskLogStatus(0), changes=False)
+        return protocol.expected(rpc.LogStatus, await self._execute(operation, timeout))
 
     async def node_info(self, *, timeout: float = DEFAULT_TIMEOUT) -> NodeInfo:
         """Return the cluster ID and library version of the node that this client is using."""
         try:
             return _info_in(
-                await self._done(PendingOperation(identify(""), changes=False), timeout)
+                await self._execute(PendingOperation(identify(""), changes=False), timeout)
             )
         except ClusterMismatchError:
             raise
@@ -362,39 +397,39 @@ class LogClient:
 
     async def snapshot_part(
         self, reader: int, below: int, offset: int, *, timeout: float = DEFAULT_TIMEOUT
-    ) -> calls.SnapshotPart:
-        """Return a part of a snapshot that holds all slots below `below`: see `create_backup`.
+    ) -> rpc.SnapshotPart:
+        """Return a part of a snapshot that covers all slots below `below`, for `create_backup`.
 
-        `reader` is a random number, the same for all parts.
+        `reader` is a random ID that must be the same for all parts.
         """
-        call = calls.AskForSnapshot(0, reader, below, offset)
+        call = rpc.AskForSnapshot(0, reader, below, offset)
         operation = PendingOperation(call, changes=False)
-        return protocol.expected(calls.SnapshotPart, await self._done(operation, timeout))
+        return protocol.expected(rpc.SnapshotPart, await self._execute(operation, timeout))
 
     def check_loop(self) -> None:
-        """Raise `MisuseError` in another event loop than that in which the client was opened."""
+        """Raise `MisuseError` if called outside the event loop that opened the client."""
         if asyncio.get_running_loop() is not self._loop:
             raise MisuseError(
-                "this client was opened in another event loop: open one in each, or use "
-                "paxos.blocking, whose objects serve all threads"
+                "this client was opened in another event loop: open one per loop, or use "
+                "paxos.blocking, which is thread-safe"
             )
 
     # One operation.
 
-    async def _order(self, call: calls.LogCall, timeout: float, *, changes: bool = True) -> None:
-        """Have the leader do this.
+    async def _request(self, call: rpc.LogCall, timeout: float, *, changes: bool = True) -> None:
+        """Send an administrative request to the leader.
 
-        Raises `MisuseError` for a call that no node can read: it would end the connection, which
-        other tasks use, again and again.
+        Raises `MisuseError` if nodes could not decode it, because every retry would close the
+        connection that other tasks share.
         """
         try:
             wire.decode_call(wire.encode(call)[protocol.FRAME.size :])
         except MalformedError as error:
             raise MisuseError(f"no node can read {call}: {error}") from error
-        await self._done(PendingOperation(call, changes=changes), timeout)
+        await self._execute(PendingOperation(call, changes=changes), timeout)
 
-    async def _done(self, operation: PendingOperation, timeout: float) -> calls.LogReply:
-        """Wait for the answer to an operation, or raise what is known about its outcome."""
+    async def _execute(self, operation: PendingOperation, timeout: float) -> rpc.LogReply:
+        """Wait for the reply to an operation, or raise what is known about its outcome."""
         caller = self._caller
         if caller is None:
             raise MisuseError(
@@ -421,18 +456,18 @@ class LogClient:
 
     # Reports from a connection.
 
-    def heard(self, connection: NodeConnection, reply: calls.LogReply) -> None:
-        """Handle a node's answer to a call."""
+    def heard(self, connection: NodeConnection, reply: rpc.LogReply) -> None:
+        """Handle a reply from a node."""
         if connection is not self._connection or self._caller is None:
             return
-        if reply.number or isinstance(reply, calls.LogStatus):
+        if reply.number or isinstance(reply, rpc.LogStatus):
             self._caller.heard(reply, asyncio.get_running_loop().time())
         else:
             self._pin(connection, self._caller, _info_in(reply))
         self._perform_soon()
 
     def _pin(self, connection: NodeConnection, caller: Caller, info: NodeInfo) -> None:
-        """Remember the first cluster ID, and stop for good at another one."""
+        """Pin the first cluster ID, and fail permanently if a node reports another one."""
         connection.may_identify = bool(info.library_version)
         self.cluster_id = self.cluster_id or info.cluster_id
         if info.cluster_id not in {"", self.cluster_id}:
@@ -447,7 +482,7 @@ class LogClient:
             caller.turned_away(reason, asyncio.get_running_loop().time())
 
     def lost(self, connection: NodeConnection | None, reason: str = "") -> None:
-        """Handle a connection that has ended or failed."""
+        """Handle a connection that closed or could not be opened."""
         if connection is self._connection and self._caller is not None:
             self._connection = None
             if reason == NO_REASON:
@@ -458,7 +493,7 @@ class LogClient:
     # Effects that the caller asks for.
 
     def _perform_soon(self) -> None:
-        """Handle everything that arrives in this turn of the loop together."""
+        """Batch the effects of everything that arrives in this event loop iteration."""
         if not self._will_perform:
             self._will_perform = True
             asyncio.get_running_loop().call_soon(self._perform)
@@ -493,7 +528,7 @@ class LogClient:
         try:
             connection = await self._dial(Address.parse(target))  # a node may have reported it
         except (OSError, MisuseError) as error:
-            self._is_outside = target not in map(str, self._cluster.addresses.values())
+            self._needs_relay = target not in map(str, self._cluster.addresses.values())
             self.lost(None, reason_of(error) if isinstance(error, OSError) else str(error))
             return
         if connection.transport is None:  # it was lost before this task continued
@@ -503,15 +538,15 @@ class LogClient:
         if self._caller is None:
             self._hang_up()
             return
-        greeting = wire.LogGuestGreeting if self._is_outside else wire.LogClientGreeting
-        self._is_outside = False
-        connection.transport.write(wire.encode(greeting(self._cluster.name)))
+        handshake = wire.LogGuestHandshake if self._needs_relay else wire.LogClientHandshake
+        self._needs_relay = False
+        connection.transport.write(wire.encode(handshake(self._cluster.name)))
         if self.cluster_id:  # a node of another cluster ignores all calls after this one
             self._write([identify(self.cluster_id)])
         self._caller.connected()
         self._perform()
 
-    def _write(self, sent: list[calls.LogCall]) -> None:
+    def _write(self, sent: list[rpc.LogCall]) -> None:
         connection = self._connection
         if sent and connection is not None and connection.transport is not None:
             if not self.cluster_id and connection.may_identify:
@@ -527,16 +562,16 @@ class LogClient:
 async def answers(
     ask: Callable[[bytes | None], Awaitable[bytes | None]], what: str
 ) -> AsyncGenerator[bytes]:
-    """Yield each new answer to a query. `ask` waits for one that is not the last one.
+    """Yield each new result of a query. `ask` long-polls for one that differs from the last.
 
-    While too few nodes run, this logs warnings, and goes on when they are back.
+    While the cluster has no quorum, this logs warnings and keeps retrying.
     """
     known: bytes | None = None
     while True:
         try:
             answer = await ask(known)
         except FaultError as error:
-            log.warning("%s: no news, and trying again: %s", what, error)
+            log.warning("%s: watch failed, retrying: %s", what, error)
             await asyncio.sleep(POLL_INTERVAL)
             continue
         if answer is not None:
@@ -551,40 +586,39 @@ async def log_status(
     *,
     tls: ssl.SSLContext | None = None,
     timeout: float = CONNECT_TIMEOUT,
-) -> calls.LogStatus:
-    """Return the status of this node of a log.
+) -> rpc.LogStatus:
+    """Return the status of one log node.
 
-    Raises `UnreachableError` or another `FaultError`.
+    Raises:
+        UnreachableError: The node did not answer within `timeout` seconds.
     """
     async with LogClient(cluster, node_id=node_id, pinned=True, tls=tls) as client:
         return await client.status(timeout=timeout)
 
 
-def _demand(kind: str, call: object) -> None:
-    """Raise `MisuseError` if this is no call of a typed machine, or one of the other kind."""
+def _check_call(kind: str, call: object) -> None:
+    """Raise `MisuseError` unless this is a `Call` of the given kind."""
     if not isinstance(call, Call):
         name = getattr(call, "name", "put")
-        raise MisuseError(
-            f"{call} is no call yet: write it with its arguments, as {name}.call(...)"
-        )
+        raise MisuseError(f"expected a Call, got {call}; use {name}.call(...)")
     if call.kind != kind:
-        way = "ask for it, as in client.ask(...)"
+        way = "use client.ask(...)"
         if kind == "query":
-            way = "call it, as in client.call(...)"
+            way = "use client.call(...)"
         raise MisuseError(f"{call.name} is a {call.kind}: {way}")
 
 
-def _outcome(reply: calls.LogReply) -> Outcome:
-    return protocol.expected(calls.Answered, reply).outcome
+def _outcome(reply: rpc.LogReply) -> Outcome:
+    return protocol.expected(rpc.Answered, reply).outcome
 
 
-def _info_in(reply: calls.LogReply) -> NodeInfo:
+def _info_in(reply: rpc.LogReply) -> NodeInfo:
     """Decode the reply to `identify`. A node of an earlier release may reply anything."""
     with suppress(*UNREADABLE):
-        if isinstance(reply, calls.Answered):
+        if isinstance(reply, rpc.Answered):
             return msgspec.msgpack.decode(reply.outcome.answer, type=NodeInfo)
     return NodeInfo()
 
 
-def _written(members: Iterable[Member]) -> tuple[tuple[str, str, str], ...]:
-    return tuple((each.node_id, each.incarnation, each.address) for each in members)
+def _member_fields(members: Iterable[Member]) -> tuple[tuple[str, str, str], ...]:
+    return tuple((member.node_id, member.incarnation, member.address) for member in members)

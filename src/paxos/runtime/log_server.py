@@ -1,11 +1,10 @@
-"""A node of a log, served over TCP by asyncio, with the application's state machine on top.
+"""A node of a replicated log, served over TCP with asyncio, running the user's state machine.
 
-    async with serve_log(cluster, folder, Inventory) as server:
-        await server.removed()  # or whatever else the program waits for
+    async with serve_log(cluster, data_dir, Inventory) as server:
+        await server.removed()  # or whatever else the application waits for
 
-Leaving the block hands over the leadership, stops everything, and returns when all has stopped. An
-error that ends the node early (a failing disk, a bug in the machine or in this library) is raised
-in the block.
+Exiting the block transfers leadership, stops the node, and waits for all of its tasks. A fatal
+error (a failing disk, a bug in the state machine or in this library) is raised from the block.
 """
 
 from __future__ import annotations
@@ -28,15 +27,15 @@ from paxos import __version__, durable
 from paxos._compat import compatible
 from paxos.codec.decision import MalformedError
 from paxos.codec.log import decode_envelope, encode_unchecked
-from paxos.engine import rpc as calls
+from paxos.engine import rpc
 from paxos.engine.events import (
     Called,
-    GiveWay,
     PartReceived,
     PeerConnected,
     PeerLost,
     RefusedByNode,
     ServiceInput,
+    StepDown,
 )
 from paxos.engine.identity import (
     IDENTIFY,
@@ -51,26 +50,26 @@ from paxos.engine.identity import (
 from paxos.engine.log_service import REFUSAL_LASTS, LogService
 from paxos.engine.rollback_detection import is_report
 from paxos.engine.rpc import LogStatus
-from paxos.engine.stats import NODE_FIGURES, Stats
+from paxos.engine.stats import NODE_METRICS, Stats
 from paxos.errors import MisuseError
 from paxos.log.events import LogEvent, MembersChanged, Removed
 from paxos.log.log_node import LogMachine, LogNode
 from paxos.log.slots import LogState
 from paxos.messages import Identity
 from paxos.runtime import protocol
-from paxos.runtime._bootstrap.first_start import found_log, founder_in, machine_of_peers
+from paxos.runtime._bootstrap.first_start import bootstrap_log, machine_of_peers, pending_bootstrap
 from paxos.runtime._data_dir.recover import Recovered, recover
 from paxos.runtime._driver.disk_thread import DiskThread
 from paxos.runtime._driver.loop import AsyncioWorld, StoppedError, running
-from paxos.runtime._http.health import answering
+from paxos.runtime._http.health import serve_health
 from paxos.runtime._in_process import AppliedCallbacks, InProcessClient
 from paxos.runtime._net import log_protocol as wire
-from paxos.runtime._net.hooks import PeerGreeting, ServerHooks
+from paxos.runtime._net.hooks import PeerHandshake, ServerHooks
 from paxos.runtime._net.inbound import Connection, require_own
 from paxos.runtime._net.outbound import JITTER
 from paxos.runtime.cluster_file import LARGEST_COMMAND_BYTES, Address, Cluster, read_cluster_file
 from paxos.runtime.log_client import DEFAULT_TIMEOUT, LogClient
-from paxos.runtime.tls import TLS, first_end
+from paxos.runtime.tls import TLS, first_expiry
 from paxos.state_machine.application import StateMachine
 from paxos.state_machine.replica import Make, Replica, WithObjects, adapted
 from paxos.state_machine.sessions import DEFAULT_LIMITS, Outcome, SessionLimits, Verdict
@@ -99,46 +98,59 @@ async def serve_log(
     worker: type[DiskThread] = DiskThread,
     clock: Callable[[], float] = time.time,
 ) -> AsyncGenerator[LogServer]:
-    """Run the node with this folder, as long as the block lasts.
+    """Run a node of a replicated log for the duration of the block.
 
-    With a `node_id`, the folder may be missing or empty: on their first start, the founders wait
-    for each other, and begin the log together. Without it, the folder comes from `create_store` or
-    `restore`.
+    A fatal error is raised from the block. Exiting the block transfers leadership and stops the
+    node. Both asyncio and uvloop event loops are supported.
 
-    `make` makes the state machine in its initial state, and may be a class. `jitter` draws random
-    numbers from 0 to 1, for pauses and for the numbers of this run's reads. `disk` holds the
-    folder, if it is not on this computer's disk. `worker` does all work that blocks. `clock`
-    returns the Unix time, from which a new cluster derives its first fencing token.
+    Args:
+        cluster: The cluster's configuration.
+        data_dir: The node's data directory.
+        make: A class or function that creates the state machine in its initial state.
+        node_id: The node's ID. If given, `data_dir` may be missing or empty: on their first start,
+            the initial members wait for each other and bootstrap the cluster. Otherwise, the
+            directory must come from `create_store`, `restore` or an earlier run.
+        sessions: The limits of client sessions, which must be equal on all nodes.
+        tls: Contexts that override `[tls]` in the cluster file.
+        jitter: Returns a random number from 0 to 1, for retry delays and read numbers.
+        disk: The disk that holds the directory. By default, the local file system.
+        worker: The class that runs blocking work.
+        clock: Returns the Unix time, from which a new cluster derives its first fencing token.
 
-    Before the block, it raises the errors of `open_log_store`; `MisuseError` if the folder belongs
-    to another cluster or machine; `AddressTakenError` if its port is taken; and a `FaultError` if
-    the machine cannot load the state on disk. In the block, or when it is left, it raises the error
-    that ended the node, and `SyncHungError` if the disk still hangs. Runs on the event loops of
-    asyncio and uvloop.
+    Raises:
+        StorageError: The data directory cannot be opened.
+        MisuseError: The directory belongs to another cluster, node or state machine.
+        AddressTakenError: The node's port is in use.
+        FaultError: The state machine cannot load the state on disk.
+        SyncHungError: The disk still hangs when the block exits.
     """
     cluster.require_log()
     data_dir, may_bootstrap = Path(data_dir), node_id is not None
     if node_id is None:
-        card = await worker.run_blocking(lambda: founder_in(data_dir, disk), lambda _: None)
-        node_id = None if card is None else card.node_id
+        record = await worker.run_blocking(
+            lambda: pending_bootstrap(data_dir, disk), lambda _: None
+        )
+        node_id = None if record is None else record.node_id
     name = node_id or ""
     if node_id is None and cluster.http is not None:
         report = await worker.run_blocking(
             lambda: durable.inspect(data_dir, disk=disk), lambda _: None
         )
         name = "" if report.owner is None else report.owner.node_id
-    async with answering(cluster, name) as health:
+    async with serve_health(cluster, name) as health:
         if node_id is not None:
-            await found_log(cluster, node_id, data_dir, make, tls=tls, disk=disk, worker=worker)
+            await bootstrap_log(cluster, node_id, data_dir, make, tls=tls, disk=disk, worker=worker)
         if name in cluster.joining and isinstance(cast("object", make), WithObjects):
             make = adapted(make, await machine_of_peers(cluster, name, tls))
-        found = await worker.run_blocking(
+        recovered = await worker.run_blocking(
             lambda: recover(data_dir, cluster, make, sessions, disk),
             lambda late: late.archive.close(),
         )
-        works = worker(found.archive.close, data_dir)
-        start = partial(LogServer, cluster, found, works, clock=clock, may_bootstrap=may_bootstrap)
-        async with running(works, lambda tasks: start(tasks, tls, jitter)) as server:
+        disk_thread = worker(recovered.archive.close, data_dir)
+        start = partial(
+            LogServer, cluster, recovered, disk_thread, clock=clock, may_bootstrap=may_bootstrap
+        )
+        async with running(disk_thread, lambda tasks: start(tasks, tls, jitter)) as server:
             health.serves(server, data_dir)
             async with server.client(pinned=True) as reader:
                 server._reader = reader  # pyright: ignore[reportPrivateUsage] - its own factory
@@ -147,7 +159,7 @@ async def serve_log(
 
 @compatible
 class LogServer:
-    """A running node of a log. `serve_log` makes it."""
+    """A running log node, as yielded by `serve_log`."""
 
     def __init__(
         self,
@@ -160,7 +172,7 @@ class LogServer:
         clock: Callable[[], float] = time.time,
         may_bootstrap: bool = False,
     ) -> None:
-        """Put the parts together."""
+        """Use `serve_log` instead of calling this directly."""
         self.cluster = cluster
         self._store, replica = found.archive.store, found.replica
         owner, now = self._store.owner, asyncio.get_running_loop().time()
@@ -186,7 +198,7 @@ class LogServer:
             origin=new_origin(owner.incarnation, clock()),
         )
         self._disputes = Disputes(owner.node_id)
-        self._common = wire.SharedSettings.of(
+        self._settings = wire.SharedSettings.of(
             self._store.machine, self._store.window, replica.limits
         )
         self._peer_disks = found.peer_disks
@@ -197,37 +209,36 @@ class LogServer:
         self._reader: LogClient | None = None
         self._may_bootstrap = may_bootstrap
         self.world = AsyncioWorld(
-            cluster, self.identity, self._service, self._kind(found), disk, tasks, tls, jitter
+            cluster, self.identity, self._service, self._hooks(found), disk, tasks, tls, jitter
         )
         if self._service.is_outdated:
-            self.world.peers.fall_silent()
+            self.world.peers.disconnect_all()
 
-    def _kind(self, found: Recovered) -> ServerHooks[LogState[bytes], LogEvent[bytes]]:
-        """Return the functions that the links, connections and world of this node call."""
+    def _hooks(self, found: Recovered) -> ServerHooks[LogState[bytes], LogEvent[bytes]]:
         return ServerHooks(
             save=self._save,
             work=found.archive.perform,
-            greeting_to=self._greeting_to,
+            handshake_to=self._handshake_to,
             frame=lambda envelope: protocol.frame(wire.ENVELOPE + encode_unchecked(envelope)),
             disk_report=self._disk_report,
-            decode_greeting=wire.decode_greeting,
+            decode_handshake=wire.decode_handshake,
             hint='this is a node of a log: does your cluster.toml say mode = "log"?',
             admit=self._admit,
-            hear=self._hear,
-            hear_call=self._hear_call,
+            on_frames=self._on_frames,
+            on_call=self._on_call,
             lost=self._lost,
-            # A command above value_bytes is declined. Closing the connection would fail others.
+            # Accept oversized commands and decline them. Disconnecting would fail other calls.
             call_bytes=max(self.cluster.value_bytes, LARGEST_COMMAND_BYTES) + wire.CALL_OVERHEAD,
             peer_bytes=wire.LARGEST_PEER_FRAME,
             members=self._members,
-            told=self._told,
+            on_event=self._on_event,
             finish=self._finish,
             performed=self._applied.check,
             refused=self._refused,
-            give_way=lambda: self.world.feed(GiveWay()),
+            step_down=lambda: self.world.feed(StepDown()),
         )
 
-    # Methods for the program that runs the node.
+    # The interface for the application.
 
     @property
     def node(self) -> LogNode[bytes]:
@@ -236,7 +247,7 @@ class LogServer:
 
     @property
     def replica(self) -> Replica[StateMachine]:
-        """This node's copy of the application. Only read it, and only in the event loop."""
+        """This node's copy of the application state. Read-only, and only for the event loop."""
         return self._service.replica
 
     @property
@@ -246,37 +257,38 @@ class LogServer:
 
     @property
     def leads(self) -> bool:
-        """Whether this node leads, as far as it knows.
+        """Whether this node is the leader, as far as it knows.
 
-        Raises the error that ended the node, if any.
+        If the node has failed, this raises its error.
         """
-        self.world.raise_what_ended_it()
+        self.world.raise_if_failed()
         return not self.world.is_closed and self._service.leads
 
     async def removed(self) -> None:
-        """Wait until this node is no longer a member, and no longer needed.
+        """Wait until this node has been removed from the cluster and is safe to stop.
 
-        Keep it running until then.
+        The membership change takes effect some time before this returns. Until enough of the new
+        members have saved this node's entries, stopping it may lose acknowledged commands.
 
-        Raises the error that ended the node, if any, and `StoppedError` if it was stopped.
+        A node that was removed before it started is never notified, because it looks like a joining
+        node. If the node has failed, this raises its error.
 
-        Other nodes replace it some time before this returns. But until enough of them have its
-        knowledge on disk, switching it off may lose acknowledged commands. A node that was removed
-        before it was started gets no notice, because it looks like one that is about to join.
+        Raises:
+            StoppedError: The node was stopped.
         """
         try:
             await self.world.outcome(self._removed)
         except StoppedError:
-            self.world.raise_what_ended_it()
+            self.world.raise_if_failed()
             raise
 
     def not_ready_reason(self) -> str:
-        """Return why this node is not ready to serve clients, or an empty text if it is.
+        """Return why this node is not ready to serve clients, or an empty string if it is.
 
-        It is ready if the leader counts its votes, and if it has applied what was chosen a liveness
-        window ago. Raises the error that ended the node, if any.
+        A node is ready if the leader counts its votes, and it has applied everything that was
+        chosen one election timeout ago. If the node has failed, this raises its error.
         """
-        self.world.raise_what_ended_it()
+        self.world.raise_if_failed()
         return (
             "it has stopped"
             if self.world.is_closed
@@ -285,14 +297,21 @@ class LogServer:
 
     @property
     def stats(self) -> Stats:
-        """The counts and durations of this node since its start."""
+        """This node's counters and latency histograms since it started."""
         return self._service.stats
 
     def watch(self, told: Callable[[LogEvent[bytes]], object]) -> Callable[[], None]:
-        """Call `told` with each event from now on. Call the returned function to stop that.
+        """Subscribe to this node's events. If the node has failed, this raises its error.
 
-        An error in `told` is logged, and the node goes on. Raises the error that ended the node, if
-        any, and `StoppedError` if it was stopped.
+        Args:
+            told: Called with each future event. An exception in it is logged, and the node keeps
+                running.
+
+        Returns:
+            A function that unsubscribes.
+
+        Raises:
+            StoppedError: The node was stopped.
         """
         return self.world.watch(told)
 
@@ -332,39 +351,41 @@ class LogServer:
             UnreachableError: No quorum confirmed the read in time.
             StoppedError: The node has stopped.
         """
-        self.world.raise_what_ended_it()
+        self.world.raise_if_failed()
         if self.world.is_closed or self._reader is None:
-            raise StoppedError("the node stopped before it knew")
+            raise StoppedError("the node stopped before the outcome was known")
         await self._reader.query(APPLIED_BELOW.payload, timeout=timeout)
 
     def status(self) -> LogStatus:
-        """Return this node's status. Raises the error that ended it, if any.
+        """Return this node's status. If the node has failed, raise its error.
 
-        After a clean stop, this is a `StoppedLogStatus`: the node no longer leads or follows.
+        After a clean stop, the result is a `StoppedLogStatus`, which has no leader.
         """
-        self.world.raise_what_ended_it()
+        self.world.raise_if_failed()
         status = self._service.status()
         if self.world.is_closed:
             return StoppedLogStatus(*astuple(replace(status, leads=False, leader="")))
         return status
 
-    # The functions of a `ServerHooks`.
+    # Server hooks.
 
     def _save(self, state: LogState[bytes]) -> None:
-        """Save a state on the disk's thread."""
-        began = perf_counter()
+        """Save a state. Runs on the disk thread."""
+        started = perf_counter()
         self._store.save(state)
-        self.stats.saves.add(perf_counter() - began)
+        self.stats.saves.add(perf_counter() - started)
 
     def _members(self) -> dict[str, str]:
-        deciding = [each.members for _, each in self.node.log.configurations.steps]
+        deciding = [
+            configuration.members for _, configuration in self.node.log.configurations.steps
+        ]
         return {member.node_id: member.address for members in deciding for member in members}
 
-    def _greeting_to(self, node_id: str) -> bytes:
+    def _handshake_to(self, node_id: str) -> bytes:
         own, address = self.identity, self.cluster.addresses[self.identity.node_id]
         return wire.encode(
-            wire.LogPeerGreeting(
-                own.cluster, own.node_id, own.incarnation, str(address), node_id, self._common,
+            wire.LogPeerHandshake(
+                own.cluster, own.node_id, own.incarnation, str(address), node_id, self._settings,
                 self.replica.machine.version,
             )
         ) + wire.encode_part(KNOWS_ORIGINS)  # fmt: skip
@@ -372,8 +393,8 @@ class LogServer:
     def _disk_report(self, node_id: str) -> bytes:
         return b"".join(map(wire.encode_part, self._peer_disks.report(node_id, self._store.synced)))
 
-    def _admit(self, peer: PeerGreeting) -> None:
-        assert isinstance(peer, wire.LogPeerGreeting)  # noqa: S101 - from `decode_greeting`
+    def _admit(self, peer: PeerHandshake) -> None:
+        assert isinstance(peer, wire.LogPeerHandshake)  # noqa: S101 - from `decode_handshake`
         node_id, own = peer.node_id, self.identity.node_id
         if node_id == own:
             raise MalformedError(f"{node_id} is this node's own name")
@@ -382,7 +403,7 @@ class LogServer:
         known = dict(self.node.log.slots.blank.incarnations).get(node_id)
         if known not in (None, peer.incarnation):
             raise MalformedError(lost_disk(node_id))
-        differs = peer.common.differs_from(self._common)
+        differs = peer.common.differs_from(self._settings)
         if differs:
             raise MalformedError(
                 f"{node_id} and {own} differ: {differs}. "
@@ -391,7 +412,7 @@ class LogServer:
         self.world.peers.meet(node_id, peer.address)
         self.world.feed_soon(PeerConnected(node_id, peer.version))
 
-    def _hear(self, peer: PeerGreeting, bodies: Iterable[bytes]) -> None:
+    def _on_frames(self, peer: PeerHandshake, bodies: Iterable[bytes]) -> None:
         inputs: list[ServiceInput] = []
         for body in bodies:
             if body[:1] == wire.ENVELOPE:
@@ -400,7 +421,7 @@ class LogServer:
                 inputs.append(envelope)
             elif body[:1] == wire.PIECE:
                 part = wire.decode_part(body[1:])
-                if isinstance(part, calls.Piece) and is_report(part):
+                if isinstance(part, rpc.Piece) and is_report(part):
                     self._compare_disks(peer, part)
                 else:
                     inputs.append(PartReceived(peer.node_id, part))
@@ -409,7 +430,7 @@ class LogServer:
         if inputs:
             self.world.feed(*inputs)
 
-    def _compare_disks(self, peer: PeerGreeting, report: calls.Piece) -> None:
+    def _compare_disks(self, peer: PeerHandshake, report: rpc.Piece) -> None:
         """Record a peer's report. Raises `MalformedError` if its data directory is stale."""
         self._peer_disks.receive(peer.node_id, peer.incarnation, report, self._store.synced)
         if self._note_timer is None:
@@ -431,31 +452,31 @@ class LogServer:
             self._disputes.refused(node_id, reason, self.world.now() + REFUSAL_LASTS)
         self.world.feed(RefusedByNode(node_id, reason))
         if self._service.is_outdated:
-            self.world.peers.fall_silent()
+            self.world.peers.disconnect_all()
 
-    def _hear_call(self, client: Connection, body: bytes) -> None:
+    def _on_call(self, client: Connection, body: bytes) -> None:
         call = wire.decode_call(body)
-        if isinstance(call, calls.Ask) and call.query == NODE_FIGURES.payload:
+        if isinstance(call, rpc.Ask) and call.query == NODE_METRICS.payload:
             outcome = Outcome(None, 0, Verdict.ANSWERED, msgspec.msgpack.encode(self._figures()))
-            client.reply(calls.Answered(call.number, outcome))
-        elif isinstance(call, calls.Ask) and call.query.startswith(IDENTIFY):
+            client.reply(rpc.Answered(call.number, outcome))
+        elif isinstance(call, rpc.Ask) and call.query.startswith(IDENTIFY):
             self._identify(client, call)
-        elif isinstance(call, calls.Ask) and call.stale:
-            # Answer at once, to notice at once if the client does not read.
+        elif isinstance(call, rpc.Ask) and call.stale:
+            # Reply immediately, so that a client that does not read is detected early.
             self.world.feed(Called(client, call))
-        elif isinstance(call, calls.AskForMembers) and (flaw := self._flaw_in(call)):
-            client.reply(calls.Declined(call.number, flaw))
-        elif isinstance(call, calls.Submit | calls.Ask) and (dispute := self._dispute()):
-            elsewhere = calls.NotLeader(call.number, "", "")
-            client.reply(calls.Declined(call.number, dispute) if self.leads else elsewhere)
+        elif isinstance(call, rpc.AskForMembers) and (problem := self._why_invalid(call)):
+            client.reply(rpc.Declined(call.number, problem))
+        elif isinstance(call, rpc.Submit | rpc.Ask) and (dispute := self._dispute()):
+            elsewhere = rpc.NotLeader(call.number, "", "")
+            client.reply(rpc.Declined(call.number, dispute) if self.leads else elsewhere)
         else:
             self.world.feed_soon(Called(client, call), is_alone=client.has_sent_one)
 
-    def _identify(self, client: Connection, call: calls.Ask) -> None:
+    def _identify(self, client: Connection, call: rpc.Ask) -> None:
         """Describe this node. Raises `MalformedError` if the client expects another cluster."""
         info = NodeInfo(self.cluster_id, __version__, self._store.machine)
         outcome = Outcome(None, 0, Verdict.ANSWERED, msgspec.msgpack.encode(info))
-        client.reply(calls.Answered(call.number, outcome))
+        client.reply(rpc.Answered(call.number, outcome))
         if call.query.removeprefix(IDENTIFY) not in {b"", info.cluster_id.encode()}:
             own = info.cluster_id or "not known yet"
             raise MalformedError(f"cluster ID mismatch: the ID of this node is {own}")
@@ -468,12 +489,12 @@ class LogServer:
         """Whether this is a member, and has connected with the disk that this node expects."""
         return node_id in self.node.log.voters and self._service.is_connected(node_id)
 
-    def _flaw_in(self, call: calls.AskForMembers) -> str:
-        """Return why this change of the members is refused, or an empty string."""
-        flaw, cluster = _flaw_in_addresses(call), self.cluster
+    def _why_invalid(self, call: rpc.AskForMembers) -> str:
+        """Return why this membership change is refused, or an empty string."""
+        problem, cluster = _why_invalid_addresses(call), self.cluster
         grows = self.leads and len(self.node.log.voters) == 1 < len(call.members)
-        if flaw or not grows or not self._may_bootstrap:
-            return flaw
+        if problem or not grows or not self._may_bootstrap:
+            return problem
         if cluster.source is not None and cluster.source.is_file():  # as the next start will
             with suppress(MisuseError):
                 cluster = read_cluster_file(cluster.source)
@@ -484,20 +505,20 @@ class LogServer:
         return risk
 
     def _figures(self) -> dict[str, float]:
-        """Answer `NODE_FIGURES`."""
+        """Answer `NODE_METRICS`."""
         tls = self.world.tls
-        ends = {} if tls is None else {"certificate_end": float(first_end(tls))}
+        ends = {} if tls is None else {"certificate_end": float(first_expiry(tls))}
         return self.stats.figures() | ends
 
     def _lost(self, connection: Connection) -> None:
         if connection.peer is not None:
             self.world.feed_soon(PeerLost(connection.peer.node_id))
 
-    def _told(self, event: LogEvent[bytes]) -> None:
+    def _on_event(self, event: LogEvent[bytes]) -> None:
         if isinstance(event, MembersChanged) and self._members() != self._known_to_clients:
-            # In time, all nodes that a client knows may be replaced.
+            # Every node that a client knows may eventually be replaced.
             self._known_to_clients = self._members()
-            self.world.tell_clients(self.status())
+            self.world.broadcast(self.status())
         if isinstance(event, Removed) and not self._removed.done():
             self._removed.set_result(None)
 
@@ -511,8 +532,8 @@ class LogServer:
         self.world.work(CloseStore(self.node.durable))
 
 
-def _flaw_in_addresses(call: calls.AskForMembers) -> str:
-    """Return why the addresses of new members cannot be used, or an empty text if they can."""
+def _why_invalid_addresses(call: rpc.AskForMembers) -> str:
+    """Return why the addresses of the new members are invalid, or an empty string."""
     try:
         for _, _, address in call.members:
             Address.written(address)

@@ -1,9 +1,9 @@
 """The wire protocol: framing, handshakes, and the messages of a single-decision cluster.
 
 A frame consists of a length (4 bytes, big-endian), a version byte, and a body whose size the reader
-limits. The first frame of a connection is a handshake. After `PeerGreeting`, every frame is an
+limits. The first frame of a connection is a handshake. After `PeerHandshake`, every frame is an
 envelope, and frames flow in one direction only: a node sends over the connections that it opened.
-After `ClientGreeting`, the client sends one request and receives one reply, or many for `Watch`.
+After `ClientHandshake`, the client sends one request and receives one reply, or many for `Watch`.
 
 The handshake is not authenticated. If untrusted hosts can reach the port, use mutual TLS (`[tls]`
 in the cluster file).
@@ -20,6 +20,7 @@ from typing import Annotated, Final, TypeAlias, TypeVar
 from msgspec import Meta, Struct
 from msgspec.msgpack import Decoder, Encoder
 
+from paxos._compat import old_exports
 from paxos.codec.decision import ENVELOPE_OVERHEAD, UNREADABLE, MalformedError, Name, Wire
 from paxos.engine import decision_service
 from paxos.errors import FaultError
@@ -28,7 +29,7 @@ PROTOCOL_VERSION = 1
 
 FRAME = struct.Struct(">IB")
 
-GREETING_BYTES: Final = 2048
+HANDSHAKE_BYTES: Final = 2048
 """The maximum size of a handshake in bytes: five names and an address."""
 
 Text = Annotated[str, Meta(max_length=1000)]
@@ -56,7 +57,7 @@ FIRST_BYTES: Final = {
 """Prefixes of other protocols. Operators may try curl on a node's port, or forget `[tls]`."""
 
 
-class PeerGreeting(Wire, tag="peer", frozen=True):
+class PeerHandshake(Wire, tag="peer", frozen=True):
     """The handshake of a node that will send envelopes."""
 
     cluster: Name
@@ -64,7 +65,7 @@ class PeerGreeting(Wire, tag="peer", frozen=True):
     incarnation: Name
 
 
-class ClientGreeting(Wire, tag="client", frozen=True):
+class ClientHandshake(Wire, tag="client", frozen=True):
     """The handshake of a client that will send one request."""
 
     cluster: Name
@@ -85,12 +86,12 @@ Happened = decision_service.Happened
 Outcome = ChosenOutcome
 """The former name."""
 
-Greeting: TypeAlias = PeerGreeting | ClientGreeting
+Handshake: TypeAlias = PeerHandshake | ClientHandshake
 Call: TypeAlias = decision_service.Call
 Reply: TypeAlias = decision_service.Reply | Refused
 
 _encode = Encoder().encode
-_handshakes: Decoder[Greeting] = Decoder(Greeting)
+_handshakes: Decoder[Handshake] = Decoder(Handshake)
 _calls: Decoder[Call] = Decoder(Call)
 _replies: Decoder[Reply] = Decoder(Reply)
 
@@ -124,7 +125,7 @@ def decoded(decoder: Decoder[T], body: bytes) -> T:
 
 
 # Each decodes the body of a frame, and raises only `MalformedError`.
-decode_greeting: Callable[[bytes], Greeting] = partial(decoded, _handshakes)
+decode_handshake: Callable[[bytes], Handshake] = partial(decoded, _handshakes)
 decode_call: Callable[[bytes], Call] = partial(decoded, _calls)
 decode_reply: Callable[[bytes], Reply] = partial(decoded, _replies)
 
@@ -212,3 +213,6 @@ async def read_frame(reader: asyncio.StreamReader, max_bytes: int) -> bytes:
     except (asyncio.IncompleteReadError, OSError) as error:
         reason = f"the connection ended: {error}. The other side's log may say why"
         raise ConnectionClosedError(reason) from error
+
+
+old_exports(globals())

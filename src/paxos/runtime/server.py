@@ -33,7 +33,7 @@ from paxos.runtime._driver import loop
 from paxos.runtime._driver.disk_thread import DiskThread, off_the_loop
 from paxos.runtime._driver.loop import AsyncioWorld, running
 from paxos.runtime._net import listen
-from paxos.runtime._net.hooks import PeerGreeting, ServerHooks
+from paxos.runtime._net.hooks import PeerHandshake, ServerHooks
 from paxos.runtime._net.inbound import Connection, require_own
 from paxos.runtime._net.outbound import JITTER
 from paxos.runtime.cluster_file import Cluster
@@ -116,28 +116,28 @@ class NodeServer:
         self.identity: Identity = machine.node.node.identity
         self._service = DecisionService(machine)
         self._chosen: asyncio.Future[Proposal[bytes]] = asyncio.get_running_loop().create_future()
-        greeting = protocol.encode(protocol.PeerGreeting(*astuple(self.identity)[:3]))
+        handshake = protocol.encode(protocol.PeerHandshake(*astuple(self.identity)[:3]))
         members = dict.fromkeys(cluster.addresses, "")
         largest = protocol.largest_frame(cluster.value_bytes)
-        kind = ServerHooks(
+        hooks = ServerHooks(
             save=save,
-            greeting_to=lambda _: greeting,
+            handshake_to=lambda _: handshake,
             frame=lambda envelope: protocol.frame(encode_envelope(envelope)),
             disk_report=lambda _: b"",
-            decode_greeting=protocol.decode_greeting,
+            decode_handshake=protocol.decode_handshake,
             hint='this node makes one decision: does its cluster.toml say mode = "log"?',
             admit=self._admit,
-            hear=self._on_frames,
-            hear_call=self._on_call,
+            on_frames=self._on_frames,
+            on_call=self._on_call,
             lost=self._lost,
             call_bytes=largest,
             peer_bytes=largest,
             members=lambda: members,
-            told=self._on_event,
+            on_event=self._on_event,
             finish=lambda: None,  # everything that matters is on the disk
         )
         self.world = AsyncioWorld(
-            cluster, self.identity, self._service, kind, disk, tasks, tls, jitter
+            cluster, self.identity, self._service, hooks, disk, tasks, tls, jitter
         )
 
     # The interface for the application.
@@ -196,7 +196,7 @@ class NodeServer:
 
         After a clean stop, the result is a `StoppedStatus`, which has no leader.
         """
-        self.world.raise_what_ended_it()
+        self.world.raise_if_failed()
         status = self._service.status(self.world.now())
         if self.world.is_closed:
             return StoppedStatus(*astuple(replace(status, leads=False, leader=str(NO_PROPOSAL))))
@@ -204,12 +204,12 @@ class NodeServer:
 
     # Server hooks.
 
-    def _admit(self, peer: PeerGreeting) -> None:
+    def _admit(self, peer: PeerHandshake) -> None:
         if peer.node_id not in self.cluster.addresses or peer.node_id == self.identity.node_id:
             raise MalformedError(f"{peer.node_id} is not another node of this cluster")
         self.world.peers.meet(peer.node_id)
 
-    def _on_frames(self, peer: PeerGreeting, bodies: Iterable[bytes]) -> None:
+    def _on_frames(self, peer: PeerHandshake, bodies: Iterable[bytes]) -> None:
         for body in bodies:
             envelope = decode_envelope(body, value_bytes=self.cluster.value_bytes)
             require_own(peer, envelope)

@@ -23,7 +23,7 @@ CLIENT = "client"
 WARN_BEFORE = 30 * 86400.0
 """Seconds before expiry at which to warn. Short-lived certificates warn later."""
 
-LOOK_EVERY = 5.0
+CHECK_INTERVAL = 5.0
 """Seconds between checks of a node's own certificates."""
 
 PHRASE_VARIABLE = "PAXOS_PASS_PHRASE"
@@ -109,7 +109,7 @@ def _name_in(certificate: Certificate) -> str:
     return " ".join(value for ((kind, value), *_) in subject if kind == "commonName")
 
 
-def warning_of_end(tls: TLS, now: float) -> tuple[str, bool]:
+def expiry_warning(tls: TLS, now: float) -> tuple[str, bool]:
     """Return a warning about this node's certificates, and whether they are already unusable.
 
     The CA certificate is checked too. `now` is a Unix timestamp.
@@ -138,7 +138,7 @@ def warning_of_end(tls: TLS, now: float) -> tuple[str, bool]:
     return "", False
 
 
-def first_end(tls: TLS) -> int:
+def first_expiry(tls: TLS) -> int:
     """Return the earliest expiry of this node's certificates and their CA.
 
     The result is a Unix timestamp, or 0 if a certificate has already expired.
@@ -171,10 +171,10 @@ async def watch_certificates(
     connections, so it should not be the leader. This is skipped if the certificates never verified,
     because custom contexts may trust only other nodes.
     """
-    last_warning, was_never_usable = warning_of_end(tls, time.time())  # it was logged at the start
+    last_warning, was_never_usable = expiry_warning(tls, time.time())  # it was logged at the start
     while True:
-        await asyncio.sleep(LOOK_EVERY)
-        warning, is_unusable = warning_of_end(tls, time.time())
+        await asyncio.sleep(CHECK_INTERVAL)
+        warning, is_unusable = expiry_warning(tls, time.time())
         if warning not in {"", last_warning}:
             log.warning("%s: %s", node_id, warning)
         last_warning = warning

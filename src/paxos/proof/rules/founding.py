@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from paxos.engine.bootstrap import Bootstrapper, Founding
+from paxos.engine.bootstrap import Bootstrapper, BootstrapPlan
 
 
 class VotesUnjoined(Bootstrapper):
     """Votes as soon as all others have said that nothing has begun there."""
 
-    def _has_begun(self, founding: Founding) -> bool:
+    def _is_agreed(self, plan: BootstrapPlan) -> bool:
         return True

@@ -72,13 +72,13 @@ class SharesARecord(RecordMachine):
 class KnowsTheFirstMembersAlone(Caller):
     """Does not learn who the members are."""
 
-    def _learn(self, status: LogStatus) -> None:
+    def _update_members(self, status: LogStatus) -> None:
         pass
 
 
 class BelievesTheLastReport(Caller):
     """Believes the report about the members that came last."""
 
-    def _learn(self, status: LogStatus) -> None:
+    def _update_members(self, status: LogStatus) -> None:
         self._known_below = 0
-        super()._learn(status)
+        super()._update_members(status)

@@ -20,7 +20,7 @@ from functools import cache
 from itertools import product
 from typing import Final, NamedTuple, TypeAlias
 
-from paxos.engine.bootstrap import Answer, Bootstrapper, BootstrapRecord, Founding, Voter
+from paxos.engine.bootstrap import Answer, Bootstrapper, BootstrapPlan, BootstrapRecord, Voter
 from paxos.errors import MisuseError
 from paxos.immutable import Immutable, replace
 from paxos.log.entries import Configuration, Member
@@ -54,7 +54,7 @@ class FoundingResult(Immutable):
 class FounderNode(NamedTuple):
     """A founder."""
 
-    card: BootstrapRecord
+    record: BootstrapRecord
     """The card on its disk."""
 
     votes: bool = False
@@ -64,11 +64,13 @@ class FounderNode(NamedTuple):
     @property
     def answer(self) -> Answer:
         """Its answer to those that ask."""
-        founding = self.card.founding
+        founding = self.record.founding
         if founding is None or not self.votes:
-            return self.card
+            return self.record
         members = founding.configuration.members
-        return Voter(self.card.node_id, tuple((each.node_id, each.incarnation) for each in members))
+        return Voter(
+            self.record.node_id, tuple((each.node_id, each.incarnation) for each in members)
+        )
 
 
 Said: TypeAlias = tuple[int, ...]
@@ -81,7 +83,7 @@ class State(NamedTuple):
     nodes: tuple[int, ...]
     """The number of each node. Numbers are compared faster than cards."""
 
-    decided: tuple[Founding, ...] = ()
+    decided: tuple[BootstrapPlan, ...] = ()
 
 
 Place: TypeAlias = tuple[State, Said]
@@ -128,7 +130,7 @@ class FoundingModel:
             changes = () if node.votes else self._changes(place[0].nodes[at], others)
             for what, after in (*changes, *self._faults(nodes, node)):
                 yield what, self._with(place, at, after)
-        for founding in {each.card.founding for each in nodes if each.votes}:
+        for founding in {each.record.founding for each in nodes if each.votes}:
             if founding is not None and founding not in decided and has_quorum(nodes, founding):
                 state = place[0]._replace(decided=(*decided, founding))
                 yield f"the log of {disks_in(founding)} decides something", (state, said)
@@ -149,44 +151,51 @@ class FoundingModel:
     def _after_hearing(self, number: int, others: Said) -> tuple[tuple[str, FounderNode], ...]:
         """Return what a founder may do when the others have said this."""
         steps = [
-            self._after(number, tuple(bit for bit in heard if bit is not None))
-            for heard in product(*((None, *bits_of(each)) for each in others))
+            self._after(number, tuple(bit for bit in replies if bit is not None))
+            for replies in product(*((None, *bits_of(each)) for each in others))
         ]
         return tuple(dict.fromkeys(step for step in steps if step is not None))
 
-    def _after_answers(self, number: int, heard: tuple[int, ...]) -> tuple[str, FounderNode] | None:
+    def _after_answers(
+        self, number: int, replies: tuple[int, ...]
+    ) -> tuple[str, FounderNode] | None:
         """Return what a founder does when it knows these answers."""
         node = self._nodes[number]
-        founder = self._founder(node.card, file_of(node.card.founders))
-        answers = [self._nodes[each].answer for each in heard]
-        founder.heard |= {answer.node_id: answer for answer in answers[1:]}
+        founder = self._founder(node.record, file_of(node.record.founders))
+        answers = [self._nodes[each].answer for each in replies]
+        founder.replies |= {answer.node_id: answer for answer in answers[1:]}
         try:
             for answer in answers[:1]:
-                founder.hear(answer)  # only now does it decide
+                founder.receive(answer)  # only now does it decide
         except MisuseError:
             return None
         if founder.may_vote:
-            return f"{node.card.disk} may vote", node._replace(votes=True)
-        card = founder.to_save
-        if card is None or card.round > self._bounds.rounds:
+            return f"{node.record.disk} may vote", node._replace(votes=True)
+        record = founder.to_save
+        if record is None or record.round > self._bounds.rounds:
             return None
-        return f"{card.disk} {change_in(card)}", node._replace(card=card)
+        return f"{record.disk} {change_in(record)}", node._replace(record=record)
 
     def _faults(
         self, nodes: list[FounderNode], node: FounderNode
     ) -> Iterator[tuple[str, FounderNode]]:
         """Yield the loss of this node's disk, and the change of its file."""
-        name, bounds = node.card.node_id, self._bounds
+        name, bounds = node.record.node_id, self._bounds
         if sum(each.lost for each in nodes) < bounds.lost:
             lost = node.lost + 1
             yield (
                 f"{name} loses its disk",
-                FounderNode(BootstrapRecord(name, f"{name}{lost}", node.card.founders), lost=lost),
+                FounderNode(
+                    BootstrapRecord(name, f"{name}{lost}", node.record.founders), lost=lost
+                ),
             )
-        with_old_file = [each for each in nodes if each.card.founders == bounds.founders]
+        with_old_file = [each for each in nodes if each.record.founders == bounds.founders]
         if bounds.edited and len(with_old_file) == len(bounds.founders) and node in with_old_file:
-            card = replace(node.card, founders=bounds.edited)
-            yield f"the file of {name} names {'+'.join(bounds.edited)}", node._replace(card=card)
+            record = replace(node.record, founders=bounds.edited)
+            yield (
+                f"the file of {name} names {'+'.join(bounds.edited)}",
+                node._replace(record=record),
+            )
 
 
 def explore_founding(
@@ -241,18 +250,20 @@ def way_to(place: Place, before: Before) -> list[str]:
     return way[::-1]
 
 
-def forgotten(nodes: list[FounderNode], decided: tuple[Founding, ...]) -> str:
+def forgotten(nodes: list[FounderNode], decided: tuple[BootstrapPlan, ...]) -> str:
     """Return a node that still has a disk of an earlier log, although another one has decided."""
     for founding in decided[:-1]:
         for node in nodes:
-            if node.card.is_in(founding):
-                return node.card.node_id
+            if node.record.is_in(founding):
+                return node.record.node_id
     return ""
 
 
-def has_quorum(nodes: list[FounderNode], founding: Founding) -> bool:
+def has_quorum(nodes: list[FounderNode], founding: BootstrapPlan) -> bool:
     """Whether enough nodes vote in this log."""
-    voters = {each.card.node_id for each in nodes if each.votes and each.card.founding == founding}
+    voters = {
+        each.record.node_id for each in nodes if each.votes and each.record.founding == founding
+    }
     quorums = founding.configuration.quorums
     return quorums.has_phase1(voters) and quorums.has_phase2(voters)
 
@@ -263,18 +274,18 @@ def file_of(founders: tuple[str, ...]) -> Configuration:
     return Configuration(tuple(Member(name, "") for name in founders))
 
 
-def disks_in(founding: Founding) -> str:
+def disks_in(founding: BootstrapPlan) -> str:
     """Name the disks of a founding."""
     return "+".join(each.incarnation for each in founding.configuration.members)
 
 
-def change_in(card: BootstrapRecord) -> str:
+def change_in(record: BootstrapRecord) -> str:
     """Say what a founder has just saved."""
-    if card.founding is None:
-        return f"goes on to round {card.round}"
-    if card.joined is None:
-        return f"gives up {disks_in(card.founding)}"
-    return f"joins {disks_in(card.founding)}"
+    if record.founding is None:
+        return f"goes on to round {record.round}"
+    if record.joined is None:
+        return f"gives up {disks_in(record.founding)}"
+    return f"joins {disks_in(record.founding)}"
 
 
 def bits_of(mask: int) -> Iterator[int]:

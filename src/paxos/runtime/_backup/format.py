@@ -173,7 +173,7 @@ def _replace(path: Path, about: LogBackup, stream: Iterable[bytes]) -> LogBackup
         if read_backup(unfinished) != written:
             raise BackupError(f"{path} failed verification after writing: check the disk")
         unfinished.replace(real)
-    sync_folder(real.parent)
+    sync_directory(real.parent)
     return written
 
 
@@ -305,7 +305,7 @@ def _check_replaceable(path: Path) -> None:
         raise MisuseError(f"{path} exists and is not a backup: name another file")
 
 
-def sync_folder(directory: Path) -> None:
+def sync_directory(directory: Path) -> None:
     """Make the entries of this directory durable."""
     with suppress(OSError):  # Windows cannot open a directory
         handle = os.open(directory, os.O_RDONLY)

@@ -1,8 +1,8 @@
-"""The first start of a node: it founds the log together with the others.
+"""The first start of a node, in which it bootstraps the cluster with the other initial members.
 
-`paxos.engine.bootstrap` has the rule. While a log is being founded, a node's folder has only
-the subfolder `founding`, with what its disk has joined. The log itself appears in one step, when
-the disk may vote.
+`paxos.engine.bootstrap` contains the protocol. During bootstrap, a data directory holds only the
+subdirectory `founding` with the node's `BootstrapRecord`. The log is created atomically once the
+node may vote.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from msgspec.msgpack import Decoder, Encoder
 from paxos import durable
 from paxos.durable.disk import Directory, real_disk
 from paxos.durable.segments import SECRET_BYTES
-from paxos.engine.bootstrap import Answer, Bootstrapper, BootstrapRecord, Founding, Voter
+from paxos.engine.bootstrap import Answer, Bootstrapper, BootstrapPlan, BootstrapRecord, Voter
 from paxos.errors import MisuseError, PaxosError
 from paxos.log.entries import Configurations, Member
 from paxos.runtime._bootstrap.from_backup import begin_restored
@@ -39,31 +39,31 @@ from paxos.state_machine.application import StateMachine
 from paxos.state_machine.replica import Make
 from paxos.store import MANIFEST_BYTES, create_log_store
 
-FOUNDING: Final = "founding"
-"""The subfolder for everything before the log."""
+BOOTSTRAP_DIR: Final = "founding"
+"""The subdirectory that holds the bootstrap state."""
 
 RETRY_DELAY = 0.1
-"""Seconds between two questions to the same founder."""
+"""Seconds between requests to the same initial member."""
 
-QUIET = 1.0
-"""How many seconds a node waits before it says for whom."""
+WARN_AFTER = 1.0
+"""Seconds that a node waits before it logs what it is waiting for."""
 
 IGNORED = {"lost+found", "lock", durable.UNFINISHED_FILE}
-"""Names that an empty folder may have: of a new volume, or after a crash."""
+"""Entries that an empty directory may contain on a new volume or after a crash."""
 
 log = logging.getLogger("paxos.runtime")
 
 
 _encode = Encoder().encode
-_cards: Decoder[BootstrapRecord] = Decoder(BootstrapRecord)
+_records: Decoder[BootstrapRecord] = Decoder(BootstrapRecord)
 
 
 def data_dir_of(cluster: Cluster, node_id: str, beside: Path) -> Path:
-    """Return the default folder of a node: beside the cluster file, named `shop-A`."""
+    """Return a node's default data directory, such as `shop-A` next to the cluster file."""
     return beside / f"{cluster.name}-{cluster.require(node_id)}"
 
 
-# The folder.
+# The data directory.
 
 
 def prepare(
@@ -75,31 +75,39 @@ def prepare(
     first_slot: int = 0,
     disk: durable.Disk | None = None,
 ) -> None:
-    """Prepare an empty folder for the founding of a log. The disk draws its number.
+    """Prepare an empty data directory for bootstrap, and give it a random disk ID.
 
-    A log that begins with a backup has the digest of its `state`, and proposes a `first_slot`.
-    Raises `MisuseError` if the folder is in use, and the errors of `durable.init`.
+    When restoring a backup, `state` is its digest and `first_slot` is this node's proposal. Raises
+    `MisuseError` if the directory is in use, and the errors of `durable.init`.
     """
     owner = durable.Owner(cluster.name, cluster.require(node_id), secrets.token_hex(8))
-    card = BootstrapRecord(node_id, owner.incarnation, state=state, first_slot=first_slot)
+    record = BootstrapRecord(node_id, owner.incarnation, state=state, first_slot=first_slot)
     if not is_unused(data_dir, disk):
-        raise MisuseError(f"{data_dir} is in use: name an empty folder, or one that does not exist")
+        raise MisuseError(
+            f"{data_dir} is in use: name an empty directory, or one that does not exist"
+        )
     if disk is None and not data_dir.absolute().parent.exists():
-        raise MisuseError(f"there is no folder {data_dir.absolute().parent}: create that first")
+        raise MisuseError(f"there is no directory {data_dir.absolute().parent}: create it first")
     Directory.make(disk or real_disk(), data_dir)
     durable.init(
-        data_dir / FOUNDING, owner, initial=_encode(card), slot_bytes=MANIFEST_BYTES, disk=disk
+        data_dir / BOOTSTRAP_DIR,
+        owner,
+        initial=_encode(record),
+        slot_bytes=MANIFEST_BYTES,
+        disk=disk,
     )
 
 
 def is_unused(data_dir: Path, disk: durable.Disk | None = None) -> bool:
-    """Whether a folder is missing or empty, apart from a `founding` without a card."""
+    """Return whether a directory is missing, or holds neither a log nor a bootstrap record."""
     names = _names(data_dir, disk)
-    return not names - {FOUNDING} and durable.STATE_FILE not in _names(data_dir / FOUNDING, disk)
+    return not names - {BOOTSTRAP_DIR} and durable.STATE_FILE not in _names(
+        data_dir / BOOTSTRAP_DIR, disk
+    )
 
 
 def _names(data_dir: Path, disk: durable.Disk | None) -> set[str]:
-    """Return the names in a folder. None if it is missing."""
+    """Return the relevant entries of a directory. The set is empty if it does not exist."""
     with suppress(durable.LostError), Directory(disk or real_disk(), data_dir) as opened:
         return {name for name in opened.names() if name not in IGNORED and name[0] != "."}
     return set()
@@ -108,103 +116,109 @@ def _names(data_dir: Path, disk: durable.Disk | None) -> set[str]:
 def _open(
     cluster: Cluster, node_id: str, data_dir: Path, disk: durable.Disk | None
 ) -> durable.Store | None:
-    """Open what a founder has saved. Return None if there is a log already.
+    """Open the bootstrap record, creating it if necessary. Return None if there is a log.
 
-    Prepares an empty folder. Raises `MisuseError` if the log must have begun without this disk.
+    Raises `MisuseError` if the cluster must have been bootstrapped without this directory.
     """
     owner = durable.inspect(data_dir, disk=disk).owner
     if owner is not None and owner.node_id != node_id:
         raise MisuseError(f"{data_dir} belongs to node {owner.node_id}, not {node_id}")
-    drawn_for = durable.inspect(data_dir / FOUNDING, disk=disk).owner
-    if drawn_for is not None and (drawn_for.cluster, drawn_for.node_id) != (cluster.name, node_id):
+    prepared_for = durable.inspect(data_dir / BOOTSTRAP_DIR, disk=disk).owner
+    if prepared_for is not None and (prepared_for.cluster, prepared_for.node_id) != (
+        cluster.name,
+        node_id,
+    ):
         forget_unjoined(data_dir, disk)
-    names, prepared = _names(data_dir, disk), _names(data_dir / FOUNDING, disk)
-    is_founding = durable.STATE_FILE in prepared  # a crash may leave parts of a restored log
+    names, prepared = _names(data_dir, disk), _names(data_dir / BOOTSTRAP_DIR, disk)
+    is_bootstrapping = durable.STATE_FILE in prepared  # a crash may leave parts of a restored log
     if durable.STATE_FILE in names:
-        _forget_card(data_dir, disk)
+        _discard_record(data_dir, disk)
         return None
-    if names - {FOUNDING} and not is_founding:
-        return None  # its opening will refuse it
-    if not is_founding:
+    if names - {BOOTSTRAP_DIR} and not is_bootstrapping:
+        return None  # opening the log will report the error
+    if not is_bootstrapping:
         if prepared:
             raise MisuseError(f"{data_dir} is incomplete: run `paxos restore` again")
         if cluster.joining:
             raise MisuseError(
-                f"{node_id} has no folder {data_dir}, but the log has begun: its cluster.toml has "
-                f"a node with joins = true. Bring the folder back. If it is lost, replace {node_id}"
+                f"{node_id} has no data directory at {data_dir}, but the cluster is already "
+                "bootstrapped: its cluster.toml has a node with joins = true. Bring the "
+                f"directory back. If it is lost, replace {node_id}"
             )
         prepare(cluster, node_id, data_dir, disk=disk)
-    return durable.open(data_dir / FOUNDING, cluster=cluster.name, node_id=node_id, disk=disk)
+    return durable.open(data_dir / BOOTSTRAP_DIR, cluster=cluster.name, node_id=node_id, disk=disk)
 
 
-def inspect_founding(data_dir: Path, disk: durable.Disk | None = None) -> BootstrapRecord | None:
-    """Return what a founder has saved if its log has not begun. Changes nothing."""
+def inspect_bootstrap(data_dir: Path, disk: durable.Disk | None = None) -> BootstrapRecord | None:
+    """Return the bootstrap record, or None if bootstrap is not in progress. Read-only."""
     if durable.STATE_FILE in _names(data_dir, disk):
         return None
-    state = durable.inspect(data_dir / FOUNDING, disk=disk).state
-    return None if state is None else decoded(_cards, state)
+    state = durable.inspect(data_dir / BOOTSTRAP_DIR, disk=disk).state
+    return None if state is None else decoded(_records, state)
 
 
-def founder_in(data_dir: Path, disk: durable.Disk | None = None) -> BootstrapRecord | None:
-    """Return what a founder has saved. If its log has begun, remove what is left of that."""
+def pending_bootstrap(data_dir: Path, disk: durable.Disk | None = None) -> BootstrapRecord | None:
+    """Like `inspect_bootstrap`, but first remove leftovers of a completed bootstrap."""
     if durable.STATE_FILE in _names(data_dir, disk):
-        _forget_card(data_dir, disk)
-    return inspect_founding(data_dir, disk)
+        _discard_record(data_dir, disk)
+    return inspect_bootstrap(data_dir, disk)
 
 
 def forget_unjoined(data_dir: Path, disk: durable.Disk | None = None) -> None:
-    """Empty a folder with the card of a disk that has joined nothing, and so promised nothing.
+    """Remove a bootstrap record that has joined no plan, and has therefore promised nothing.
 
-    A first start that was refused or stopped leaves such a card. Raises `LockedError` if a node
-    waits in this folder.
+    A first start that was refused or interrupted leaves such a record. Raises `LockedError` if a
+    node is running in this directory.
     """
-    card = inspect_founding(data_dir, disk)
-    if card is not None and _is_free(card):
-        with durable.open(data_dir / FOUNDING, disk=disk) as store:  # it may have joined meanwhile
-            if _is_free(decoded(_cards, store.state)):
-                _remove_card(data_dir, disk)
+    record = inspect_bootstrap(data_dir, disk)
+    if record is not None and _is_free(record):
+        with durable.open(
+            data_dir / BOOTSTRAP_DIR, disk=disk
+        ) as store:  # it may have joined meanwhile
+            if _is_free(decoded(_records, store.state)):
+                _remove_record(data_dir, disk)
 
 
-def _is_free(card: BootstrapRecord) -> bool:
-    """Whether this disk has joined nothing, and has no backup with which it is to begin."""
-    return card.founding is None and not card.state
+def _is_free(record: BootstrapRecord) -> bool:
+    """Return whether this disk has neither joined a plan nor been given a backup."""
+    return record.founding is None and not record.state
 
 
-def _remove_card(data_dir: Path, disk: durable.Disk | None) -> None:
-    with Directory(disk or real_disk(), data_dir / FOUNDING) as opened:
+def _remove_record(data_dir: Path, disk: durable.Disk | None) -> None:
+    with Directory(disk or real_disk(), data_dir / BOOTSTRAP_DIR) as opened:
         opened.remove(durable.STATE_FILE)
         opened.sync()
 
 
-def _forget_card(data_dir: Path, disk: durable.Disk | None) -> None:
-    """Remove the card of a disk that has a log, before it votes, and what else stands beside it.
+def _discard_record(data_dir: Path, disk: durable.Disk | None) -> None:
+    """Remove the bootstrap state once the log exists, and before the node votes.
 
-    Somebody may delete the log's files, and not the subfolder. With the card, this disk would then
-    vote again, and know nothing of its promises.
+    Otherwise, if an operator deleted the log files but not the subdirectory, the node would create
+    a new log and vote again without its promises.
     """
-    if durable.STATE_FILE in _names(data_dir / FOUNDING, disk):
-        _remove_card(data_dir, disk)
+    if durable.STATE_FILE in _names(data_dir / BOOTSTRAP_DIR, disk):
+        _remove_record(data_dir, disk)
     if disk is None:
-        shutil.rmtree(data_dir / FOUNDING, ignore_errors=True)
+        shutil.rmtree(data_dir / BOOTSTRAP_DIR, ignore_errors=True)
 
 
-def _begin(
+def _create_log(
     cluster: Cluster,
-    card: BootstrapRecord,
-    founding: Founding,
+    record: BootstrapRecord,
+    plan: BootstrapPlan,
     data_dir: Path,
     make: Make[StateMachine],
     disk: durable.Disk | None,
 ) -> None:
-    """Create the log: this disk may vote from now on."""
-    owner = durable.Owner(cluster.name, card.node_id, card.incarnation(founding.round))
-    if founding.state:
-        begin_restored(data_dir, data_dir / FOUNDING, owner, founding, cluster, make)
+    """Create the log. From then on, this node may vote."""
+    owner = durable.Owner(cluster.name, record.node_id, record.incarnation(plan.round))
+    if plan.state:
+        begin_restored(data_dir, data_dir / BOOTSTRAP_DIR, owner, plan, cluster, make)
         return
     create_log_store(
         data_dir,
         owner,
-        Configurations.fixed(founding.configuration),
+        Configurations.fixed(plan.configuration),
         window=cluster.log_limits.window,
         secret=secrets.token_bytes(SECRET_BYTES),
         disk=disk,
@@ -212,36 +226,43 @@ def _begin(
 
 
 def _has_no_log(data_dir: Path, disk: durable.Disk | None) -> bool:
-    """Whether a folder is unused, or has only a founder's card."""
-    return is_unused(data_dir, disk) or inspect_founding(data_dir, disk) is not None
+    """Return whether a directory is unused, or holds only a bootstrap record."""
+    return is_unused(data_dir, disk) or inspect_bootstrap(data_dir, disk) is not None
 
 
 def _join(
-    cluster: Cluster, node_id: str, data_dir: Path, disk: durable.Disk | None, *, has_begun: bool
+    cluster: Cluster,
+    node_id: str,
+    data_dir: Path,
+    disk: durable.Disk | None,
+    *,
+    is_bootstrapped: bool,
 ) -> None:
-    """Create an empty log for a new member.
+    """Create an empty log for a joining member.
 
-    A card from an earlier start goes first. After a crash between the two steps, the folder is
-    unused. `has_begun` says that the log has begun without this node: then a card that has joined a
-    founding is worth nothing, either.
+    Any bootstrap record from an earlier start is removed first, so a crash between the two steps
+    leaves the directory unused. If the cluster `is_bootstrapped` without this node, even a record
+    that has joined a plan is obsolete.
     """
     forget_unjoined(data_dir, disk)
     if not is_unused(data_dir, disk):
-        durable.open(data_dir / FOUNDING, cluster=cluster.name, node_id=node_id, disk=disk).close()
-        if not has_begun:
+        durable.open(
+            data_dir / BOOTSTRAP_DIR, cluster=cluster.name, node_id=node_id, disk=disk
+        ).close()
+        if not is_bootstrapped:
             raise MisuseError(
-                f"{data_dir} was prepared for a founder of a log. If {node_id} is one, remove "
-                f"joins = true from [nodes.{node_id}] in the cluster.toml. If not, start the nodes "
-                "that have the log first"
+                f"{data_dir} was prepared for an initial member. If {node_id} is one, remove "
+                f"joins = true from [nodes.{node_id}] in cluster.toml. If not, start the "
+                "cluster's members first"
             )
-        _remove_card(data_dir, disk)
+        _remove_record(data_dir, disk)
     create_store(cluster, node_id, data_dir, disk=disk)
 
 
-# Founding.
+# The bootstrap.
 
 
-async def found_log(
+async def bootstrap_log(
     cluster: Cluster,
     node_id: str,
     data_dir: Path,
@@ -251,34 +272,34 @@ async def found_log(
     disk: durable.Disk | None = None,
     worker: type[DiskThread] = DiskThread,
 ) -> None:
-    """Return once this node has a log in its folder. On its first start, it waits for the others.
+    """Make sure that the data directory holds a log, bootstrapping the cluster if necessary.
 
-    A node that joins a log later gets an empty one. `make` makes the state machine if the log
-    begins with a backup. `disk` and `worker` are those of `serve_log`. Raises `MisuseError`, which
-    says what to do, if this disk comes too late.
+    An initial member waits for the others, and a joining node gets an empty log. `make` is used
+    only to restore a backup. `disk` and `worker` are as in `serve_log`. Raises `MisuseError` if the
+    cluster was already bootstrapped without this directory.
     """
     tls = tls or cluster.load_tls(cluster.require(node_id))
     if node_id in cluster.joining:
         if await worker.run_blocking(partial(_has_no_log, data_dir, disk), lambda _: None):
-            has_begun = await require_unknown(cluster, node_id)
-            join = partial(_join, cluster, node_id, data_dir, disk, has_begun=has_begun)
+            is_bootstrapped = await require_unknown(cluster, node_id)
+            join = partial(_join, cluster, node_id, data_dir, disk, is_bootstrapped=is_bootstrapped)
             await worker.run_blocking(join, lambda _: None)
         return
     store = await worker.run_blocking(partial(_open, cluster, node_id, data_dir, disk), _close)
     if store is None:
         return
     try:
-        founder = Bootstrapper(decoded(_cards, store.state), cluster.founding)
-        await _agree(founder, cluster, tls, partial(_save, store, worker))
-        founding = founder.card.founding
-        assert founding is not None  # noqa: S101 - it votes in one
-        members = ", ".join(each.node_id for each in founding.configuration.members)
-        log.warning("%s: a new log begins. Its founders are %s", node_id, members)
-        begin = partial(_begin, cluster, founder.card, founding, data_dir, make, disk)
-        await worker.run_blocking(begin, lambda _: None)
+        bootstrapper = Bootstrapper(decoded(_records, store.state), cluster.founding)
+        await _agree(bootstrapper, cluster, tls, partial(_save, store, worker))
+        plan = bootstrapper.record.founding
+        assert plan is not None  # noqa: S101 - it votes in one
+        members = ", ".join(member.node_id for member in plan.configuration.members)
+        log.warning("%s: bootstrapping a new cluster with the initial members %s", node_id, members)
+        create = partial(_create_log, cluster, bootstrapper.record, plan, data_dir, make, disk)
+        await worker.run_blocking(create, lambda _: None)
     finally:
         store.close()
-    await worker.run_blocking(partial(_forget_card, data_dir, disk), lambda _: None)
+    await worker.run_blocking(partial(_discard_record, data_dir, disk), lambda _: None)
 
 
 def _close(store: durable.Store | None) -> None:
@@ -286,80 +307,82 @@ def _close(store: durable.Store | None) -> None:
         store.close()
 
 
-async def _save(store: durable.Store, worker: type[DiskThread], card: BootstrapRecord) -> None:
-    await worker.run_blocking(partial(store.save, _encode(card)), lambda _: None)
+async def _save(store: durable.Store, worker: type[DiskThread], record: BootstrapRecord) -> None:
+    await worker.run_blocking(partial(store.save, _encode(record)), lambda _: None)
 
 
 async def _agree(
-    founder: Bootstrapper,
+    bootstrapper: Bootstrapper,
     cluster: Cluster,
     tls: TLS | None,
     save: Callable[[BootstrapRecord], Awaitable[None]],
 ) -> None:
-    """Ask the other founders, and answer them, until this disk may vote."""
+    """Exchange records with the other initial members until this node may vote."""
     loop, warn = asyncio.get_running_loop(), log_once(log.warning)
-    own, known, since = founder.card.node_id, dict(founder.heard), loop.time()
-    asking = dict[str, asyncio.Task[Answer]]()
+    own, known, since = bootstrapper.record.node_id, dict(bootstrapper.replies), loop.time()
+    requests = dict[str, asyncio.Task[Answer]]()
     connecting = None if tls is None else tls.connecting
-    reception = BootstrapServer(cluster, lambda: founder.card, lambda: founder.not_ready_reason)
-    async with reception.listening(own, tls):
+    server = BootstrapServer(
+        cluster, lambda: bootstrapper.record, lambda: bootstrapper.not_ready_reason
+    )
+    async with server.listening(own, tls):
         try:
-            while not founder.may_vote:
-                if founder.to_save is not None:
-                    await save(founder.to_save)
-                    founder.saved()
+            while not bootstrapper.may_vote:
+                if bootstrapper.to_save is not None:
+                    await save(bootstrapper.to_save)
+                    bootstrapper.saved()
                     continue
-                for node in founder.others:
-                    if node.node_id not in asking:
-                        answer = _answer_of(cluster, node, connecting, founder.missed)
-                        asking[node.node_id] = asyncio.create_task(answer)
+                for node in bootstrapper.others:
+                    if node.node_id not in requests:
+                        answer = _answer_of(cluster, node, connecting, bootstrapper.missed)
+                        requests[node.node_id] = asyncio.create_task(answer)
                 await asyncio.wait(
-                    asking.values(), timeout=QUIET, return_when=asyncio.FIRST_COMPLETED
+                    requests.values(), timeout=WARN_AFTER, return_when=asyncio.FIRST_COMPLETED
                 )
-                for node_id in [each for each, task in asking.items() if task.done()]:
-                    founder.hear(asking.pop(node_id).result())
-                if founder.heard != known:
-                    known, since = dict(founder.heard), loop.time()
-                elif loop.time() - since > QUIET:
-                    warn(founder.not_ready_reason)
+                for node_id in [peer for peer, task in requests.items() if task.done()]:
+                    bootstrapper.receive(requests.pop(node_id).result())
+                if bootstrapper.replies != known:
+                    known, since = dict(bootstrapper.replies), loop.time()
+                elif loop.time() - since > WARN_AFTER:
+                    warn(bootstrapper.not_ready_reason)
         finally:
-            for task in asking.values():
+            for task in requests.values():
                 task.cancel()
 
 
 async def _answer_of(
     cluster: Cluster, node: Member, tls: SSLContext | None, missed: Callable[[str], None]
 ) -> Answer:
-    """Ask a founder until it answers. Report each time that it does not."""
-    said = ""
+    """Poll an initial member until it replies. Call `missed` after each failure."""
+    last_error = ""
     while True:
         await asyncio.sleep(RETRY_DELAY)
         try:
             return await ask(cluster, node, tls)
         except SilentError as error:
             missed(node.node_id)
-            if str(error) != said:
-                said = str(error)
+            if str(error) != last_error:
+                last_error = str(error)
                 where = f"{node.node_id} at {node.address}"
                 if isinstance(error.__cause__, SilentError | SSLError | None):
-                    log.warning("%s does not answer as a founder: %s", where, said)
+                    log.warning("%s does not answer as an initial member: %s", where, last_error)
                 else:  # it may start later
-                    log.info("%s does not answer: %s", where, said)
+                    log.info("%s does not answer: %s", where, last_error)
 
 
 async def require_unknown(cluster: Cluster, node_id: str) -> bool:
-    """Make sure that no node that can be reached knows a disk of this node.
+    """Check that no reachable node knows another data directory of this node.
 
-    Return whether a log has begun without this node, as one of its members says. Raises
-    `MisuseError` if one knows a disk, or waits for this node as a founder: a new disk would not be
-    heard.
+    Return whether a member reports that the cluster was bootstrapped without this node. Raises
+    `MisuseError` if a node knows another directory or expects this node as an initial member,
+    because a new directory would then be refused.
     """
     connecting = None
     if cluster.tls is not None:
         try:
             connecting = cluster.tls.load(node_id).connecting
-        except MisuseError as error:  # a folder may be older than the certificates
-            log.warning("%s asks no other node whether it knows a disk of it: %s", node_id, error)
+        except MisuseError as error:  # the certificates may not exist yet
+            log.warning("%s cannot ask its peers whether it has run before: %s", node_id, error)
             return False
     others = [
         Member(other, "", str(address))
@@ -367,20 +390,20 @@ async def require_unknown(cluster: Cluster, node_id: str) -> bool:
         if other != node_id
     ]
     answers = await asyncio.gather(
-        *(ask(cluster, each, connecting) for each in others), return_exceptions=True
+        *(ask(cluster, peer, connecting) for peer in others), return_exceptions=True
     )
     for answer in answers:
         if isinstance(answer, Voter) and dict(answer.members).get(node_id):
             raise MisuseError(
-                f"{answer.node_id} knows another disk of {node_id}. Bring the folder of {node_id} "
-                "back. If it is lost, replace the node: it has broken its promises"
+                f"{node_id} was already bootstrapped with another data directory (reported by "
+                f"{answer.node_id}). Bring that directory back, or replace the node"
             )
         if isinstance(answer, BootstrapRecord):
-            _require_no_founder(answer, cluster, node_id)
+            _check_not_awaited(answer, cluster, node_id)
         if isinstance(answer, BaseException) and not isinstance(answer, SilentError):
             raise answer
-    voters = [each for each in answers if isinstance(each, Voter)]
-    lists = [(each.node_id, dict(each.members)) for each in voters]
+    voters = [peer for peer in answers if isinstance(peer, Voter)]
+    lists = [(peer.node_id, dict(peer.members)) for peer in voters]
     return any(other in members and node_id not in members for other, members in lists)
 
 
@@ -391,20 +414,20 @@ async def machine_of_peers(cluster: Cluster, node_id: str, tls: TLS | None) -> s
     first = min(cluster.addresses.keys() - cluster.joining)
     with suppress(PaxosError):
         async with LogClient(cluster, node_id=first, tls=connecting) as client:
-            return (await client.node_info(timeout=QUIET)).machine
+            return (await client.node_info(timeout=WARN_AFTER)).machine
     return ""
 
 
-def _require_no_founder(card: BootstrapRecord, cluster: Cluster, node_id: str) -> None:
-    """Raise `MisuseError` if the founder with this card needs another first start of this node."""
+def _check_not_awaited(record: BootstrapRecord, cluster: Cluster, node_id: str) -> None:
+    """Raise `MisuseError` if the bootstrapping peer expects this node to start differently."""
     if node_id not in cluster.joining:
         raise MisuseError(
-            f"{card.node_id} founds the log without `paxos init`. Start this node in the "
-            f"same way: paxos node --node {node_id}"
+            f"{record.node_id} is bootstrapping without `paxos init`. Start this node in the same "
+            f"way: paxos node --node {node_id}"
         )
-    founding = card.founding
-    if node_id in card.founders or (founding is not None and founding.disk_of(node_id) is not None):
+    plan = record.founding
+    if node_id in record.founders or (plan is not None and plan.disk_of(node_id) is not None):
         raise MisuseError(
-            f"{card.node_id} waits for {node_id} as a founder of the log: remove joins = true from "
-            f"[nodes.{node_id}] in the cluster.toml of {node_id}, or write it into all others"
+            f"{record.node_id} expects {node_id} to be an initial member: remove joins = true from "
+            f"[nodes.{node_id}] in the cluster.toml of {node_id}, or add it to all other files"
         )

@@ -1,8 +1,8 @@
-"""How nodes ask each other for their disks, before and after their log has begun.
+"""The network protocol with which nodes exchange bootstrap state.
 
-A node that founds a log listens at its address, as it will later. It answers other founders with
-its card, and tells clients for whom it waits. A node of a log answers with its members, as it
-answers `paxos status`: so nodes of earlier versions do, too.
+A bootstrapping node listens on its regular address. It replies to other initial members with its
+`BootstrapRecord`, and to clients with what it is waiting for. A node that has finished replies with
+its members, through the regular status request, so earlier releases work too.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import Final, TypeAlias
 from msgspec.msgpack import Decoder
 
 from paxos.codec.decision import Number, Wire
-from paxos.engine import rpc as calls
+from paxos.engine import rpc
 from paxos.engine.bootstrap import Answer, BootstrapRecord, Voter
 from paxos.errors import FaultError, PaxosError
 from paxos.log.entries import Member
@@ -36,30 +36,30 @@ from paxos.runtime.protocol import OtherProtocolError, Refused, decoded, encode,
 from paxos.runtime.tls import TLS
 
 ANSWER_TIMEOUT = 3.0
-"""How many seconds a node may take to answer."""
+"""Seconds that a node may take to reply."""
 
 ANSWER_BYTES: Final = wire.MEMBERS_BYTES
-"""The size of the largest answer: it has all members."""
+"""The maximum size of a reply, which lists all members."""
 
 
-class AskForCard(Wire, tag="card", frozen=True):
-    """Answer with the card of your disk. Only a node that founds a log understands this."""
+class AskForRecord(Wire, tag="card", frozen=True):
+    """Request: send the bootstrap record. Only a bootstrapping node understands it."""
 
     number: Number
 
 
-Call: TypeAlias = calls.LogCall | AskForCard
+Call: TypeAlias = rpc.LogCall | AskForRecord
 
 _calls: Decoder[Call] = Decoder(Call)
-_cards: Decoder[BootstrapRecord] = Decoder(BootstrapRecord)
+_records: Decoder[BootstrapRecord] = Decoder(BootstrapRecord)
 
 
 class SilentError(FaultError):
-    """A node does not answer, or not as it should."""
+    """A node did not reply, or its reply was invalid."""
 
 
 async def ask(cluster: Cluster, node: Member, tls: ssl.SSLContext | None) -> Answer:
-    """Ask a node what its disk has joined, or who the members of its log are.
+    """Ask a node for its bootstrap record or, if it has finished, for its members.
 
     Raises `SilentError`.
     """
@@ -72,49 +72,49 @@ async def ask(cluster: Cluster, node: Member, tls: ssl.SSLContext | None) -> Ans
                 await close(writer)
     except OSError as error:
         raise SilentError(reason_of(error)) from error
-    except PaxosError as error:  # `MisuseError` for an address or a list that cannot be
+    except PaxosError as error:  # including `MisuseError` for an invalid address or member list
         raise SilentError(str(error)) from error
     if answer.node_id != node.node_id:
-        raise SilentError(f"{answer.node_id} answers there")
+        raise SilentError(f"the node at this address is {answer.node_id}")
     return answer
 
 
 async def _ask(
     cluster: Cluster, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
 ) -> Answer:
-    writer.write(encode(wire.LogClientGreeting(cluster.name)) + encode(calls.AskLogStatus(1)))
+    writer.write(encode(wire.LogClientHandshake(cluster.name)) + encode(rpc.AskLogStatus(1)))
     reply = wire.decode_reply(await read_frame(reader, ANSWER_BYTES))
     match reply:
-        case calls.LogStatus(node_id=node_id, members=members):
+        case rpc.LogStatus(node_id=node_id, members=members):
             return Voter(node_id, tuple((name, disk) for name, disk, _ in members))
-        case calls.Declined():  # it founds a log
-            writer.write(encode(AskForCard(2)))
-            return decoded(_cards, await read_frame(reader, ANSWER_BYTES))
+        case rpc.Declined():  # it is bootstrapping
+            writer.write(encode(AskForRecord(2)))
+            return decoded(_records, await read_frame(reader, ANSWER_BYTES))
         case Refused(reason):
             raise SilentError(f"it refuses us: {reason}")
         case _:
-            raise SilentError("it sends what a node does not send")
+            raise SilentError("it sent an unexpected reply")
 
 
 class BootstrapServer:
-    """Answers at a node's address until its log runs there."""
+    """Serves a node's address until the log server takes over."""
 
     def __init__(
         self,
         cluster: Cluster,
-        card: Callable[[], BootstrapRecord],
+        record: Callable[[], BootstrapRecord],
         not_ready_reason: Callable[[], str],
     ) -> None:
-        """`card` returns what other founders may hear, and `not_ready_reason` what clients do."""
+        """`record` returns the reply for peers, and `not_ready_reason` the one for clients."""
         self._cluster = cluster
-        self._card = card
+        self._record = record
         self._not_ready_reason = not_ready_reason
-        self._most = connection_limit(cluster)
+        self._max_connections = connection_limit(cluster)
         self._open = set[asyncio.StreamWriter]()
 
     @asynccontextmanager
     async def listening(self, node_id: str, tls: TLS | None) -> AsyncGenerator[None]:
-        """Answer as long as the block lasts. Raises the errors of `listen`."""
+        """Serve for the duration of the block. Raises the errors of `listen`."""
 
         def protocol() -> asyncio.StreamReaderProtocol:
             return asyncio.StreamReaderProtocol(asyncio.StreamReader(), self._connected)
@@ -134,24 +134,24 @@ class BootstrapServer:
     async def _connected(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._open.add(writer)
         try:
-            if len(self._open) <= self._most:
+            if len(self._open) <= self._max_connections:
                 async with asyncio.timeout(HANDSHAKE_TIMEOUT):
-                    await self._converse(reader, writer)
+                    await self._serve(reader, writer)
         except OtherProtocolError as fault:
             if fault.name == "HTTP":
-                writer.write(refusal(advice_for(fault.name, self._cluster, self._card().node_id)))
+                writer.write(refusal(advice_for(fault.name, self._cluster, self._record().node_id)))
         except (OSError, PaxosError):
-            pass  # the other side asks again
+            pass  # the other side will retry
         finally:
             self._open.discard(writer)
             writer.close()
 
-    async def _converse(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        greeting = wire.decode_greeting(await read_frame(reader, wire.GREETING_BYTES))
-        if isinstance(greeting, wire.LogPeerGreeting):
-            return  # that node votes already, and tries again when this one does
-        if greeting.cluster != self._cluster.name:
-            reason = f"this is cluster {self._cluster.name}, not {greeting.cluster}"
+    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        handshake = wire.decode_handshake(await read_frame(reader, wire.HANDSHAKE_BYTES))
+        if isinstance(handshake, wire.LogPeerHandshake):
+            return  # that node has finished, and will reconnect
+        if handshake.cluster != self._cluster.name:
+            reason = f"this is cluster {self._cluster.name}, not {handshake.cluster}"
             writer.write(encode(Refused(reason)))
             return
         while True:
@@ -159,9 +159,9 @@ class BootstrapServer:
             writer.write(encode(self._reply_to(decoded(_calls, body))))
             await writer.drain()
 
-    def _reply_to(self, call: Call) -> BootstrapRecord | calls.LogReply:
-        if isinstance(call, AskForCard):
-            return self._card()
-        if isinstance(call, calls.AskLogStatus):
-            return calls.Declined(call.number, self._not_ready_reason()[:1000])
-        return calls.NotLeader(call.number, "", "")
+    def _reply_to(self, call: Call) -> BootstrapRecord | rpc.LogReply:
+        if isinstance(call, AskForRecord):
+            return self._record()
+        if isinstance(call, rpc.AskLogStatus):
+            return rpc.Declined(call.number, self._not_ready_reason()[:1000])
+        return rpc.NotLeader(call.number, "", "")

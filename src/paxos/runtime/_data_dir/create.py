@@ -130,7 +130,7 @@ def open_store(data_dir: Path, cluster: Cluster) -> durable.Store:
     return store
 
 
-def open_log_memory(data_dir: Path, cluster: Cluster, disk: durable.Disk | None = None) -> LogStore:
+def open_node_log(data_dir: Path, cluster: Cluster, disk: durable.Disk | None = None) -> LogStore:
     """Open the store of a log node.
 
     Raises the errors of `open_log_store`, and `MisuseError` if the store has a different cluster or

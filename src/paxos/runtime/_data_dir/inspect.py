@@ -13,7 +13,7 @@ from paxos.durable import write_ahead_log
 from paxos.durable.errors import CorruptError, ForeignError
 from paxos.durable.segment_files import Manifest, is_of_a_log
 from paxos.durable.segments import place_of
-from paxos.engine.rollback_detection import OlderCopyError, PeerDisks
+from paxos.engine.rollback_detection import PeerDisks, StaleDataError
 from paxos.log.slots import LogState
 from paxos.store.anchor import Anchor, decode_anchor
 from paxos.store.recovery import Records, recovered
@@ -91,5 +91,5 @@ def inspect_log(data_dir: Path) -> LogInspection | None:
     owner = report.owner
     if problem is None and owner is not None:
         disks = PeerDisks(report.note, (owner.node_id, owner.incarnation))
-        problem = f"its node {OlderCopyError()}" if disks.is_outdated else None
+        problem = f"its node {StaleDataError()}" if disks.is_outdated else None
     return LogInspection(report, anchor, state, problem, reading.records, reading.last)

@@ -15,7 +15,7 @@ from paxos.engine.rollback_detection import PeerDisks
 from paxos.errors import MisuseError
 from paxos.log.entries import Commands
 from paxos.messages import Proposal
-from paxos.runtime._data_dir.create import open_log_memory
+from paxos.runtime._data_dir.create import open_node_log
 from paxos.runtime.cluster_file import Cluster
 from paxos.state_machine._typed.lint import warnings_of
 from paxos.state_machine.application import StateMachine, TypedStateMachine, name_of
@@ -55,7 +55,7 @@ def recover(
     disk: Disk | None = None,
 ) -> Recovered:
     """Open a data directory and replay its snapshot and log. This call blocks."""
-    store = open_log_memory(data_dir, cluster, disk)
+    store = open_node_log(data_dir, cluster, disk)
     archive = Archive(store)
     try:
         if _has_commands(store):

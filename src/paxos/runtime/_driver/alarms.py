@@ -24,10 +24,10 @@ TIMES = 3
 SPAN = 300.0
 """The period in which they are counted, in seconds."""
 
-ROOM = 100 << 20
+MIN_FREE_BYTES = 100 << 20
 """The free bytes that every node needs, in addition to the size of its data directory."""
 
-LOOK_EVERY = 60.0
+CHECK_INTERVAL = 60.0
 """Seconds between checks of the free disk space."""
 
 log = logging.getLogger("paxos.runtime")
@@ -121,7 +121,7 @@ class EarlyWarnings:
                         wanted >> 20,
                     )
                 is_low = free < (1.2 * wanted if is_low else wanted)
-            await asyncio.sleep(LOOK_EVERY)
+            await asyncio.sleep(CHECK_INTERVAL)
 
 
 def space_of(data_dir: Path) -> tuple[int, int]:
@@ -131,6 +131,6 @@ def space_of(data_dir: Path) -> tuple[int, int]:
     """
     try:
         used = sum(file.stat().st_size for file in data_dir.iterdir())
-        return shutil.disk_usage(data_dir).free, ROOM + used
+        return shutil.disk_usage(data_dir).free, MIN_FREE_BYTES + used
     except OSError:  # a file may vanish meanwhile
         return 0, 0

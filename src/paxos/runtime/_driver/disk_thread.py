@@ -185,10 +185,10 @@ class DiskThread:
         """Wait for the next task, and check meanwhile that the event loop is not blocked."""
         while True:
             try:
-                return self._tasks.get(timeout=watchdog.LOOK_EVERY)
+                return self._tasks.get(timeout=watchdog.CHECK_INTERVAL)
             except queue.Empty:
                 with suppress(Exception):  # the application's log handler may raise
-                    self._watchdog.look()
+                    self._watchdog.check()
 
 
 async def run_to_completion(cleanup: Awaitable[object]) -> None:

@@ -90,7 +90,7 @@ class AsyncioWorld(World[D], Generic[D, E]):
         cluster: Cluster,
         identity: Identity,
         service: Served[D],
-        kind: ServerHooks[D, E],
+        hooks: ServerHooks[D, E],
         disk: DiskThread,
         tasks: asyncio.TaskGroup,
         tls: TLS | None,
@@ -102,13 +102,13 @@ class AsyncioWorld(World[D], Generic[D, E]):
         if tls is not None:
             tls = tls.of_node(own, cluster.addresses[own].host)
         self.peers = Peers(
-            identity, cluster.addresses, kind, tasks, jitter, tls.connecting if tls else None
+            identity, cluster.addresses, hooks, tasks, jitter, tls.connecting if tls else None
         )
-        self._connections = Connections(cluster, own, kind, self.peers, tls, self._leader)
+        self._connections = Connections(cluster, own, hooks, self.peers, tls, self._leader)
         self._own = own
         self.tls = tls
         self._service = service
-        self._kind = kind
+        self._hooks = hooks
         self._disk = disk
         self._tasks = tasks
         self._loop = asyncio.get_running_loop()
@@ -138,23 +138,23 @@ class AsyncioWorld(World[D], Generic[D, E]):
     async def start(self) -> None:
         """Listen, connect to the peers, and start the service."""
         await self._connections.listen()
-        self.peers.keep_to(self._kind.members())
+        self.peers.set_members(self._hooks.members())
         self._tasks.create_task(self._raise_failure())
         if self.tls is not None:
-            watching = watch_certificates(self._own, self.tls, partial(self._give_way, self.tls))
+            watching = watch_certificates(self._own, self.tls, partial(self._step_down, self.tls))
             self._watching.append(self._tasks.create_task(watching))
         watching = self._alarms.watch_space(self._disk)
         self._watching.append(self._tasks.create_task(watching))
         self._perform()
 
-    async def _give_way(self, tls: TLS) -> None:
+    async def _step_down(self, tls: TLS) -> None:
         """Transfer leadership if another member has a certificate that clients accept."""
         if self._leader() != self._own:
             return
-        for node_id in self._kind.members():
+        for node_id in self._hooks.members():
             where = self.peers.address_of(node_id) if node_id != self._own else ""
             if where and await is_trusted(Address.parse(where), tls.connecting):
-                self._kind.give_way()
+                self._hooks.step_down()
                 return
 
     async def transfer_leadership(self) -> None:
@@ -171,7 +171,7 @@ class AsyncioWorld(World[D], Generic[D, E]):
     def stop(self) -> None:
         """Stop accepting inputs and sending messages."""
         if not self.is_closed:
-            self._kind.finish()
+            self._hooks.finish()
         self._close()
         self._failure.cancel()
         self._connections.finish()
@@ -186,7 +186,7 @@ class AsyncioWorld(World[D], Generic[D, E]):
         elif self._failure.cancelled():
             self.late_failure = self.late_failure or error
 
-    def raise_what_ended_it(self) -> None:
+    def raise_if_failed(self) -> None:
         """Raise the error that stopped the node, if any."""
         if self._failure.done() and not self._failure.cancelled():
             self._failure.result()
@@ -211,7 +211,7 @@ class AsyncioWorld(World[D], Generic[D, E]):
 
     def watch(self, callback: Callable[[E], object]) -> Callable[[], None]:
         """Call `callback` with each future event. Return a function that unsubscribes."""
-        self.raise_what_ended_it()
+        self.raise_if_failed()
         if self.is_closed:
             raise StoppedError("the node was stopped, so it has no more events")
         self.watchers.add(callback)
@@ -273,7 +273,7 @@ class AsyncioWorld(World[D], Generic[D, E]):
         if self._service.may_stop:
             self._may_stop.set()
         self._set_timer()
-        self._kind.performed()
+        self._hooks.performed()
 
     def _set_timer(self) -> None:
         """Schedule a tick no later than the deadline. An early tick is harmless."""
@@ -291,7 +291,7 @@ class AsyncioWorld(World[D], Generic[D, E]):
             self._alarms.woke(late, now)
         finally:  # the application's log handler may raise
             self.feed(Tick())
-        self.peers.keep_to(self._kind.members())  # no event marks a member's final exit
+        self.peers.set_members(self._hooks.members())  # no event marks a member's final exit
 
     # Effects.
 
@@ -321,7 +321,7 @@ class AsyncioWorld(World[D], Generic[D, E]):
         """
         while True:
             try:
-                self._kind.save(state)
+                self._hooks.save(state)
                 return
             except NoHandleError as error:
                 if self.is_closed:
@@ -354,7 +354,7 @@ class AsyncioWorld(World[D], Generic[D, E]):
         if self._to_save is not None:  # the save was requested before the job
             self._begin_save(self._to_save)
             self._to_save = None
-        self._disk.perform(partial(self._kind.work, job), partial(self._worked, job))
+        self._disk.perform(partial(self._hooks.work, job), partial(self._worked, job))
 
     async def _restore(self, job: Restore[Any]) -> None:
         try:
@@ -377,20 +377,20 @@ class AsyncioWorld(World[D], Generic[D, E]):
         self.replies[type(reply)] += 1
         client.reply(reply)
 
-    def tell_clients(self, reply: LogReply) -> None:
+    def broadcast(self, reply: LogReply) -> None:
         """Send an unsolicited reply to all clients."""
-        self._connections.tell_clients(reply)
+        self._connections.broadcast(reply)
 
     def catch_up(self, recipient: str, part: CatchUpMessage) -> None:
         """Send a catch-up message to a lagging peer."""
-        self.peers.tell(recipient, part)
+        self.peers.send_catch_up(recipient, part)
 
     def tell(self, event: E) -> None:
         """Pass an event to the server and all watchers. `Stopped` is fatal."""
         if type(event) not in ROUTINE:
             self._info(f"{self._own}: {event}")
-            self._kind.told(event)
-            self.peers.keep_to(self._kind.members())
+            self._hooks.on_event(event)
+            self.peers.set_members(self._hooks.members())
         for callback in tuple(self.watchers):
             try:
                 callback(event)

@@ -17,7 +17,7 @@ from time import monotonic
 
 import paxos
 
-LOOK_EVERY = 5.0
+CHECK_INTERVAL = 5.0
 """Seconds between checks, which run on another thread."""
 
 LIBRARY_PATHS = tuple(map(str, (Path(paxos.__file__).parent, get_path("stdlib"))))
@@ -36,7 +36,7 @@ class Watchdog:
         self._pinged_at: float | None = None
         self._has_warned = False
 
-    def look(self) -> None:
+    def check(self) -> None:
         """Warn once if the loop has not run since the last check. Called from another thread."""
         if self._pinged_at is None:
             self._pinged_at = monotonic()

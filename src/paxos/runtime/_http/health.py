@@ -65,7 +65,7 @@ class Health:
         """The error that stopped the node, or an empty string."""
         try:
             if self._server is not None:
-                self._server.world.raise_what_ended_it()
+                self._server.world.raise_if_failed()
         except Exception as error:  # noqa: BLE001 - the application handles it
             return f"the node has failed: {words(error)}"
         return ""
@@ -97,7 +97,7 @@ def _status_page(problem: str) -> Page:
 
 
 @asynccontextmanager
-async def answering(cluster: Cluster, node_id: str) -> AsyncGenerator[Health]:
+async def serve_health(cluster: Cluster, node_id: str) -> AsyncGenerator[Health]:
     """Serve HTTP for the duration of the block, if the cluster file has `[http]`.
 
     Raises `MisuseError` if prometheus-client is not installed, or `AddressTakenError` if the port

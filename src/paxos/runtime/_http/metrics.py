@@ -24,7 +24,7 @@ from prometheus_client.registry import Collector
 from paxos.engine.rpc import Declined, NotLeader, Overloaded, Unclear
 from paxos.engine.stats import Durations
 from paxos.runtime._driver.disk_thread import off_the_loop
-from paxos.runtime.tls import first_end
+from paxos.runtime.tls import first_expiry
 from paxos.state_machine._typed.schemas import version_text
 
 if TYPE_CHECKING:  # which imports this module
@@ -140,7 +140,7 @@ class Metrics(Collector):
             yield _gauge(
                 "paxos_certificate_end_timestamp_seconds",
                 "When the node's first certificate expires. 0 if one has expired.",
-                first_end(server.world.tls),
+                first_expiry(server.world.tls),
             )
 
 

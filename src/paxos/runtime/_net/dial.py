@@ -195,7 +195,7 @@ class Relay(asyncio.Protocol):
         """Forward the leader's data to the client."""
         _forward(data, self._client)
 
-    def hear(self, body: bytes) -> None:
+    def forward(self, body: bytes) -> None:
         """Forward a frame from the client to the leader."""
         if self._leader is None:
             self._early.append(protocol.frame(body))

@@ -14,8 +14,8 @@ from paxos.store.jobs import Job
 if TYPE_CHECKING:  # avoids an import cycle
     from paxos.runtime._net.inbound import Connection
 
-PeerGreeting: TypeAlias = protocol.PeerGreeting | wire.LogPeerGreeting
-Greeting: TypeAlias = protocol.Greeting | wire.LogGreeting
+PeerHandshake: TypeAlias = protocol.PeerHandshake | wire.LogPeerHandshake
+Handshake: TypeAlias = protocol.Handshake | wire.LogHandshake
 AnyEnvelope: TypeAlias = Envelope[Any]
 """An envelope of either protocol: replicated log or single decision."""
 
@@ -36,7 +36,7 @@ class ServerHooks(Generic[D, E]):
     save: Callable[[D], object]
     """Saves the durable state. Runs on the disk thread."""
 
-    greeting_to: Callable[[str], bytes]
+    handshake_to: Callable[[str], bytes]
     """Encodes the handshake frame for a peer."""
 
     frame: Callable[[AnyEnvelope], bytes]
@@ -45,17 +45,17 @@ class ServerHooks(Generic[D, E]):
     disk_report: Callable[[str], bytes]
     """Encodes this node's disk position for a peer. Empty if there is no rollback detection."""
 
-    decode_greeting: Callable[[bytes], Greeting]
+    decode_handshake: Callable[[bytes], Handshake]
     hint: str
     """Describes this node, for the error sent in reply to an undecodable handshake."""
 
-    admit: Callable[[PeerGreeting], None]
+    admit: Callable[[PeerHandshake], None]
     """Accepts or rejects a peer after its handshake."""
 
-    hear: Callable[[PeerGreeting, Iterable[bytes]], None]
+    on_frames: Callable[[PeerHandshake, Iterable[bytes]], None]
     """Handles frames from a peer."""
 
-    hear_call: Callable[[Connection, bytes], None]
+    on_call: Callable[[Connection, bytes], None]
     """Handles a client request. May also raise `MisuseError`."""
 
     lost: Callable[[Connection], None]
@@ -70,7 +70,7 @@ class ServerHooks(Generic[D, E]):
     members: Callable[[], Mapping[str, str]]
     """Returns the peers to stay connected to, with their addresses if those can change."""
 
-    told: Callable[[E], None]
+    on_event: Callable[[E], None]
     """Called for each event that is not routine."""
 
     finish: Callable[[], None]
@@ -82,7 +82,7 @@ class ServerHooks(Generic[D, E]):
     performed: Callable[[], object] = lambda: None
     """Called after each round of effects."""
 
-    give_way: Callable[[], object] = lambda: None
+    step_down: Callable[[], object] = lambda: None
     """Transfers leadership, because new clients cannot connect to this node."""
 
     refused: Callable[[str, str], object] = lambda _node_id, _reason: None

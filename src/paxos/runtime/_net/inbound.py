@@ -19,7 +19,7 @@ from paxos.runtime import protocol
 from paxos.runtime._net import listen
 from paxos.runtime._net import log_protocol as wire
 from paxos.runtime._net.dial import Relay
-from paxos.runtime._net.hooks import AnyEnvelope, Greeting, PeerGreeting, ServerHooks
+from paxos.runtime._net.hooks import AnyEnvelope, Handshake, PeerHandshake, ServerHooks
 from paxos.runtime._net.http import refusal
 from paxos.runtime._net.listen import (
     TOO_MANY,
@@ -52,7 +52,7 @@ class Connections:
         self,
         cluster: Cluster,
         name: str,
-        kind: ServerHooks[Any, Any],
+        hooks: ServerHooks[Any, Any],
         peers: Peers,
         tls: TLS | None,
         leader: Callable[[], str],
@@ -61,7 +61,7 @@ class Connections:
         self.name = name
         """This node's ID."""
 
-        self.kind = kind
+        self.hooks = hooks
         self.is_closed = False
         """Whether new connections are rejected because the node has failed or is stopping."""
 
@@ -109,7 +109,7 @@ class Connections:
 
     @property
     def _is_full(self) -> bool:
-        limit = listen.connection_limit(self._cluster) + listen.MAX_WITHOUT_ROOM
+        limit = listen.connection_limit(self._cluster) + listen.MAX_OVERFLOW
         if len(self._open) + len(self.handshaking) <= limit:
             return False
         return count_connections(self._hosts, self._cluster.bind(self.name).port) > limit
@@ -141,24 +141,24 @@ class Connections:
             return
         if peer is not None:
             self._peers.left(peer.node_id)
-        self.kind.lost(connection)
+        self.hooks.lost(connection)
 
-    def greeted(self, connection: Connection, greeting: Greeting) -> int:
+    def admit(self, connection: Connection, handshake: Handshake) -> int:
         """Admit a peer or client after its handshake, and return its maximum frame size."""
-        if greeting.cluster != self._cluster.name:
-            raise MalformedError(f"this is cluster {self._cluster.name}, not {greeting.cluster}")
-        if not isinstance(greeting, PeerGreeting):
+        if handshake.cluster != self._cluster.name:
+            raise MalformedError(f"this is cluster {self._cluster.name}, not {handshake.cluster}")
+        if not isinstance(handshake, PeerHandshake):
             # Reserve connections for members, so that clients cannot lock them out.
             limit = listen.connection_limit(self._cluster) - 2 * self._peers.count
             if len(self._open) > limit:
                 self._evict_idle_client()
-            return self.kind.call_bytes
+            return self.hooks.call_bytes
         if self._tls is not None and connection.transport is not None:
-            self._tls.check(greeting.node_id, connection.transport)
-        self.kind.admit(greeting)
-        for older in self._from_peer(greeting.node_id):
+            self._tls.check(handshake.node_id, connection.transport)
+        self.hooks.admit(handshake)
+        for older in self._from_peer(handshake.node_id):
             older.abort()  # a new connection means that the old one is dead
-        return self.kind.peer_bytes
+        return self.hooks.peer_bytes
 
     def advice_for(self, protocol: str) -> str:
         """Return the error message for a client that speaks the wrong protocol."""
@@ -185,7 +185,7 @@ class Connections:
             return wire.encode(rpc.NotLeader(reply.number, reply.node_id, address))
         return protocol.encode(reply)
 
-    def tell_clients(self, reply: rpc.LogReply) -> None:
+    def broadcast(self, reply: rpc.LogReply) -> None:
         """Send an unsolicited reply to all clients."""
         frame = self.encode(reply)
         for connection in self._open:
@@ -197,7 +197,7 @@ class Connections:
         leader = self._leader()
         if leader in {"", self.name}:
             return None
-        relay = Relay(client, wire.encode(wire.LogClientGreeting(self._cluster.name)))
+        relay = Relay(client, wire.encode(wire.LogClientHandshake(self._cluster.name)))
         address = Address.parse(self._peers.address_of(leader))
         tls = self._tls.connecting if self._tls else None
         task = asyncio.create_task(relay.reach(address, tls))
@@ -212,7 +212,7 @@ class Connection(asyncio.Protocol):
     def __init__(self, connections: Connections) -> None:
         self._connections = connections
         connections.handshaking.add(self)
-        self._frames = wire.Frames(wire.GREETING_BYTES)
+        self._frames = wire.Frames(wire.HANDSHAKE_BYTES)
         self._loop = asyncio.get_running_loop()
         self.transport: asyncio.Transport | None = None
         self._handshake_timer: asyncio.TimerHandle | None = None
@@ -231,7 +231,7 @@ class Connection(asyncio.Protocol):
 
         self._who = "a connection"
         self._relay: Relay | None = None
-        self.peer: PeerGreeting | None = None
+        self.peer: PeerHandshake | None = None
         """The remote handshake, if the other side is a node."""
 
         self._on_frame: Callable[[bytes], None] = self._on_handshake
@@ -261,7 +261,7 @@ class Connection(asyncio.Protocol):
         """
         try:
             if self.peer is not None:
-                self._connections.kind.hear(self.peer, self._frames.cut(data))
+                self._connections.hooks.on_frames(self.peer, self._frames.cut(data))
                 return
             only = self._frames.only(data)
             self.has_sent_one = only is not None
@@ -351,31 +351,31 @@ class Connection(asyncio.Protocol):
             self._update_flow_control()
 
     def _on_handshake(self, body: bytes) -> None:
-        kind = self._connections.kind
+        hooks = self._connections.hooks
         try:
-            greeting = kind.decode_greeting(body)
+            handshake = hooks.decode_handshake(body)
         except MalformedError as fault:
-            raise MalformedError(f"{fault}; {kind.hint}") from fault
-        self._who = getattr(greeting, "node_id", "a client")
-        self._frames.max_bytes = self._connections.greeted(self, greeting)
+            raise MalformedError(f"{fault}; {hooks.hint}") from fault
+        self._who = getattr(handshake, "node_id", "a client")
+        self._frames.max_bytes = self._connections.admit(self, handshake)
         if self._handshake_timer is not None:
             self._handshake_timer.cancel()
-        if isinstance(greeting, PeerGreeting):
-            self.peer = greeting
+        if isinstance(handshake, PeerHandshake):
+            self.peer = handshake
             self._on_frame = self._on_early_frame
             return
-        if isinstance(greeting, wire.LogGuestGreeting) and self.transport is not None:
+        if isinstance(handshake, wire.LogGuestHandshake) and self.transport is not None:
             self._relay = self._connections.relay_for(self.transport)
-        self._on_frame = self._relay.hear if self._relay else self._on_call
+        self._on_frame = self._relay.forward if self._relay else self._on_call
 
     def _on_early_frame(self, body: bytes) -> None:
         """Handle peer frames that arrive in the same read as the handshake."""
         if self.peer is not None:
-            self._connections.kind.hear(self.peer, [body])
+            self._connections.hooks.on_frames(self.peer, [body])
 
     def _on_call(self, body: bytes) -> None:
         self._waiting += 1
-        self._connections.kind.hear_call(self, body)
+        self._connections.hooks.on_call(self, body)
         if self._waiting >= MAX_PIPELINED and not self._paused:
             self._update_flow_control()
 
@@ -410,7 +410,7 @@ class Connection(asyncio.Protocol):
             self.transport.resume_reading()
 
 
-def require_own(peer: PeerGreeting, envelope: AnyEnvelope) -> None:
+def require_own(peer: PeerHandshake, envelope: AnyEnvelope) -> None:
     """Raise `MalformedError` if the envelope's sender does not match the peer's handshake."""
     sender = envelope.sender
     own = sender.node_id == peer.node_id and sender.incarnation == peer.incarnation

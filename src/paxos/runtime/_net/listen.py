@@ -19,7 +19,7 @@ from paxos.durable.forks import keep_from_children
 from paxos.errors import MisuseError
 from paxos.runtime._net.dial import look_up, set_tcp_options
 from paxos.runtime.cluster_file import Address, Cluster, warn_of_unreachable
-from paxos.runtime.tls import TLS, problem_of, warning_of_end
+from paxos.runtime.tls import TLS, expiry_warning, problem_of
 
 HANDSHAKE_TIMEOUT = 5.0
 """Seconds that a new connection may take to send its handshake."""
@@ -69,7 +69,7 @@ def count_connections(hosts: Collection[str], port: int) -> int:
     )
 
 
-MAX_WITHOUT_ROOM = 64
+MAX_OVERFLOW = 64
 """How many connections beyond the limit are accepted, only to send them `TOO_MANY`."""
 
 TOO_MANY = (
@@ -254,7 +254,7 @@ def warn_if_open(cluster: Cluster, node_id: str, tls: TLS | None) -> None:
         )
     if tls is None:
         return
-    warning, _ = warning_of_end(tls, time.time())
+    warning, _ = expiry_warning(tls, time.time())
     if warning:
         log.warning("%s: %s", node_id, warning)
     if not tls.check_names:

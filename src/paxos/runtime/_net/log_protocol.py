@@ -1,8 +1,8 @@
 """The wire protocol of a replicated log. It uses the framing of `paxos.runtime.protocol`.
 
-After `LogPeerGreeting`, every frame is an envelope or a snapshot message, distinguished by its
-first byte. After `LogClientGreeting`, a client sends any number of requests. Each reply repeats the
-number of its request, and replies may arrive in any order.
+After `LogPeerHandshake`, every frame is an envelope or a snapshot message, distinguished by its
+first byte. After `LogClientHandshake`, a client sends any number of requests. Each reply repeats
+the number of its request, and replies may arrive in any order.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ class SharedSettings(Wire, frozen=True):
         return ", ".join(f"{name} {one} and {two}" for name, one, two in pairs if one != two)
 
 
-class LogPeerGreeting(Wire, tag="log peer", frozen=True):
+class LogPeerHandshake(Wire, tag="log peer", frozen=True):
     """The handshake of a node that will send log messages to `recipient`."""
 
     cluster: Name
@@ -82,27 +82,27 @@ class LogPeerGreeting(Wire, tag="log peer", frozen=True):
     """The highest command version that the sender's code supports."""
 
 
-class LogClientGreeting(Wire, tag="log client", frozen=True):
+class LogClientHandshake(Wire, tag="log client", frozen=True):
     """The handshake of a client."""
 
     cluster: Name
 
 
-class LogGuestGreeting(Wire, tag="log guest", frozen=True):
+class LogGuestHandshake(Wire, tag="log guest", frozen=True):
     """The handshake of a client that cannot reach the leader and asks this node to relay."""
 
     cluster: Name
 
 
-LogGreeting: TypeAlias = LogPeerGreeting | LogClientGreeting | LogGuestGreeting
+LogHandshake: TypeAlias = LogPeerHandshake | LogClientHandshake | LogGuestHandshake
 
 _encode = Encoder().encode
-_handshakes: Decoder[LogGreeting] = Decoder(LogGreeting)
+_handshakes: Decoder[LogHandshake] = Decoder(LogHandshake)
 _calls: Decoder[rpc.LogCall] = Decoder(rpc.LogCall)
 _replies: Decoder[rpc.LogReply | Refused] = Decoder(rpc.LogReply | Refused)
 _parts: Decoder[rpc.Part] = Decoder(rpc.Part)
 
-GREETING_BYTES = protocol.GREETING_BYTES
+HANDSHAKE_BYTES = protocol.HANDSHAKE_BYTES
 Frames = protocol.Frames
 LogStatus = rpc.LogStatus
 encode = protocol.encode
@@ -115,7 +115,7 @@ def encode_part(part: rpc.Part) -> bytes:
 
 
 # Each decodes the body of a frame, and raises only `MalformedError`.
-decode_greeting: Callable[[bytes], LogGreeting] = partial(decoded, _handshakes)
+decode_handshake: Callable[[bytes], LogHandshake] = partial(decoded, _handshakes)
 decode_call: Callable[[bytes], rpc.LogCall] = partial(decoded, _calls)
 decode_reply: Callable[[bytes], rpc.LogReply | Refused] = partial(decoded, _replies)
 decode_part: Callable[[bytes], rpc.Part] = partial(decoded, _parts)

@@ -39,7 +39,7 @@ from paxos.runtime._net.hooks import AnyEnvelope, ServerHooks
 from paxos.runtime._net.log_once import log_once
 from paxos.runtime.cluster_file import Address
 
-MAX_STRANGERS = 8
+MAX_NON_MEMBERS = 8
 """The maximum number of links to non-members, such as nodes that are about to join."""
 
 MAX_ADDRESSES = 3
@@ -93,7 +93,7 @@ class Peers:
         self,
         identity: Identity,
         addresses: Mapping[str, Address],
-        kind: ServerHooks[Any, Any],
+        hooks: ServerHooks[Any, Any],
         tasks: asyncio.TaskGroup,
         jitter: Callable[[], float],
         tls: ssl.SSLContext | None,
@@ -106,7 +106,7 @@ class Peers:
         self._addresses = {node_id: [address] for node_id, address in addresses.items()}
         """The candidate addresses of each node, most recent first. Never empty."""
 
-        self._kind = kind
+        self._hooks = hooks
         self._tasks = tasks
         self._jitter = jitter
         self._tls = tls
@@ -120,7 +120,7 @@ class Peers:
         self._connected_to_us: set[str] = set()
         """Nodes that are connected to this one."""
 
-        self._is_silent = self._has_synced = False
+        self._is_disconnected = self._has_synced = False
 
     @property
     def count(self) -> int:
@@ -138,7 +138,7 @@ class Peers:
             return str(self._links[node_id].address)
         return str(self._addresses[node_id][0]) if node_id in self._addresses else ""
 
-    def keep_to(self, members: Mapping[str, str]) -> None:
+    def set_members(self, members: Mapping[str, str]) -> None:
         """Keep a link to each member. `members` maps node IDs to their addresses in the log.
 
         A non-member keeps its link as long as it is connected to this node.
@@ -161,7 +161,7 @@ class Peers:
         """
         if node_id not in self._links and node_id not in self._members:
             non_members = self._links.keys() - self._members.keys()
-            if len(non_members) >= MAX_STRANGERS:
+            if len(non_members) >= MAX_NON_MEMBERS:
                 raise MalformedError("too many nodes that are not members: add or remove some")
         try:
             if address:
@@ -173,9 +173,9 @@ class Peers:
         if node_id in self._links:
             self._links[node_id].wake()
 
-    def fall_silent(self) -> None:
+    def disconnect_all(self) -> None:
         """Close all links permanently, so that no peer receives anything from this node."""
-        self._is_silent = True
+        self._is_disconnected = True
         for node_id in tuple(self._links):
             self._unlink(node_id)
 
@@ -199,18 +199,18 @@ class Peers:
             if self._lingering and type(envelope.message) is not AcceptIn:
                 waiting = self._lingering.pop(recipient, None)
                 if waiting is not None:
-                    held_back[recipient] = self._kind.frame(waiting)
-            frames.setdefault(recipient, []).append(self._kind.frame(envelope))
+                    held_back[recipient] = self._hooks.frame(waiting)
+            frames.setdefault(recipient, []).append(self._hooks.frame(envelope))
         for recipient, sent in frames.items():
             self._links[recipient].send(*sent, in_turn=held_back.get(recipient, b""))
 
-    def tell(self, recipient: str, message: CatchUpMessage) -> None:
+    def send_catch_up(self, recipient: str, message: CatchUpMessage) -> None:
         """Send a catch-up message to a lagging peer. Large messages wait for an idle link."""
         link = self._links.get(recipient)
         if link is None:
             return
         if isinstance(message, Decisions):
-            link.send_bulk(self._kind.frame(Envelope(self._own, recipient, message)))
+            link.send_bulk(self._hooks.frame(Envelope(self._own, recipient, message)))
         elif isinstance(message, rpc.Want):
             link.send(wire.encode_part(message))
         else:
@@ -231,7 +231,7 @@ class Peers:
     def _report_disk(self) -> None:
         self._report_timer = None
         for node_id, link in self._links.items():
-            if report := self._kind.disk_report(node_id):
+            if report := self._hooks.disk_report(node_id):
                 link.send(report)
 
     def stop(self) -> None:
@@ -259,7 +259,7 @@ class Peers:
         lingering, self._lingering = self._lingering, {}
         for recipient, envelope in lingering.items():
             if recipient in self._links:
-                self._links[recipient].send(in_turn=self._kind.frame(envelope))
+                self._links[recipient].send(in_turn=self._hooks.frame(envelope))
 
     def _add_address(self, node_id: str, text: str) -> None:
         """Record a reported address of a node. Raises `MisuseError` if it is invalid."""
@@ -280,14 +280,14 @@ class Peers:
 
     def _link(self, node_id: str) -> None:
         """Create or update the link to a node, using its entry in `_addresses`."""
-        if self._is_silent:
+        if self._is_disconnected:
             return
         addresses = self._addresses[node_id]
         if node_id not in self._links:
-            greeting = self._kind.greeting_to(node_id)
-            link = Link(node_id, addresses[0], greeting, self._jitter, self._tls)
-            link.first_frame = partial(self._kind.disk_report, node_id)
-            link.refused = partial(self._kind.refused, node_id)
+            handshake = self._hooks.handshake_to(node_id)
+            link = Link(node_id, addresses[0], handshake, self._jitter, self._tls)
+            link.first_frame = partial(self._hooks.disk_report, node_id)
+            link.refused = partial(self._hooks.refused, node_id)
             self._links[node_id] = link
             self._running[node_id] = self._tasks.create_task(link.run())
         self._links[node_id].reach_at(addresses)
@@ -366,7 +366,7 @@ class Link:
         self,
         peer: str,
         address: Address,
-        greeting: bytes,
+        handshake: bytes,
         jitter: Callable[[], float],
         tls: ssl.SSLContext | None = None,
     ) -> None:
@@ -380,7 +380,7 @@ class Link:
         self._filled = asyncio.Event()
         self._peer = peer
         self._addresses = deque([address])
-        self._greeting = greeting
+        self._handshake = handshake
         self.first_frame: Callable[[], bytes] = bytes
         """Returns the frame that follows the handshake on each connection."""
 
@@ -483,7 +483,7 @@ class Link:
             TCP_NOTSENT_LOWAT=PIECE_BYTES,
         )
         writer.transport.set_write_buffer_limits(high=0)
-        writer.write(self._greeting + self.first_frame())
+        writer.write(self._handshake + self.first_frame())
         outbox = self._outbox = FrameQueue()
         self._transport = writer.transport
         reading = asyncio.create_task(self._listen(reader))
