@@ -1,4 +1,4 @@
-"""What many tests of the runtime need."""
+"""Shared fixtures for the runtime tests."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from paxos import Quorums
-from paxos.runtime._net import listen as listening
+from paxos.runtime._net import listen
 from runtime.log_loopback import LogLoopback, log_loopback
 from runtime.loopback import Loopback, loopback
 
@@ -16,7 +16,7 @@ from runtime.loopback import Loopback, loopback
 @pytest.fixture(autouse=True)
 def silence_is_no_reason(monkeypatch: pytest.MonkeyPatch) -> None:
     """Keep connections that never greet, so that only what a test is about can end them."""
-    monkeypatch.setattr(listening, "HANDSHAKE_TIMEOUT", 1000.0)
+    monkeypatch.setattr(listen, "HANDSHAKE_TIMEOUT", 1000.0)
 
 
 @pytest.fixture

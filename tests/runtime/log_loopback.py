@@ -1,4 +1,4 @@
-"""A log on this machine's loopback, with real sockets and real disks, all in one event loop."""
+"""A log cluster on loopback, with real sockets and disks, all in one event loop."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ from typing import Any, cast
 import pytest
 
 from paxos import Quorums, Timing
-from paxos.engine import rpc as calls
+from paxos.engine import rpc
 from paxos.log.entries import Member
 from paxos.runtime import Cluster, LogClient, LogServer, RefusedError, create_store, serve_log
-from paxos.runtime._data_dir import recover as recovering
+from paxos.runtime._data_dir import recover
 from paxos.runtime._net import log_protocol as wire
 from paxos.runtime.protocol import FRAME
 from paxos.state_machine import CommandError, TypedStateMachine, command, query
@@ -112,7 +112,7 @@ class Speaker:
 class Asker:
     """Who asks for something, and keeps the answers."""
 
-    def __init__(self, replies: list[calls.LogReply]) -> None:
+    def __init__(self, replies: list[rpc.LogReply]) -> None:
         self.reply = replies.append
 
 
@@ -208,12 +208,12 @@ class OnSlowDisk:
 def put_on_slow_disks(monkeypatch: pytest.MonkeyPatch) -> dict[str, SlowDisk]:
     """From now on, `serve_log` opens its stores on such disks: one for each node."""
     disks: dict[str, SlowDisk] = {}
-    open_memory: Callable[..., LogStore] = recovering.open_node_log
+    open_memory: Callable[..., LogStore] = recover.open_node_log
 
     def open_slowly(*arguments: Any) -> LogStore:
         store = open_memory(*arguments)
         slow = disks.setdefault(store.owner.node_id, SlowDisk())
         return cast("LogStore", OnSlowDisk(store, slow))
 
-    monkeypatch.setattr(recovering, "open_node_log", open_slowly)
+    monkeypatch.setattr(recover, "open_node_log", open_slowly)
     return disks

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from paxos.engine import rpc as calls
+from paxos.engine import rpc
 from paxos.runtime._net import log_protocol as wire
 from paxos.runtime.protocol import FRAME
 from paxos.state_machine.sessions import DEFAULT_LIMITS, Outcome, SessionID, Verdict
@@ -24,36 +24,36 @@ GREETINGS: dict[str, wire.LogHandshake] = {
     "log guest": wire.LogGuestHandshake("shop"),
 }
 
-CALLS: dict[str, calls.LogCall] = {
-    "submit": calls.Submit(1, b"a request"),
-    "ask": calls.Ask(2, b"a query", True),
-    "members": calls.AskForMembers(3, (MEMBER,), (MEMBER,), 1, 2),
-    "transfer": calls.AskForTransfer(4, "B"),
-    "activate": calls.AskToActivate(6, 2),
-    "log status": calls.AskLogStatus(5),
-    "snapshot": calls.AskForSnapshot(7, 1234, 20, 512),
+CALLS: dict[str, rpc.LogCall] = {
+    "submit": rpc.Submit(1, b"a request"),
+    "ask": rpc.Ask(2, b"a query", True),
+    "members": rpc.AskForMembers(3, (MEMBER,), (MEMBER,), 1, 2),
+    "transfer": rpc.AskForTransfer(4, "B"),
+    "activate": rpc.AskToActivate(6, 2),
+    "log status": rpc.AskLogStatus(5),
+    "snapshot": rpc.AskForSnapshot(7, 1234, 20, 512),
 }
 
-REPLIES: dict[str, calls.LogReply] = {
-    "answered": calls.Answered(1, OUTCOME),
-    "done": calls.Done(3),
-    "not leader": calls.NotLeader(1, "B", "127.0.0.1:7002"),
-    "overloaded": calls.Overloaded(1),
-    "unclear": calls.Unclear(1),
-    "declined": calls.Declined(3, "no"),
-    "log state": calls.LogStatus(
+REPLIES: dict[str, rpc.LogReply] = {
+    "answered": rpc.Answered(1, OUTCOME),
+    "done": rpc.Done(3),
+    "not leader": rpc.NotLeader(1, "B", "127.0.0.1:7002"),
+    "overloaded": rpc.Overloaded(1),
+    "unclear": rpc.Unclear(1),
+    "declined": rpc.Declined(3, "no"),
+    "log state": rpc.LogStatus(
         *(5, "A", "of A", True, "A", "2.A", 30, 29, 20, 10),
         (MEMBER,),
         b"a digest",
         *(12, 2, 1),
     ),
-    "snapshot part": calls.SnapshotPart(7, "Ledger", b"a description", b"data"),
+    "snapshot part": rpc.SnapshotPart(7, "Ledger", b"a description", b"data"),
 }
 
-PARTS: dict[str, calls.Part] = {
-    "offer": calls.Offer(20, 1000, b"a manifest"),
-    "want": calls.Want(20, 512),
-    "piece": calls.Piece(20, 512, b"data"),
+PARTS: dict[str, rpc.Part] = {
+    "offer": rpc.Offer(20, 1000, b"a manifest"),
+    "want": rpc.Want(20, 512),
+    "piece": rpc.Piece(20, 512, b"data"),
 }
 
 

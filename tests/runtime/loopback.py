@@ -1,4 +1,4 @@
-"""A cluster on this machine's loopback, with real sockets and real stores."""
+"""A single-decision cluster on loopback, with real sockets and stores."""
 
 from __future__ import annotations
 

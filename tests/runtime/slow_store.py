@@ -1,4 +1,4 @@
-"""Stores that stand in for a real one, on a disk that does what the test says."""
+"""Store doubles whose timing the test controls."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import pytest
 
 from paxos import durable
 from paxos.runtime import server
-from paxos.runtime._data_dir import create as store
+from paxos.runtime._data_dir import create
 
 DISK_FAILED = durable.DiskError(Path("/disk/A/state"), "sync failed (Input/output error)")
 
@@ -66,7 +66,7 @@ class OnSlowDisk:
 
 def put_on_slow_disk(monkeypatch: pytest.MonkeyPatch, slow: SlowStore) -> None:
     """From now on, `serve` opens its store on this disk."""
-    open_store: Callable[..., durable.Store] = store.open_store
+    open_store: Callable[..., durable.Store] = create.open_store
 
     def open_slowly(*arguments: Any, **options: Any) -> OnSlowDisk:
         return OnSlowDisk(open_store(*arguments, **options), slow)

@@ -1,4 +1,4 @@
-"""Backups of running clusters, and of the folders of their nodes."""
+"""Backups of running clusters and of data directories."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ async def test_a_follower_gives_a_backup_too(log_of_three: LogLoopback, tmp_path
 
 
 @in_event_loop
-async def test_the_folder_of_a_running_node_can_be_backed_up(
+async def test_the_data_directory_of_a_running_node_can_be_backed_up(
     log_of_three: LogLoopback, tmp_path: Path
 ) -> None:
     file = tmp_path / "backup"
@@ -68,7 +68,7 @@ async def test_the_folder_of_a_running_node_can_be_backed_up(
 
 
 @in_event_loop
-async def test_without_a_quorum_the_folders_are_still_there(
+async def test_without_a_quorum_a_data_directory_can_still_be_backed_up(
     log_of_three: LogLoopback, tmp_path: Path
 ) -> None:
     async with log_of_three.serve("A"):

@@ -1,4 +1,4 @@
-"""The file of a backup: whole, or refused."""
+"""The backup file format: a file is either complete or refused."""
 
 from __future__ import annotations
 
@@ -137,7 +137,7 @@ def test_a_backup_replaces_no_other_file(tmp_path: Path) -> None:
     assert file.read_text() == 'cluster = "shop"'
 
 
-def test_what_the_first_version_wrote_is_read_as_ever() -> None:
+def test_a_backup_of_the_first_format_is_still_readable() -> None:
     file = Path(__file__).parent / "fixtures" / "backup-1"
     found = read_backup(file)
     assert replace(found, size=0, digest=b"") == ABOUT

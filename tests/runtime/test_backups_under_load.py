@@ -1,4 +1,4 @@
-"""Backups of folders that change, and of a state that is large."""
+"""Backups of data directories that are changing, and of large states."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def place(tmp_path: Path) -> Generator[Path]:
 @pytest.mark.long
 @pytest.mark.parametrize("again", range(4))
 @in_event_loop
-async def test_a_copied_folder_is_backed_up_and_restored_or_refused_with_the_reason(
+async def test_a_copied_directory_is_backed_up_and_restored_or_refused_with_the_reason(
     place: Path, again: int
 ) -> None:
     """One client adds the names in turn. So a copy is whole if no name is a round ahead."""

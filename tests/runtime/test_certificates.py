@@ -1,4 +1,4 @@
-"""`[tls]` in `cluster.toml`: each node shows a certificate with its name, as does each client."""
+"""`[tls]` in `cluster.toml`: each node and client presents a certificate with its name."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ from paxos.runtime import (
     write_cluster_file,
 )
 from paxos.runtime._driver import loop as world
-from paxos.runtime._net import dial as connecting
+from paxos.runtime._net import dial
 from paxos.runtime._net.outbound import Peers
 from paxos.runtime.tls import expiry_warning, problem_of
 from runtime.event_loop import in_event_loop, turns, until
@@ -151,7 +151,7 @@ async def test_with_a_clients_certificate_nobody_is_a_node_of_a_log(
         assert "B" not in dict(a.node.log.slots.blank.incarnations)
 
 
-def test_nodes_with_certificates_of_their_own_demand_that_of_others(pair: Loopback) -> None:
+def test_nodes_with_individual_certificates_require_them_from_peers(pair: Loopback) -> None:
     assert own_contexts(pair.cluster.tls, "A").of_node("A", HOST).check_names
 
 
@@ -207,7 +207,7 @@ async def test_a_node_with_a_certificate_for_another_host_is_named_with_the_reme
 
 
 @in_event_loop
-async def test_whoever_is_not_trusted_is_named_in_the_log_with_the_remedy(
+async def test_an_untrusted_peer_is_logged_with_the_remedy(
     pair_of_log: LogLoopback, caplog: pytest.LogCaptureFixture
 ) -> None:
     _, certificate, key = pair_of_log.cluster.tls.named("client").paths
@@ -314,7 +314,7 @@ def make_intermediate(files: TLSFiles) -> None:
     files.authority.write_bytes(signed.public_bytes(serialization.Encoding.PEM))
 
 
-def test_an_authority_that_another_one_has_signed_is_enough(pair: Loopback) -> None:
+def test_an_intermediate_ca_is_enough(pair: Loopback) -> None:
     make_intermediate(pair.cluster.tls)
     shown, _ = pair.cluster.tls.load("A").of_node("A", HOST).certificates()
     assert shown["issuer"] != shown["subject"]
@@ -362,7 +362,7 @@ def test_a_warning_names_the_certificate_that_ends_soon(
 
 
 @in_event_loop
-async def test_a_node_hears_when_its_certificate_has_ended(
+async def test_a_node_warns_when_its_certificate_has_expired(
     pair: Loopback, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(tls, "CHECK_INTERVAL", 0)
@@ -384,7 +384,7 @@ async def test_a_node_hears_when_its_certificate_has_ended(
 
 @pytest.mark.long
 @in_event_loop
-async def test_a_leader_whose_certificate_has_ended_hands_over(
+async def test_a_leader_with_an_expired_certificate_transfers_leadership(
     pair_of_log: LogLoopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(tls, "CHECK_INTERVAL", 0.01)
@@ -403,7 +403,7 @@ async def test_no_leader_gives_way_to_a_member_without_an_address(
         world = servers[str(leader)].world
         with monkeypatch.context() as unknown:
             unknown.setattr(Peers, "address_of", lambda *_: "")
-            await world._give_way(pair_of_log.cluster.load_tls(str(leader)))
+            await world._step_down(pair_of_log.cluster.load_tls(str(leader)))
         assert leader_of(servers) == leader
 
 
@@ -416,11 +416,11 @@ async def test_whether_a_node_is_trusted_depends_on_its_certificate_and_not_on_o
     renew(pair_of_log, "B", timedelta(hours=-1), monkeypatch)
     ours = pair_of_log.cluster.load_tls("B").connecting
     ours._latest.maximum_version = newest
-    assert not await connecting.is_trusted(address, ours)  # nobody is there
+    assert not await dial.is_trusted(address, ours)  # nobody is there
     async with pair_of_log.serve("A"):
-        assert await connecting.is_trusted(address, ours)
+        assert await dial.is_trusted(address, ours)
         renew(pair_of_log, "A", timedelta(hours=-1), monkeypatch)
-        assert not await connecting.is_trusted(address, ours)
+        assert not await dial.is_trusted(address, ours)
 
 
 @pytest.mark.long
@@ -432,7 +432,7 @@ async def test_a_leader_goes_on_if_the_certificates_of_all_have_ended(
     tried: list[bool] = []
 
     async def is_trusted(*arguments: Any) -> bool:
-        tried.append(await connecting.is_trusted(*arguments))
+        tried.append(await dial.is_trusted(*arguments))
         return tried[-1]
 
     monkeypatch.setattr(world, "is_trusted", is_trusted)

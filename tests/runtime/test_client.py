@@ -97,7 +97,7 @@ async def test_watching_ends_with_the_connection() -> None:
 
 
 @in_event_loop
-async def test_who_watches_may_stop_watching() -> None:
+async def test_a_watch_can_be_closed() -> None:
     async with (
         answering(protocol.encode(FRESH)) as cluster,
         aclosing(client.watch(cluster, "A")) as watching,
@@ -114,7 +114,7 @@ async def test_a_value_larger_than_the_cluster_allows_is_not_even_sent() -> None
 
 
 @in_event_loop
-async def test_a_client_of_a_host_that_cannot_be_named_is_told_so() -> None:
+async def test_an_invalid_host_name_raises_a_clear_error() -> None:
     cluster = replace(cluster_at(1), addresses={"A": Address("no..where", 7000)})
     with pytest.raises(UnreachableError, match=r"A at .* does not answer"):
         await client.status(cluster, "A")

@@ -1,4 +1,4 @@
-"""`cluster.toml`: what it may say, and how clearly it is refused if it is not in order."""
+"""`cluster.toml`: valid contents, and clear errors for invalid ones."""
 
 from __future__ import annotations
 
@@ -120,14 +120,14 @@ def test_everything_that_a_file_may_say(path: Path) -> None:
     assert list(cluster.addresses) == ["A", "B", "C.3-x_y"]
 
 
-def test_a_node_listens_at_its_address_unless_told_otherwise(path: Path) -> None:
+def test_a_node_listens_at_its_address_by_default(path: Path) -> None:
     cluster = read(path, LARGEST)
     assert cluster.bind("A") == Address("0.0.0.0", 7001)  # noqa: S104 - it is what the file says
     assert cluster.bind("B") == cluster.addresses["B"]
 
 
 @pytest.mark.parametrize("text", [SMALLEST, LARGEST])
-def test_what_is_written_reads_as_the_same_cluster(path: Path, text: str) -> None:
+def test_a_cluster_file_round_trips(path: Path, text: str) -> None:
     cluster = read(path, text)
     write_cluster_file(path, cluster)
     assert read_cluster_file(path) == cluster
@@ -170,7 +170,7 @@ NOT_WRITTEN = {
 
 
 @pytest.mark.parametrize("what", NOT_WRITTEN)
-def test_what_could_not_be_read_is_not_written(path: Path, what: str) -> None:
+def test_an_unreadable_cluster_file_is_not_written(path: Path, what: str) -> None:
     with pytest.raises(MisuseError):
         write_cluster_file(path, NOT_WRITTEN[what])
     assert not path.exists()
@@ -283,7 +283,7 @@ ADDRESSES = {
 
 
 @pytest.mark.parametrize("what", ADDRESSES)
-def test_what_is_no_address_is_refused_with_an_example(path: Path, what: str) -> None:
+def test_an_invalid_address_is_refused_with_an_example(path: Path, what: str) -> None:
     text = SMALLEST.replace("127.0.0.1:7000", ADDRESSES[what])
     with pytest.raises(MisuseError, match=r"write host:port, such as 127\.0\.0\.1:7000"):
         read(path, text)
@@ -367,7 +367,7 @@ def test_nodes_on_one_machine_answer_http_at_different_ports(path: Path) -> None
     assert places == ["127.0.0.1:8000", "127.0.0.1:8002"]
 
 
-def test_what_the_file_says_of_http_is_written_again(path: Path) -> None:
+def test_the_http_section_round_trips(path: Path) -> None:
     cluster = read(path, f'mode = "log"{SMALLEST}[http]\nhost = "::1"\nport_offset = -6000\n')
     assert cluster.http is not None
     assert str(cluster.http.at(cluster.bind("A"))) == "[::1]:1000"

@@ -108,7 +108,7 @@ def test_a_look_up_that_hangs_holds_up_no_program(monkeypatch: pytest.MonkeyPatc
 
 
 @in_event_loop
-async def test_a_name_that_is_not_known_is_looked_up_anew_each_time(
+async def test_a_failed_lookup_is_not_cached(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     asked: list[str] = []

@@ -1,4 +1,4 @@
-"""Saves happen on a thread of their own; a disk that hangs keeps nobody."""
+"""Saves run on their own thread, so a hung disk blocks nothing else."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ async def test_a_save_is_off_the_loop_and_its_end_on_it() -> None:
 
 @pytest.mark.parametrize("error", [DISK_FAILED, MemoryError(), KeyboardInterrupt()], ids=repr)
 @in_event_loop
-async def test_what_a_save_ends_with_is_delivered(error: BaseException) -> None:
+async def test_the_outcome_of_a_save_is_delivered(error: BaseException) -> None:
     store, results = SlowStore(error=error), Results()
     store.go_on.set()
     disk = thread_for(store)
@@ -87,7 +87,7 @@ async def test_saves_keep_their_order() -> None:
 
 
 @in_event_loop
-async def test_closing_finishes_the_save_under_way() -> None:
+async def test_closing_finishes_the_save_in_progress() -> None:
     store, results = SlowStore(), Results()
     disk = thread_for(store)
     disk.perform(partial(store.save, b"a state"), results.done)
@@ -152,7 +152,7 @@ async def test_closing_waits_as_long_as_a_slow_disk_gets_on(
 
 
 @in_event_loop
-async def test_an_error_while_closing_is_no_news() -> None:
+async def test_a_storage_fault_while_closing_is_ignored() -> None:
     class FailsToClose(SlowStore):
         def close(self) -> None:
             super().close()
@@ -181,7 +181,7 @@ def test_a_save_that_outlives_its_loop_disturbs_nobody() -> None:
 
 
 @in_event_loop
-async def test_a_close_that_fails_is_not_told_as_one_that_hangs(
+async def test_a_failed_close_is_not_reported_as_a_hang(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     store, bug = SlowStore(), RuntimeError("a bug in close")

@@ -1,4 +1,4 @@
-"""Warnings that come before a node is in trouble: each says what to do, and comes once."""
+"""Early warnings: each names a remedy, and is logged once."""
 
 import asyncio
 import shutil
@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from paxos.runtime._driver import alarms as early_warnings
+from paxos.runtime._driver import alarms
 from paxos.runtime._driver.alarms import MIN_FREE_BYTES, EarlyWarnings, longer_window, space_of
 from paxos.runtime._driver.disk_thread import DiskThread
 from runtime.event_loop import in_event_loop, until
@@ -28,7 +28,7 @@ def test_a_slow_disk_is_named_once_with_a_window_that_fits(caplog: Said) -> None
 def test_a_busy_machine_is_named_once_it_has_held_up_the_node_three_times(
     caplog: Said, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(early_warnings, "thread_time", lambda: 0.0)
+    monkeypatch.setattr(alarms, "thread_time", lambda: 0.0)
     warnings = EarlyWarnings("A", window=0.3)
     for late in (0.1, 0.2, 0.2):
         warnings.woke(late, now=0.0)
@@ -40,11 +40,11 @@ def test_a_busy_machine_is_named_once_it_has_held_up_the_node_three_times(
     assert "blocks the event loop" in only
 
 
-def test_a_standstill_that_may_cost_the_lead_is_noted_each_time(
+def test_a_stall_that_may_cost_leadership_is_logged_each_time(
     caplog: Said, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     caplog.set_level("INFO", "paxos.runtime")
-    monkeypatch.setattr(early_warnings, "thread_time", lambda: 0.0)
+    monkeypatch.setattr(alarms, "thread_time", lambda: 0.0)
     warnings = EarlyWarnings("A", window=0.3)
     for now in (0.0, 1000.0):
         warnings.woke(12.5, now)
@@ -55,14 +55,14 @@ def test_a_node_that_works_itself_blames_no_machine(
     caplog: Said, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     times = iter(range(10))
-    monkeypatch.setattr(early_warnings, "thread_time", lambda: float(next(times)))
+    monkeypatch.setattr(alarms, "thread_time", lambda: float(next(times)))
     warnings = EarlyWarnings("A", window=0.3)
     for _ in range(5):
         warnings.woke(0.8, now=0.0)
     assert caplog.messages == []
 
 
-def test_what_happens_now_and_then_is_not_frequent(caplog: Said) -> None:
+def test_occasional_events_trigger_no_warning(caplog: Said) -> None:
     warnings = EarlyWarnings("A", window=0.3)
     for day in range(9):
         warnings.saved_slowly(1.0, now=86400.0 * day)
@@ -111,7 +111,7 @@ class Looks(DiskThread):
 def test_a_disk_is_called_nearly_full_each_time_it_becomes_so(
     caplog: Said, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(early_warnings, "CHECK_INTERVAL", 0.0)
+    monkeypatch.setattr(alarms, "CHECK_INTERVAL", 0.0)
     low, between, enough = (
         (80 << 20, MIN_FREE_BYTES),
         (110 << 20, MIN_FREE_BYTES),
@@ -127,7 +127,7 @@ def test_a_moment_without_threads_does_not_end_the_watch(
     caplog: Said, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An error would end the node."""
-    monkeypatch.setattr(early_warnings, "CHECK_INTERVAL", 0.0)
+    monkeypatch.setattr(alarms, "CHECK_INTERVAL", 0.0)
     looks = Looks(RuntimeError("can't start new thread"), (80 << 20, MIN_FREE_BYTES))
     with pytest.raises(IndexError):
         asyncio.run(EarlyWarnings("A", 0.3).watch_space(looks))
@@ -141,5 +141,5 @@ def test_a_node_may_need_as_much_again_as_it_has(tmp_path: Path) -> None:
     assert 0 < free <= shutil.disk_usage(tmp_path).total
 
 
-def test_a_folder_that_is_not_there_needs_nothing(tmp_path: Path) -> None:
+def test_a_missing_data_directory_needs_no_space(tmp_path: Path) -> None:
     assert space_of(tmp_path / "missing") == (0, 0)

@@ -1,4 +1,4 @@
-"""What a node says of itself after it has ended: a health check must notice."""
+"""The status of a node after it has stopped, which a health check must notice."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ async def test_a_log_that_failed_raises_what_ended_it(
 
 
 @in_event_loop
-async def test_a_health_check_may_ask_for_ever(
+async def test_a_health_check_can_be_repeated_indefinitely(
     log_of_one: LogLoopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An error that is raised again and again would grow."""
@@ -125,7 +125,7 @@ async def test_a_node_of_one_decision_that_was_stopped_says_so(alone: Loopback) 
 @pytest.mark.long
 @pytest.mark.parametrize("in_a_task", first_quick([True, False]))
 @in_event_loop
-async def test_what_a_check_in_the_block_has_met_is_raised_once(
+async def test_an_error_seen_by_a_health_check_is_raised_once(
     alone: Loopback, monkeypatch: pytest.MonkeyPatch, in_a_task: bool
 ) -> None:
     disk = SlowStore(error=DISK_FAILED)

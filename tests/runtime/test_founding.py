@@ -1,4 +1,4 @@
-"""The first start of a log, with real sockets and disks: no step comes before it."""
+"""Bootstrapping a cluster on its first start, with real sockets and disks."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ async def add(log: LogLoopback, name: str) -> int:
 
 
 @in_event_loop
-async def test_three_nodes_without_folders_found_a_log(three: LogLoopback) -> None:
+async def test_three_nodes_without_data_directories_bootstrap_a_cluster(three: LogLoopback) -> None:
     async with AsyncExitStack() as stack:
         servers = await started(stack, three, "ABC")
         assert await add(three, "tea") == 1
@@ -68,7 +68,7 @@ async def test_three_nodes_without_folders_found_a_log(three: LogLoopback) -> No
 
 
 @in_event_loop
-async def test_an_empty_volume_counts_as_no_folder(three: LogLoopback) -> None:
+async def test_an_empty_volume_counts_as_a_missing_data_directory(three: LogLoopback) -> None:
     for name in "ABC":
         (three.folder(name) / "lost+found").mkdir(parents=True)
     async with AsyncExitStack() as stack:
@@ -77,7 +77,7 @@ async def test_an_empty_volume_counts_as_no_folder(three: LogLoopback) -> None:
 
 
 @in_event_loop
-async def test_a_founder_that_was_stopped_before_the_log_began_goes_on(three: LogLoopback) -> None:
+async def test_an_interrupted_bootstrap_resumes(three: LogLoopback) -> None:
     prepare(three.cluster, "B", three.folder("B"))
     async with AsyncExitStack() as stack:
         await started(stack, three, "ABC")
@@ -85,7 +85,7 @@ async def test_a_founder_that_was_stopped_before_the_log_began_goes_on(three: Lo
 
 
 @in_event_loop
-async def test_two_wiped_disks_of_three_begin_nothing_anew(three: LogLoopback) -> None:
+async def test_two_wiped_disks_of_three_do_not_bootstrap_again(three: LogLoopback) -> None:
     async with AsyncExitStack() as stack:
         await started(stack, three, "ABC")
         await add(three, "tea")
@@ -134,7 +134,7 @@ async def test_the_first_node_says_for_whom_it_waits(
 
 
 @in_event_loop
-async def test_a_file_of_a_log_that_has_begun_founds_none(three: LogLoopback) -> None:
+async def test_a_cluster_file_with_a_joining_node_does_not_bootstrap(three: LogLoopback) -> None:
     begun = three.with_cluster(
         joining=frozenset("C"), quorums=type(three.cluster.quorums).majority("AB")
     )
@@ -172,7 +172,7 @@ async def test_a_new_member_may_start_before_the_log_begins(three: LogLoopback) 
 
 
 @in_event_loop
-async def test_a_new_member_for_whom_a_founder_waits_hears_of_it(
+async def test_a_joining_node_that_is_expected_as_an_initial_member_is_refused(
     three: LogLoopback, caplog: pytest.LogCaptureFixture
 ) -> None:
     joining = three.with_cluster(
@@ -188,7 +188,7 @@ async def test_a_new_member_for_whom_a_founder_waits_hears_of_it(
 
 
 @in_event_loop
-async def test_a_disk_that_has_joined_a_founding_is_no_new_member_at_once(
+async def test_a_disk_that_joined_a_plan_cannot_immediately_become_a_joining_node(
     three: LogLoopback,
 ) -> None:
     joining = three.with_cluster(
@@ -216,7 +216,7 @@ async def test_a_first_start_under_a_wrong_name_does_not_block_the_next(three: L
 
 
 @in_event_loop
-async def test_beside_a_folder_of_an_earlier_version_the_operator_hears_what_to_do(
+async def test_bootstrap_next_to_a_node_of_an_earlier_version_names_the_remedy(
     three: LogLoopback,
 ) -> None:
     three.create_stores("A")
@@ -238,7 +238,7 @@ async def test_two_processes_do_not_found_with_one_disk(three: LogLoopback) -> N
 
 
 @in_event_loop
-async def test_a_node_does_not_start_in_the_folder_of_another(three: LogLoopback) -> None:
+async def test_a_node_does_not_start_in_another_nodes_data_directory(three: LogLoopback) -> None:
     three.create_stores("B")
     other = replace(three, root=three.root)
     with pytest.raises(MisuseError, match="belongs to node B, not A"):
@@ -248,7 +248,7 @@ async def test_a_node_does_not_start_in_the_folder_of_another(three: LogLoopback
 
 @pytest.mark.long
 @in_event_loop
-async def test_founders_with_certificates_find_each_other(three: LogLoopback, tls: TLS) -> None:
+async def test_bootstrap_works_with_tls(three: LogLoopback, tls: TLS) -> None:
     async with AsyncExitStack() as stack:
         await started(stack, three, "ABC", tls=tls)
         async with three.client(tls=tls.connecting) as client:
@@ -257,7 +257,7 @@ async def test_founders_with_certificates_find_each_other(three: LogLoopback, tl
 
 @pytest.mark.long
 @in_event_loop
-async def test_noise_at_the_address_of_a_founder_does_not_disturb_it(
+async def test_garbage_input_does_not_disturb_a_bootstrapping_node(
     three: LogLoopback, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with AsyncExitStack() as stack:
@@ -279,7 +279,7 @@ async def test_an_impossible_address_counts_as_silence(three: LogLoopback) -> No
 
 
 @in_event_loop
-async def test_a_card_that_a_crash_has_left_beside_a_log_is_gone_before_the_node_votes(
+async def test_a_leftover_bootstrap_record_is_removed_before_the_node_votes(
     three: LogLoopback,
 ) -> None:
     prepare(three.cluster, "A", three.folder("A"))
@@ -288,13 +288,13 @@ async def test_a_card_that_a_crash_has_left_beside_a_log_is_gone_before_the_node
         assert not (three.folder("A") / "founding").exists()
 
 
-def test_a_folder_in_use_is_not_prepared_again(three: LogLoopback) -> None:
+def test_a_data_directory_in_use_is_not_prepared_again(three: LogLoopback) -> None:
     prepare(three.cluster, "A", three.folder("A"))
     with pytest.raises(MisuseError, match="is in use"):
         prepare(three.cluster, "A", three.folder("A"))
 
 
-def test_a_power_cut_leaves_the_card_of_a_founder(three: LogLoopback) -> None:
+def test_the_bootstrap_record_survives_a_power_cut(three: LogLoopback) -> None:
     disk = SimulatedDisk()
     prepare(three.cluster, "A", Path("/A"), disk=disk)
     disk.power_cut(old)
@@ -302,7 +302,7 @@ def test_a_power_cut_leaves_the_card_of_a_founder(three: LogLoopback) -> None:
 
 
 @in_event_loop
-async def test_a_founder_of_another_cluster_is_named(
+async def test_a_bootstrapping_node_of_another_cluster_is_logged(
     three: LogLoopback, caplog: pytest.LogCaptureFixture
 ) -> None:
     other = replace(three.cluster, name="other")

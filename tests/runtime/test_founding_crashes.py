@@ -1,4 +1,4 @@
-"""A founder that crashes at any moment of its first start goes on with the same disk."""
+"""A node that crashes at any point of its bootstrap resumes with the same disk ID."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def starts(cluster: Cluster, disk: SimulatedDisk) -> Iterator[str]:
 
 
 @pytest.mark.long
-def test_a_disk_that_others_may_have_heard_of_survives_any_crash(
+def test_a_published_disk_id_survives_any_crash(
     log_of_three: LogLoopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     small = partial(create_log_store, segment_bytes=1 << 13, manifest_bytes=1 << 13)

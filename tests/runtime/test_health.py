@@ -1,4 +1,4 @@
-"""What a node answers at /livez, /readyz and /metrics, and to those who do not speak HTTP."""
+"""`/livez`, `/readyz` and `/metrics`, including invalid HTTP requests."""
 
 from __future__ import annotations
 
@@ -154,15 +154,15 @@ async def test_a_node_that_has_ended_says_why(
 
 
 @in_event_loop
-async def test_before_its_folder_is_read_a_node_lives_and_is_not_ready(one: LogLoopback) -> None:
-    async with health.answering(one.cluster, "A"):
+async def test_a_recovering_node_is_live_but_not_ready(one: LogLoopback) -> None:
+    async with health.serve_health(one.cluster, "A"):
         assert await get(one, "/livez") == (200, "ok\n")
         assert await get(one, "/readyz") == (503, "it is starting\n")
         assert await get(one, "/metrics") == (503, "it is starting\n")
 
 
 @in_event_loop
-async def test_a_founder_that_waits_for_the_others_lives_and_is_not_ready(
+async def test_a_bootstrapping_node_is_live_but_not_ready(
     three: LogLoopback,
 ) -> None:
     shutil.rmtree(three.folder("A"))
@@ -187,7 +187,7 @@ async def test_a_founder_that_waits_for_the_others_lives_and_is_not_ready(
 
 
 @in_event_loop
-async def test_figures_tell_what_has_happened(three: LogLoopback) -> None:
+async def test_metrics_reflect_what_has_happened(three: LogLoopback) -> None:
     async with three.serving("ABC") as servers, three.client() as client:
         for _ in range(5):
             await client.call(Ledger.add.call("tea"))
@@ -217,7 +217,7 @@ async def test_a_member_that_is_down_is_reported(three: LogLoopback) -> None:
 
 
 @in_event_loop
-async def test_the_documented_figures_are_those_of_a_node(one: LogLoopback) -> None:
+async def test_the_documented_metrics_match_those_of_a_node(one: LogLoopback) -> None:
     async with one.serving("A"):
         _, body = await get(one, "/metrics")
     exported = {each.name: each.type for each in text_string_to_metric_families(body)}
@@ -231,7 +231,7 @@ async def test_the_documented_figures_are_those_of_a_node(one: LogLoopback) -> N
 
 @pytest.mark.long
 @in_event_loop
-async def test_a_page_of_figures_costs_a_busy_leader_little(one: LogLoopback) -> None:
+async def test_a_scrape_is_cheap_for_a_busy_leader(one: LogLoopback) -> None:
     """Less than a hundredth of its processor time, if Prometheus asks every 15 seconds."""
     async with one.serving("A") as servers, one.client() as client:
         for _ in range(100):
@@ -267,24 +267,24 @@ async def test_a_page_of_figures_costs_a_busy_leader_little(one: LogLoopback) ->
 )
 @in_event_loop
 async def test_each_request_gets_its_answer(one: LogLoopback, said: bytes, status: int) -> None:
-    async with health.answering(one.cluster, "A"):
+    async with health.serve_health(one.cluster, "A"):
         assert (await say(one, said)).split()[1] == str(status).encode()
 
 
 @in_event_loop
 async def test_a_head_comes_without_a_body(one: LogLoopback) -> None:
-    async with health.answering(one.cluster, "A"):
+    async with health.serve_health(one.cluster, "A"):
         answer = await say(one, b"HEAD /livez HTTP/1.1\r\n\r\n")
         assert answer.endswith(b"\r\n\r\n")
         assert b"Content-Length: 3\r\n" in answer
 
 
 @in_event_loop
-async def test_whoever_asks_for_nothing_is_hung_up_on(
+async def test_an_idle_http_connection_is_closed(
     one: LogLoopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(health, "TIMEOUT", 0.01)
-    async with health.answering(one.cluster, "A"), connection(*where(one)) as (reader, writer):
+    async with health.serve_health(one.cluster, "A"), connection(*where(one)) as (reader, writer):
         writer.write(b"GET /livez")
         with suppress(ConnectionResetError):
             assert await reader.read() == b""
@@ -295,7 +295,7 @@ async def test_silent_connections_keep_nobody_out(
     one: LogLoopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(health, "MAX_OPEN", 1)
-    async with health.answering(one.cluster, "A"), connection(*where(one)) as (reader, _):
+    async with health.serve_health(one.cluster, "A"), connection(*where(one)) as (reader, _):
         assert await get(one, "/livez") == (200, "ok\n")
         with suppress(ConnectionResetError):
             assert await reader.read() == b""
@@ -307,7 +307,7 @@ async def test_a_burst_of_idle_connections_stays_within_the_limit(
 ) -> None:
     monkeypatch.setattr(health, "MAX_OPEN", 2)
     monkeypatch.setattr(health, "TIMEOUT", 3600)
-    async with health.answering(one.cluster, "A"):
+    async with health.serve_health(one.cluster, "A"):
         with ExitStack() as stack:  # all connect before the event loop accepts the first
             idle = [stack.enter_context(socket.create_connection(where(one))) for _ in range(20)]
             await until(lambda: len(select.select(idle, [], [], 0)[0]) == 18)
@@ -337,7 +337,7 @@ async def test_without_the_library_the_error_says_what_to_install(
 
 @in_event_loop
 async def test_a_taken_port_is_named(one: LogLoopback) -> None:
-    async with health.answering(one.cluster, "A"):
+    async with health.serve_health(one.cluster, "A"):
         with pytest.raises(AddressTakenError, match="serve HTTP: A is already running, or another"):
             async with one.serve("A"):
                 pass

@@ -1,4 +1,4 @@
-"""What a node offers to its own process: a client, a read barrier and change notifications."""
+"""The in-process client, the read barrier and change notifications."""
 
 import asyncio
 

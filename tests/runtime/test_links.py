@@ -1,4 +1,4 @@
-"""Links to peers: what waits is bounded, and no peer holds up a link, whatever it does."""
+"""Links to peers: queues are bounded, and no peer can block a link."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import pytest
 import uvloop
 
 from paxos.runtime import Address, protocol
-from paxos.runtime._net import outbound as peers
+from paxos.runtime._net import outbound
 from paxos.runtime._net.outbound import PIECE_BYTES, SMALL_BYTES, FrameQueue, Link
 from paxos.runtime.protocol import PeerHandshake, Refused
 from runtime.event_loop import TOO_LONG, in_event_loop, turns, until
@@ -62,7 +62,7 @@ def test_of_large_frames_a_piece_goes_at_a_time_or_one_that_is_larger() -> None:
     assert taken(outbox) == [frames[0] + frames[1], frames[2], frames[3], frames[4]]
 
 
-def test_what_goes_in_turn_overtakes_nothing() -> None:
+def test_a_frame_queued_in_turn_overtakes_nothing() -> None:
     outbox = FrameQueue()
     outbox.put(large(1))
     outbox.put_in_turn(b"all is chosen")
@@ -94,7 +94,7 @@ def test_of_too_many_bytes_the_oldest_large_frames_go_and_no_small_one() -> None
     assert outbox.is_empty
 
 
-def test_what_was_taken_does_not_count_any_more() -> None:
+def test_taken_frames_no_longer_count_toward_the_limit() -> None:
     outbox = FrameQueue(max_frames=1, max_bytes=LARGE)
     for number in range(3):
         outbox.put(b"heartbeat")
@@ -151,7 +151,7 @@ def link_to(address: Address) -> Link:
 
 
 @in_event_loop
-async def test_a_link_greets_and_then_sends() -> None:
+async def test_a_link_sends_its_handshake_first() -> None:
     heard: asyncio.Queue[bytes] = asyncio.Queue()
 
     async def peer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -182,7 +182,7 @@ async def test_a_link_connects_again_when_the_connection_ends() -> None:
 
 
 @pytest.mark.long
-def test_what_is_sent_to_a_peer_that_has_just_gone_is_lost_without_a_word() -> None:
+def test_frames_for_a_peer_that_just_disconnected_are_dropped_silently() -> None:
     """Then uvloop raises, unlike asyncio, and that would end the node."""
 
     async def send_while_it_goes() -> None:
@@ -245,7 +245,7 @@ async def test_a_refusal_is_logged_with_its_reason(caplog: pytest.LogCaptureFixt
     ids=["out of turn", "not ours", "no Unicode", "no MessagePack", "endless"],
 )
 @in_event_loop
-async def test_whatever_a_peer_says_the_link_connects_again(said: bytes) -> None:
+async def test_a_link_reconnects_after_any_reply(said: bytes) -> None:
     greeted: asyncio.Queue[None] = asyncio.Queue()
 
     async def peer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -264,14 +264,14 @@ async def test_whatever_a_peer_says_the_link_connects_again(said: bytes) -> None
 async def test_a_node_says_once_whom_it_does_not_reach(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(peers, "LOST_TIMEOUT", 0.0)
+    monkeypatch.setattr(outbound, "LOST_TIMEOUT", 0.0)
     with socket.socket() as nobody:
         nobody.bind((HOST, 0))  # and does not listen
         where = Address(HOST, nobody.getsockname()[1])
         link = link_to(where)
         async with running(link):
             await until(lambda: "refused" in str(link))
-            looking = asyncio.create_task(peers.report_lost("A", {"B": link}))
+            looking = asyncio.create_task(outbound.report_lost("A", {"B": link}))
             await turns(50)
             looking.cancel()
     (line,) = caplog.messages
@@ -279,7 +279,7 @@ async def test_a_node_says_once_whom_it_does_not_reach(
 
 
 @in_event_loop
-async def test_a_link_rests_longer_each_time_a_peer_hangs_up_on_it(
+async def test_a_link_backs_off_when_a_peer_keeps_disconnecting(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     # Else a peer that refuses us gets a hundred connections a second, and as many lines of log.
@@ -297,11 +297,11 @@ async def test_a_link_rests_longer_each_time_a_peer_hangs_up_on_it(
     async with listening(peer) as address, running(link_to(address)):
         await until(lambda: len(rests) >= 8)
     assert rests[:7] == sorted(rests[:7])
-    assert rests[6] == peers.LAST_RETRY
+    assert rests[6] == outbound.LAST_RETRY
 
 
 @in_event_loop
-async def test_a_link_rests_longer_each_time_that_nobody_answers(
+async def test_a_link_backs_off_when_a_peer_is_unreachable(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     rests: list[float] = []
@@ -320,7 +320,7 @@ async def test_a_link_rests_longer_each_time_that_nobody_answers(
 
 
 @in_event_loop
-async def test_news_of_a_peer_cuts_the_rest_short() -> None:
+async def test_waking_a_link_ends_its_backoff() -> None:
     greeted = asyncio.Event()
 
     async def peer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

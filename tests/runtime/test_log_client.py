@@ -1,4 +1,4 @@
-"""A client of a log, and nodes that say what a test wants: what it tells its caller, and when."""
+"""`LogClient` against scripted nodes: what it reports to its caller, and when."""
 
 from __future__ import annotations
 
@@ -139,7 +139,7 @@ async def test_an_answer_that_comes_as_time_runs_out_is_not_called_a_refusal() -
 
 
 @in_event_loop
-async def test_who_was_away_until_its_session_ended_gets_another() -> None:
+async def test_a_client_whose_session_expired_opens_another() -> None:
     """Ten thousand other clients came meanwhile. Nothing was applied, so nothing is lost."""
     commands = 0
 
@@ -158,7 +158,7 @@ async def test_who_was_away_until_its_session_ended_gets_another() -> None:
 
 
 @in_event_loop
-async def test_who_gives_up_while_a_session_is_opened_leaves_none_behind() -> None:
+async def test_giving_up_while_a_session_opens_leaks_no_session() -> None:
     """It may be opened all the same. The same number again finds it; another opens one more."""
     clock = Clock()
     numbers: list[int] = []
@@ -185,7 +185,7 @@ async def test_who_gives_up_while_a_session_is_opened_leaves_none_behind() -> No
 
 
 @in_event_loop
-async def test_what_is_declined_at_last_may_have_happened_before() -> None:
+async def test_a_declined_retry_has_an_unknown_outcome() -> None:
     """The first leader may have got the change chosen, and the next one finds other members."""
     asked = 0
 
@@ -204,7 +204,7 @@ async def test_what_is_declined_at_last_may_have_happened_before() -> None:
 
 
 @in_event_loop
-async def test_without_any_node_no_call_is_told_that_there_is_too_much_to_do(
+async def test_an_unreachable_cluster_is_not_reported_as_overloaded(
     log_of_three: LogLoopback,
 ) -> None:
     """Only the first of them asks for a session."""
@@ -215,7 +215,7 @@ async def test_without_any_node_no_call_is_told_that_there_is_too_much_to_do(
 
 
 @in_event_loop
-async def test_who_takes_a_query_for_a_command_is_told_before_anything_is_sent(
+async def test_a_query_passed_as_a_command_is_refused_before_sending(
     log_of_three: LogLoopback,
 ) -> None:
     client = log_of_three.client()
@@ -238,7 +238,7 @@ async def test_a_call_that_no_node_can_read_is_a_misuse_and_is_not_sent(
 
 
 @in_event_loop
-async def test_nobody_waits_for_a_client_that_is_closed() -> None:
+async def test_closing_a_client_ends_its_pending_calls() -> None:
     commands = 0
 
     def says(call: calls.LogCall) -> calls.LogReply | None:

@@ -1,4 +1,4 @@
-"""A log in trouble: nodes that stop or die, disks that hang or fail, memories that are old."""
+"""Faults in a log cluster: nodes that stop or die, and disks that hang or fail."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from paxos.durable.errors import FullError, LostError
-from paxos.engine import rpc as calls
+from paxos.engine import rpc
 from paxos.engine.events import Called, PartReceived
 from paxos.engine.log_service import Service
 from paxos.engine.requests import Query
@@ -23,7 +23,7 @@ from paxos.runtime import (
     log_status,
     serve_log,
 )
-from paxos.runtime._data_dir import create as store
+from paxos.runtime._data_dir import create
 from paxos.state_machine import CommandError, MachineError, TypedStateMachine, command, query
 from paxos.state_machine.sessions import OpenSession, encode_request
 from paxos.store.archive import Archive
@@ -45,7 +45,7 @@ TEA = Ledger.add.call("tea")
 
 
 @in_event_loop
-async def test_a_leader_that_stops_hands_over_first(log_of_three: LogLoopback) -> None:
+async def test_a_stopping_leader_transfers_leadership_first(log_of_three: LogLoopback) -> None:
     async with log_of_three.serving("ABC") as servers:
         leader = leader_of(servers)
         assert leader is not None
@@ -60,7 +60,7 @@ async def test_a_leader_that_stops_hands_over_first(log_of_three: LogLoopback) -
 
 
 @in_event_loop
-async def test_a_leader_that_hands_over_can_still_be_reached(log_of_three: LogLoopback) -> None:
+async def test_a_leader_stays_reachable_during_a_transfer(log_of_three: LogLoopback) -> None:
     """Else whoever is to lead, and had no connection to it yet, would not get its promise."""
     async with log_of_three.serving("AB") as servers:
         leader = leader_of(servers)
@@ -79,7 +79,7 @@ async def test_a_query_does_not_wait_for_slots_that_were_lost_with_their_leader(
         leader = leader_of(servers)
         assert leader is not None
         follower = next(name for name in servers if name != leader)
-        replies: list[calls.LogReply] = []
+        replies: list[rpc.LogReply] = []
         query = Query(Asker(replies), 1, Ledger.count.call("tea").payload)
         servers[follower]._service._requests.answer_at(
             1000, query
@@ -127,7 +127,7 @@ async def test_a_node_that_stops_leaves_nothing_that_was_never_begun(
 ) -> None:
     """Python would complain, long after, of a coroutine that nobody has awaited."""
     async with log_of_three.serve("A") as server:  # which stops in the turn in which this comes
-        asyncio.get_running_loop().call_soon(server.world.feed, PartReceived("B", calls.Want(1, 0)))
+        asyncio.get_running_loop().call_soon(server.world.feed, PartReceived("B", rpc.Want(1, 0)))
 
 
 @in_event_loop
@@ -144,7 +144,7 @@ async def test_a_snapshot_without_room_troubles_no_stop(
     async with log_of_one.serving("A") as servers:
         server = servers["A"]
         disks["A"].hang()
-        server.world.feed(Called(Asker([]), calls.Submit(1, encode_request(OpenSession(1)))))
+        server.world.feed(Called(Asker([]), rpc.Submit(1, encode_request(OpenSession(1)))))
         server.world.work(BeginSnapshot())
         server.world.stop()
         disks["A"].let_go()
@@ -152,7 +152,7 @@ async def test_a_snapshot_without_room_troubles_no_stop(
 
 
 @in_event_loop
-async def test_what_was_acknowledged_is_there_after_all_have_stopped(
+async def test_acknowledged_commands_survive_a_full_restart(
     log_of_three: LogLoopback,
 ) -> None:
     async with log_of_three.serving("ABC"), log_of_three.client() as client:
@@ -208,8 +208,8 @@ async def test_a_node_that_was_away_for_long_gets_a_snapshot(
 ) -> None:
     monkeypatch.setitem(Archive.__init__.__kwdefaults__, "kept", 0)
     monkeypatch.setitem(Service.__init__.__kwdefaults__, "piece_bytes", 100)
-    small = partial(store.create_log_store, segment_bytes=8192)
-    monkeypatch.setattr(store, "create_log_store", small)
+    small = partial(create.create_log_store, segment_bytes=8192)
+    monkeypatch.setattr(create, "create_log_store", small)
     with log_loopback(tmp_path, "ABC") as made:
         await _outlive_an_absence(made.with_cluster(snapshot_entries=20))
 
@@ -308,7 +308,7 @@ async def test_a_lack_of_memory_ends_the_node(log_of_one: LogLoopback) -> None:
 
 @pytest.mark.parametrize("stale", [False, True])
 @in_event_loop
-async def test_a_mistake_in_a_query_ends_no_node(log_of_one: LogLoopback, stale: bool) -> None:
+async def test_an_exception_in_a_query_stops_no_node(log_of_one: LogLoopback, stale: bool) -> None:
     """Its client would ask the next node, and so end them all."""
     async with (
         serve_log(log_of_one.cluster, log_of_one.folder("A"), Broken) as server,
@@ -352,7 +352,7 @@ async def test_a_taken_address_is_named(log_of_one: LogLoopback) -> None:
 
 
 @in_event_loop
-async def test_a_folder_without_a_memory_is_refused(
+async def test_a_data_directory_without_a_store_is_refused(
     log_of_one: LogLoopback, tmp_path: Path
 ) -> None:
     with pytest.raises((LostError, FaultError)):
@@ -369,7 +369,7 @@ async def test_a_cluster_for_one_decision_serves_no_log(log_of_one: LogLoopback)
 
 
 @in_event_loop
-async def test_a_cluster_for_one_decision_founds_no_log(
+async def test_a_single_decision_cluster_cannot_bootstrap_a_log(
     log_of_one: LogLoopback, tmp_path: Path
 ) -> None:
     cluster: Cluster = log_of_one.with_cluster(is_log=False).cluster

@@ -1,4 +1,4 @@
-"""What nodes and clients of a log say to each other: frozen, and safe to read whatever it is.
+"""The wire format of a log: it is frozen, and any input is safe to decode.
 
 A change that breaks a fixture needs a new version of the protocol, and a new fixture beside the
 old.

@@ -1,4 +1,4 @@
-"""Each log is one machine's: another one would apply its commands otherwise, and answer wrongly."""
+"""A log belongs to one state machine, because another would misread its commands."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ async def test_nodes_of_two_machines_never_decide_together(
 
 
 @in_event_loop
-async def test_whoever_began_with_the_wrong_program_may_start_the_right_one(
+async def test_a_node_started_with_the_wrong_machine_can_switch(
     log_of_three: LogLoopback,
 ) -> None:
     """The others did not listen to it, so nothing is chosen there."""
@@ -112,6 +112,6 @@ async def test_a_machine_without_typed_methods_is_served(log_of_one: LogLoopback
         await until(lambda: server.leads)
 
 
-def test_a_name_that_does_not_fit_a_greeting_is_refused() -> None:
+def test_a_name_that_does_not_fit_a_handshake_is_refused() -> None:
     with pytest.raises(MisuseError, match="write a machine_name of 64 letters"):
         name_of(type("M" * 65, (Orders,), {})())

@@ -1,4 +1,4 @@
-"""Where the members of a log are, and how that changes: over TCP, with real disks."""
+"""Membership and address changes, over TCP and with real disks."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from shutil import rmtree
 
 import pytest
 
-from paxos.engine import rpc as calls
+from paxos.engine import rpc
 from paxos.engine.events import Outbox
 from paxos.engine.membership import MemberChanges
 from paxos.log.entries import Configuration, Member
@@ -26,7 +26,7 @@ from paxos.runtime import (
     serve_log,
 )
 from paxos.runtime._net import log_protocol as wire
-from paxos.runtime._net import outbound as peers
+from paxos.runtime._net import outbound
 from paxos.runtime._net.outbound import Link
 from paxos.state_machine.sessions import DEFAULT_LIMITS, SessionLimits
 from runtime.event_loop import in_event_loop, until
@@ -118,7 +118,7 @@ async def test_an_address_that_earlier_versions_allowed_stops_no_node(
 
 
 @in_event_loop
-async def test_clients_that_ask_nothing_hear_who_the_members_are(log_of_three: LogLoopback) -> None:
+async def test_idle_clients_are_notified_of_new_members(log_of_three: LogLoopback) -> None:
     greeting = wire.encode(wire.LogClientHandshake(log_of_three.cluster.name))
     with free_addresses(1) as (elsewhere,):
         async with (
@@ -240,7 +240,7 @@ async def test_a_newcomer_that_runs_no_more_is_refused(log_with_d: LogLoopback) 
 
 @pytest.mark.long
 @in_event_loop
-async def test_a_founder_without_its_disk_is_refused_by_nodes_that_never_heard_it(
+async def test_an_initial_member_without_its_disk_is_refused_by_nodes_that_never_met_it(
     log_of_three: LogLoopback, caplog: pytest.LogCaptureFixture
 ) -> None:
     """A has missed what B and C acknowledged. With the empty B it would be a quorum."""
@@ -275,7 +275,7 @@ async def test_a_second_node_of_a_name_does_not_cut_off_the_first(
 PRESENT = Configuration.of([Member(name, f"of {name}", f"{name}:1") for name in "ABC"])
 
 
-def asked(*asked: calls.AskForMembers) -> tuple[MemberChanges, Outbox]:
+def asked(*asked: rpc.AskForMembers) -> tuple[MemberChanges, Outbox]:
     """Changes that wait, each asked for by the client of its number."""
     out = Outbox()
     changes = MemberChanges(out)
@@ -286,24 +286,24 @@ def asked(*asked: calls.AskForMembers) -> tuple[MemberChanges, Outbox]:
 def test_a_change_that_is_asked_for_again_is_made_once() -> None:
     """Also if the newcomer has lost its connection meanwhile."""
     wanted = tuple((name, f"of {name}", f"{name}:1") for name in "ABCD")
-    changes, out = asked(calls.AskForMembers(1, wanted), calls.AskForMembers(2, wanted))
+    changes, out = asked(rpc.AskForMembers(1, wanted), rpc.AskForMembers(2, wanted))
     changes.begin_next(PRESENT, "D")
     (proposed,) = out.orders
     assert isinstance(proposed, ChangeMembers)
-    changes.answer(proposed.configuration, calls.Done)
+    changes.answer(proposed.configuration, rpc.Done)
     changes.begin_next(proposed.configuration, "")
-    assert out.replies == [(1, calls.Done(1)), (2, calls.Done(2))]
+    assert out.replies == [(1, rpc.Done(1)), (2, rpc.Done(2))]
     assert out.orders == [proposed]
 
 
 def test_a_change_that_names_no_quorums_keeps_those_of_the_change_before_it() -> None:
     now = tuple((name, f"of {name}", f"{name}:1") for name in "ABC")
     moved = (("A", "of A", "A:2"), *now[1:])
-    changes, out = asked(calls.AskForMembers(1, now, now, 1, 3), calls.AskForMembers(2, moved, now))
+    changes, out = asked(rpc.AskForMembers(1, now, now, 1, 3), rpc.AskForMembers(2, moved, now))
     changes.begin_next(PRESENT, "")
     (first,) = out.orders
     assert isinstance(first, ChangeMembers)
-    changes.answer(first.configuration, calls.Done)
+    changes.answer(first.configuration, rpc.Done)
     changes.begin_next(first.configuration, "")
     (_, second) = out.orders
     assert isinstance(second, ChangeMembers)
@@ -335,7 +335,9 @@ async def test_several_members_are_exchanged_at_once(tmp_path: Path) -> None:
 
 
 @in_event_loop
-async def test_who_changes_an_old_list_of_members_is_told(log_of_three: LogLoopback) -> None:
+async def test_a_change_based_on_an_outdated_member_list_is_refused(
+    log_of_three: LogLoopback,
+) -> None:
     async with log_of_three.serving("ABC") as servers, log_of_three.client() as client:
         present = members_of(servers["A"])
         await client.change_members(present[:2], instead_of=present)
@@ -357,7 +359,7 @@ async def test_the_longest_list_of_members_is_read_whatever_the_size_of_commands
 
 @pytest.mark.long
 @in_event_loop
-async def test_of_two_who_change_the_members_at_once_one_is_told(
+async def test_one_of_two_concurrent_membership_changes_is_refused(
     log_of_three: LogLoopback,
 ) -> None:
     """Neither change is chosen yet when the other comes. Both would undo what one of them did."""
@@ -377,7 +379,9 @@ async def test_of_two_who_change_the_members_at_once_one_is_told(
 
 
 @in_event_loop
-async def test_what_is_so_already_is_done_at_once(log_of_three: LogLoopback) -> None:
+async def test_a_change_to_the_current_members_succeeds_immediately(
+    log_of_three: LogLoopback,
+) -> None:
     """Whoever heard no answer may ask once more."""
     async with log_of_three.serving("ABC") as servers, log_of_three.client() as client:
         present = members_of(servers["A"])
@@ -386,7 +390,7 @@ async def test_what_is_so_already_is_done_at_once(log_of_three: LogLoopback) -> 
 
 
 @in_event_loop
-async def test_a_node_that_was_removed_while_it_was_away_is_told(
+async def test_a_node_that_was_removed_while_it_was_away_is_notified(
     log_of_three: LogLoopback,
 ) -> None:
     async with log_of_three.serving("AB") as servers, log_of_three.client() as client:
@@ -399,7 +403,7 @@ async def test_a_node_that_was_removed_while_it_was_away_is_told(
 
 
 @in_event_loop
-async def test_nobody_keeps_looking_for_a_node_that_was_removed(
+async def test_links_to_a_removed_node_are_closed(
     log_of_three: LogLoopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     given_up: list[str] = []
@@ -412,7 +416,7 @@ async def test_nobody_keeps_looking_for_a_node_that_was_removed(
             finally:
                 given_up.append(address)
 
-    monkeypatch.setattr(peers, "Link", WatchedLink)
+    monkeypatch.setattr(outbound, "Link", WatchedLink)
     async with log_of_three.serving("AB") as servers, log_of_three.client() as client:
         await client.change_members(members_of(servers["A"])[:2])
         while len(given_up) < 2:
@@ -429,7 +433,7 @@ async def test_nobody_keeps_looking_for_a_node_that_was_removed(
     ],
 )
 @in_event_loop
-async def test_a_peer_with_other_limits_is_refused_and_told_which(
+async def test_a_peer_with_other_limits_is_refused_with_the_difference(
     log_of_three: LogLoopback, limits: wire.SharedSettings, why: str
 ) -> None:
     greeting = wire.LogPeerHandshake("shop", "B", "of B", "127.0.0.1:1", "A", limits, 1)

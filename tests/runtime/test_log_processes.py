@@ -1,4 +1,4 @@
-"""Real processes under load, killed; and links between them that carry one way only."""
+"""Real processes that are killed under load, and one-way links between them."""
 
 from __future__ import annotations
 
@@ -95,7 +95,7 @@ async def until_equal(cluster: Cluster) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("victim", ["the leader", "all at once"])
-def test_what_was_acknowledged_outlives_sigkill_under_load(tmp_path: Path, victim: str) -> None:
+def test_acknowledged_commands_survive_sigkill_under_load(tmp_path: Path, victim: str) -> None:
     with free_addresses(3) as addresses:
         cluster = Cluster(
             "shop", dict(zip(NAMES, addresses, strict=True)), Quorums.majority(NAMES), is_log=True
@@ -239,7 +239,9 @@ async def test_a_leader_that_nobody_reaches_any_more_gives_way(log_of_three: Log
 
 @pytest.mark.long
 @in_event_loop
-async def test_a_follower_that_hears_nobody_unseats_no_leader(log_of_three: LogLoopback) -> None:
+async def test_a_follower_that_receives_nothing_unseats_no_leader(
+    log_of_three: LogLoopback,
+) -> None:
     """Windows are long here, so that no busy machine unseats the leader."""
     timing = Timing(interval=0.1, window=2.0, backoff=0.1)
     patient = log_of_three.with_cluster(timing=timing)

@@ -1,4 +1,4 @@
-"""A log that is asked: commands, queries, who leads, and what a client is told."""
+"""Serving a log: commands, queries, redirects and replies."""
 
 from __future__ import annotations
 
@@ -9,8 +9,7 @@ import pytest
 import uvloop
 
 from paxos import FaultError, MisuseError
-from paxos.engine import log_service as service
-from paxos.engine import rpc as calls
+from paxos.engine import log_service, rpc
 from paxos.engine.events import Called
 from paxos.log.entries import Commands
 from paxos.log.events import EntryChosen
@@ -83,7 +82,7 @@ async def test_a_client_that_leaves_closes_its_session(log_of_one: LogLoopback) 
 
 
 @in_event_loop
-async def test_what_the_machine_rejects_reaches_the_caller(log_of_one: LogLoopback) -> None:
+async def test_a_rejection_by_the_machine_reaches_the_caller(log_of_one: LogLoopback) -> None:
     async with log_of_one.serving("A"), log_of_one.client() as client:
         with pytest.raises(CommandError, match="a name is needed"):
             await client.call(Ledger.add.call(""))
@@ -129,7 +128,7 @@ async def test_a_client_finds_the_leader_from_any_node(log_of_three: LogLoopback
 
 
 @in_event_loop
-async def test_who_does_not_lead_names_the_leader_and_its_address(
+async def test_a_follower_names_the_leader_and_its_address(
     log_of_three: LogLoopback,
 ) -> None:
     async with log_of_three.serving("ABC") as servers:
@@ -138,20 +137,20 @@ async def test_who_does_not_lead_names_the_leader_and_its_address(
         )
         leader, follower = leader_of(servers), follower_of(servers)
         assert leader is not None
-        call = wire.encode(calls.Submit(7, encode_request(OpenSession(1))))
+        call = wire.encode(rpc.Submit(7, encode_request(OpenSession(1))))
         async with log_of_three.speaking(follower, GREETING, call) as speaker:
             address = str(log_of_three.cluster.addresses[leader])
-            assert await speaker.hear() == calls.NotLeader(7, leader, address)
+            assert await speaker.hear() == rpc.NotLeader(7, leader, address)
 
 
 @in_event_loop
-async def test_what_comes_in_one_turn_goes_into_one_entry(log_of_one: LogLoopback) -> None:
+async def test_commands_of_one_loop_iteration_share_an_entry(log_of_one: LogLoopback) -> None:
     chosen: list[EntryChosen[bytes]] = []
     async with log_of_one.serving("A") as servers:
         await until(lambda: servers["A"].cluster_id)  # the first entry is applied
         servers["A"].watch(lambda e: chosen.append(e) if isinstance(e, EntryChosen) else None)
         asked = [
-            wire.encode(calls.Submit(number, encode_request(OpenSession(number))))
+            wire.encode(rpc.Submit(number, encode_request(OpenSession(number))))
             for number in range(50)
         ]
         async with log_of_one.speaking("A", GREETING, *asked) as speaker:
@@ -162,7 +161,7 @@ async def test_what_comes_in_one_turn_goes_into_one_entry(log_of_one: LogLoopbac
 
 
 @in_event_loop
-async def test_a_mistake_in_a_watcher_is_logged_and_ends_no_node(
+async def test_an_exception_in_a_watcher_is_logged_and_stops_no_node(
     log_of_one: LogLoopback, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with log_of_one.serving("A") as servers, log_of_one.client() as client:
@@ -182,12 +181,12 @@ async def test_other_threads_cannot_wait_until_a_node_is_removed(log_of_one: Log
 @in_event_loop
 async def test_the_same_request_twice_is_applied_once(log_of_one: LogLoopback) -> None:
     async with log_of_one.serving("A") as servers:
-        opening = wire.encode(calls.Submit(0, encode_request(OpenSession(1))))
+        opening = wire.encode(rpc.Submit(0, encode_request(OpenSession(1))))
         async with log_of_one.speaking("A", GREETING, opening) as speaker:
             session = (await speaker.hear()).outcome.session
             request = encode_request(ClientRequest(session, 0, 0, Ledger.add.call("tea").payload))
             for number in (1, 2):
-                speaker.writer.write(wire.encode(calls.Submit(number, request)))
+                speaker.writer.write(wire.encode(rpc.Submit(number, request)))
             outcomes = [(await speaker.hear()).outcome for _ in range(2)]
         assert [outcome.verdict for outcome in outcomes] == [Verdict.ANSWERED] * 2
         assert servers["A"].replica.machine.counts == {"tea": 1}
@@ -219,7 +218,7 @@ async def test_too_much_at_once_is_pushed_back(
     log_of_one: LogLoopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     disks = put_on_slow_disks(monkeypatch)
-    monkeypatch.setitem(service.Service.__init__.__kwdefaults__, "most_waiting", 2)
+    monkeypatch.setitem(log_service.Service.__init__.__kwdefaults__, "most_waiting", 2)
     async with log_of_one.serving("A"), log_of_one.client() as client:
         await client.call(Ledger.add.call("tea"))
         with disks["A"].hanging():
@@ -236,13 +235,13 @@ async def test_a_command_that_is_too_large_is_refused(log_of_one: LogLoopback) -
     request = bytes(log_of_one.cluster.value_bytes + 100)
     async with (
         log_of_one.serving("A"),
-        log_of_one.speaking("A", GREETING, wire.encode(calls.Submit(1, request))) as speaker,
+        log_of_one.speaking("A", GREETING, wire.encode(rpc.Submit(1, request))) as speaker,
     ):
-        assert isinstance(await speaker.hear(), calls.Declined)
+        assert isinstance(await speaker.hear(), rpc.Declined)
 
 
 @in_event_loop
-async def test_leadership_can_be_handed_over(log_of_three: LogLoopback) -> None:
+async def test_leadership_can_be_transferred(log_of_three: LogLoopback) -> None:
     async with log_of_three.serving("ABC") as servers, log_of_three.client() as client:
         heir = follower_of(servers)
         await client.transfer_leadership(heir)
@@ -268,31 +267,31 @@ async def test_no_client_may_activate_a_version(log_of_one: LogLoopback) -> None
     """It would stop every node whose code does not know that version, for good."""
     request = encode_request(ActivateVersion(99, 1))
     async with log_of_one.serving("A"):
-        call = wire.encode(calls.Submit(7, request))
+        call = wire.encode(rpc.Submit(7, request))
         async with log_of_one.speaking("A", GREETING, call) as speaker:
-            assert isinstance(await speaker.hear(), calls.Declined)
+            assert isinstance(await speaker.hear(), rpc.Declined)
         async with log_of_one.client() as client:
             assert await client.call(Ledger.add.call("tea")) == 1
 
 
 @in_event_loop
-async def test_what_is_no_request_never_reaches_the_log(log_of_one: LogLoopback) -> None:
+async def test_an_invalid_request_never_reaches_the_log(log_of_one: LogLoopback) -> None:
     async with log_of_one.serving("A") as servers:
         before = servers["A"].node.log.slots.end
-        call = wire.encode(calls.Submit(7, b"\xffno request"))
+        call = wire.encode(rpc.Submit(7, b"\xffno request"))
         async with log_of_one.speaking("A", GREETING, call) as speaker:
-            assert isinstance(await speaker.hear(), calls.Declined)
+            assert isinstance(await speaker.hear(), rpc.Declined)
         assert servers["A"].node.log.slots.end == before
 
 
 def test_no_two_runs_give_their_reads_the_same_numbers() -> None:
     """Else a late answer to a read of the run before would make a new read stale."""
-    one, other = service.read_numbers(0.25), service.read_numbers(0.5)
+    one, other = log_service.read_numbers(0.25), log_service.read_numbers(0.5)
     assert not {next(one) for _ in range(100)} & {next(other) for _ in range(100)}
 
 
 def test_the_numbers_of_reads_fit_into_a_message() -> None:
-    assert next(service.read_numbers(1 - 2**-53)) + (1 << 9) <= (1 << 63) - 1
+    assert next(log_service.read_numbers(1 - 2**-53)) + (1 << 9) <= (1 << 63) - 1
 
 
 @in_event_loop
@@ -307,7 +306,7 @@ async def test_more_requests_than_the_nodes_remember_wait_for_each_other(
 
 
 @in_event_loop
-async def test_who_waits_for_an_answer_while_its_session_ends_is_not_told_that_nothing_was_done(
+async def test_a_pending_command_whose_session_expires_has_an_unknown_outcome(
     log_of_one: LogLoopback,
 ) -> None:
     """The command was applied; then the node died, and others took the session's place."""
@@ -323,12 +322,12 @@ async def test_who_waits_for_an_answer_while_its_session_ends_is_not_told_that_n
             await protocol.read_frame(reader, wire.HANDSHAKE_BYTES)
             while True:
                 call = wire.decode_call(await protocol.read_frame(reader, 1000))
-                if not isinstance(call, calls.Submit):
+                if not isinstance(call, rpc.Submit):
                     continue
                 outcome = outcomes.pop(0)
                 if outcome is None:
                     return
-                writer.write(wire.encode(calls.Answered(call.number, outcome)))
+                writer.write(wire.encode(rpc.Answered(call.number, outcome)))
 
     address = log_of_one.cluster.addresses["A"]
     playing = await asyncio.start_server(play, address.host, address.port)
@@ -344,8 +343,8 @@ async def test_any_number_of_calls_may_come_in_one_turn(log_of_three: LogLoopbac
     async with log_of_three.serving("ABC") as servers:
         leader = leader_of(servers)
         heir = follower_of(servers)
-        replies: list[calls.LogReply] = []
+        replies: list[rpc.LogReply] = []
         for number in range(MAX_QUEUED + 1):
-            call = calls.AskForTransfer(number, heir)
+            call = rpc.AskForTransfer(number, heir)
             servers[str(leader)].world.feed_soon(Called(Asker(replies), call))
         await until(lambda: len(replies) > MAX_QUEUED)

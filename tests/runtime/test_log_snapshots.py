@@ -45,7 +45,7 @@ async def test_a_node_whose_snapshot_cannot_name_all_members_goes_on(
             crowded.setattr(WriteAheadLog, "label_capacity", 0)
             for _ in range(15):
                 await client.call(TEA)
-            await until(lambda: caplog.text.count("gives up") >= len(servers))
+            await until(lambda: caplog.text.count("failed a background job") >= len(servers))
         for _ in range(15):
             await client.call(TEA)
         await until(lambda: all(each.status().snapshot_below for each in servers.values()))

@@ -1,4 +1,4 @@
-"""What others may send to a node of a log: anything. It ends their connection, and nothing else."""
+"""Invalid input to a log node closes that connection, and affects nothing else."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ import pytest
 
 from paxos.codec import MalformedError
 from paxos.codec.log import Encoder
-from paxos.engine import rpc as calls
+from paxos.engine import rpc
 from paxos.log.messages import Learn
 from paxos.messages import Envelope, Identity
 from paxos.runtime import RefusedError, client, protocol, serve_log
 from paxos.runtime._net import inbound as connections
-from paxos.runtime._net import listen as listening
+from paxos.runtime._net import listen
 from paxos.runtime._net import log_protocol as wire
 from paxos.state_machine import TypedStateMachine, query
 from paxos.state_machine.sessions import DEFAULT_LIMITS
@@ -44,7 +44,7 @@ CLIENT = wire.encode(wire.LogClientHandshake("shop"))
 BAD = {
     "noise": b"\xff" * 100,
     "another version": b"\0\0\0\1\xff.",
-    "no greeting": wire.encode(calls.AskLogStatus(1)),
+    "no greeting": wire.encode(rpc.AskLogStatus(1)),
     "a peer of one decision": protocol.encode(protocol.PeerHandshake("shop", "B", "first")),
     "another cluster": wire.encode(wire.LogClientHandshake("bank")),
     "this node's own name": greeting(node_id="A"),
@@ -71,7 +71,9 @@ BAD = {
 
 @pytest.mark.parametrize("said", BAD.values(), ids=BAD.keys())
 @in_event_loop
-async def test_what_is_not_the_protocol_is_hung_up_on(log_of_one: LogLoopback, said: bytes) -> None:
+async def test_a_protocol_violation_closes_the_connection(
+    log_of_one: LogLoopback, said: bytes
+) -> None:
     async with log_of_one.serve("A") as server, log_of_one.speaking("A", said) as speaker:
         assert isinstance(await speaker.hear(), protocol.Refused)
         assert await speaker.is_hung_up_on()
@@ -97,17 +99,17 @@ async def test_an_address_at_which_nobody_is_reached_is_warned_of_without_a_file
 
 
 @in_event_loop
-async def test_who_takes_a_log_for_one_decision_is_told(log_of_one: LogLoopback) -> None:
+async def test_a_single_decision_client_of_a_log_gets_a_hint(log_of_one: LogLoopback) -> None:
     async with log_of_one.serve("A"):
         with pytest.raises(RefusedError, match=r'does your cluster.toml say mode = "log"'):
             await client.status(log_of_one.cluster, "A")
 
 
 @in_event_loop
-async def test_whoever_says_nothing_is_hung_up_on(
+async def test_a_silent_connection_is_closed(
     log_of_one: LogLoopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(listening, "HANDSHAKE_TIMEOUT", 0.01)
+    monkeypatch.setattr(listen, "HANDSHAKE_TIMEOUT", 0.01)
     async with log_of_one.serve("A"), log_of_one.speaking("A") as speaker:
         assert await speaker.is_hung_up_on()
 
@@ -118,7 +120,7 @@ async def test_a_client_that_reads_nothing_is_read_from_no_more(
 ) -> None:
     monkeypatch.setattr(connections, "MAX_PIPELINED", 4)
     query = Ledger.count.call("tea").payload
-    asked = [wire.encode(calls.Ask(number, query, True)) for number in range(100)]
+    asked = [wire.encode(rpc.Ask(number, query, True)) for number in range(100)]
     async with log_of_one.serve("A"), log_of_one.speaking("A", CLIENT, *asked) as speaker:
         replies = [await speaker.hear() for _ in asked]
     assert [reply.number for reply in replies] == list(range(100))
@@ -139,7 +141,7 @@ async def test_answers_that_a_client_does_not_read_do_not_pile_up(
     log_of_one: LogLoopback, stale: bool
 ) -> None:
     book = Library.book.call().payload
-    asked = [wire.encode(calls.Ask(number, book, stale)) for number in range(1000)]
+    asked = [wire.encode(rpc.Ask(number, book, stale)) for number in range(1000)]
     async with serve_log(log_of_one.cluster, log_of_one.folder("A"), Library) as server:
         await until(lambda: server.leads)
         async with log_of_one.speaking("A", CLIENT, *asked) as speaker:
@@ -150,13 +152,13 @@ async def test_answers_that_a_client_does_not_read_do_not_pile_up(
             assert transport.get_write_buffer_size() < connections.MAX_UNREAD_BYTES + 100_000
             replies = [await speaker.hear() for _ in asked]
     assert sorted(reply.number for reply in replies) == list(range(1000))
-    assert any(isinstance(reply, calls.Unclear) for reply in replies) is not stale
+    assert any(isinstance(reply, rpc.Unclear) for reply in replies) is not stale
 
 
-@pytest.mark.parametrize("asked", [calls.AskLogStatus(1), calls.Submit(1, b"")])
+@pytest.mark.parametrize("asked", [rpc.AskLogStatus(1), rpc.Submit(1, b"")])
 @in_event_loop
 async def test_clients_do_not_keep_members_out(
-    log_of_three: LogLoopback, asked: calls.LogCall
+    log_of_three: LogLoopback, asked: rpc.LogCall
 ) -> None:
     """They come back at once when a node is started anew, and before the members do."""
     async with (
@@ -185,13 +187,13 @@ async def test_an_idle_client_makes_room_and_comes_back_when_it_wants_something(
 async def test_of_many_clients_that_come_at_once_as_many_stay_as_there_is_room_for(
     log_of_one: LogLoopback,
 ) -> None:
-    asks = CLIENT + wire.encode(calls.AskLogStatus(1))
+    asks = CLIENT + wire.encode(rpc.AskLogStatus(1))
     async with log_of_one.with_cluster(connections=5).serve("A"), AsyncExitStack() as stack:
         clients = [await stack.enter_async_context(log_of_one.speaking("A")) for _ in range(9)]
         for client in clients:
             client.writer.write(asks)
         replies = [await client.hear() for client in clients]
-    assert sum(isinstance(reply, calls.LogStatus) for reply in replies) >= 3  # two are for members
+    assert sum(isinstance(reply, rpc.LogStatus) for reply in replies) >= 3  # two are for members
 
 
 @pytest.mark.parametrize("size", [1, 2, 7, 64, 100_000])

@@ -1,4 +1,4 @@
-"""A log with TLS on both sides: who shows no certificate of the cluster is not even heard."""
+"""A log with mutual TLS rejects connections without a certificate of the cluster."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def test_a_decision_with_tls_is_served_by_uvloop(alone: Loopback, tls: TLS) -> N
 
 
 @in_event_loop
-async def test_a_client_without_tls_is_not_heard(
+async def test_a_client_without_tls_is_rejected(
     log_of_one: LogLoopback,
     tls: TLS,
 ) -> None:
@@ -50,7 +50,7 @@ async def test_a_client_without_tls_is_not_heard(
 
 
 @pytest.mark.parametrize("has_tls", [False, True])
-def test_a_client_without_tls_that_is_hung_up_on_hears_what_it_may_lack(has_tls: bool) -> None:
+def test_a_disconnected_client_without_tls_gets_a_hint(has_tls: bool) -> None:
     heard = list[str]()
     client = SimpleNamespace(lost=lambda _, reason: heard.append(reason))
     NodeConnection(cast("LogClient", client), has_tls=has_tls).connection_lost(None)

@@ -1,4 +1,4 @@
-"""New commands while the log goes on: nodes get new code one by one, then the log activates it."""
+"""Rolling upgrades of commands: nodes get new code one by one, then it is activated."""
 
 from __future__ import annotations
 

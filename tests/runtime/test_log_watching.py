@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from paxos import MisuseError
-from paxos.engine import requests as answering
+from paxos.engine import requests
 from paxos.runtime import create_store, log_client, serve_log
 from paxos.state_machine import StateMachine
 from runtime.event_loop import in_event_loop
@@ -18,7 +18,7 @@ TEA = Ledger.count.call("tea")
 
 
 @in_event_loop
-async def test_a_watcher_hears_the_latest_answer(log_of_three: LogLoopback) -> None:
+async def test_a_watcher_receives_the_latest_result(log_of_three: LogLoopback) -> None:
     async with log_of_three.serving("ABC"), log_of_three.client() as client:
         answers = client.watch(TEA)
         for number in range(3):
@@ -41,7 +41,7 @@ async def test_a_watcher_goes_on_when_its_node_stops(log_of_three: LogLoopback) 
 
 
 @in_event_loop
-async def test_a_watcher_of_a_node_without_others_says_that_it_has_no_news(
+async def test_a_watcher_without_a_quorum_logs_a_warning(
     log_of_three: LogLoopback,
 ) -> None:
     async with log_of_three.serving("ABC") as servers:
@@ -88,7 +88,7 @@ class Strict(StateMachine):
 @pytest.fixture
 def _earlier_release(monkeypatch: pytest.MonkeyPatch) -> None:
     """Nodes pass each query to the machine, as those before did."""
-    monkeypatch.setattr(answering, "MARK", b"\0unknown")
+    monkeypatch.setattr(requests, "MARK", b"\0unknown")
     monkeypatch.setattr(log_client, "POLL_INTERVAL", 0.01)
 
 

@@ -1,4 +1,4 @@
-"""What large batches do to a leader whose links are narrow: nothing but to take their time.
+"""On slow links, large batches only take longer, and do not unseat the leader.
 
 The links' own outboxes stand in a world with virtual time, and each link carries so many bytes a
 second.

@@ -1,4 +1,4 @@
-"""Somebody starts a node from an older copy of its folder: the others notice, and it is silent."""
+"""Peers detect a node with a stale data directory, and that node stops voting."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ async def add(made: LogLoopback, node_ids: str, name: str) -> None:
 
 @pytest.mark.long
 @in_event_loop
-async def test_a_majority_with_older_folders_serves_nothing_outdated(
+async def test_a_majority_with_stale_data_directories_serves_nothing_outdated(
     log_of_three: LogLoopback, caplog: pytest.LogCaptureFixture
 ) -> None:
     made = log_of_three

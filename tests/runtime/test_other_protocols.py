@@ -1,4 +1,4 @@
-"""Who speaks another protocol to a node's port hears what to do, and the node's log says it."""
+"""HTTP or TLS on the wrong port gets a helpful reply and a log message."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ async def answer_to(said: bytes, made: Loopback | LogLoopback) -> bytes:
 
 
 @in_event_loop
-async def test_a_browser_at_the_port_of_a_node_hears_where_the_pages_are(
+async def test_a_browser_on_the_paxos_port_is_pointed_to_the_http_port(
     log_of_one: LogLoopback, caplog: pytest.LogCaptureFixture
 ) -> None:
     made = log_of_one.with_cluster(http=HTTP("127.0.0.1", 1))
@@ -43,13 +43,13 @@ async def test_a_browser_at_the_port_of_a_node_hears_where_the_pages_are(
 
 
 @in_event_loop
-async def test_without_pages_a_browser_hears_how_to_get_them(log_of_one: LogLoopback) -> None:
+async def test_without_http_a_browser_is_shown_how_to_enable_it(log_of_one: LogLoopback) -> None:
     async with log_of_one.serve("A"):
         assert b"add [http] to cluster.toml" in await answer_to(BROWSER, log_of_one)
 
 
 @in_event_loop
-async def test_a_founder_that_waits_answers_a_browser_too(log_of_three: LogLoopback) -> None:
+async def test_a_bootstrapping_node_answers_a_browser_too(log_of_three: LogLoopback) -> None:
     shutil.rmtree(log_of_three.folder("A"))
 
     async def wait_for_others() -> None:
@@ -68,7 +68,9 @@ async def test_a_founder_that_waits_answers_a_browser_too(log_of_three: LogLoopb
 
 
 @in_event_loop
-async def test_a_browser_at_a_node_of_one_decision_hears_how_to_ask(alone: Loopback) -> None:
+async def test_a_browser_at_a_single_decision_node_is_pointed_to_paxos_status(
+    alone: Loopback,
+) -> None:
     async with alone.serve("A"):
         assert b"use `paxos status`" in await answer_to(BROWSER, alone)
 
@@ -96,6 +98,6 @@ async def test_a_tls_client_at_a_node_without_tls_is_named_in_the_log(
 @pytest.mark.parametrize(
     ("answer", "name"), [(b"HTTP/1.1 400 Bad Request", "HTTP"), (b"\x15\x03\x01\0\x02\x02", "TLS")]
 )
-def test_a_client_hears_what_answers_instead_of_a_node(answer: bytes, name: str) -> None:
+def test_a_client_reports_the_protocol_of_a_foreign_server(answer: bytes, name: str) -> None:
     with pytest.raises(protocol.OtherProtocolError, match=f"the other side speaks {name}, not"):
         protocol.length_of(answer, 100)

@@ -1,4 +1,4 @@
-"""The links of a log's node, and what waits for them."""
+"""The links of a log node, and their queues."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Frames, greetings, calls and replies: what fits the protocol, and what does not."""
+"""Valid and invalid frames, handshakes, requests and replies."""
 
 from __future__ import annotations
 
@@ -90,7 +90,7 @@ def test_there_is_one_of_each_kind() -> None:
 
 
 @pytest.mark.parametrize("name", ALL)
-def test_what_is_said_is_understood(name: str) -> None:
+def test_messages_round_trip(name: str) -> None:
     assert DECODERS[name](body_of(name)) == ALL[name]
 
 
@@ -121,7 +121,7 @@ WRONG: dict[str, list[object]] = {
 
 
 @pytest.mark.parametrize("what", WRONG)
-def test_what_is_out_of_bounds_is_malformed(what: str) -> None:
+def test_an_out_of_bounds_field_is_malformed(what: str) -> None:
     body = msgspec.msgpack.encode(WRONG[what])
     for decode in (protocol.decode_handshake, protocol.decode_call, protocol.decode_reply):
         with pytest.raises(MalformedError):

@@ -6,11 +6,13 @@ import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
+from itertools import chain
 from typing import Any
 
 import pytest
 
 from paxos.runtime import Address, LogClient, LogServer, log_client
+from paxos.runtime._in_process import Pipe
 from paxos.runtime._net.dial import connect
 from runtime.event_loop import in_event_loop, until
 from runtime.log_loopback import Ledger, LogLoopback
@@ -32,12 +34,19 @@ def outside(log_of_three: LogLoopback, monkeypatch: pytest.MonkeyPatch) -> Calla
     return lambda: LogClient(replace(log_of_three.cluster, addresses={"A": a}))
 
 
-async def transfer_leadership(client: LogClient, servers: dict[str, LogServer], heir: str) -> None:
-    while not servers[heir].leads:
-        await client.transfer_leadership(heir)
+def is_remote_client(connection) -> bool:
+    """Each node also has a client of its own, which uses a pipe."""
+    return not connection.peer and not isinstance(connection.transport, Pipe)
+
+
+async def transfer_leadership(
+    client: LogClient, servers: dict[str, LogServer], successor: str
+) -> None:
+    while not servers[successor].leads:
+        await client.transfer_leadership(successor)
         with suppress(TimeoutError):
             async with asyncio.timeout(1):  # it may come otherwise: ask once more
-                await until(lambda: servers[heir].leads)
+                await until(lambda: servers[successor].leads)
 
 
 @in_event_loop
@@ -50,4 +59,4 @@ async def test_a_client_is_served_through_a_node_that_it_reaches_whoever_leads(
                 await transfer_leadership(client, servers, leader)
                 assert await client.call(TEA) == number
         open_ones = [server.world._connections._open for server in servers.values()]
-        await until(lambda: all(each.peer for those in open_ones for each in those))
+        await until(lambda: not any(map(is_remote_client, chain(*open_ones))))

@@ -1,4 +1,4 @@
-"""New logs that begin with a backup."""
+"""New clusters that start from a backup."""
 
 from __future__ import annotations
 
@@ -108,7 +108,7 @@ async def test_a_log_is_restored_on_three_machines_and_goes_on(
 
 @pytest.mark.long
 @in_event_loop
-async def test_the_only_folder_that_is_left_becomes_a_log(
+async def test_the_last_data_directory_can_be_restored_as_a_cluster(
     log_of_three: LogLoopback, tmp_path: Path
 ) -> None:
     async with log_of_three.serving("ABC") as servers, log_of_three.client() as client:
@@ -181,7 +181,7 @@ async def test_every_object_comes_back(own: Any, log_of_one: LogLoopback, tmp_pa
 
 @pytest.mark.long
 @in_event_loop
-async def test_a_machine_of_bytes_comes_back_and_hears_that_a_log_begins(
+async def test_a_restored_bytes_machine_is_notified_of_the_new_log(
     log_of_one: LogLoopback, tmp_path: Path
 ) -> None:
     async with (
@@ -238,7 +238,7 @@ async def test_a_beginning_that_was_cut_off_is_repeated(
 
 
 @in_event_loop
-async def test_founders_with_different_backups_begin_nothing(
+async def test_members_with_different_backups_do_not_bootstrap(
     log_of_three: LogLoopback, tmp_path: Path
 ) -> None:
     async with log_of_three.serving("ABC"), log_of_three.client() as client:
@@ -277,7 +277,7 @@ async def test_a_restore_is_refused_where_it_would_do_harm(
 
 
 @in_event_loop
-async def test_a_power_cut_leaves_a_restored_folder_and_those_above_it(
+async def test_a_restored_directory_and_its_parents_survive_a_power_cut(
     log_of_one: LogLoopback, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with log_of_one.serving("A"):

@@ -1,4 +1,4 @@
-"""Nodes over real sockets: they decide, learn, restart, and say how they are."""
+"""Single-decision nodes over real sockets: deciding, learning, restarting and status."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ async def test_one_of_two_decides_nothing(pair: Loopback) -> None:
 
 
 @in_event_loop
-async def test_what_is_empty_is_a_value(three: Loopback) -> None:
+async def test_empty_bytes_are_a_value(three: Loopback) -> None:
     async with three.serve("ABC") as (a, b, _):
         assert (await a.decide(b"")).value == b""
         assert (await b.chosen()).value == b""
@@ -175,7 +175,7 @@ async def test_a_wait_that_is_cancelled_does_not_cancel_the_proposal(pair: Loopb
 
 
 @in_event_loop
-async def test_who_waits_while_the_node_stops_is_told_so(pair: Loopback) -> None:
+async def test_a_waiter_gets_an_error_when_the_node_stops(pair: Loopback) -> None:
     async with pair.serve("A") as (a,):
         waiting = asyncio.create_task(a.chosen())
         await asyncio.sleep(0)
@@ -275,7 +275,7 @@ async def test_a_client_of_a_node_that_is_down_knows_that_nothing_was_asked(
 
 
 @in_event_loop
-async def test_a_client_of_a_node_that_does_not_exist_is_told_which_do(alone: Loopback) -> None:
+async def test_the_error_for_an_unknown_node_lists_the_known_ones(alone: Loopback) -> None:
     with pytest.raises(MisuseError, match="'Z' is not a node of this cluster: A"):
         await client.status(alone.cluster, "Z")
 

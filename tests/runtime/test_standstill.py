@@ -1,4 +1,4 @@
-"""A program that blocks its event loop for long is told where."""
+"""The watchdog logs where an event loop is blocked."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from paxos.runtime._driver import watchdog as standstill
+from paxos.runtime._driver import watchdog
 from paxos.runtime._driver.disk_thread import DiskThread
 from runtime.event_loop import TIMEOUT, in_event_loop, turns
 
@@ -18,7 +18,7 @@ from runtime.event_loop import TIMEOUT, in_event_loop, turns
 async def test_a_command_that_does_not_end_is_named_while_it_runs(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(standstill, "CHECK_INTERVAL", 0.001)
+    monkeypatch.setattr(watchdog, "CHECK_INTERVAL", 0.001)
     records = caplog.records
     disk = DiskThread(lambda: None, Path("/disk/A"))
     while not records:
@@ -39,8 +39,8 @@ async def test_a_warning_that_cannot_be_logged_leaves_the_disk_at_work(
         looked.set()
         raise LookupError("request_id")
 
-    monkeypatch.setattr(standstill, "CHECK_INTERVAL", 0.001)
-    monkeypatch.setattr(standstill.Watchdog, "look", fail)
+    monkeypatch.setattr(watchdog, "CHECK_INTERVAL", 0.001)
+    monkeypatch.setattr(watchdog.Watchdog, "check", fail)
     disk = DiskThread(lambda: None, Path("/disk/A"))
     await asyncio.to_thread(looked.wait)
     disk.perform(lambda: None, lambda *_: ended.set())
@@ -49,8 +49,8 @@ async def test_a_warning_that_cannot_be_logged_leaves_the_disk_at_work(
 
 
 @in_event_loop
-async def test_an_idle_loop_does_not_stand_still(caplog: pytest.LogCaptureFixture) -> None:
-    watch = standstill.Watchdog(Path("/disk/A"))
+async def test_an_idle_loop_is_not_reported_as_blocked(caplog: pytest.LogCaptureFixture) -> None:
+    watch = watchdog.Watchdog(Path("/disk/A"))
     for _ in range(3):
         watch.check()
         await turns(2)

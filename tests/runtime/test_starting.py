@@ -1,4 +1,4 @@
-"""What a node needs before it starts, and what it says if that is not there."""
+"""The preconditions of starting a node, and their error messages."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import pytest
 
 from paxos import FaultError, MisuseError, Quorums, durable
 from paxos.runtime import Address, AddressTakenError, serve, server
-from paxos.runtime._data_dir import create as store
+from paxos.runtime._data_dir import create
 from runtime.event_loop import (
     TOO_LONG,
     in_event_loop,
@@ -140,7 +140,7 @@ async def test_a_disk_that_hangs_while_its_store_is_opened_does_not_stop_the_loo
 ) -> None:
     # Opening ends with a write and a sync.
     go_on, in_time = threading.Event(), []
-    open_store = store.open_store
+    open_store = create.open_store
 
     def open_slowly(*arguments: Any, **options: Any) -> durable.Store:
         in_time.append(go_on.wait(TOO_LONG))
@@ -158,7 +158,7 @@ async def test_a_disk_that_hangs_while_its_store_is_opened_does_not_stop_the_loo
 async def test_a_start_that_is_cancelled_leaves_nothing_behind(
     alone: Loopback, monkeypatch: pytest.MonkeyPatch, turn: int
 ) -> None:
-    opened, open_store = threading.Event(), store.open_store
+    opened, open_store = threading.Event(), create.open_store
 
     def open_and_tell(*arguments: Any, **options: Any) -> durable.Store:
         try:
@@ -205,7 +205,7 @@ async def test_a_node_may_start_again_in_the_same_loop(alone: Loopback) -> None:
             assert (await a.decide(b"a value")).value == b"a value"
 
 
-def test_a_folder_may_be_of_any_name(alone: Loopback, tmp_path: Path) -> None:
+def test_a_data_directory_may_have_any_name(alone: Loopback, tmp_path: Path) -> None:
     folder = tmp_path / "Ünïcode and spaces"
     alone.folder("A").rename(folder)
 

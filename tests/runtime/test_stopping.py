@@ -1,4 +1,4 @@
-"""Leaving the block stops all that it started, whatever the reason, and raises the reason."""
+"""Exiting the block stops everything that it started, and raises the cause."""
 
 from __future__ import annotations
 
@@ -196,7 +196,7 @@ async def test_a_block_that_leaves_because_the_node_stopped_learns_why(
 
 
 @in_event_loop
-async def test_nobody_who_waits_for_a_node_whose_disk_failed_waits_on(
+async def test_a_disk_failure_wakes_all_waiters(
     alone: Loopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     slow = SlowStore(error=DISK_FAILED)
@@ -236,7 +236,7 @@ async def test_a_proof_of_damage_ends_the_block(three: Loopback) -> None:
 
 
 @in_event_loop
-async def test_who_calls_while_a_failed_node_cleans_up_leaves_no_trace(
+async def test_a_call_during_the_cleanup_of_a_failed_node_leaves_no_trace(
     alone: Loopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     slow = SlowStore(error=DISK_FAILED)
@@ -261,7 +261,7 @@ async def test_who_calls_while_a_failed_node_cleans_up_leaves_no_trace(
 
 @pytest.mark.parametrize("turn", range(7))
 @in_event_loop
-async def test_who_connects_while_a_node_stops_is_hung_up_on(three: Loopback, turn: int) -> None:
+async def test_a_connection_to_a_stopping_node_is_closed(three: Loopback, turn: int) -> None:
     with socket.socket() as caller:
         async with asyncio.timeout(TOO_LONG), three.serve("A"):
             caller.connect(three.where("A"))
@@ -375,7 +375,7 @@ async def test_a_second_stop_changes_nothing(alone: Loopback) -> None:
 
 
 @in_event_loop
-async def test_what_is_asked_after_the_stop_ends_at_once(pair: Loopback) -> None:
+async def test_a_call_after_the_stop_ends_immediately(pair: Loopback) -> None:
     async with pair.serve("A") as (a,):
         pass
     with pytest.raises(server.StoppedError):

@@ -1,4 +1,4 @@
-"""A node's memory: made once, looked at without a change, opened by its owner alone."""
+"""A node's store: created once, inspected read-only, and opened only by its owner."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Whoever reaches the port may say anything: it is refused, and disturbs nobody else."""
+"""Invalid input to a single-decision node is refused, and affects no other connection."""
 
 from __future__ import annotations
 
@@ -31,8 +31,7 @@ from paxos import (
 )
 from paxos.codec import ENVELOPE_OVERHEAD, MAX_NUMBER, encode_envelope
 from paxos.runtime import NodeServer, RefusedError, client, inspect_store, protocol
-from paxos.runtime._net import listen as listening
-from paxos.runtime._net import log_protocol
+from paxos.runtime._net import listen, log_protocol
 from paxos.runtime.protocol import (
     ClientHandshake,
     ConnectionClosedError,
@@ -123,7 +122,7 @@ async def test_garbage_is_refused_and_disturbs_nobody(alone_with_b: Loopback, wh
 
 @pytest.mark.parametrize("end", range(0, len(HELLO) + 5, 3))
 @in_event_loop
-async def test_who_hangs_up_in_the_middle_disturbs_nobody(alone_with_b: Loopback, end: int) -> None:
+async def test_a_disconnect_in_the_middle_is_harmless(alone_with_b: Loopback, end: int) -> None:
     whole = HELLO + protocol.encode(Decide(b"not this"))
     async with (
         undisturbed(alone_with_b),
@@ -155,16 +154,16 @@ async def test_no_noise_disturbs_a_node(alone_with_b: Loopback, seed: int) -> No
 
 
 @in_event_loop
-async def test_a_silent_stranger_is_hung_up_on(
+async def test_a_silent_connection_is_closed(
     alone: Loopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(listening, "HANDSHAKE_TIMEOUT", 0.01)
+    monkeypatch.setattr(listen, "HANDSHAKE_TIMEOUT", 0.01)
     async with undisturbed(alone):
         assert await answer_to(alone) == []
 
 
 @in_event_loop
-async def test_a_client_of_another_cluster_is_told_so(alone: Loopback) -> None:
+async def test_a_client_of_another_cluster_is_refused(alone: Loopback) -> None:
     other = replace(alone.cluster, name="bakery")
     async with undisturbed(alone):
         with pytest.raises(RefusedError, match="this is cluster shop, not bakery"):
@@ -172,7 +171,7 @@ async def test_a_client_of_another_cluster_is_told_so(alone: Loopback) -> None:
 
 
 @in_event_loop
-async def test_who_takes_one_decision_for_a_log_is_told(alone: Loopback) -> None:
+async def test_a_log_client_of_a_single_decision_node_gets_a_hint(alone: Loopback) -> None:
     async with undisturbed(alone):
         greeting = log_protocol.encode(log_protocol.LogClientHandshake("shop"))
         (reply,) = await answer_to(alone, greeting)
@@ -181,7 +180,7 @@ async def test_who_takes_one_decision_for_a_log_is_told(alone: Loopback) -> None
 
 
 @in_event_loop
-async def test_a_peer_of_another_cluster_is_told_so(alone_with_b: Loopback) -> None:
+async def test_a_peer_of_another_cluster_is_refused(alone_with_b: Loopback) -> None:
     async with undisturbed(alone_with_b):
         (reply,) = await answer_to(
             alone_with_b, protocol.encode(PeerHandshake("bakery", "B", "first"))
@@ -204,7 +203,7 @@ async def test_the_peer_that_is_refused_logs_why(
 
 @pytest.mark.parametrize("node_id", ["A", "Z"], ids=["itself", "nobody"])
 @in_event_loop
-async def test_who_claims_to_be_no_other_node_is_refused(
+async def test_a_peer_that_is_not_another_member_is_refused(
     alone_with_b: Loopback, node_id: str
 ) -> None:
     async with undisturbed(alone_with_b):
@@ -243,7 +242,7 @@ async def test_a_peer_with_too_large_a_value_is_hung_up_on(alone_with_b: Loopbac
 
 
 @in_event_loop
-async def test_a_peer_with_another_format_is_heard_of_and_not_listened_to(three: Loopback) -> None:
+async def test_a_peer_with_another_format_is_logged_and_ignored(three: Loopback) -> None:
     sent = replace(Envelope(Identity("shop", "B", "first"), "A", Prepare(B1)), version=2)
     async with (
         three.serve("A") as (a,),
@@ -259,7 +258,7 @@ async def test_a_peer_with_another_format_is_heard_of_and_not_listened_to(three:
 
 
 @in_event_loop
-async def test_what_is_refused_again_and_again_is_not_logged_each_time(
+async def test_repeated_refusals_are_not_logged_each_time(
     three: Loopback, caplog: pytest.LogCaptureFixture
 ) -> None:
     """A member without its old disk speaks twenty times a second until somebody replaces it."""
@@ -316,7 +315,7 @@ async def test_a_client_that_is_cancelled_leaves_a_proposal_and_no_connection(
 
 
 @in_event_loop
-async def test_of_too_many_connections_the_last_are_told(alone: Loopback) -> None:
+async def test_connections_beyond_the_limit_are_refused_with_a_reason(alone: Loopback) -> None:
     async with alone.with_cluster(connections=3).serve("A"):
         async with AsyncExitStack() as watchers:
 
@@ -375,7 +374,7 @@ async def test_connections_of_one_peer_do_not_add_up(alone_with_b: Loopback) -> 
 
 
 @pytest.mark.parametrize("run", [asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
-def test_who_lost_its_power_does_not_stay_connected_for_ever(
+def test_a_dead_connection_is_eventually_closed(
     alone: Loopback, run: Callable[[Coroutine[Any, Any, None]], None]
 ) -> None:
     """It never hangs up. No test can pull a plug: this one sees that the system keeps watch."""
@@ -387,14 +386,14 @@ def test_who_lost_its_power_does_not_stay_connected_for_ever(
             def connection_made(self, transport: asyncio.BaseTransport) -> None:
                 accepted.set_result(transport)
 
-        listener = await listening.listen(alone.cluster, "A", Accepted)
+        listener = await listen.listen(alone.cluster, "A", Accepted)
         async with connection(*alone.where("A")):
             transport = await accepted
             sock = transport.get_extra_info("socket")
             assert sock.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
             if hasattr(socket, "TCP_USER_TIMEOUT"):
                 patience = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT)
-                assert patience == listening.LOST_TIMEOUT * 1000
+                assert patience == listen.LOST_TIMEOUT * 1000
             transport.close()
         listener.close()
 
@@ -423,7 +422,7 @@ def test_the_greatest_number_of_all_does_not_ruin_a_store(alone_with_b: Loopback
 
 @pytest.mark.parametrize("host", ["0.0.0.0", "::"])  # noqa: S104 - to see the warning
 @in_event_loop
-async def test_who_listens_to_the_world_without_tls_is_warned(
+async def test_listening_publicly_without_tls_logs_a_warning(
     alone: Loopback, caplog: pytest.LogCaptureFixture, host: str
 ) -> None:
     bind = replace(alone.address("A"), host=host)
@@ -432,7 +431,7 @@ async def test_who_listens_to_the_world_without_tls_is_warned(
 
 
 @in_event_loop
-async def test_who_listens_on_loopback_is_not_warned(
+async def test_listening_on_loopback_logs_no_warning(
     alone: Loopback, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with alone.serve("A"):

@@ -1,4 +1,4 @@
-"""With TLS on both sides: who shows no certificate of the cluster is not even heard."""
+"""Mutual TLS rejects connections without a certificate of the cluster."""
 
 from __future__ import annotations
 
@@ -97,7 +97,7 @@ async def test_a_client_that_trusts_another_certificate_is_not_connected(
 
 
 @in_event_loop
-async def test_a_client_with_another_certificate_is_not_heard(
+async def test_a_client_with_another_certificate_is_rejected(
     alone: Loopback, tls: TLS, ours: Certificate, foreign: Certificate
 ) -> None:
     async with alone.serve("A", tls=tls) as (a,):
@@ -110,7 +110,7 @@ async def test_a_client_with_another_certificate_is_not_heard(
 
 
 @in_event_loop
-async def test_a_client_without_tls_is_not_heard(alone: Loopback, tls: TLS) -> None:
+async def test_a_client_without_tls_is_rejected(alone: Loopback, tls: TLS) -> None:
     async with alone.serve("A", tls=tls):
         with pytest.raises(ConnectionClosedError):
             await client.status(alone.cluster, "A")
@@ -158,7 +158,7 @@ async def test_a_stop_leaves_nothing_of_tls_behind(pair: Loopback, tls: TLS) -> 
 
 
 @in_event_loop
-async def test_who_connects_and_never_begins_tls_is_soon_gone_after_a_stop(
+async def test_a_connection_that_never_starts_tls_is_closed_soon_after_a_stop(
     alone: Loopback, tls: TLS, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(listening, "HANDSHAKE_TIMEOUT", 0.1)
@@ -204,7 +204,7 @@ async def test_failed_handshakes_leave_room_before_the_garbage_collector_runs(
 
 
 @in_event_loop
-async def test_who_never_begins_tls_is_hung_up_on_as_who_never_greets(
+async def test_a_connection_that_never_starts_tls_times_out(
     alone: Loopback, tls: TLS, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(listening, "HANDSHAKE_TIMEOUT", 0.01)
@@ -217,7 +217,7 @@ async def test_who_never_begins_tls_is_hung_up_on_as_who_never_greets(
 
 
 @in_event_loop
-async def test_who_never_begins_tls_counts_among_the_connections(
+async def test_a_connection_that_never_starts_tls_counts_toward_the_limit(
     alone: Loopback, tls: TLS, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(listening, "MAX_OVERFLOW", 0)
@@ -273,7 +273,7 @@ def stop_reading(writer: asyncio.StreamWriter) -> None:
 
 
 @in_event_loop
-async def test_half_a_greeting_over_tls_disturbs_nobody(alone: Loopback, tls: TLS) -> None:
+async def test_half_a_handshake_over_tls_is_harmless(alone: Loopback, tls: TLS) -> None:
     async with alone.serve("A", tls=tls):
         where = alone.where("A")
         async with connection(*where, ssl=tls.connecting) as (_, writer):

@@ -17,14 +17,14 @@ def batching(*, answered: int, took: float) -> Batcher[bytes]:
     return batching
 
 
-def test_a_lone_command_goes_at_once() -> None:
+def test_a_lone_command_is_sent_immediately() -> None:
     waiting = batching(answered=1, took=0.002)
     waiting.waiting.append(b"a")
     assert waiting.next_batch(0.0, in_flight=False) == [b"a"]
     assert waiting.due == NEVER
 
 
-def test_as_many_commands_as_clients_were_answered_go_at_once() -> None:
+def test_a_batch_of_the_expected_size_is_sent_immediately() -> None:
     waiting = batching(answered=2, took=0.002)
     waiting.waiting += [b"a", b"b"]
     assert waiting.next_batch(0.0, in_flight=False) == [b"a", b"b"]

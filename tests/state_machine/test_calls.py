@@ -1,4 +1,4 @@
-"""What a node of a log answers its clients when it cannot do what they ask, or cannot know."""
+"""The replies of a log node when it cannot serve a request, or does not know its outcome."""
 
 from __future__ import annotations
 
@@ -100,7 +100,7 @@ def test_a_command_that_was_never_proposed_may_be_asked_for_elsewhere():
     assert node.replies == {1: NotLeader(1, "", ""), 2: NotLeader(2, "", "")}
 
 
-def test_once_no_leader_was_found_in_time_commands_are_refused_at_once():
+def test_commands_are_refused_immediately_once_the_wait_for_a_leader_is_over():
     node = Node()
     node.give(deposed(node))
     ask(node, OPEN)
@@ -113,7 +113,7 @@ def test_once_no_leader_was_found_in_time_commands_are_refused_at_once():
     assert node.replies[3] == NotLeader(3, "", "")
 
 
-def test_a_node_that_ends_tells_all_who_wait():
+def test_a_stopping_node_replies_to_all_waiting_clients():
     node = Node()
     ask(node, OPEN)
     ask(node, AskForMembers(0, MOVED), 2)
@@ -147,7 +147,7 @@ def test_a_version_is_activated_only_if_all_connected_nodes_know_it():
     assert "B knows version 0" in node.call(AskToActivate(0, 1)).reason
 
 
-def test_who_asks_when_too_many_wait_is_pushed_back():
+def test_a_request_beyond_the_pending_limit_is_refused_as_overloaded():
     node = Node()
     node.service._max_waiting = 1
     ask(node, OPEN)

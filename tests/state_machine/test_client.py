@@ -1,4 +1,4 @@
-"""What a client of a log does, on a clock and a network that the test holds in its hands."""
+"""`Caller`, with a clock and a network that the test controls."""
 
 import pytest
 from msgspec.structs import replace
@@ -105,7 +105,7 @@ def test_an_answer_ends_its_operation():
     assert made.ready(1.0).ended == [operation]
 
 
-def test_a_redirected_client_goes_to_the_leader_at_once():
+def test_a_redirected_client_connects_to_the_leader_immediately():
     made = caller()
     made.begin(query())
     (sent,) = sent_by(made, 0.0)
@@ -291,7 +291,7 @@ def test_the_error_names_the_nodes_that_do_not_answer_and_why():
     )
 
 
-def test_what_was_unclear_and_is_declined_has_an_unknown_outcome():
+def test_an_unanswered_request_that_is_then_declined_has_an_unknown_outcome():
     made, operation = caller(), PendingOperation(Submit(0, b"a request"))
     made.begin(operation)
     (sent,) = sent_by(made, 0.0)
@@ -311,7 +311,7 @@ def test_a_command_whose_session_had_expired_gets_another_session():
     assert not operation.has_ended
 
 
-def test_a_command_that_was_under_way_when_its_session_expired_is_not_repeated():
+def test_a_command_in_flight_when_its_session_expired_is_not_retried():
     made, operation = caller(), command()
     in_session(made, operation)
     made.lost(1.0)

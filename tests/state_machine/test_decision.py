@@ -1,4 +1,4 @@
-"""The clients of a node that decides once."""
+"""The clients of a single-decision node."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ class Alone(World[Any]):
 TEA = ChosenOutcome(1, "A", b"tea")
 
 
-def test_all_who_wait_hear_the_decision() -> None:
+def test_all_waiting_clients_receive_the_decision() -> None:
     node = Alone(is_quick=False)
     node.call("one", Decide(b"tea"))
     node.call("other", Decide(b"milk"))
@@ -82,14 +82,14 @@ def test_all_who_wait_hear_the_decision() -> None:
     assert node.heard == [("one", TEA), ("other", TEA)]
 
 
-def test_a_late_client_hears_it_at_once() -> None:
+def test_a_late_client_receives_the_decision_immediately() -> None:
     node = Alone()
     node.call("one", Decide(b"tea"))
     node.call("late", Decide(b"milk"))
     assert node.heard == [("one", TEA), ("late", TEA)]
 
 
-def test_a_client_that_is_gone_hears_nothing() -> None:
+def test_a_disconnected_client_receives_nothing() -> None:
     node = Alone()
     node.call("watcher", Watch())
     node.give(ClientLost("watcher"))
@@ -98,7 +98,7 @@ def test_a_client_that_is_gone_hears_nothing() -> None:
     assert node.heard == []
 
 
-def test_a_watcher_hears_the_status_and_then_all_events() -> None:
+def test_a_watcher_receives_the_status_and_then_all_events() -> None:
     node = Alone()
     node.call("watcher", Watch())
     fresh = node.service.status(0.0)

@@ -1,4 +1,4 @@
-"""The founding rule, one fact each. `tests/verify/test_founding.py` tries every order of events."""
+"""The bootstrap protocol. `tests/verify/test_founding.py` explores every order of events."""
 
 from __future__ import annotations
 
@@ -30,18 +30,18 @@ LISTED = having_heard(A, B, C).record
 B_JOINED, C_JOINED = (having_heard(record, LISTED).record for record in (B, C))
 
 
-def test_the_first_founder_lists_all_disks() -> None:
+def test_the_first_member_proposes_a_plan_with_all_disks() -> None:
     founding = LISTED.founding
     assert founding is not None
     disks = [(each.node_id, each.incarnation) for each in founding.configuration.members]
     assert disks == [("A", "disk-A"), ("B", "disk-B"), ("C", "disk-C")]
 
 
-def test_nobody_is_listed_before_all_founders_have_answered() -> None:
+def test_no_plan_is_proposed_before_all_initial_members_reply() -> None:
     assert having_heard(A, B).record.founding is None
 
 
-def test_other_founders_join_the_list_in_which_their_disk_is() -> None:
+def test_other_members_join_the_plan_that_lists_their_disk() -> None:
     assert B_JOINED.founding == LISTED.founding
 
 
@@ -58,26 +58,26 @@ def test_a_disk_that_has_joined_votes_once_another_one_does() -> None:
     assert having_heard(B_JOINED, runs).may_vote
 
 
-def test_what_is_being_saved_is_not_said_yet() -> None:
+def test_an_unsaved_record_is_not_published() -> None:
     founder = Bootstrapper(B, FILE)
     founder.receive(LISTED)
     assert founder.to_save == B_JOINED
     assert founder.record == B
 
 
-def test_a_founder_alone_needs_nobody() -> None:
+def test_a_single_initial_member_bootstraps_alone() -> None:
     alone = Bootstrapper(A, Configuration((Member("A", ""),)))
     alone.saved()
     assert alone.may_vote
 
 
-def test_a_founder_alone_waits_for_nobody() -> None:
+def test_a_single_initial_member_reports_no_missing_peers() -> None:
     record = BootstrapRecord("A", "disk-A", ("A",))
     file = Configuration((Member("A", ""),))
     assert Bootstrapper(record, file).not_ready_reason == "A is bootstrapping a single-node cluster"
 
 
-def test_a_new_disk_does_not_begin_anew_with_one_that_has_joined() -> None:
+def test_a_new_disk_does_not_bootstrap_again_with_one_that_has_joined() -> None:
     new = replace(A, disk="new")
     assert having_heard(new, replace(B, disk="new"), C_JOINED).record.founding is None
 
@@ -96,14 +96,14 @@ def test_a_disk_keeps_its_list_if_the_lost_ones_may_have_decided_something() -> 
     assert having_heard(LISTED, replace(B, disk="new"), replace(C, disk="new")).record == LISTED
 
 
-def test_a_list_without_a_founder_of_the_own_file_is_not_joined() -> None:
+def test_a_plan_that_omits_a_member_of_the_local_file_is_not_joined() -> None:
     file = Configuration((*FILE.members, Member("D", "")))
     founder = Bootstrapper(B, file)
     founder.receive(LISTED)
     assert founder.to_save is None
 
 
-def test_no_list_is_made_while_the_files_name_different_founders() -> None:
+def test_no_plan_is_proposed_while_the_cluster_files_differ() -> None:
     assert having_heard(A, replace(B, founders=("B", "C")), C).record.founding is None
 
 
@@ -115,7 +115,7 @@ def test_the_highest_proposed_slot_is_the_first() -> None:
     assert founding.first_slot == 9
 
 
-def test_founders_with_different_backups_refuse_each_other() -> None:
+def test_members_with_different_backups_refuse_each_other() -> None:
     with pytest.raises(MisuseError, match="A starts from backup 1234, B starts from no backup"):
         having_heard(replace(A, state="1234"), B)
 
@@ -126,24 +126,24 @@ def test_a_disk_that_the_log_does_not_know_is_refused() -> None:
         having_heard(replace(B, disk="new"), runs)
 
 
-def test_a_founder_is_told_that_the_log_has_begun_without_it() -> None:
+def test_a_late_node_learns_that_the_cluster_was_bootstrapped_without_it() -> None:
     with pytest.raises(MisuseError, match=r"bootstrapped without B.* paxos members --add B"):
         having_heard(B, Voter("A", (("A", "disk-A"), ("C", "disk-C"))))
 
 
-def test_beside_a_folder_of_paxos_init_the_same_is_asked_for_here() -> None:
+def test_a_peer_created_by_paxos_init_requires_the_same_of_this_node() -> None:
     with pytest.raises(MisuseError, match="paxos init --node B"):
         having_heard(B, Voter("A", (("A", "a"), ("B", ""), ("C", ""))))
 
 
-def test_a_founder_that_gave_up_the_log_of_another_one_says_what_to_do() -> None:
+def test_a_node_that_abandoned_a_completed_plan_names_the_remedy() -> None:
     given_up = replace(B_JOINED, round=1)
     runs = Voter("C", (("A", "disk-A"), ("B", "disk-B"), ("C", "disk-C")))
     with pytest.raises(MisuseError, match="B abandoned the bootstrap that C completed"):
         having_heard(given_up, runs)
 
 
-def test_a_list_is_not_given_up_while_a_founder_is_silent_that_may_vote_by_now() -> None:
+def test_a_plan_is_not_abandoned_while_a_silent_member_may_be_voting() -> None:
     founder = Bootstrapper(LISTED, FILE)
     founder.receive(C_JOINED)
     founder.missed("C")

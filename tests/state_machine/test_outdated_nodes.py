@@ -1,4 +1,4 @@
-"""A node whose folder is an older copy: it answers, and does nothing else."""
+"""A node with a stale data directory replies to clients, but neither votes nor leads."""
 
 from paxos.engine.events import Called, RefusedByNode, Stop
 from paxos.engine.rollback_detection import ACCUSATION

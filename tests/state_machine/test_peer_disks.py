@@ -1,4 +1,4 @@
-"""Which positions of other disks a node takes for sound."""
+"""Rollback detection: which disk positions of its peers a node accepts."""
 
 from __future__ import annotations
 
@@ -248,7 +248,7 @@ def test_the_nodes_that_were_silent_for_longest_are_forgotten() -> None:
     assert not is_sound(disks, 2, 1, 1, "D0")
 
 
-def test_what_is_no_position_is_refused_and_a_note_of_another_kind_is_none() -> None:
+def test_an_invalid_report_is_refused_and_an_invalid_note_is_ignored() -> None:
     with pytest.raises(MalformedError, match="cannot decode"):
         PeerDisks(b"not ours").check("C", "of C", b"far")
 

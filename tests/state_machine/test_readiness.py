@@ -1,4 +1,4 @@
-"""What a node measures of itself, and how it knows whether it keeps up with the log."""
+"""A node's statistics, and its readiness check."""
 
 from __future__ import annotations
 
@@ -23,14 +23,14 @@ def test_nothing_is_known_before_a_window_has_passed() -> None:
     assert reports.is_settled(1.0)
 
 
-def test_what_was_chosen_a_window_ago_must_be_applied() -> None:
+def test_slots_chosen_an_election_timeout_ago_must_be_applied() -> None:
     reports = told(*((tenth / 10, tenth) for tenth in range(31)))
     assert reports.is_settled(3.0)
     assert reports.settled_below in {18, 19, 20}  # it keeps some reports of each window
     assert reports.chosen_below == 30
 
 
-def test_a_silent_leader_tells_nothing() -> None:
+def test_reports_of_a_silent_leader_expire() -> None:
     reports = told((0.0, 5), (0.5, 6))
     assert reports.is_fresh(1.4)
     assert not reports.is_fresh(1.5)

@@ -1,4 +1,4 @@
-"""A service on a clock, a network and a disk that the test holds in its hands."""
+"""`LogService`, with a clock, a network and a disk that the test controls."""
 
 import gc
 from pathlib import Path
@@ -11,7 +11,7 @@ from msgspec import Struct
 from durable.stores import SECRET
 from paxos import Envelope, FaultError, Identity, Nack, ProposalID, Tick, Timing
 from paxos.durable import Owner
-from paxos.engine import catch_up as catching_up
+from paxos.engine import catch_up
 from paxos.engine.catch_up import CatchUp
 from paxos.engine.events import Called, JobDone, Outbox, PartReceived, Stop
 from paxos.engine.log_service import Service
@@ -165,7 +165,7 @@ def test_a_command_is_answered_once_it_is_applied():
     assert node.service.replica.machine.counts == {"tea": 1}
 
 
-def test_a_mistake_in_a_command_is_told_to_its_caller_and_in_the_log():
+def test_an_exception_in_a_command_is_reported_to_its_caller_and_logged():
     class Odd(Ledger):
         @command
         def divide(self, by: int) -> int:
@@ -214,7 +214,7 @@ def test_a_node_that_stops_takes_on_no_commands():
     assert isinstance(node.add(), NotLeader)
 
 
-def test_a_leader_without_heirs_may_stop_at_once():
+def test_a_leader_without_successors_may_stop_immediately():
     node = Node()
     node.give(Stop())
     assert node.service.may_stop
@@ -470,7 +470,7 @@ def test_an_offer_that_cannot_be_read_is_refused_and_ends_no_node():
     assert isinstance(node.add(), Answered)
 
 
-def test_of_several_offers_at_once_one_is_taken():
+def test_one_of_several_concurrent_offers_is_accepted():
     """Three nodes offer three snapshots, again and again: to change would be to begin anew."""
     node = Fetcher()
     for sender, below in (("A", 10), ("B", 11), ("C", 12), ("A", 10), ("B", 11)):
@@ -478,17 +478,17 @@ def test_of_several_offers_at_once_one_is_taken():
     assert node.out.parts == [("A", Want(10, 0))]
 
 
-def test_a_snapshot_that_stands_still_is_asked_for_from_where_it_stopped():
+def test_a_stalled_snapshot_transfer_resumes_where_it_stopped():
     node = Fetcher()
     node.hear("A", offer(10, b"a stream"))
     node.hear("A", Piece(10, 0, b"a st"))
-    node.hear("B", offer(10, b"a stream"), catching_up.STALL_TIMEOUT)
+    node.hear("B", offer(10, b"a stream"), catch_up.STALL_TIMEOUT)
     assert node.out.parts == [("A", Want(10, 0)), ("A", Want(10, 4)), ("B", Want(10, 4))]
 
 
-def test_a_snapshot_that_stands_still_gives_way_to_another():
+def test_a_stalled_snapshot_transfer_is_replaced_by_another():
     node = Fetcher()
     node.hear("A", offer(10, b"a stream"))
-    node.hear("B", offer(11, b"another"), catching_up.STALL_TIMEOUT)
+    node.hear("B", offer(11, b"another"), catch_up.STALL_TIMEOUT)
     node.hear("A", Piece(10, 0, b"a st"))  # too late
     assert node.out.parts == [("A", Want(10, 0)), ("B", Want(11, 0))]

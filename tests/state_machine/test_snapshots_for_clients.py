@@ -1,4 +1,4 @@
-"""What a node answers to a client that makes a backup."""
+"""A node's replies to a client that takes a backup."""
 
 from collections.abc import Iterator
 
@@ -31,7 +31,7 @@ def test_a_node_takes_no_snapshot_for_slots_that_it_has_not_applied():
     assert node.archive.store.snapshot is None
 
 
-def test_a_client_hears_that_a_node_can_take_no_snapshot():
+def test_a_client_is_declined_if_the_node_cannot_take_a_snapshot():
     class Odd(Ledger):
         def snapshot(self) -> Iterator[bytes]:
             raise ValueError

@@ -1,4 +1,4 @@
-"""Queries that wait until their answer changes: one node, on a clock that the test holds."""
+"""Long polls on one node, with a clock that the test controls."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from paxos import Timing
-from paxos.engine import long_poll as watching
+from paxos.engine import long_poll
 from paxos.engine.events import Called
 from paxos.engine.long_poll import CHANGED, UNCHANGED, when_changed
 from paxos.engine.rpc import Answered, Ask, Declined, NotLeader, Overloaded
@@ -34,7 +34,7 @@ def news(node: Node, number: int) -> int | None:
     return TEA.decode(reply.outcome.value())
 
 
-def test_an_unknown_answer_comes_at_once() -> None:
+def test_a_changed_result_is_returned_immediately() -> None:
     node = Node()
     assert news(node, watch(node, None)) == 0
     assert news(node, watch(node, 1)) == 0
@@ -50,7 +50,7 @@ def test_a_known_answer_comes_when_it_changes() -> None:
     assert news(node, asked) == 1
 
 
-def test_after_a_while_a_watcher_hears_that_there_is_no_news() -> None:
+def test_a_long_poll_times_out_as_unchanged() -> None:
     """Otherwise it would take the node for lost."""
     node = Node()
     asked, began = watch(node, 0), node.now
@@ -90,7 +90,7 @@ def test_many_watchers_do_not_slow_down_a_busy_log(monkeypatch: pytest.MonkeyPat
     assert {news(node, each) for each in asked} == {1}
 
 
-def test_a_mistake_in_a_watched_query_is_told() -> None:
+def test_an_exception_in_a_watched_query_is_reported() -> None:
     class Odd(Ledger):
         @command
         def unused(self) -> None: ...
@@ -114,7 +114,7 @@ def test_a_node_that_stops_sends_watchers_elsewhere() -> None:
 
 
 def test_too_many_watchers_are_pushed_back(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(watching, "MAX_WAITING", 1)
+    monkeypatch.setattr(long_poll, "MAX_WAITING", 1)
     node = Node()
     watch(node, 0)
     assert isinstance(node.replies[watch(node, 0)], Overloaded)
