@@ -247,9 +247,9 @@ class RecordShape(Shape):
     """Sets a field as decoding does: without the class's `__setattr__`, even if it is frozen."""
 
     def hold(self, value: Any, journal: Journal) -> Any:
-        own = value.__copy__() if self.is_struct else shallow_copy(value)
+        own: Any = value.__copy__() if self.is_struct else shallow_copy(value)
         if self.has_dict:
-            vars(own).update(vars(value))
+            own.__dict__.update(value.__dict__)
         for name, shape in self.mutable.items():
             self.set(own, name, shape.hold(getattr(value, name), journal))
         return own
