@@ -13,7 +13,7 @@ import asyncio
 import logging
 import time
 from collections.abc import AsyncGenerator, Callable, Iterable
-from contextlib import asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
 from random import Random
@@ -152,8 +152,7 @@ async def serve_log(
         )
         async with running(disk_thread, lambda tasks: start(tasks, tls, jitter)) as server:
             health.serves(server, data_dir)
-            async with server.client(pinned=True) as reader:
-                server._reader = reader  # pyright: ignore[reportPrivateUsage] - its own factory
+            async with server._helpers:  # pyright: ignore[reportPrivateUsage] - its own factory
                 yield server
 
 
@@ -208,6 +207,7 @@ class LogServer:
         self._applied = AppliedCallbacks(lambda: self.replica.applied_below)
         self._reader: LogClient | None = None
         self._may_bootstrap = may_bootstrap
+        self._helpers = AsyncExitStack()
         self.world = AsyncioWorld(
             cluster, self.identity, self._service, self._hooks(found), disk, tasks, tls, jitter
         )
@@ -352,8 +352,10 @@ class LogServer:
             StoppedError: The node has stopped.
         """
         self.world.raise_if_failed()
-        if self.world.is_closed or self._reader is None:
+        if self.world.is_closed:
             raise StoppedError("the node stopped before the outcome was known")
+        if self._reader is None:
+            self._reader = await self._helpers.enter_async_context(self.client(pinned=True))
         await self._reader.query(APPLIED_BELOW.payload, timeout=timeout)
 
     def status(self) -> LogStatus:
