@@ -96,6 +96,6 @@ def _has_commands(store: LogStore) -> bool:
     """Whether the log may have commands. Accepted ones count: `chosen_below` may lag on disk."""
     if store.chosen_below > 1 or store.snapshot is not None:
         return True
-    votes = [it for it in store.state.votes if isinstance(it, Proposal)]
-    entries = [*store.entries(0, 1), *(it for it in votes if isinstance(it.value, Commands))]
-    return not all(is_only_origin(it.value) for it in entries)
+    votes = [vote for vote in store.state.votes if isinstance(vote, Proposal)]
+    entries = [*store.entries(0, 1), *(vote for vote in votes if isinstance(vote.value, Commands))]
+    return not all(is_only_origin(vote.value) for vote in entries)
