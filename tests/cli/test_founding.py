@@ -17,7 +17,7 @@ import pytest
 
 from paxos import Quorums, durable
 from paxos.cli import main
-from paxos.engine.bootstrap import BootstrapRecord, Founding
+from paxos.engine.bootstrap import BootstrapPlan, BootstrapRecord
 from paxos.objects import connect, join
 from paxos.runtime import Cluster, read_cluster_file, write_cluster_file
 from paxos.runtime._bootstrap.first_start import prepare
@@ -89,7 +89,7 @@ def test_init_does_not_replace_what_a_founder_has_joined(
     cluster = read_cluster_file(file)
     prepare(cluster, "A", folder / "a")
     with durable.open(folder / "a" / "founding") as store:
-        card = BootstrapRecord("A", "disk", founding=Founding(0, cluster.founding))
+        card = BootstrapRecord("A", "disk", founding=BootstrapPlan(0, cluster.founding))
         store.save(msgspec.msgpack.encode(card))
     assert main(["init", "--node", "A", str(folder / "a"), "--cluster", str(file)]) == 1
     assert "bootstraps its cluster without `paxos init`" in capsys.readouterr().err
