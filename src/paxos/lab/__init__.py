@@ -1,5 +1,5 @@
-"""A page on which people play with this library: it shows runs, and decides nothing.
+"""The lab: an interactive web page that visualizes runs of this library.
 
-`play.answer` takes a click and returns the whole page. A server on this machine calls it
-(`paxos lab`), or Python in the reader's own browser (`site`).
+`play.answer` takes a click and returns the whole page. It runs in a local server (`paxos lab`), or
+in the reader's browser (`site`).
 """

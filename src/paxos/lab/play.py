@@ -1,7 +1,7 @@
-"""Answers each click: `answer(question)` plays it, and returns the whole page.
+"""Handles a click: `answer` applies it to the page's state, and returns the whole page.
 
-A page is a function of its question. So the same function serves `paxos lab`, a web site without a
-server, and tests without a browser.
+A page is a function of its request. So the same function serves `paxos lab`, the static site, and
+tests without a browser.
 """
 
 from __future__ import annotations
@@ -37,26 +37,26 @@ YOUR_TURN = "Your turn: click a message to deliver it, drop it with ✕, or cras
 
 MAX_KEPT = 4
 _kept: OrderedDict[str, Recording] = OrderedDict()
-"""The newest runs, by their packed text. Any other is played again."""
+"""An LRU cache of runs, by their packed text. Any other run is replayed."""
 
 
 class Click(msgspec.Struct):
-    """A click."""
+    """A request from the page."""
 
     do: str
-    """A verb, and what it is about: see `ACTIONS`."""
+    """A verb and its argument: see `ACTIONS`."""
 
     state: PageState | None = None
-    """The state of the page, as the last answer gave it."""
+    """The page's state, from the previous response."""
 
     value: str = ""
-    """The text that the reader typed, or the place of a slider."""
+    """The text that the reader typed, or the position of a slider."""
 
     width: int = 1280
     """The width of the window in pixels."""
 
     site: str = ""
-    """The address of the page on a web site. Empty on one's own machine."""
+    """The URL of the page on a static site. Empty for `paxos lab`."""
 
 
 class PageAnswer(msgspec.Struct):
@@ -70,7 +70,7 @@ class PageAnswer(msgspec.Struct):
 
 
 def answer(question: str | bytes) -> str:
-    """Play a click, and return the page. Both are JSON: a `Click` and a `PageAnswer`."""
+    """Take a `Click` as JSON, and return a `PageAnswer` as JSON."""
     asked = msgspec.json.decode(question, type=Click)
     state = asked.state or PageState()
     state.note, state.is_trouble = "", False
@@ -78,7 +78,7 @@ def answer(question: str | bytes) -> str:
         run = _act(asked, state)
     except MisuseError as error:
         state.note, state.is_trouble = str(error), True
-        if isinstance(error, OwnCodeError):  # half of the step is done: play again until there
+        if isinstance(error, OwnCodeError):  # the step is half applied, so replay the run
             _kept.pop(state.run, None)
             state.at = _run_of(state).last
         run = _run_of(state)
@@ -89,7 +89,7 @@ def answer(question: str | bytes) -> str:
 
 
 def _act(asked: Click, state: PageState) -> Recording:
-    """Change the state as the reader wishes, and return the run that it shows now."""
+    """Apply a click to the state, and return the run to show."""
     verb, _, rest = asked.do.partition(" ")
     if verb not in ("look", "seek"):
         state.seeks = False
@@ -113,7 +113,7 @@ def _start(state: PageState, rest: str, _value: str) -> Recording:
 
 
 def _open(state: PageState, name: str, *, plays: bool = True) -> Recording:
-    """Open a story, a lesson or a new cluster by the name that its link has."""
+    """Open a story, a lesson or a new cluster by its link name."""
     kind, _, which = name.partition("-")
     if name == "log":
         run = _begin(state, _new_log())
@@ -152,7 +152,7 @@ def _new_log(members: str = "ABC", options: str = "") -> str:
 
 
 def _join(state: PageState, rest: str, _value: str) -> Recording:
-    """Start a node if it is down, and ask for the membership change that follows its name."""
+    """Restart a node if it is down, then request the membership change that follows its name."""
     name, _, line = rest.partition(" ")
     start, view = state.at, _run_of(state).beats[state.at].nodes.get(name)
     is_down = view is not None and not view.is_up
@@ -164,7 +164,7 @@ def _join(state: PageState, rest: str, _value: str) -> Recording:
 
 
 def _new_cluster(state: PageState, _rest: str, value: str) -> Recording:
-    """Start the cluster of the dialog: its kind, its size, and the sizes of both quorums."""
+    """Start a cluster from the dialog's fields: its kind, its size, and both quorum sizes."""
     found = re.fullmatch(r"(node|log) ([1-7]) (\d) (\d)", value)
     if found is None:
         raise MisuseError(f"{value!r} is not a cluster: choose one in the dialog")
@@ -252,7 +252,7 @@ def _cut(state: PageState, _rest: str, question: str) -> Recording:
 
 
 def _exercise(state: PageState, site: str) -> str:
-    """Return what opens this run for somebody else: a link, or a command if there is no site."""
+    """Return a link that opens this run, or a command if there is no site."""
     state.note = f"Copied {'a link' if site else 'a command'} that opens this run."
     return f"{site}{state.link}" if site else f"paxos lab {state.link.lstrip('#')}".strip()
 
@@ -262,7 +262,7 @@ def _go(state: PageState, rest: str, value: str) -> None:
 
 
 def _play(state: PageState, _rest: str, _value: str) -> Recording | None:
-    """Show the next beat, and those after it. At the end, let the run go on."""
+    """Start or continue playback. At the end of the run, extend it."""
     run = _run_of(state)
     if state.at >= run.last:
         return _go_on(state)
@@ -272,7 +272,7 @@ def _play(state: PageState, _rest: str, _value: str) -> Recording | None:
 
 
 def _seek(state: PageState, _rest: str, _value: str) -> Recording | None:
-    """Search for a failure from here, for a while. The page asks again until that is over."""
+    """Run one slice of the search for a failure. The page polls until the search finishes."""
     run, at = _run_of(state), state.at
     search = search_at((state.run, at), run)
     search.go_on()
@@ -308,7 +308,7 @@ def _pick(state: PageState, rest: str, value: str) -> None:
 
 
 def _set_quiz(state: PageState, rest: str, _value: str) -> None:
-    """Begin or end the quiz. `quiz begin` opens a run for it."""
+    """Toggle the quiz. `quiz begin` also opens a run for it."""
     state.quiz = rest == "begin" or not state.quiz
     if rest == "begin":
         _begin(state, FRESH)
@@ -325,7 +325,7 @@ def _set_quiz(state: PageState, rest: str, _value: str) -> None:
 
 
 def _guess(state: PageState, rest: str, value: str) -> Recording | None:
-    """Compare a guess with the truth. If it is right, the message arrives."""
+    """Check a quiz answer. If it is right, deliver the message."""
     state.guess = _place(rest, value, 0)
     answers = list(possible_answers(_run_of(state), state.asked).items())
     state.guesses += 1
@@ -336,7 +336,7 @@ def _guess(state: PageState, rest: str, value: str) -> Recording | None:
 
 
 def _say(state: PageState, _rest: str, value: str) -> Recording:
-    """Let the message of the question arrive."""
+    """Deliver the message that the quiz asked about."""
     line, state.asked, state.guess = state.asked, "", -1
     run = _perform(state, line)
     state.note = value
@@ -344,7 +344,7 @@ def _say(state: PageState, _rest: str, value: str) -> Recording:
 
 
 def _drop(state: PageState, rest: str, _value: str) -> Recording:
-    """Play the same run without a rule, and then the message of the question."""
+    """Replay the run without a rule, then deliver the message that the quiz asked about."""
     text = text_without(_run_of(state), state.at, rest)
     run = _begin(state, f"{text}\n{state.asked}")
     _settle(state, run)
@@ -352,7 +352,7 @@ def _drop(state: PageState, rest: str, _value: str) -> Recording:
 
 
 def _mend(state: PageState, _rest: str, _value: str) -> Recording:
-    """Go on with all rules, after those of the same steps that are possible then."""
+    """Replay the run with all rules, skipping the steps that become impossible."""
     right = with_all_rules(_run_of(state))
     run = _begin(state, right.text_until(state.at))
     _settle(state, run)
@@ -361,7 +361,7 @@ def _mend(state: PageState, _rest: str, _value: str) -> Recording:
 
 
 def _settle(state: PageState, run: Recording) -> None:
-    """Let what nodes say to themselves arrive, and show the last step."""
+    """Deliver the messages that nodes sent to themselves, and show the last step."""
     run.settle()
     _keep(state, run)
     state.at = run.last
@@ -376,14 +376,14 @@ def _place(wanted: str, value: str, at: int) -> int:
 
 
 def _filled_in(line: str, value: str) -> str:
-    """Put a typed value into a command, or a key and its value. Whatever it is, it stays text."""
+    """Substitute typed text for a command's final `VALUE` or `KEY`, quoting it as needed."""
     key, _, held = value.replace("=", " ", 1).strip().partition(" ")
     both = f"{text_of_value(key or 'tea')} {text_of_value(held.strip() or 'hot')}"
     return line.replace("KEY", both).replace("VALUE", text_of_value(value.strip() or "tea"))
 
 
 def _try(state: PageState, line: str, value: str) -> Recording:
-    """Perform a command of the reader. During a quiz, ask first what comes of it."""
+    """Perform the reader's command. During a quiz, first ask for the outcome."""
     line = _filled_in(line, value)
     if state.quiz and line.startswith("deliver"):
         run = _run_until(state)
@@ -396,7 +396,7 @@ def _try(state: PageState, line: str, value: str) -> Recording:
 
 
 def _perform(state: PageState, line: str) -> Recording:
-    """Add a line of the reader to the run. All steps after this place are dropped."""
+    """Append a command at the current step, dropping all later steps."""
     run = _run_until(state)
     had = run.last
     try:
@@ -410,7 +410,7 @@ def _perform(state: PageState, line: str) -> Recording:
 
 
 def _go_on(state: PageState) -> Recording:
-    """At the end of the run: let everything arrive, or let time pass, and show it step by step."""
+    """Extend the run by delivering everything or letting time pass, and play the new steps."""
     run = _run_until(state)
     had = run.last
     try:
@@ -428,9 +428,9 @@ def _go_on(state: PageState) -> Recording:
 
 
 def _deliver_everything(run: Recording) -> None:
-    """Let all messages arrive, the newest ballot first: so a new proposer meets the old votes.
+    """Deliver all messages, newest ballot first, so that a new proposer sees the old votes.
 
-    Messages to a node that is down, or behind a cut cable, wait.
+    Messages to a node that is down, or across a cut link, stay in flight.
     """
     while ready := run.deliverable():
         newest = max(ready, key=lambda letter: ballot_of(letter.envelope.message))
@@ -460,7 +460,7 @@ def _follow(state: PageState, _rest: str, link: str) -> Recording:
 
 
 def _begin(state: PageState, text: str, *, plays: bool = False) -> Recording:
-    """Begin another run, and forget everything else."""
+    """Start another run, and reset the state except for the reader's settings."""
     run = played(text)
     for name, value in msgspec.structs.asdict(
         PageState(quiz=state.quiz, paper=state.paper)
@@ -472,7 +472,7 @@ def _begin(state: PageState, text: str, *, plays: bool = False) -> Recording:
 
 
 def _run_of(state: PageState) -> Recording:
-    """Return the run of the page."""
+    """Return the page's run, from the cache if possible."""
     if state.run in _kept:
         _kept.move_to_end(state.run)
         return _kept[state.run]
@@ -482,17 +482,17 @@ def _run_of(state: PageState) -> Recording:
 
 
 def _run_until(state: PageState) -> Recording:
-    """Return a run that ends at the place of the page, and may grow there."""
+    """Return a run that ends at the current step, and that the caller may extend."""
     before = _run_of(state)
     run = before.until(state.at)
-    if run is before:  # it will be another one
+    if run is before:  # the caller is about to modify it
         del _kept[state.run]
     run.end_preparation()
     return run
 
 
 def _keep(state: PageState, run: Recording) -> None:
-    """Keep a run for the next click, and forget the oldest one."""
+    """Cache a run for the next click, evicting the least recently used one."""
     text = run.text_until(run.last)
     packed = "" if text == FRESH else pack(text)
     if packed != state.run:
@@ -562,4 +562,4 @@ ACTIONS: dict[str, Callable[[PageState, str, str], Recording | None]] = {
     "drop": _drop,
     "mend": _mend,
 }
-"""A function for each verb. It gets the rest of the action, and the typed text."""
+"""The handler of each verb. It receives the rest of the action, and the typed text."""

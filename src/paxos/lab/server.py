@@ -1,8 +1,7 @@
-"""Serves the lab to this machine only.
+"""Serves the lab on the loopback interface.
 
-The server reads no file that a request names, and keeps nothing for anybody. It answers only the
-page that it has served itself: another site has another origin, and another name for this machine
-another host.
+The server is stateless, and serves a fixed set of files. It checks the Origin and Host headers,
+which blocks cross-site requests and DNS rebinding.
 """
 
 from __future__ import annotations
@@ -20,7 +19,7 @@ from paxos.proof.scenario.diagram.picture import stylesheet
 
 HOST = "127.0.0.1"
 MAX_BYTES = 8 << 20
-"""The longest question: a long run, packed, with room to spare."""
+"""The size limit of a request. A long packed run fits easily."""
 
 KINDS = {
     "index.html": "text/html",
@@ -31,7 +30,7 @@ KINDS = {
     "python.js": "text/javascript",
     "icon.svg": "image/svg+xml",
 }
-"""The files of the page, with their types."""
+"""The files of the page, with their MIME types."""
 
 _one_at_a_time = Lock()
 
@@ -44,7 +43,7 @@ def page_file(name: str) -> bytes:
 
 
 class LabServer(ThreadingHTTPServer):
-    """Serves until it is closed. Port 0 takes a free one."""
+    """The lab's HTTP server. Port 0 selects a free port."""
 
     daemon_threads = True
 
@@ -56,7 +55,7 @@ class LabServer(ThreadingHTTPServer):
 
 class _Handler(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"  # one connection for all clicks
-    wbufsize = 1 << 16  # head and body in one packet: otherwise a click may wait 40 ms
+    wbufsize = 1 << 16  # send headers and body together, or a click may wait 40 ms
     timeout = 60
 
     def do_GET(self) -> None:
@@ -70,7 +69,7 @@ class _Handler(BaseHTTPRequestHandler):
         self._send(HTTPStatus.OK, KINDS[name], page_file(name))
 
     def do_POST(self) -> None:
-        """Answer a click."""
+        """Handle a click."""
         length = self.headers.get("Content-Length", "")
         if not self._is_own_host():
             return
@@ -95,7 +94,7 @@ class _Handler(BaseHTTPRequestHandler):
         return False
 
     def _refuse(self, status: HTTPStatus, why: bytes) -> None:
-        """Answer without reading the rest of the request."""
+        """Send an error, and close the connection without reading the request body."""
         self.close_connection = True
         self._send(status, "text/plain", why)
 
@@ -114,5 +113,5 @@ class _Handler(BaseHTTPRequestHandler):
     def _origin(self) -> str:
         return cast("LabServer", self.server).origin
 
-    def log_message(self, format: str, *args: object) -> None:  # noqa: A002 - the name is given
-        """Print nothing for each click."""
+    def log_message(self, format: str, *args: object) -> None:  # noqa: A002 - overrides the base class
+        """Disable the access log."""

@@ -1,8 +1,8 @@
-"""Writes the lab as a directory of static files: `paxos lab --site FOLDER`.
+"""Writes the lab as a static site: `paxos lab --site DIRECTORY`.
 
-The same Python answers there, in the reader's own browser, by Pyodide. Pyodide and msgspec come
-from their registries, in the versions below. Nobody waits for Python: a page is a function of its
-question, so the answers to a reader's first clicks are files.
+The same Python code then runs in the reader's browser, on Pyodide. Pyodide and msgspec are
+downloaded from their registries, in the versions pinned below. The responses to the likely first
+clicks are precomputed, so that readers need not wait for Python to start.
 """
 
 from __future__ import annotations
@@ -31,10 +31,10 @@ from paxos.proof.scenario.transcript import shipped
 
 PYODIDE = "pyodide@314.0.8", "9a52704e0ae5b07aaacb8e4fed9f1658e8024694a078695ea45ac79dee4cefcb"
 MSGSPEC = "msgspec==0.23.0", "1836f50ad87e7c56600b648a1b75c3bbcce62835cb1f489435fc5fee8d068831"
-"""Versions that fit together, and the SHA-256 of their packages. Raise both at once."""
+"""Compatible versions, with the SHA-256 of each package. Upgrade both together."""
 
 PLATFORM = ("--platform=pyemscripten_2026_0_wasm32", "--python-version=314", "--abi=cp314")
-"""The platform of this Pyodide."""
+"""The pip options that select this Pyodide's platform."""
 
 OF_PYODIDE = (
     "pyodide.mjs",
@@ -46,19 +46,21 @@ OF_PYODIDE = (
 """The files of Pyodide that the page needs."""
 
 NOT_THERE = ("cli", "runtime", "testing")
-"""The parts of this library that need sockets or a terminal."""
+"""The subpackages that the site omits, because they need sockets or a terminal."""
 
 WIDTHS = (390, 1280)
-"""The files answer for a phone and for a desk."""
+"""The window widths of the precomputed pages: a phone and a desktop."""
 
 DEPTH = 4
-"""How many clicks of free play the files answer."""
+"""How many clicks of free play are precomputed."""
 
 
 def write_site(folder: Path, tell: Callable[[str], object]) -> None:
-    """Write the site into a new folder. `tell` gets a line about each part.
+    """Write the site into a new directory, and pass progress messages to `report`.
 
-    Raises `MisuseError` if the folder is not empty, and `FaultError` if a package cannot be had.
+    Raises:
+        MisuseError: If the directory is not empty.
+        FaultError: If a package cannot be downloaded.
     """
     if folder.exists() and (not folder.is_dir() or any(folder.iterdir())):
         raise MisuseError(f"{folder} is not empty: name a new folder")
@@ -75,7 +77,7 @@ def write_site(folder: Path, tell: Callable[[str], object]) -> None:
 
 
 def _write_page(folder: Path) -> None:
-    """Write the page, and this library for its Python."""
+    """Write the page's files, and this library as a zip archive."""
     page = files("paxos.lab") / "page"
     for name in KINDS:
         (folder / name).write_bytes(page_file(name))
@@ -103,7 +105,7 @@ def _msgspec(work: Path) -> Path:
 
 
 def _fetched(command: Sequence[str], folder: Path, pattern: str, digest: str) -> Path:
-    """Get a package by its registry's own client, and check it."""
+    """Download a package with its registry's client, and verify its checksum."""
     try:
         subprocess.run(  # noqa: S603 - our own arguments
             command, cwd=folder, check=True, capture_output=True, text=True
@@ -128,17 +130,17 @@ def _unpack(package: Path, folder: Path) -> None:
             (folder / name).write_bytes(source.read())
 
 
-# The first answers.
+# Precomputed responses.
 
 LETTER = re.compile(r'class="open" data-do="(act deliver [^"]*)"')
 STEPS = ("on", "pause", "play", "go -1", "go +1")
 
 
 def first_answers() -> str:
-    """Return the answers to a reader's first clicks, as JSON.
+    """Return the responses to a reader's likely first clicks, as JSON.
 
-    These are the first messages of free play, and each step of the two stories on the first screen
-    and of "Deliver everything".
+    They cover the first messages of free play, and every step of "Deliver everything" and of the
+    two stories that the first screen links to.
     """
     pages: dict[str, int] = {}
     answers: dict[str, int] = {}
@@ -169,7 +171,7 @@ def _short_links() -> list[str]:
 
 
 def _next_clicks(html: str, action: str, depth: int) -> list[tuple[str, int]]:
-    """Return the clicks that a reader is likely to do next, each with its depth."""
+    """Return the reader's likely next clicks, each with its depth."""
     if action == "link":
         wishes = re.findall(
             r'data-do="(act propose \w+ \w+|start [^"]+|open \w+|lesson 0|lecture 1)"', html

@@ -1,4 +1,4 @@
-"""The state of a reader's page. The page sends it with each click, so no server keeps it."""
+"""The state of a reader's page. The page sends it with each click, so the server is stateless."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ LECTURE = (
 """The default lecture: four stories for a quarter of an hour."""
 
 MAX_LETTERS = 4_000_000
-"""The longest scenario in a link."""
+"""The size limit of a scenario in a link (bytes, uncompressed)."""
 
 
 class PageState(msgspec.Struct, omit_defaults=True):
@@ -32,37 +32,37 @@ class PageState(msgspec.Struct, omit_defaults=True):
     """The beat that is shown."""
 
     plays: bool = False
-    """Whether the next beat follows by itself."""
+    """Whether playback is running."""
 
     dialog: str = ""
     """The open dialog."""
 
     lesson: int = -1
-    """The lesson that the reader takes, from 0."""
+    """The index of the current lesson, or -1."""
 
     rule: str = ""
-    """The rule that this dialog shows."""
+    """The ID of the rule that is selected in a dialog or a lesson."""
 
     picked: int = -1
-    """The answer that the reader has picked there."""
+    """The index of the selected answer, or -1."""
 
     quiz: bool = False
-    """Whether to ask what a node will say, before it says it."""
+    """Whether the reader must predict each reply."""
 
     name: str = ""
-    """A short name of the run, if it is a story, a lesson or a new cluster: its link."""
+    """The link name of an unchanged story, lesson or new cluster."""
 
     home: int = 0
-    """The beat to which that link leads."""
+    """The beat at which that link opens."""
 
     lecture: int = 0
-    """The place of this story in the lecture, from 1."""
+    """The position of this story in the lecture, from 1. Zero outside a lecture."""
 
     playlist: str = ""
     """The stories of the lecture, each after a plus sign. Empty for `LECTURE`."""
 
     paper: bool = False
-    """Whether messages have the names of the papers."""
+    """Whether messages are called Prepare, Promise, Accept and Accepted."""
 
     shows_hint: bool = False
     is_shown: bool = False
@@ -73,21 +73,21 @@ class PageState(msgspec.Struct, omit_defaults=True):
     """The quiz score."""
 
     seeks: bool = False
-    """Whether a search for a failure goes on by itself."""
+    """Whether a search for a failure is running."""
 
     beside: bool = False
-    """Whether the same steps with all rules are shown, too."""
+    """Whether to also show the same steps with all rules in place."""
 
     asked: str = ""
-    """The delivery that the open question is about."""
+    """The `deliver` command that the current quiz question is about."""
 
     guess: int = -1
 
     note: str = ""
-    """An answer to the last click, instead of the hint."""
+    """Feedback on the last click. It replaces the hint."""
 
     is_trouble: bool = False
-    """Whether the note says why that click was impossible."""
+    """Whether the note is an error message."""
 
     @property
     def is_home(self) -> bool:
@@ -101,7 +101,7 @@ class PageState(msgspec.Struct, omit_defaults=True):
 
     @property
     def link(self) -> str:
-        """The URL fragment that leads here again: a name, a step, and the run if it was changed."""
+        """The URL fragment of this page: a name, a step, and the run if it was changed."""
         name = f"lesson-{self.lesson + 1}" if self.lesson >= 0 else self.name
         if self.lecture:
             name = f"lecture{self.playlist}.{self.lecture}"
@@ -111,7 +111,7 @@ class PageState(msgspec.Struct, omit_defaults=True):
 
 
 def pack(text: str) -> str:
-    """Compress a scenario into letters that a link may contain."""
+    """Compress a scenario into URL-safe text."""
     return urlsafe_b64encode(zlib.compress(text.encode(), 6, -15)).decode().rstrip("=")
 
 

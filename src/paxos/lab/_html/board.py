@@ -17,7 +17,7 @@ LETTER = 25
 """The height of a message in an inbox (pixels)."""
 
 MAX_STAMPS = 7
-"""How many older messages an inbox shows, by their senders only."""
+"""How many older messages an inbox shows, abbreviated to their senders."""
 
 NEXT_LETTER = ".letter .open:enabled"
 

@@ -1,4 +1,4 @@
-"""A ballot keeps its color wherever the page shows it, and a voter its mark."""
+"""The colors of ballots and the marks of voters, shared by all parts of the page."""
 
 from __future__ import annotations
 
@@ -21,6 +21,6 @@ LEGEND = el(
 
 
 def color(run: Recording, ballot: ProposalID | None) -> str:
-    """Return the class of a ballot; nothing if there is none."""
+    """Return the CSS class of a ballot, or an empty string."""
     place = None if ballot is None else run.tally.places.get(ballot)
     return "" if place is None else f"b{place % COLORS}"

@@ -1,4 +1,4 @@
-"""Two runs side by side: the same steps without a rule and with it, and where they part."""
+"""Compares two runs of the same steps, without a rule and with it."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from paxos.lab._model.recording import Recording
 from paxos.lab.state import PageState
 
 ROOM = 290
-"""The height of the nodes of both pictures together (pixels)."""
+"""The combined height of the node rows of both pictures (pixels)."""
 
 
 def with_all_rules(run: Recording) -> Recording:
-    """Play the steps of a run with all rules, beat by beat, as far as they are possible."""
+    """Replay a run with all rules, beat by beat, skipping the steps that become impossible."""
     opening, *steps = run.steps_until(0)
     right = Recording(re.sub(r" breaks=\S+", "", opening))
     right.keep_pace(steps, is_first=True)
@@ -24,10 +24,7 @@ def with_all_rules(run: Recording) -> Recording:
 
 
 def parting(run: Recording, right: Recording) -> int | None:
-    """Return the first beat in which nodes remember or say something else, or break an invariant.
-
-    None if there is none.
-    """
+    """Return the first beat at which the runs differ or an invariant is violated, or None."""
     differ = (
         at
         for at, (one, other) in enumerate(zip(run.beats, right.beats, strict=True))
@@ -59,7 +56,7 @@ def side_by_side(run: Recording, state: PageState, width: int) -> Html:
 
 
 def _comparison(run: Recording, right: Recording, at: int, parts_at: int | None) -> Child:
-    """Say what differs by now."""
+    """Describe how the runs differ up to this beat."""
     if parts_at is None:
         return "Here, both do the same in all steps. Another run needs the rule."
     if at < parts_at:

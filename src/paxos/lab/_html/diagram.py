@@ -38,7 +38,7 @@ KINDS = {
 def picture_of(
     run: Recording, at: int, width: int, row: int, font: int, *, paper: bool = False
 ) -> Picture:
-    """Return the picture of a run up to this beat. It has room for the beats that follow."""
+    """Return the picture of a run up to this beat, with space for the beats that follow."""
     steps = max(MIN_STEPS, run.last if run.last <= MAX_STEPS else max(at, MAX_STEPS))
     first = max(1, steps - MAX_STEPS + 1)
     picture = Picture(run.visible_nodes, run.tally.places, steps, width, row, font, at, first)

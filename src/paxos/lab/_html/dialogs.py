@@ -151,7 +151,7 @@ def _ending() -> Child:
 
 @cache
 def _stories() -> Html:
-    """List the shipped scenarios in which all rules hold: first those to begin with."""
+    """List the shipped scenarios in which all rules hold, introductory ones first."""
     kinds = {"cluster node": "One decision", "cluster heartbeat": "Leaders", "cluster log": "A log"}
     found: dict[str, list[Html]] = {kind: [] for kind in kinds}
     for name, text in shipped().items():
@@ -179,11 +179,11 @@ START = (
     "promise-refuses-lower",
     "disk-before-vote",
 )
-"""The rules to begin with, in this order."""
+"""The introductory rules, in order."""
 
 
 def _ordered() -> list[str]:
-    """Return the rules with a story: the first ones, then those that choose two values."""
+    """Return the rules that have a story: `START` first, then those that protect agreement."""
     shown = [rule for rule in RULES if rule.scenario and rule.id not in START]
     shown.sort(key=lambda rule: (rule.breaks != "agreement", rule.found_by is not FoundBy.EXPLORER))
     return [*START, *(rule.id for rule in shown)]
@@ -236,7 +236,7 @@ def _way(state: PageState) -> Html:
 
 
 def _about(rule: Rule, why: str) -> list[Html]:
-    """Say why there is a rule, and offer to remove it."""
+    """Explain why a rule is needed, and offer to remove it."""
     ways = [
         el("button", "Watch what goes wrong", data_do=f"start break-{rule.id}", cls="danger")
         if rule.scenario
@@ -249,7 +249,7 @@ def _about(rule: Rule, why: str) -> list[Html]:
 
 
 def _question(rule: Rule, state: PageState) -> Html:
-    """Ask a question whose answer is a rule. The rule is named afterwards."""
+    """Render a quiz question about a rule. The rule is revealed after the reader answers."""
     lesson, is_answered = rule.lesson, state.picked >= 0
     verdicts = {state.picked: "wrong", lesson.right: "right"} if is_answered else {}
     answers = [

@@ -95,13 +95,13 @@ def _narration(run: Recording, state: PageState) -> tuple[str, Child, str]:
 
 
 def _label(run: Recording, at: int, story: str) -> Html | None:
-    """Say so if a comment tells of steps that are still to come."""
+    """Return a prefix for a comment that also describes the following steps."""
     is_ahead = goes_on(run, at) and not story.startswith("Here")
     return el("b", "In this part: ") if is_ahead else None
 
 
 def _after_a_story(run: Recording, state: PageState) -> Child:
-    """At the end of a story, offer the next one, or to go on in this one."""
+    """At the end of a story, offer the next one."""
     if state.at < run.last or state.lecture:
         return None
     name = following(state.name)
@@ -180,7 +180,7 @@ def _in_a_lesson(run: Recording, state: PageState) -> tuple[Child, str]:
 
 
 def _success(state: PageState) -> Child:
-    """Say what a lesson has shown, and lead on. The page's script saves `data-solved`."""
+    """Return a lesson's moral and a link to the next one. The script saves `data-solved`."""
     following = COURSE[COURSE.index(state.lesson) + 1 :]
     text, do = ("Next lesson", f"lesson {following[0]}") if following else ("Finish", "open end")
     badge = el("b", "\u2713 Solved! ", data_solved=state.lesson)
@@ -222,7 +222,7 @@ def _correction(
 
 
 def reading_time(run: Recording, at: int) -> int:
-    """Return how long a beat stays while the run plays (ms): long enough to read it."""
+    """Return how long playback shows a beat (ms): long enough to read it."""
     letters = len(headline_of(run, at)) + len(story_of(run, at) or new_word(run, at))
     time = min(9000, 900 + 40 * letters)
-    return time if run.beats[0].story else max(1600, time * 2 // 3)  # the reader expects it
+    return time if run.beats[0].story else max(1600, time * 2 // 3)  # own runs need less

@@ -16,7 +16,7 @@ MAX_BALLOTS = 3
 
 
 def slots_at(run: Recording, at: int) -> range:
-    """Return the slots that the page shows: the newest that anybody knows of."""
+    """Return the slots that the page shows: the newest ones that any node has."""
     nodes = run.beats[at].nodes.values()
     ends = [cell.slot + 1 for view in nodes for cell in view.cells]
     end = max([MAX_SLOTS, *ends, *(view.below for view in nodes)])
@@ -56,7 +56,7 @@ def _leadership(view: LogView) -> str:
 def _forgotten(
     run: Recording, view: LogView, name: str, slot: int, known: Mapping[int, str]
 ) -> SlotView | None:
-    """Return a slot that a node has applied, and whose votes it no longer needs."""
+    """Return a slot that a node has applied, and whose vote it has discarded."""
     id = run.learned.get((name, slot))
     if id is None or slot >= view.below or slot not in known:
         return None
@@ -77,14 +77,14 @@ def _box(run: Recording, view: LogView, slot: int, cell: SlotView | None, top: i
 
 
 def _short(value: str) -> str:
-    """Leave out what nearly all commands have."""
+    """Abbreviate a command to fit a slot's box."""
     text = re.sub(r" \(no\. \d+\)", "", value.replace(" = ", " ", 1).removeprefix("a "))
     text = re.sub(r"^members (.*)", lambda found: "nodes " + found[1].replace(" ", ""), text)
     return text if len(text) <= 15 else f"{text[:14]}\u2026"
 
 
 def slots_table(run: Recording, at: int) -> Html:
-    """Return who voted in which slot: a row for each ballot, and below them what is chosen."""
+    """Return the votes in each slot: a row for each ballot, then a row of the chosen entries."""
     slots, tally = slots_at(run, at), run.tally
     shown = [each for each, first in tally.proposed.items() if first <= at and each.slot in slots]
     ballots = list(dict.fromkeys(each.id for each in sorted(shown)))[-MAX_BALLOTS:]
@@ -130,7 +130,7 @@ def log_tools(run: Recording, at: int) -> Html:
 
 
 def _votes(run: Recording, at: int, candidates: list[Candidate]) -> Html:
-    """Return who has voted in one ballot, in one slot."""
+    """Return the table cell with the voters of one ballot in one slot."""
     marks: list[Html] = []
     for candidate in candidates:
         voters = run.tally.voters_of(candidate, at)

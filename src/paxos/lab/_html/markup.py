@@ -1,4 +1,4 @@
-"""Writes HTML and SVG: `el("p", "1 < 2", cls="hint")`. Text is escaped, so values stay text."""
+"""Builds HTML and SVG: `el("p", "1 < 2", cls="hint")`. All text is escaped."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ VOID = frozenset({"input", "br"})
 
 
 class Html(str):
-    """Text that is markup already."""
+    """Markup, which is not escaped again."""
 
     __slots__ = ()
 

@@ -1,4 +1,4 @@
-"""The whole page, for one run and one step of it."""
+"""Renders the whole page for one step of a run."""
 
 from __future__ import annotations
 

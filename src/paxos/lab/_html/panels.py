@@ -63,7 +63,7 @@ def below(run: Recording, state: PageState) -> Html:
 
 
 def _votes(run: Recording, at: int) -> Html:
-    """Return who voted in each ballot, who still may, and what can come of it."""
+    """Return the table of ballots: who has voted, who still may, and the possible outcome."""
     begun = [ballot for ballot, first in run.tally.ballots.items() if first <= at]
     won = {each.value: each.id for each, when in reversed(run.tally.chosen.items()) if when <= at}
     shown = sorted(begun, key=lambda ballot: ballot in won.values())[-MAX_BALLOTS:]
@@ -74,7 +74,7 @@ def _votes(run: Recording, at: int) -> Html:
 
 
 def _ballot(run: Recording, at: int, ballot: ProposalID) -> list[Html]:
-    """Return the row of a ballot. Without some rule, it may have one for each of two values."""
+    """Return a ballot's rows. If a rule is removed, a ballot may propose two values."""
     tally, may = run.tally, may_vote(run, at, ballot)
     candidates = [each for each, when in tally.proposed.items() if each.id == ballot and when <= at]
     if not candidates:
@@ -95,7 +95,7 @@ def _ballot(run: Recording, at: int, ballot: ProposalID) -> list[Html]:
 def _fate(
     run: Recording, candidate: Candidate, voters: list[str], may: list[str], chosen: set[str]
 ) -> Html:
-    """Say what can come of a proposal, after these values were chosen."""
+    """Describe the possible outcome of a proposal, given the values chosen so far."""
     ballot, value, _ = candidate
     quorums = run.cluster.real_quorums
     if quorums.has_phase2(voters):
@@ -121,9 +121,9 @@ def _ballot_row(
 
 
 def _script(run: Recording, at: int, *, is_secret: bool) -> Html:
-    """Return the run as text: the commands of a scenario file. A click leads to a step.
+    """Return the run as scenario commands. Clicking one jumps to its step.
 
-    Those of a log say little, so there the sentence of each step takes their place.
+    A log's commands are hard to read, so its captions are shown instead.
     """
     first = max(0, min(at - 2, run.last - 3))
     lines: list[Html] = []
@@ -144,7 +144,7 @@ def _script(run: Recording, at: int, *, is_secret: bool) -> Html:
 
 
 def _unescaped(command: str) -> str:
-    """Show the letters that a scenario file escapes."""
+    """Decode the Unicode escapes of a scenario file."""
     return re.sub(r"(?:\\u[0-9a-f]{4})+", lambda found: json.loads(f'"{found[0]}"'), command)
 
 
@@ -177,7 +177,7 @@ def ring(names: tuple[str, ...], cut: frozenset[Link], *, is_live: bool) -> Html
 
 
 def _laws(run: Recording, at: int) -> Html:
-    """Return what always holds. A broken law leads to the step that broke it."""
+    """Return the list of invariants. A violated one links to the step that violated it."""
     broken = {name: told for name, told in run.broken.items() if told[0] <= at}
     laws = LAWS_OF_A_LOG if run.is_log else LAWS
     others = {name: name.replace("-", " ").capitalize() for name in broken if name not in laws}

@@ -1,4 +1,4 @@
-"""Shows the code behind a step, as it runs here and in a cluster."""
+"""Shows the library code that ran in a step."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def code(run: Recording, at: int, file: str) -> list[Child]:
 
 
 def _step(run: Recording, at: int) -> list[Html]:
-    """Show the function behind a step; without a message, the one that casts each vote."""
+    """Show the function that ran in a step. By default, show the one that casts votes."""
     role, name = BEHIND["Accept"]
     said = "This function casts each vote on this page, and in a real cluster:"
     for letter in run.letters:

@@ -1,4 +1,4 @@
-"""The state of a ballot, its missing answers, and the way on after messages were lost."""
+"""The progress of a ballot: which replies it lacks, and how to continue after a loss."""
 
 from __future__ import annotations
 
@@ -16,48 +16,48 @@ from paxos.proof.scenario.words import text_of_value
 
 
 class Needs(NamedTuple):
-    """The needs of a ballot, as one sees them from above."""
+    """What a ballot needs to finish its current phase, in the global view."""
 
     ballot: ProposalID
     what: str
-    """Its node waits for this: a yes or a vote."""
+    """What its proposer is waiting for: "yes" or "vote"."""
 
     has: set[str]
-    """The nodes from which it has one. Its own counts from when it is asked for."""
+    """The nodes that have replied. The proposer counts once it has asked itself."""
 
     needed: int
     enough: str
-    """The size of a quorum in words, if any members will do."""
+    """The quorum size in words. Empty unless every set of that size is a quorum."""
 
     answers: list[Letter]
-    """The answers on their way to it."""
+    """The useful replies in flight."""
 
     questions: list[Letter]
-    """Its messages that ask for more, and may get it."""
+    """The requests in flight that may produce a useful reply."""
 
     why_lost: str
-    """The reason why it cannot win any more. Empty if it can."""
+    """Why the ballot can no longer succeed. Empty if it can."""
 
     @property
     def node_id(self) -> str:
-        """The node that began it."""
+        """The ballot's proposer."""
         return self.ballot.node_id
 
     @property
     def senders(self) -> list[str]:
-        """The nodes whose answers are on their way."""
+        """The nodes whose replies are in flight."""
         return sorted({each.ends[0] for each in self.answers})
 
     @property
     def is_stuck(self) -> bool:
-        """Whether it needs more, and nothing on its way can help."""
+        """Whether it needs more replies, and no message in flight can produce one."""
         return len(self.has) < self.needed and not self.questions and not self.answers
 
 
 def needs(run: Recording) -> Needs | None:
-    """Return what a ballot needs: that of the last step, or the highest one under way.
+    """Return the needs of the last step's ballot, or else of the highest active one.
 
-    A ballot that cannot win any more comes last.
+    Ballots that can still succeed take precedence.
     """
     if run.is_log or not run.tally.ballots:
         return None
@@ -67,7 +67,7 @@ def needs(run: Recording) -> Needs | None:
 
 
 def needs_of(run: Recording, at: int, ballot: ProposalID) -> Needs | None:
-    """Return what a ballot needs after this beat. None if nobody works on it any more."""
+    """Return what a ballot needs after this beat, or None if it is no longer active."""
     name, quorums = ballot.node_id, run.cluster.real_quorums
     view = run.beats[at].nodes[name]
     if not view.is_up or view.knows or view.ballot != ballot or view.phase is Phase.IDLE:
@@ -81,7 +81,7 @@ def needs_of(run: Recording, at: int, ballot: ProposalID) -> Needs | None:
         has.add(name)
     letters = [each for each in run.deliverable(at) if ballot_of(each.envelope.message) == ballot]
     useful = [each for each in letters if {*each.ends} - {name} - has]
-    wanted = Nack if why_lost else answer  # only a no lets its node begin a higher ballot
+    wanted = Nack if why_lost else answer  # only a Nack triggers a higher ballot
     answers = [each for each in useful if isinstance(each.envelope.message, wanted)]
     questions = [
         each
@@ -96,7 +96,7 @@ def needs_of(run: Recording, at: int, ballot: ProposalID) -> Needs | None:
 
 
 def _answers_itself(run: Recording, at: int, ballot: ProposalID) -> bool:
-    """Whether what the node of a ballot says to itself is still to arrive."""
+    """Whether a message from a ballot's proposer to itself is in flight."""
     return any(
         each.is_own and each.is_on_its_way(at) and ballot_of(each.envelope.message) == ballot
         for each in run.letters
@@ -130,18 +130,18 @@ def _number(many: int) -> str:
 
 
 def asks_again(run: Recording, at: int, name: str) -> str:
-    """Return the command with which a node asks again.
+    """Return the command that makes a node retry.
 
-    Its timer would repeat the question. After a no, only a higher ballot can help.
+    That is a timer tick, which resends the request, or a higher ballot after a Nack.
     """
     view = run.beats[at].nodes[name]
     return f"propose {name} {text_of_value(view.wants)}" if view.is_refused else f"tick {name}"
 
 
 def advice(run: Recording, found: Needs) -> Child:
-    """Say what a ballot needs after the last beat. If it is stuck, offer a way on.
+    """Describe what a ballot needs after the last beat. If it is stuck, offer a remedy.
 
-    If the ballot of the last step is another one, which cannot win any more, say so first.
+    If the last step belongs to another ballot that can no longer succeed, say that first.
     """
     last, told = needs_of(run, run.last, current(run)), found.why_lost or words_of(found)
     if last and last.why_lost and not found.why_lost:
@@ -150,7 +150,7 @@ def advice(run: Recording, found: Needs) -> Child:
 
 
 def _refusal(run: Recording, lost: Needs) -> str:
-    """Say who has said no to a ballot that cannot win. If too few have, say why it cannot."""
+    """Name the nodes that rejected a doomed ballot. If too few have, say why it is doomed."""
     said_no = {
         each.ends[0]
         for each in run.letters
@@ -162,7 +162,7 @@ def _refusal(run: Recording, lost: Needs) -> str:
 
 
 def _way_on(run: Recording, found: Needs) -> Child:
-    """Let the node of a stuck ballot ask again, unless too few others can answer."""
+    """Offer a retry for a stuck ballot, or a repair if too few nodes are reachable."""
     name, nodes, quorums = found.node_id, run.beats[-1].nodes, run.cluster.real_quorums
     near = found.has | {
         other

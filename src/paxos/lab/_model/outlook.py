@@ -1,4 +1,4 @@
-"""The chances of a ballot: who may still vote in it, and why it cannot win any more."""
+"""The outlook of a ballot: who may still vote in it, and whether it can still succeed."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from paxos.messages import ProposalID
 
 
 def may_vote(run: Recording, at: int, ballot: ProposalID) -> list[str]:
-    """Return the members that have promised nothing higher than a ballot, nor lost their disks."""
+    """Return the members that have promised nothing higher than a ballot, and kept their disks."""
     nodes = run.beats[at].nodes
     return [
         name
@@ -18,7 +18,7 @@ def may_vote(run: Recording, at: int, ballot: ProposalID) -> list[str]:
 
 
 def why_lost_by(run: Recording, at: int, ballot: ProposalID) -> str:
-    """Say which promises keep a ballot from winning. Empty if it can win, or a rule is missing."""
+    """Say which promises block a ballot. Empty if it can succeed, or if a rule is removed."""
     quorums, nodes = run.cluster.real_quorums, run.beats[at].nodes
     proposed = [
         each for each, since in run.tally.proposed.items() if each.id == ballot and since <= at

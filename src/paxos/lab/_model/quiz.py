@@ -1,6 +1,7 @@
-"""Questions about the next message of a node: its true answer, and those without some rule.
+"""Quiz questions about a node's next message.
 
-So a wrong answer is that of somebody who forgets a rule, and the page can name it.
+The wrong answers come from mutants that each lack one rule, so the page can name the rule that the
+reader overlooked.
 """
 
 from __future__ import annotations
@@ -25,13 +26,13 @@ OF_THE_ROLES = [rule.id for _, rules in CHAPTERS[:3] for rule in rules if rule.c
 SILENCE = "(nothing)"
 
 ELSEWHERE = "The quiz is about one decision with all rules."
-"""The answer to somebody who wants it in another run."""
+"""Shown when the quiz is turned on in a run that it does not support."""
 
 
 def possible_answers(run: Recording, line: str) -> dict[str, str]:
-    """Return what the recipient may say when this message arrives, each with the forgotten rule.
+    """Map each answer choice for a delivery to the rule that it overlooks.
 
-    The true answer forgets none. Empty if there is nothing to guess.
+    The right answer maps to an empty string. The result is empty if there is nothing to guess.
     """
     command = parse(line)
     if not isinstance(command, Deliver) or run.has_time or run.cluster.breaks:
@@ -45,7 +46,7 @@ def possible_answers(run: Recording, line: str) -> dict[str, str]:
     for rule in OF_THE_ROLES:
         try:
             answers.setdefault(_answer(_without(MUTANTS[rule], node), envelope), rule)
-        except ConflictError:  # this mutant would stop
+        except ConflictError:  # this mutant would halt
             continue
     sent = next((each.message for each in node.receive(envelope).messages), None)
     if isinstance(sent, Accept):
@@ -58,19 +59,19 @@ def possible_answers(run: Recording, line: str) -> dict[str, str]:
 
 
 def text_without(run: Recording, at: int, rule: str) -> str:
-    """Return the same steps until this beat as a scenario in which no node follows a rule."""
+    """Return the steps up to this beat as a scenario with one rule removed."""
     opening, *lines = run.steps_until(at)
     return "\n".join([f"{opening} breaks={rule_of(rule).id}", *lines])
 
 
 def is_said_without(run: Recording, line: str, answer: str, rule: str) -> bool:
-    """Whether a node gives this answer if nobody follows the rule, after the same steps."""
+    """Whether the node really gives this answer when the run is replayed without the rule."""
     opening, *lines = text_without(run, run.last, rule).split("\n")
     other = Recording(opening)
     try:
         for each in (*lines, line):
             other.perform(each)
-    except MisuseError:  # the steps before are impossible then
+    except MisuseError:  # an earlier step is impossible without the rule
         return False
     command = parse(line)
     who = command.envelope.recipient if isinstance(command, Deliver) else ""
@@ -79,7 +80,7 @@ def is_said_without(run: Recording, line: str, answer: str, rule: str) -> bool:
 
 
 def _instead_of(proposal: Proposal[str], node: Node[str]) -> Iterator[tuple[str, str]]:
-    """Yield what people expect who forget votes heard before, or take promises for votes."""
+    """Yield two common wrong answers: ignoring reported votes, and counting promises as votes."""
     if node.proposer.value is not NO_VALUE:
         yield says(Accept(Proposal(proposal.id, node.proposer.value))), "adopts-a-vote"
     yield says(Chosen(proposal)), "quorum-of-votes"
@@ -91,7 +92,7 @@ def _answer(node: Node[str], envelope: Envelope[Message[str]]) -> str:
 
 
 def _without(breakage: Breakage, node: Node[str]) -> Node[str]:
-    """Return the same node, made of the mutant's classes."""
+    """Return a copy of a node that uses the mutant's classes."""
     made = replace(
         node,
         acceptor=breakage.made_part(Acceptor[str], node.acceptor),

@@ -1,8 +1,7 @@
-"""Records a run for the page: plays the lines of a scenario, and keeps a caption for each step.
+"""Plays a scenario, and records the node states, messages and caption of each step.
 
-There is no Paxos here. Each name and number comes from a node, a disk, a message or the judges.
-
-A *beat* is what one click shows: usually one step. Steps that show little join the beat before.
+This module implements no Paxos: all its data comes from nodes, disks, messages and checkers. A
+*beat* is what one click shows, usually one step. Minor steps are merged into the previous beat.
 """
 
 from __future__ import annotations
@@ -64,7 +63,7 @@ class Letter:
     id: int
     envelope: Envelope[Any]
     sent: int
-    """The beat in which it left."""
+    """The beat in which it was sent."""
 
     arrived: tuple[int, ...] = ()
     """The beats in which it arrived: a message may arrive more than once."""
@@ -82,7 +81,7 @@ class Letter:
         return self.ends[0] == self.ends[1]
 
     def is_on_its_way(self, at: int) -> bool:
-        """Whether it has neither arrived nor been lost at the end of this beat."""
+        """Whether it is in flight at the end of this beat."""
         gone = min([*self.arrived, at + 1 if self.lost is None else self.lost])
         return self.sent <= at < gone
 
@@ -95,11 +94,11 @@ class Beat:
     nodes: Mapping[str, Any]
     cut: frozenset[Link]
     story: str | None = None
-    """The comment above its command. Empty where a part without one begins."""
+    """The comment above its command. Empty at the start of a part that has no comment."""
 
     steps: int = 0
     marks: dict[str, str] = field(default_factory=dict[str, str])
-    """A word for what each node did."""
+    """A short label for what each node did."""
 
     saved: frozenset[str] = frozenset()
     """The nodes that completed a disk write."""
@@ -112,7 +111,7 @@ class Beat:
 
 
 class OwnCodeError(MisuseError):
-    """A class of the reader's own has raised an error, in the middle of a step."""
+    """A user-supplied class raised an exception in the middle of a step."""
 
 
 class Typed(NamedTuple):
@@ -131,28 +130,28 @@ class Recording:
         """Start a cluster. `opening` is the first line of a scenario."""
         self.letters: list[Letter] = []
         self.words: dict[str, int] = {}
-        """The first words of all marks, each with its first beat."""
+        """The beat in which each word first starts a label."""
 
         self.broken: dict[str, tuple[int, str]] = {}
-        """The broken invariants, each with the first beat and a sentence."""
+        """The first beat and a description of each violated invariant."""
 
         self.unanswered: dict[Question[Any], int | None] = {}
-        """The clients that have no answer, each with the beat in which its node crashed, if any."""
+        """The pending client requests, each with the beat in which its node crashed, if it did."""
 
         self.learned: dict[tuple[str, int], ProposalID] = {}
-        """The ballot in which each node knows a slot to be chosen, unless it came in a snapshot."""
+        """The ballot in which each node learned each slot, except for slots from a snapshot."""
 
         self._travelling: dict[Envelope[Any], tuple[int, ...]] = {}
-        """The IDs of the copies of each message that have neither arrived nor been lost."""
+        """The IDs of the in-flight copies of each message."""
 
         self._newest: dict[Envelope[Any], int] = {}
         """The ID of the newest copy."""
 
         self._followers: dict[str, bool] = {}
-        """Whether each node hears a leader."""
+        """Whether each node follows a leader."""
 
         self._copies: list[Recording] = []
-        """This run as it was earlier, so that one can act there without playing it again."""
+        """Checkpoints of this run, so that branching off does not replay it from the start."""
 
         self._copied_at = 0
         self._steps = [opening]
@@ -160,7 +159,7 @@ class Recording:
         self._story: str | None = None
         self._keeps_pace = False
         self._prepares = False
-        """Whether this part of the scenario only prepares the story."""
+        """Whether this part of the scenario is setup, which is not shown step by step."""
 
         self._begins_part = False
         cluster = parse_opening(opening)
@@ -194,14 +193,14 @@ class Recording:
 
     @property
     def own_code(self) -> str:
-        """The reader's own classes that the nodes run, or nothing."""
+        """The name of the user-supplied classes that the nodes run, or an empty string."""
         breaks: str | None = self.cluster.breaks
         return "" if breaks is None or breaks in {rule.id for rule in RULES} else breaks
 
     def perform(self, line: str, story: str | None = None) -> None:
-        """Play a line. Raises `MisuseError`, and nothing has happened, if it is impossible now.
+        """Play a line. If it is impossible now, raise `MisuseError` and change nothing.
 
-        With a `story`, a new part of the scenario begins, and this comment tells of it.
+        `story` is the comment above the line. It starts a new part of the scenario.
         """
         first, cut = len(self._steps), self.player.cut
         if story is None and self._begins_part:
@@ -220,22 +219,22 @@ class Recording:
             raise OwnCodeError(f"{line} fails: {text_of_error(error)}") from error
         if self.player.cut != cut:
             self._add(line, caption_of_links(cut, self.player.cut), self.beats[-1].nodes, 0)
-        if len(self._steps) == first and story:  # it tells of what is shown already
+        if len(self._steps) == first and story:  # the comment describes the last beat
             self.beats[-1].story, self._story = self.beats[-1].story or story, None
         if len(self._steps) > first:
             self._typed.append(Typed(story, line, first, len(self._steps)))
 
     def end_preparation(self) -> None:
-        """Let the next line begin a part of its own, if the last one only prepared the story."""
+        """End the setup part, if any, so that the next line starts a new part."""
         self._begins_part = self._prepares
 
     def settle(self) -> None:
-        """Deliver what nodes say to themselves: that needs no network."""
+        """Deliver the messages that nodes sent to themselves, which need no network."""
         while line := next(self._own_deliveries(), ""):
             self.perform(line)
 
     def keep_pace(self, steps: Iterable[str], *, is_first: bool = False) -> None:
-        """Play the steps of another run's beat as one beat. Leave out what is impossible here."""
+        """Play the steps of another run's beat as one beat, skipping impossible ones."""
         if not is_first:
             self.beats.append(Beat(Caption("", -2), self.beats[-1].nodes, self.player.cut))
         self._keeps_pace = True
@@ -257,14 +256,14 @@ class Recording:
                 yield str(self.player.delivery_of(envelope))
 
     def on_their_way(self, at: int) -> list[Letter]:
-        """Return the messages between nodes that are on their way after this beat."""
+        """Return the messages between nodes that are in flight after this beat."""
         sent = self.letters[: bisect_right(self.letters, at, key=_sent)]
         return [each for each in sent if not each.is_own and each.is_on_its_way(at)]
 
     def deliverable(self, at: int | None = None) -> list[Letter]:
-        """Return the messages that can arrive after this beat. Others wait for a node or a cable.
+        """Return the messages that can be delivered after a beat (by default, the last one).
 
-        Without `at`, it is the last one.
+        This excludes messages to a node that is down, and messages across a cut link.
         """
         at = self.last if at is None else at
         cut, nodes = self.beats[at].cut, self.beats[at].nodes
@@ -275,13 +274,13 @@ class Recording:
         ]
 
     def sent_in(self, at: int) -> set[Envelope[Any]]:
-        """Return the messages that left in a beat."""
+        """Return the messages that were sent in a beat."""
         first, end = (side(self.letters, at, key=_sent) for side in (bisect_left, bisect_right))
         return {each.envelope for each in self.letters[first:end]}
 
     @property
     def says(self) -> Callable[[Any], str]:
-        """Return the function that gives a message in words."""
+        """The function that puts a message into words."""
         return log_says if self.is_log else says
 
     def line_of(self, letter: Letter, at: int) -> str:
@@ -290,7 +289,7 @@ class Recording:
             return f"deliver {text_of_envelope(letter.envelope)}"
         kind = type(letter.envelope.message).__name__
         sent = self.letters[letter.id + 1 : bisect_right(self.letters, at, key=_sent)]
-        newer = [  # a log counts the messages of a kind from the newest on
+        newer = [  # `arrive` counts messages of one kind from the newest
             each
             for each in sent
             if each.ends == letter.ends and type(each.envelope.message).__name__ == kind
@@ -298,7 +297,7 @@ class Recording:
         return f"arrive {'>'.join(letter.ends)} {kind} {len(newer)}"
 
     def steps_until(self, at: int) -> list[str]:
-        """Return all commands up to this beat. The first one makes the cluster."""
+        """Return all commands up to this beat. The first one creates the cluster."""
         return self._steps[: sum(beat.steps for beat in self.beats[: at + 1])]
 
     def steps_of(self, at: int) -> list[str]:
@@ -307,7 +306,7 @@ class Recording:
         return steps[len(steps) - self.beats[at].steps :]
 
     def text_until(self, at: int) -> str:
-        """Return the scenario up to this beat. A macro stays one line, unless the beat is in it."""
+        """Return the scenario up to this beat. A macro is expanded only if the beat is inside it."""
         end = len(self.steps_until(at))
         lines: list[str] = []
         for story, line, first, last in self._typed:
@@ -319,7 +318,7 @@ class Recording:
         return "\n".join(lines).strip() + "\n"
 
     def until(self, at: int) -> Recording:
-        """Return the same run up to this beat. It grows on its own."""
+        """Return an independent copy of this run that ends at this beat."""
         end = len(self.steps_until(at))
         if end == len(self._steps) and (same := self._copy()):
             return same
@@ -330,7 +329,7 @@ class Recording:
             run.perform(self._steps[place], stories.get(place))
         run._typed = [each for each in self._typed if each.end <= end]
         for typed in self._typed:
-            if typed.first < end < typed.end:  # a macro, which ends early
+            if typed.first < end < typed.end:  # the cut is inside a macro
                 run._typed += [
                     Typed(stories.get(place), self._steps[place], place, place + 1)
                     for place in range(typed.first, end)
@@ -345,7 +344,7 @@ class Recording:
         return None
 
     def __copy__(self) -> Recording:
-        """Return the same run. It shares all values, and grows on its own."""
+        """Return an independent copy that shares only immutable values."""
         copied = object.__new__(Recording)
         for name, value in vars(self).items():
             is_mutable = isinstance(value, list | dict)
@@ -356,11 +355,11 @@ class Recording:
         copied.player.listen = copied._listen
         return copied
 
-    # Reports of the player.
+    # Callbacks from the player.
 
     def _listen(self, step: PlayedStep) -> None:
         happenings = step.happenings
-        if not happenings:  # a command for later
+        if not happenings:  # a scheduled command
             self._add(step.line, Caption(""), self.beats[-1].nodes, 0)
         elif isinstance(happenings[0], Lost):
             self._lose(step.line, happenings[0].envelope)
@@ -388,7 +387,7 @@ class Recording:
             self._copies += filter(None, [self._copy()])
 
     def _track_clients(self, happenings: Iterable[TraceEvent], at: int) -> None:
-        """Note which clients have no answer, and what is broken."""
+        """Track pending client requests and violated invariants."""
         for each in happenings:
             if isinstance(each, Told):
                 self._track_event(each.node_id, each.event)
@@ -412,15 +411,15 @@ class Recording:
                         self.unanswered[asked] = at
 
     def _track_event(self, node_id: str, event: Any) -> None:
-        """Note whom a node follows, and what it learns."""
-        whole = event  # checkers do not know the type of an entry
+        """Track whether a node follows a leader, and which slots it learns."""
+        whole = event  # type checkers cannot infer the entry type
         if isinstance(event, LeaderChanged):
             self._followers[node_id] = event.leader.number > 0
         elif isinstance(event, EntryChosen):
             self.learned[node_id, whole.slot] = whole.proposal.id
 
     def asked_of(self, node_id: str) -> tuple[LogCall, ...]:
-        """Return what the clients have asked that still wait for this node."""
+        """Return the client requests that are pending at this node."""
         return tuple(
             question.call
             for question, since in self.unanswered.items()
@@ -432,9 +431,10 @@ class Recording:
         return {name: look(server) for name, server in self.player.servers.items()}
 
     def _disks(self, nodes: Mapping[str, Any]) -> dict[str, Any]:
-        """Return the disks on which votes may be found that nobody has sent.
+        """Return the disks that may hold votes that were never sent.
 
-        A log's node also saves what it has learned, and without some rule a disk forgets votes.
+        A log's disks also hold learned entries, and a removed rule may make a disk lose votes, so
+        neither is searched.
         """
         if self.is_log or self.cluster.breaks:
             return {}
@@ -443,7 +443,7 @@ class Recording:
     def _facts(
         self, happenings: Sequence[TraceEvent], nodes: Mapping[str, Any], chosen: Choice | None
     ) -> StepFacts:
-        """Gather what the caption of a step needs to know."""
+        """Collect the facts for a step's caption."""
         before = self.beats[-1].nodes
         broken = (each for each in happenings if isinstance(each, Broke))
         broke = next((each for each in broken if each.invariant not in self.broken), None)
@@ -458,9 +458,9 @@ class Recording:
         )
 
     def _joins(self, happenings: Sequence[TraceEvent]) -> int:
-        """Return the highest rank with which this step joins the beat before.
+        """Return the highest rank at which this step is merged into the previous beat.
 
-        What a node says to itself needs no click, unless it decides something.
+        A node's message to itself gets its own beat only if it decides something.
         """
         arrived = next((each for each in happenings if isinstance(each, Arrived)), None)
         id = self._newest.get(arrived.envelope) if arrived else None
@@ -476,10 +476,10 @@ class Recording:
             return
         lost = 0 if self._story else self.beats[-1].lost
         told = caption_of_losses(lost + 1, envelope)
-        # While time passes, messages to a node that is down are lost again and again.
+        # While time passes, messages to a crashed node are lost repeatedly.
         ends = envelope.sender.node_id, envelope.recipient
         is_usual = ends in self.player.cut or not self.player.servers[ends[1]].is_up
-        if self.has_time:  # then heartbeats, which nobody sees, may be lost too
+        if self.has_time:  # give no count, since hidden heartbeats may be lost too
             told = Caption("Messages are lost.", 2)
         at = self._add(line, told, nodes, 2 if lost or (self.has_time and is_usual) else 0)
         if lost or self.beats[at].caption is told:
@@ -494,9 +494,10 @@ class Recording:
         *,
         is_quiet: bool = False,
     ) -> int:
-        """Add a step, and return its beat: the last one, if its rank is not above `joins`.
+        """Add a step, and return the index of its beat.
 
-        Messages that change nothing share a beat.
+        The step is merged into the last beat unless its rank exceeds `joins`. Consecutive messages
+        that change nothing also share a beat.
         """
         self._steps.append(line)
         beat, story = self.beats[-1], self._story
@@ -522,7 +523,7 @@ class Recording:
         return self.last
 
     def _is_news(self, happenings: Sequence[TraceEvent]) -> bool:
-        """Whether this step is more than a repetition. Without timers, nothing is repeated."""
+        """Whether this step is more than a retransmission. Only timers retransmit."""
         first = happenings[0]
         is_by_itself = isinstance(first, Commanded) and isinstance(first.command, BY_ITSELF)
         if not self.has_time or not is_by_itself:
@@ -532,7 +533,7 @@ class Recording:
         return is_answered or not all(isinstance(each.message, CHATTER) for each in new)
 
     def _track_messages(self, happenings: Iterable[TraceEvent], at: int) -> None:
-        """Follow the messages."""
+        """Record when each message is sent, delivered or lost."""
         for each in happenings:
             if not isinstance(each, Left | Arrived | Lost):
                 continue
@@ -557,8 +558,7 @@ class Recording:
 
 
 PREPARATION = "Before the story"
-"""The first words above commands that only prepare a story. The page shows them with the cluster.
-"""
+"""Starts the comment above setup commands, which the page applies before the first step."""
 
 NOTHING_NEW = Caption("Time passes, and nothing new happens.")
 
@@ -566,13 +566,13 @@ _sent = attrgetter("sent")
 _rank = attrgetter("rank")
 
 BETWEEN_COPIES = 100
-"""How many steps are played between two copies of a run: some more if it is long."""
+"""The minimum number of steps between checkpoints. Long runs use more."""
 
 CHATTER = (Heartbeat, HeartbeatAnswer, Confirm, Confirmed)
-"""Messages that the page does not show: there are very many."""
+"""Messages that are too frequent to show."""
 
 BY_ITSELF = (commands.Deliver, Arrive, commands.TickNode, commands.Timer, commands.At)
-"""The commands that are repeated while time passes."""
+"""The commands that recur while time passes."""
 
 
 def _why_impossible(line: str, error: MisuseError) -> str:
@@ -587,5 +587,5 @@ def _why_impossible(line: str, error: MisuseError) -> str:
 
 
 def _left(happenings: Iterable[TraceEvent]) -> set[Envelope[Any]]:
-    """Return the messages that left in a step."""
+    """Return the messages that were sent in a step."""
     return {each.envelope for each in happenings if isinstance(each, Left)}

@@ -1,7 +1,7 @@
-"""Looks for a failure from where a reader stands, with the explorer of `paxos.proof.verify`.
+"""Searches for a failure from the current step, using the explorer of `paxos.proof.verify`.
 
-There are no threads in a browser's Python. So each question does a part of the search, and the page
-asks again by itself. Any other click ends it.
+Pyodide has no threads, so each request runs one slice of the search, and the page polls for the
+next. Any other click cancels the search.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from paxos.proof.verify.table import Table
 from paxos.proof.verify.verdicts import DECIDES
 
 KNOWN = (commands.ProposeValue, commands.Deliver, commands.Crash, commands.Restart)
-"""The commands that the explorer can start after."""
+"""The commands that the explorer can replay before it starts."""
 
 WITHOUT_EFFECT = (
     commands.Lose,
@@ -35,17 +35,17 @@ WITHOUT_EFFECT = (
     commands.Heal,
     commands.TickNode,
 )
-"""Lost messages are like late ones, and repeated ones like those that arrive twice."""
+"""Commands that the explorer skips: it already covers delayed and duplicated messages."""
 
 A_QUESTION = 8_000
-"""How many states one question explores: a tenth of a second's work."""
+"""How many states one request explores: about 0.1 s of work."""
 
 MAX_STATES = 400_000
 MAX_KEPT = 2
 
 
 class FailureSearch:
-    """One search, which goes on with each `go_on`."""
+    """An incremental search."""
 
     def __init__(self, run: Recording, at: int) -> None:
         """Prepare the search. Raises `MisuseError` if the explorer cannot start there."""
@@ -68,23 +68,23 @@ class FailureSearch:
 
     @property
     def told(self) -> str:
-        """A sentence about its progress."""
+        """A sentence about the search's progress."""
         states, ballots = self._search.progress.states, self._search.table.model.bounds.ballots
         tried = f"{states:,} reachable states were checked, with up to {ballots} ballots"
         return f"{tried}: {'no failure' if self.is_over else 'no failure yet'}."
 
     def go_on(self) -> None:
-        """Search for a while."""
+        """Run one slice of the search."""
         self.is_over = next(self._parts, self) is self or self._search.progress.states > MAX_STATES
 
     @property
     def failure(self) -> Counterexample | None:
-        """The shortest way to a failure, if it was found."""
+        """The shortest run that fails, if one was found."""
         return self._search.broken and counterexample(self._search, self._search.broken)
 
 
 def _bounds(run: Recording, steps: list[Any]) -> tuple[Bounds, str | None]:
-    """Return how much may happen, and the ID of the invariant to break; None for any."""
+    """Return the search bounds, and the ID of the invariant to violate (None for any)."""
     named, only = Bounds(run.cluster, (), ballots=1, hints=False), None
     if run.cluster.breaks and not run.own_code:
         rule = rule_of(run.cluster.breaks)
@@ -108,18 +108,18 @@ def _bounds(run: Recording, steps: list[Any]) -> tuple[Bounds, str | None]:
 
 
 def _with_drinks(bounds: Bounds) -> Bounds:
-    """Let nodes ask for drinks, in the same alphabetical order as their values."""
+    """Replace the proposed values with the page's default values, preserving their order."""
     values = sorted({value for _, value in bounds.proposals})
     drinks = dict(zip(values, sorted(DRINKS[: len(values)]), strict=True))
     return replace(bounds, proposals=tuple((name, drinks[v]) for name, v in bounds.proposals))
 
 
 _kept: OrderedDict[tuple[str, int], FailureSearch] = OrderedDict()
-"""The newest searches, by the run and the place."""
+"""The most recent searches, by run and beat."""
 
 
 def search_at(place: tuple[str, int], run: Recording) -> FailureSearch:
-    """Return the search that began at this place, or begin one."""
+    """Return the search that started at this run and beat, or start one."""
     if place not in _kept:
         _kept[place] = FailureSearch(run, place[1])
         while len(_kept) > MAX_KEPT:

@@ -1,6 +1,6 @@
-"""Counts the votes in each ballot and each slot. No node sees all of them.
+"""Counts the votes in each ballot and slot, from a global view that no node has.
 
-One decision is slot 0 of a log that has no others.
+A single decision is treated as slot 0.
 """
 
 from __future__ import annotations
@@ -29,14 +29,14 @@ class Candidate(NamedTuple):
 
 
 class Vote(NamedTuple):
-    """This node has voted for this candidate."""
+    """One node's vote for a candidate."""
 
     candidate: Candidate
     voter: str
 
 
 class Choice(NamedTuple):
-    """The vote that makes a value chosen, with all voters and what was chosen before."""
+    """The vote that completes a quorum, with its context."""
 
     candidate: Candidate
     voter: str
@@ -45,11 +45,11 @@ class Choice(NamedTuple):
     """The values that were chosen in this slot before."""
 
     is_known: bool
-    """Whether a node has learned before that something is chosen."""
+    """Whether any node had already learned a decision."""
 
 
 class VoteCount:
-    """Counts votes, and knows in which beat each was cast."""
+    """Counts votes, and records the beat in which each was cast."""
 
     def __init__(self, initial: Quorums) -> None:
         """Start counting, with the quorums of the initial members."""
@@ -57,10 +57,10 @@ class VoteCount:
         """The quorums of each membership, by the first slot in which it decides."""
 
         self.ballots: dict[ProposalID, int] = {}
-        """All ballots in the order in which they began, each with its first beat."""
+        """The first beat of each ballot, in starting order."""
 
         self.places: dict[ProposalID, int] = {}
-        """The place of each ballot in this order."""
+        """The index of each ballot in that order."""
 
         self.proposed: dict[Candidate, int] = {}
         self.votes: dict[Vote, int] = {}
@@ -68,7 +68,7 @@ class VoteCount:
         """Each node that has voted, with the beat of its first vote."""
 
         self.chosen: dict[Candidate, int] = {}
-        """The candidates with a quorum of votes, each with the beat in which it got it."""
+        """The beat in which each chosen candidate reached a quorum."""
 
         self.is_known = False
         """Whether a node has learned that something is chosen."""
@@ -116,7 +116,7 @@ class VoteCount:
                 return None
 
     def count(self, vote: Vote) -> Choice | None:
-        """Count a vote. Return the choice if it makes one."""
+        """Count a vote. Return a `Choice` if it completes a quorum."""
         candidate, voter = vote
         quorums = self.quorums_at(candidate.slot)
         before = self._voters.get(candidate, ())
@@ -128,12 +128,12 @@ class VoteCount:
         return Choice(candidate, voter, sorted(voters), earlier, self.is_known)
 
     def voters_of(self, candidate: Candidate, at: int) -> list[str]:
-        """Return who had voted for a candidate at the end of this beat."""
+        """Return the nodes that had voted for a candidate by the end of this beat."""
         voters = self._voters.get(candidate, ())
         return [voter for voter in voters if self.votes.get(Vote(candidate, voter), at + 1) <= at]
 
     def note(self, happenings: Iterable[TraceEvent], votes: Iterable[Vote], at: int) -> None:
-        """Note the beat of new ballots, proposals and votes."""
+        """Record the beat of new ballots, proposals and votes."""
         for each in happenings:
             if isinstance(each, Left) and type(each.envelope.message).__name__ in BEGIN:
                 ballot = ballot_of(each.envelope.message)
@@ -149,7 +149,7 @@ class VoteCount:
 
 
 def missing(quorums: Quorums, supporters: Collection[str], *, is_phase1: bool) -> int:
-    """Return the fewest further members that complete a quorum, for any kind of quorums."""
+    """Return how many more members a quorum needs at least, for any quorum system."""
     is_enough = quorums.has_phase1 if is_phase1 else quorums.has_phase2
     others = [name for name in quorums.members if name not in supporters]
     for size in range(len(others)):
@@ -167,16 +167,16 @@ def enough(quorums: Quorums, *, is_phase1: bool) -> str:
 
 
 BEGIN = ("Prepare", "Accept", "PrepareFrom", "AcceptIn")
-"""The messages of a proposer, with which a ballot may begin."""
+"""The message types that can introduce a ballot."""
 
 
 def proposal_in(message: Any) -> Candidate | None:
-    """Return what a message asks to vote for."""
+    """Return the candidate that an Accept proposes, or None for other messages."""
     match message:
         case Accept(proposal):
             return Candidate(proposal.id, str(proposal.value))
         case AcceptIn(slot, proposal):
-            entry: Any = proposal.value  # checkers do not know the type of an entry
+            entry: Any = proposal.value  # type checkers cannot infer the entry type
             return Candidate(proposal.id, say_entry(entry), slot)
         case _:
             return None

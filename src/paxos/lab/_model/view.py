@@ -1,4 +1,4 @@
-"""The memory of a node, as the page shows it."""
+"""Immutable views of a node's state, as the page shows it."""
 
 from __future__ import annotations
 
@@ -23,12 +23,11 @@ from paxos.proof.sim.server import Server
 
 
 class View(NamedTuple):
-    """A node at one moment. While it is down, promise and vote are those on its disk."""
+    """A node's state after one step. While it is down, the promise and vote come from its disk."""
 
     disk: DurableState[str]
     is_first_disk: bool
-    """Whether it still has the disk with which the cluster began. Votes from another one are void.
-    """
+    """Whether it still has its original disk. Votes from a replacement disk do not count."""
 
     promised: ProposalID
     vote: Proposal[str] | None
@@ -44,17 +43,17 @@ class View(NamedTuple):
     """Its proposal in this ballot, which may be another node's value."""
 
     supporters: tuple[str, ...] = ()
-    """The nodes whose promises it has; once it proposes, those whose votes it has."""
+    """The nodes whose promises (phase 1) or votes (phase 2) it has received."""
 
     has_stopped: bool = False
-    """Whether it is down because of an error that it has met."""
+    """Whether it has halted because of an error."""
 
     is_refused: bool = False
-    """Whether a member has said no to this ballot."""
+    """Whether this ballot has received a Nack."""
 
 
 def view_of(server: Server) -> View:
-    """Look at a node for one decision."""
+    """Return the view of a single-decision node."""
     disk, is_first = server.acknowledged, server.identity.incarnation == FIRST_INCARNATION
     if server.process is None:
         has_stopped = server.why_down.startswith("it has stopped")
@@ -84,7 +83,7 @@ def view_of(server: Server) -> View:
 def _with_own(
     node_id: str, disk: DurableState[str], proposer: Proposer[str], voters: tuple[str, ...]
 ) -> tuple[str, ...]:
-    """Return who supports a ballot. Its node counts from when its own answer is on its disk."""
+    """Return a ballot's supporters. The proposer counts once its own reply is on disk."""
     is_asking = proposer.phase is Phase.PREPARING
     heard = proposer.promised_by if is_asking else voters
     has_voted = disk.accepted is not NOTHING_ACCEPTED and disk.accepted.id == proposer.ballot
@@ -107,21 +106,21 @@ class SlotView(NamedTuple):
 
 
 class LogView(NamedTuple):
-    """A node of a log at one moment. While it is down, that is what its disk holds."""
+    """A log node's state after one step. While it is down, the state comes from its disk."""
 
     promised: ProposalID
     cells: tuple[SlotView, ...]
-    """The slots that it remembers."""
+    """The slots that it still stores."""
 
     below: int
-    """It knows everything below this slot."""
+    """It has learned all slots below this one."""
 
     is_up: bool = False
     is_saving: bool = False
     leads: bool = False
     ballot: ProposalID = NO_PROPOSAL
     holds: str = ""
-    """The data of its application."""
+    """Its state machine's data, as text."""
 
     snapshot_below: int = 0
     """Its newest snapshot covers the slots below this one."""
@@ -133,7 +132,7 @@ class LogView(NamedTuple):
 
 
 def view_of_log_node(server: Server) -> LogView:
-    """Look at a node of a log."""
+    """Return the view of a log node."""
     disk = server.acknowledged
     service = service_of(server)
     if service is None:

@@ -59,11 +59,11 @@ class Caption(NamedTuple):
 
     text: str
     rank: int = 0
-    """0: nothing to see. 1: a detail. 2: a step of its own. 3: it decides something."""
+    """0: invisible. 1: a detail. 2: worth its own beat. 3: decisive."""
 
     node_id: str = ""
     mark: str = ""
-    """A word for the picture, at the line of this node."""
+    """The label for this node's dot in the picture."""
 
 
 @dataclass(frozen=True)
@@ -78,19 +78,19 @@ class StepFacts:
     """The value that became chosen in this step, if any."""
 
     broke: Broke | None = None
-    """An invariant that no longer holds, and did before."""
+    """An invariant that this step is the first to violate."""
 
     unanswered: tuple[LogCall, ...] = ()
-    """The unanswered requests of clients to this node, in a log."""
+    """The client requests that are pending at this node. Only logs have any."""
 
     has_said: frozenset[Envelope[Message[str]]] = frozenset()
-    """The messages of this step that had left before."""
+    """The messages of this step that are retransmissions."""
 
     has_voted: bool = False
     """Whether the node of this step has ever voted."""
 
     has_leader: bool = False
-    """Whether the node of this step heard a leader before it."""
+    """Whether this step's node followed a leader before the step."""
 
     @cached_property
     def command(self) -> Any:
@@ -100,14 +100,14 @@ class StepFacts:
 
     @cached_property
     def node_id(self) -> str:
-        """The node that it is about, if any."""
+        """The node that takes the step, if any."""
         if isinstance(self.command, commands.Deliver):
             return self.command.envelope.recipient
         return getattr(self.command, "node_id", "")
 
     @cached_property
     def sent(self) -> list[Message[Any]]:
-        """The messages that this node sent, each once."""
+        """The distinct messages that the node sent."""
         left = [each.envelope.message for each in self.happenings if isinstance(each, Left)]
         return list(dict.fromkeys(left))
 
@@ -130,14 +130,14 @@ class StepFacts:
 
 
 def caption(facts: StepFacts) -> Caption:
-    """Return the most important sentence: what decides something goes before its cause."""
+    """Return the caption of a step. A decision takes precedence over its cause."""
     if facts.chosen is not None:
         return _chosen(facts.chosen, facts.after)
     if facts.broke is not None:
         text = _false_belief(facts, facts.broke) or text_of_broken(facts.broke)
         return Caption(text, 3, facts.node_id, "breaks a rule")
     amid = [each.command for each in facts.happenings[1:] if isinstance(each, Commanded)]
-    if amid:  # a command that was given for later
+    if amid:  # a scheduled command
         return Caption(f"In the middle of this step: {amid[0]}.", 3, facts.node_id, "is disturbed")
     told = _event(facts) or _asks(facts)
     if told is not None:
@@ -159,7 +159,7 @@ def _false_belief(facts: StepFacts, broke: Broke) -> str:
 
 
 def text_of_broken(broke: Broke, *, is_log: bool = False) -> str:
-    """Say what was violated. A sentence that quotes raw bytes gives way to the invariant."""
+    """Describe a violation. If its details quote raw bytes, state the invariant instead."""
     if is_log:
         is_readable = not re.search(r"\bb['\"]", broke.sentence)
         return f"Violated: {f'{broke.sentence}.' if is_readable else ALWAYS[broke.invariant]}"
@@ -177,13 +177,13 @@ def text_of_broken(broke: Broke, *, is_log: bool = False) -> str:
 
 TWO_VALUES = "it saw two different values where only one is possible"
 SAID = {"prepares": "ballot", "promises": "promise", "votes": "vote"}
-"""The thing that must be on a disk first, by the verb of the sentence that says it is not."""
+"""What must be saved before it is sent, by the verb in the checker's message."""
 
 ALWAYS = {each.id: each.always for each in (NO_CONFLICT, *INVARIANTS, *OF_A_LOG)}
 
 
 def _event(facts: StepFacts) -> Caption | None:
-    """Tell what a node reports to its application."""
+    """Describe an event that a node reports to its application."""
     node_id = facts.node_id
     for happening in facts.happenings:
         match happening:
@@ -202,14 +202,14 @@ def _event(facts: StepFacts) -> Caption | None:
 
 
 def _over(facts: StepFacts) -> Caption:
-    """Tell that everybody knows the decision."""
+    """Describe a step after all running nodes have learned the decision."""
     who = "All nodes" if all(view.is_up for view in facts.after.values()) else "All running nodes"
     value = facts.after[facts.node_id].knows.value
     return Caption(f"{who} know that {value} is chosen. What still arrives changes nothing.", 1)
 
 
 def _asks(facts: StepFacts) -> Caption | None:
-    """Tell what a proposer asks for."""
+    """Describe a proposer's Prepare or Accept."""
     node_id, accept, prepare = facts.node_id, facts.first(Accept), facts.first(Prepare)
     if not accept and not prepare:
         return None
@@ -277,15 +277,15 @@ def _asks_for_votes(facts: StepFacts, value: str) -> Caption:
 
 
 def _promisers(facts: StepFacts) -> list[str]:
-    """Return who has promised the ballot that proposes in this step."""
+    """Return the nodes that promised the ballot that enters phase 2 in this step."""
     heard, before = facts.first(Arrived), facts.before[facts.node_id]
     return sorted({*before.supporters, *([heard.envelope.sender.node_id] if heard else [])})
 
 
 def _must_propose(facts: StepFacts, value: str, not_its_own: str) -> str:
-    """Say whose vote binds a proposer: the one of the highest ballot that it has heard of.
+    """Name the vote that constrains a proposer: the reported one with the highest ballot.
 
-    Empty if none does.
+    Empty if no vote constrains it.
     """
     node_id, ballot = facts.node_id, facts.first(Accept).proposal.id
     votes = {name: facts.before[name].vote for name in _promisers(facts)}
@@ -306,7 +306,7 @@ def _must_propose(facts: StepFacts, value: str, not_its_own: str) -> str:
 
 
 def _heard(facts: StepFacts, envelope: Envelope[Message[str]]) -> Caption:
-    """Tell how a node answers a message, or what it learns from it."""
+    """Describe how a node replies to a message, or what it learns from it."""
     sender, node_id = envelope.sender.node_id, envelope.recipient
     after = facts.after[node_id]
     if (refused := facts.first(EnvelopeRefused)) is not None:
@@ -328,7 +328,7 @@ def _heard(facts: StepFacts, envelope: Envelope[Message[str]]) -> Caption:
 
 
 def _changes(facts: StepFacts, sender: str, message: Message[str]) -> Caption | None:
-    """Tell what a message changes in a node that does not answer it. None if nothing changes."""
+    """Describe the effect of a message that gets no reply, or return None if it has none."""
     node_id, quorums = facts.node_id, facts.cluster.real_quorums
     before, after = facts.before[node_id], facts.after[node_id]
     counts, has = after.supporters != before.supporters, len(after.supporters)
@@ -371,7 +371,7 @@ def _changes(facts: StepFacts, sender: str, message: Message[str]) -> Caption | 
 
 
 def _answer(facts: StepFacts, node_id: str, sender: str) -> Caption | None:
-    """Tell what a node has answered, if it has."""
+    """Describe a node's reply, if it sent one."""
     for message in facts.sent:
         match message:
             case Promise() | Accepted() if facts.has_said:
@@ -408,7 +408,7 @@ def _answer(facts: StepFacts, node_id: str, sender: str) -> Caption | None:
 
 
 def _repeats(node_id: str, answer: Promise[Any] | Accepted[Any], *, is_own: bool) -> Caption:
-    """Tell that a node gives an answer again."""
+    """Describe a repeated reply."""
     if isinstance(answer, Promise):
         text = f"{node_id} says yes to ballot {answer.id} again."
     else:
@@ -426,7 +426,7 @@ DISKS: dict[type[Any], tuple[str, str]] = {
 
 
 def caption_of_fault(facts: StepFacts) -> Caption:
-    """Tell what was done to a node or its disk, and what it says then."""
+    """Describe a command that acts on a node or its disk, such as a crash."""
     node_id, command = facts.node_id, facts.command
     after = facts.after.get(node_id)
     if (answer := _answer(facts, node_id, "")) is not None:
@@ -439,7 +439,7 @@ def caption_of_fault(facts: StepFacts) -> Caption:
             kept = f" Its disk keeps {_memory(after.disk)}."
             if facts.before[node_id].is_saving:
                 kept = " It was saving, and perhaps that is on its disk."
-            if facts.cluster.breaks:  # and so perhaps forgets what it has saved
+            if facts.cluster.breaks:  # a removed rule may make it lose saved state
                 kept = ""
             return Caption(f"{node_id} has crashed.{kept}", 2, node_id, "crashes")
         case commands.Restart():
@@ -459,14 +459,14 @@ def caption_of_fault(facts: StepFacts) -> Caption:
 
 
 def _memory(disk: DurableState[str]) -> str:
-    """Say what a disk remembers."""
+    """Describe the contents of a disk."""
     if disk.accepted is not NOTHING_ACCEPTED:
         return f"its vote for {disk.accepted.value} in {disk.accepted.id}"
     return f"its promise of {disk.promised}" if disk.promised.number else "no promise and no vote"
 
 
 def caption_of_losses(many: int, envelope: Envelope[Message[str]]) -> Caption:
-    """Return the sentence for lost messages, the last of which is given."""
+    """Return the caption for lost messages. `envelope` is the last of them."""
     if many > 1:
         return Caption(f"{many} messages are lost.", 2)
     return Caption(f"A message from {envelope.sender.node_id} to {envelope.recipient} is lost.", 2)
@@ -503,7 +503,7 @@ def _has_or_have(names: Sequence[str]) -> str:
 
 
 def _clause(error: Exception) -> str:
-    """Return the first sentence of an error, without its full stop."""
+    """Return the first sentence of an error, without its period."""
     if isinstance(error, ConflictError):
         return TWO_VALUES
     return str(error).partition(". ")[0].rstrip(".")

@@ -36,7 +36,7 @@ TERMS = {
     r"[Qq]uorums?": "A quorum is enough members: usually a majority.",
     r"IDs?": "An ID is the name of a ballot, such as 1.A.",
 }
-"""Terms that the texts of the rules use, each with its meaning."""
+"""Definitions of the terms that the rules use."""
 
 PAPER = {
     r"asks( again|, for every [^:]+)?: may I begin ballot (\S+)\?": r"sends Prepare(\2)\1.",

@@ -1,4 +1,4 @@
-"""Says what a new word means, and what to click next."""
+"""Hints that explain new terms, and suggest the next click."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ WORDS = {
     "knows": "A value may be chosen long before anybody knows it.",
     "leads": "A leader proposes for everybody.",
 }
-"""Explanations of the words in the picture. Each is shown where its word appears first."""
+"""Explanations of the picture's labels. Each is shown when its label first appears."""
 
 WORDS_OF_A_LOG = {
     "asks": "Each place in the log is a slot. A ballot is one attempt to agree, on all slots.",
@@ -33,7 +33,7 @@ WORDS_OF_A_LOG = {
 }
 
 HARM = "log-one-tea-is-paid-twice"
-"""The story of a command that does harm when it is done twice."""
+"""The story in which applying a command twice does harm."""
 
 
 def new_word(run: Recording, at: int) -> str:
@@ -57,7 +57,7 @@ def new_word(run: Recording, at: int) -> str:
 
 
 def _promised_before(run: Recording, at: int) -> str:
-    """Say why a leader may ask for its first votes at once."""
+    """Explain why a leader can skip phase 1 for its first entry."""
     nodes = run.beats[at].nodes
     leader = next((name for name, view in nodes.items() if view.leads), None)
     if leader is None or run.words.get("proposes") != at:
@@ -68,7 +68,7 @@ def _promised_before(run: Recording, at: int) -> str:
 
 
 def _second_promise(run: Recording, at: int) -> str:
-    """Say why a node may promise another ballot, where one does so for the first time."""
+    """Explain why a node may promise a second ballot, the first time that one does."""
     name = _promises_more(run, at)
     if not name or any(_promises_more(run, earlier) for earlier in range(1, at)):
         return ""
@@ -76,7 +76,7 @@ def _second_promise(run: Recording, at: int) -> str:
 
 
 def _promises_more(run: Recording, at: int) -> str:
-    """Return the node that has promised another one's ballot here, and a lower one before."""
+    """Return the node, if any, that replaces an earlier promise with a higher one in this beat."""
     before, beat = run.beats[at - 1].nodes, run.beats[at]
     more = (
         name
@@ -88,7 +88,7 @@ def _promises_more(run: Recording, at: int) -> str:
 
 
 def _old_ballot(run: Recording, at: int) -> str:
-    """Say that a no is about a ballot if its node has voted for the same drink."""
+    """Explain that a Nack rejects the ballot, if the node has voted for the same value."""
     for name, mark in run.beats[at].marks.items():
         vote = run.beats[at].nodes[name].vote
         asked = [proposal_in(each.envelope.message) for each in run.letters if at in each.arrived]
@@ -111,7 +111,7 @@ def _vote_without_promise(run: Recording, at: int) -> str:
 
 
 def _other_drink(run: Recording, at: int) -> str:
-    """Say why a proposer need not care for a vote that a yes reports here."""
+    """Explain why a proposer may ignore a vote that a late promise reports."""
     for each in run.letters:
         vote: Any = getattr(each.envelope.message, "accepted", NOTHING_ACCEPTED)
         proposed = run.beats[at].nodes[each.ends[1]].proposes
@@ -121,7 +121,7 @@ def _other_drink(run: Recording, at: int) -> str:
 
 
 def _late_own_vote(run: Recording, at: int) -> str:
-    """Say why the first node that asks for votes has not voted itself."""
+    """Explain why the first proposer has not voted for its own proposal yet."""
     for each in run.letters if run.words.get("proposes") == at else ():
         if each.is_own and each.is_on_its_way(at) and isinstance(each.envelope.message, Accept):
             return f"{each.ends[0]} has not voted yet: its message to itself is on the way, too."
@@ -129,7 +129,7 @@ def _late_own_vote(run: Recording, at: int) -> str:
 
 
 def next_letters(run: Recording) -> frozenset[int]:
-    """Return the messages that bring the newest ballot on, or a log its newest entry."""
+    """Return the messages that advance the newest ballot, or a log's newest entry."""
     if run.is_log:
         return frozenset(each.id for each in run.deliverable() if each.sent == run.last)
     found = needs(run)
@@ -171,7 +171,7 @@ def what_to_try(run: Recording, at: int) -> Child:
 
 
 def after_a_loss(run: Recording) -> Child:
-    """Say so if the ballot of the last step waits for answers that cannot come."""
+    """Return advice if the last step's ballot is waiting for replies that cannot arrive."""
     if run.has_time or not run.tally.ballots:
         return None
     found = needs_of(run, run.last, current(run))
@@ -179,7 +179,7 @@ def after_a_loss(run: Recording) -> Child:
 
 
 def _another_wish(run: Recording) -> Child:
-    """Let somebody else begin a ballot. Once that has changed nothing, let all know."""
+    """Suggest a second ballot. After that, suggest letting all nodes learn the decision."""
     others = [name for name in run.cluster.node_ids if _may_ask(run, name)]
     if not _is_chosen(run):
         newest = max(run.tally.ballots)
@@ -202,19 +202,19 @@ def _another_wish(run: Recording) -> Child:
 
 
 def _may_ask(run: Recording, name: str) -> bool:
-    """Whether a node has begun no ballot yet, and could."""
+    """Whether a node can start a ballot, and has not started one yet."""
     view = run.beats[-1].nodes[name]
     return view.is_up and not view.knows and name not in {id.node_id for id in run.tally.ballots}
 
 
 def _wish(run: Recording, name: str) -> Html:
-    """Let a node ask for its drink."""
+    """Return a button that makes a node propose its default value."""
     drink = board.drink(run, name)
     return el("button", f"Let {name} ask for {drink}", data_do=f"act propose {name} {drink}")
 
 
 def _without_a_rule(run: Recording) -> Child:
-    """Lead from a missing rule to two chosen drinks, and back to the rule."""
+    """Guide the reader from a removed rule to a violation, and then to the comparison."""
     what = "our code" if run.own_code else "the rule"
     again = el("button", f"See the same steps with {what}", data_do="beside")
     if run.own_code:
@@ -232,7 +232,7 @@ def _without_a_rule(run: Recording) -> Child:
 
 
 def _in_a_log(run: Recording) -> Child:
-    """Lead from the first entry to a dead leader, and to a client that asks again."""
+    """Guide the reader from the first entry to a leader crash and a client retry."""
     lost = [question for question, since in run.unanswered.items() if since is not None]
     led = [name for name, view in run.beats[-1].nodes.items() if view.is_up and view.leads]
     if lost and led:
@@ -259,7 +259,7 @@ def _in_a_log(run: Recording) -> Child:
 
 
 def _can_decide(run: Recording, names: set[str]) -> bool:
-    """Whether these nodes are enough for the newest slot."""
+    """Whether these nodes form both quorums of the newest membership."""
     quorums = run.tally.quorums_at(max(run.tally.configurations))
     return bool(quorums.has_phase1(names) and quorums.has_phase2(names))
 
@@ -276,7 +276,7 @@ def _written_twice(run: Recording) -> tuple[str, Sequence[int]] | None:
 
 
 def _about_a_command_that_stands_twice(run: Recording, command: str, slots: Sequence[int]) -> Child:
-    """Say why it does no harm, and what becomes of the client."""
+    """Explain why a duplicate write is harmless, and which slot answers the client."""
     waits = any(say_call(each.call) == command for each in run.unanswered)
     client = "The client waits for slot" if waits else "The client has its answer, from slot"
     same = f"Slots {slots[0]} and {slots[1]} hold the same command."

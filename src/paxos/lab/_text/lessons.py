@@ -1,4 +1,4 @@
-"""Short exercises: each begins somewhere, has a goal that the run can show, and a moral."""
+"""The lessons. Each has a starting scenario, a goal that the page can check, and a moral."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from paxos.proof.rules.table import rule_of
 
 
 def _all_know(run: Recording) -> bool:
-    """Whether everybody who is up knows the decision."""
+    """Whether all running nodes know the decision."""
     nodes = run.beats[-1].nodes.values()
     return not run.has_time and all(view.knows for view in nodes if view.is_up)
 
@@ -37,7 +37,7 @@ class Exercise(NamedTuple):
     """The misconceptions that it addresses, by their IDs in `paxos.proof.rules.table.BELIEFS`."""
 
     is_missed: Callable[[Recording], bool] = _all_know
-    """Whether the goal is out of reach, if it is not done."""
+    """Whether the goal is out of reach. Checked only if the lesson is not solved."""
 
     is_secret: bool = False
     """Whether the page hides which rule is missing."""
@@ -105,7 +105,7 @@ def _b_leads(run: Recording) -> bool:
 
 
 def _led_by(node: str, other: str) -> str:
-    """Return steps after which a node has two promises, asks for votes for tea, and has voted."""
+    """Return steps after which a node has two promises, has proposed tea, and has voted for it."""
     ballot = f"1.{node}"
     return f"""\
 cluster node A B C
@@ -133,7 +133,7 @@ restart B
 propose C cocoa
 deliver C>C prepare 2.C
 """
-"""Tea was chosen. C has heard B, and notices its new disk."""
+"""Tea was chosen. C knows B's original disk, so it will notice the replacement."""
 
 IN_TWO_BALLOTS = f"""\
 {LED}lose all
@@ -174,7 +174,7 @@ deliver B>B accept 2.B=tea
 """
 
 LOG = "cluster log A B C seed=1 disks=1 window=4 batch=1\nrun 0.4\n"
-"""A leads."""
+"""A new log with A as its leader."""
 
 
 TWO_VOTES = f"""\

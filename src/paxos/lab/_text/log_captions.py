@@ -1,4 +1,4 @@
-"""One sentence for each step of a log, made from its facts, and its messages in words."""
+"""Captions for the steps of a log, and plain-English versions of its messages."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def log_caption(facts: StepFacts) -> Caption:
     for kind, tell in TELL.items():
         found = facts.first(kind)
         if kind is log.PrepareFrom and found and facts.before[facts.node_id].leads:
-            continue  # a leader only asks for the promises of the others
+            continue  # a leader is only collecting the remaining promises
         if found is not None and (told := tell(facts.node_id, found)) is not None:
             return told._replace(text=_with_reason(facts, kind, told.text))
     if isinstance(facts.command, CallNode):
@@ -44,7 +44,7 @@ def log_caption(facts: StepFacts) -> Caption:
 
 
 def _with_reason(facts: StepFacts, kind: type[Any], text: str) -> str:
-    """Say why a node begins a ballot, and what else comes of a decision."""
+    """Extend a caption with the step's cause, or with the consequences of a decision."""
     if kind is log.PrepareFrom and not facts.has_leader:
         return f"{facts.node_id} hears no leader. So it{text.removeprefix(facts.node_id)}"
     if kind is log.AcceptIn and isinstance(facts.command, CallNode):
@@ -64,7 +64,7 @@ def _with_reason(facts: StepFacts, kind: type[Any], text: str) -> str:
 
 
 def _allows(facts: StepFacts, slot: int) -> str:
-    """Say when a node may answer a read that must see all slots below this one."""
+    """Say when a node may serve a read that must see all slots below this one."""
     left = [each.envelope for each in facts.happenings if isinstance(each, Left)]
     reader = next(each.recipient for each in left if isinstance(each.message, log.ReadFrom))
     if not slot:
@@ -74,7 +74,7 @@ def _allows(facts: StepFacts, slot: int) -> str:
 
 
 def _asked(facts: StepFacts, asked: calls.LogCall) -> Caption:
-    """Tell what a client asks, and why no slot is begun for it."""
+    """Describe a client's request, and why it does not get a slot now."""
     node_id, view = facts.node_id, facts.after[facts.node_id]
     taken, why = sum(not cell.is_known for cell in view.cells), ""
     if isinstance(reply := getattr(facts.first(Replied), "reply", None), calls.Declined):
@@ -179,11 +179,11 @@ TELL: dict[type[Any], Callable[[str, Any], Caption | None]] = {
         f"{n} sends what another node has missed.", 2, n, "sends entries"
     ),
 }
-"""The sentence for each message or event of a step. The most important ones come first."""
+"""The caption for each type of message or event, in order of precedence."""
 
 
 def log_says(message: Any) -> str:  # noqa: C901, PLR0912 - one line for each message
-    """Return what a person would say instead of this message."""
+    """Return a message in plain English."""
     match message:
         case log.PrepareFrom(id, slot):
             return f"May I begin {id}, from slot {slot} on?"

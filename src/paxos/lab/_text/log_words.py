@@ -1,4 +1,4 @@
-"""The commands of a log, as people would say them."""
+"""Plain-English descriptions of a log's commands."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from paxos.proof.sim.log.commands import words_of_call, words_of_request
 from paxos.proof.sim.log.sentences import text_of_entry
 
 LONGEST = 30
-"""How many letters of an entry a sentence has room for."""
+"""The maximum length of an entry in a caption."""
 
 OF_OBJECTS = {
     "tick": "some time has passed",
@@ -25,7 +25,7 @@ OF_OBJECTS = {
     "finish": "this item is done",
     "pop_first": "take the first item",
 }
-"""Says the calls of shared objects whose names say little."""
+"""Descriptions of the shared-object calls whose names are not self-explanatory."""
 
 PLAIN = {
     "get": "what is {}?",
@@ -38,7 +38,7 @@ PLAIN = {
     "activate": "activate version {}",
     "submit": "activate version {}",
 }
-"""Says a command, by its first word. Other commands are plain as they are."""
+"""A template for each command, by its first word. Other commands are shown unchanged."""
 
 
 def unpadded(value: str) -> str:
@@ -47,7 +47,7 @@ def unpadded(value: str) -> str:
 
 
 def say(words: Sequence[str]) -> str:
-    """Say a command that is given as the words of a scenario. Its number in a session follows."""
+    """Describe a command given as scenario words, followed by its session sequence number."""
     number = ""
     if len(words) > 4 and words[-4] == "in":
         of, sequence = words[-3:-1]
@@ -61,12 +61,12 @@ def say(words: Sequence[str]) -> str:
 
 
 def say_call(call: LogCall) -> str:
-    """Say what a client asks."""
+    """Describe a client's call."""
     return say(words_of_call(call))
 
 
 def say_wish(call: LogCall) -> str:
-    """Say it as a request, which is a sentence or ends one."""
+    """Describe a client's call as a request that ends a sentence."""
     verb = words_of_call(call)[0]
     wish = {"put": "write ", "cas": "write "}.get(verb, "") + _cut(say_call(call))
     return wish if wish.endswith("?") else f"{wish}."
@@ -74,7 +74,7 @@ def say_wish(call: LogCall) -> str:
 
 @lru_cache(maxsize=4096)
 def say_entry(entry: Any) -> str:
-    """Say what a slot holds, in a few words."""
+    """Describe a log entry in a few words."""
     commands = getattr(entry, "commands", None)
     text = text_of_entry(entry) if commands is None else " + ".join(map(_say_request, commands))
     return _cut(text)

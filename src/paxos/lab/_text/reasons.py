@@ -1,4 +1,4 @@
-"""Says why an answer of the quiz is wrong: one sentence about the node that was asked."""
+"""Explains in one sentence why a quiz answer is wrong."""
 
 from __future__ import annotations
 
@@ -29,11 +29,11 @@ REASONS = {
     "votes-of-one-ballot": "has heard of votes in different ballots, and they do not add up",
     "each-voter-once": "counts only one vote of {sender}",
 }
-"""The facts about the node that a wrong answer overlooks, by the rule that it forgets."""
+"""The fact that a wrong answer overlooks, by rule ID."""
 
 
 def reason(run: Recording, command: Deliver, rule: str) -> str:
-    """Say why an answer is wrong that forgets this rule."""
+    """Explain why an answer that overlooks this rule is wrong."""
     if rule.startswith("adopts-"):
         after = run.until(run.last)
         after.perform(str(command))

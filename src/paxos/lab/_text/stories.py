@@ -1,4 +1,4 @@
-"""The words of a scenario: its title, the comments of its parts, and the order to watch them in."""
+"""Extracts titles and narration from the comments of scenarios."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ FIRST = (
     "log-one-tea-is-paid-twice",
     "log-a-numbered-order-is-paid-once",
 )
-"""The stories to begin with, in this order."""
+"""The introductory stories, in order."""
 
 SOURCES = re.compile(r"\s*\((?:PMS|Ongaro|Lamport|Gray|Howard|CASSANDRA|see |https?:)[^()]*\)")
 """References to papers."""
@@ -40,7 +40,7 @@ NUMBERS = {1: "One", 2: "Two", 3: "Three", 4: "Four", 5: "Five", 6: "Six", 7: "S
 
 @cache
 def titles() -> dict[str, str]:
-    """Return the first sentence of each shipped scenario, without its full stop."""
+    """Return the first sentence of each shipped scenario, without its period."""
     return {
         name: text.partition("\n")[0].strip("# .").partition(". ")[0]
         for name, text in shipped().items()
@@ -48,18 +48,18 @@ def titles() -> dict[str, str]:
 
 
 def is_story(name: str) -> bool:
-    """Whether a run with this name tells a story, which nobody has changed yet."""
+    """Whether this is the link name of a story. A run loses its name when it is changed."""
     return name in titles() or name == "agreement"
 
 
 def following(name: str) -> str | None:
-    """Return the next of the first stories; None after the last one and after all others."""
+    """Return the next introductory story, or None if there is none."""
     place = FIRST.index(name) + 1 if name in FIRST else len(FIRST)
     return FIRST[place] if place < len(FIRST) else None
 
 
 def headline_of(run: Recording, at: int) -> str:
-    """Say in one sentence what this beat did. At the beginning, that is the title."""
+    """Return the caption of a beat, or the title for beat 0."""
     if at:
         return run.beats[at].caption.text
     story = run.beats[0].story or ""
@@ -85,7 +85,7 @@ def _outcome_without(rule_id: str) -> str:
 
 
 def verdict(run: Recording) -> str:
-    """Say how a run ends that breaks a rule of progress, or that the simulator saved as failed."""
+    """Describe the end of a run that fails to make progress. Empty for any other run."""
     breaks, nodes = run.cluster.breaks, run.beats[-1].nodes
     is_about_progress = breaks and not run.own_code and rule_of(breaks).breaks == "progress"
     is_failure = (run.beats[0].story or "").startswith(DROPPED) and is_about_progress
@@ -127,15 +127,15 @@ def parts(text: str) -> Iterator[tuple[Line, str | None]]:
 
 @cache
 def told_in(name: str) -> str:
-    """Return all that the comments of a shipped scenario tell, in their order."""
+    """Return the narration of a shipped scenario as one paragraph."""
     told = (sentences(about) for _, about in parts(shipped()[name]) if about)
     return " ".join(sentence for part in told for sentence in part)
 
 
 def story_of(run: Recording, at: int) -> str:
-    """Return the comment of the part that begins with this beat.
+    """Return the comment of the part that starts with this beat.
 
-    The first one stands below the title. Without a rule, it tells of the first steps.
+    The first comment appears below the title. If a rule is removed, it appears at step 1 instead.
     """
     first, here = run.beats[0].story or "", run.beats[at].story or ""
     if first.startswith(DROPPED) and at < 2:
@@ -144,5 +144,5 @@ def story_of(run: Recording, at: int) -> str:
 
 
 def goes_on(run: Recording, at: int) -> bool:
-    """Whether the comment of this beat tells of the next ones, too."""
+    """Whether this beat's comment also covers the following beats."""
     return 0 < at < run.last and run.beats[at + 1].story is None

@@ -1,7 +1,7 @@
-"""The contents of a diagram, without its looks.
+"""The contents of a diagram, independent of its output format.
 
-All places are indexes in the list of happenings: an arrow goes from the index at which its message
-left to the index at which it arrived.
+A *place* is an index into the run's list of events. An arrow goes from the place where its message
+was sent to the place where it arrived.
 """
 
 from __future__ import annotations
@@ -60,11 +60,11 @@ class ChartStep:
     """One command, with its consequences."""
 
     label: str
-    """Its number. Empty for commands that make disks wait: no node takes a step there."""
+    """The step's number. Empty for commands that stall a disk, since no node acts."""
 
     first: int
     end: int
-    """The place after its last consequence."""
+    """The place after its last event."""
 
     text: str
 
@@ -87,7 +87,7 @@ class Arrow:
 
 @dataclass
 class Bar:
-    """One persist, or the time for which a node is down."""
+    """A disk write, or a period in which a node is down."""
 
     node_id: str
     began: int
@@ -103,7 +103,7 @@ DONE = "done"
 
 
 class Remark(Immutable):
-    """Something that happens at one node."""
+    """An event at one node."""
 
     place: int
     node_id: str
@@ -111,21 +111,21 @@ class Remark(Immutable):
     tone: Tone
     full: str
     detail: str = ""
-    """An addition in smaller letters."""
+    """Optional detail that follows the text."""
 
 
 class Chart:
-    """Steps, arrows, bars, notes and outages of a run, each in the order in which they begin.
+    """The steps, arrows, disk writes, notes and outages of a run, each in order of their start.
 
-    Raises `MisuseError` if a message arrives that never left, or a persist ends that never began.
+    Raises `MisuseError` if the events are not a complete run.
     """
 
     def __init__(self, cluster: ClusterModel, happenings: Iterable[TraceEvent]) -> None:
-        """Read the run once."""
+        """Build the chart in one pass over the events."""
         self.cluster = cluster
         self.happenings = tuple(happenings)
         self.columns = cluster.proposers + cluster.members
-        """The nodes from left to right. Those that only propose come first."""
+        """The nodes in drawing order. Those that only propose come first."""
 
         self.steps = _steps(self.happenings)
         self.arrows: list[Arrow] = []
@@ -143,7 +143,7 @@ class Chart:
 
     @property
     def breaches(self) -> list[tuple[int, Broke]]:
-        """The places at which an invariant is broken."""
+        """The invariant violations, each with its place."""
         return [(at, each) for at, each in enumerate(self.happenings) if isinstance(each, Broke)]
 
     def ballots(self) -> list[ProposalID]:
@@ -185,7 +185,7 @@ class Chart:
                 self._read_trouble(place, happening)
 
     def _read_trouble(self, place: int, happening: TraceEvent) -> None:
-        """Read something that happens to a node or its disk."""
+        """Read a crash, a restart or a disk failure."""
         match happening:
             case SaveFailed(node_id, error):
                 self._end_persist(place, node_id, "failed")
@@ -205,7 +205,7 @@ class Chart:
             case StayedDown(node_id, error):
                 self._note(place, node_id, "stays down", "trouble", str(error), str(error))
             case _:
-                pass  # its command or its consequences show it
+                pass  # already shown by its command or its effects
 
     def _arrive(self, place: int, envelope: Envelope[Message[str]]) -> None:
         if self._on_their_way[envelope]:
@@ -227,7 +227,7 @@ class Chart:
 
 
 def _steps(happenings: tuple[TraceEvent, ...]) -> list[ChartStep]:
-    """Return the steps of a run. Consecutive commands that make disks wait are one step."""
+    """Return the steps of a run. Consecutive commands that stall disks form one step."""
     starts = [at for at, each in enumerate(happenings) if at == 0 or isinstance(each, Commanded)]
     steps: list[ChartStep] = []
     counted = 0
@@ -247,7 +247,7 @@ def _steps(happenings: tuple[TraceEvent, ...]) -> list[ChartStep]:
 
 
 def ballot_of(message: object) -> ProposalID:
-    """Return the ballot of a message, also of a log's; `NO_PROPOSAL` if it has none."""
+    """Return the ballot of any message, or `NO_PROPOSAL` if it has none."""
     if isinstance(message, Heartbeat | HeartbeatAnswer):
         return message.leading if isinstance(message, Heartbeat) else message.follows
     about = getattr(message, "proposal", message)
@@ -284,4 +284,4 @@ _INPUTS: dict[type, tuple[Tone, str]] = {
     commands.Rot: ("trouble", "disk: "),
     commands.Wipe: ("trouble", "disk: "),
 }
-"""Commands whose effects do not show everything, and what stands before their words in a note."""
+"""The commands that get a note of their own, each with its tone and a prefix."""

@@ -1,7 +1,8 @@
-"""A run as a sequence diagram in Mermaid's text form.
+"""Writes a run as a Mermaid sequence diagram.
 
-Mermaid has no time between sending and arrival, so a message is shown where it arrives, with the
-number of that step. A message that never arrives is shown where it left, and ends in a cross.
+Mermaid cannot show a delay between sending and arrival, so a message appears where it arrives, with
+the number of that step. A message that never arrives appears where it was sent, and ends in a
+cross.
 """
 
 from __future__ import annotations
@@ -16,13 +17,19 @@ from paxos.proof.scenario.happenings import TimePassed, TraceEvent
 from paxos.proof.scenario.words import text_of_message
 
 _PLAIN = frozenset(" .,:=+-/>()'|→✕")
-"""Characters that mean nothing to Mermaid within a text, besides letters and digits."""
+"""The characters, besides letters and digits, that need no escaping."""
 
 
 def mermaid(cluster: ClusterModel, happenings: Iterable[TraceEvent], title: str) -> str:
-    """Write a run down. `title` says in a few words what it shows.
+    """Write a run as a Mermaid sequence diagram. The same events always give the same text.
 
-    The same happenings give the same text. Raises `MisuseError` if they are not a complete run.
+    Args:
+        cluster: The nodes of the run.
+        happenings: All its events, in order.
+        title: What the run shows, in a few words.
+
+    Raises:
+        MisuseError: If the events are not a complete run.
     """
     chart = Chart(cluster, happenings)
     lines = [f"accTitle: {_escaped(title)}", f"title: {_escaped(title)}"]
@@ -71,7 +78,7 @@ def _column(chart: Chart, node_id: str) -> str:
 
 
 def _escaped(text: str) -> str:
-    """Escape a text for Mermaid: characters with a meaning become numbered entities."""
+    """Escape Mermaid's special characters as numeric entities."""
     return "".join(
         character if character.isalnum() or character in _PLAIN else f"#{ord(character)};"
         for character in text

@@ -41,7 +41,7 @@ Outage: TypeAlias = tuple[str, int, int | None]
 
 
 class PictureArrow(NamedTuple):
-    """One trip of a message, from the step that sent it to the step of its fate."""
+    """One transmission of a message, from its sending step to its arrival or loss."""
 
     key: str
     sender: str

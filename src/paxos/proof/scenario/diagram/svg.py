@@ -18,7 +18,7 @@ from paxos.proof.scenario.happenings import TraceEvent
 
 STEP_WIDTH = 76
 KINDS = {"chosen": "knows", "down": "crash", "up": "restart", "trouble": "trouble"}
-"""The kind of mark for each tone of a remark."""
+"""The kind of mark for each `Remark.tone`."""
 
 
 def svg(cluster: ClusterModel, happenings: Iterable[TraceEvent], title: str) -> str:
