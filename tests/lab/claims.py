@@ -224,7 +224,7 @@ CLAIMS: dict[str, Check] = {
     f"{N} asks: may I begin ballot {B}?": lambda f, n, b: (
         b in [str(p.id) for p in f.sent(n, Prepare)]
     ),
-    f"{N} hears no leader. So it asks: may I begin ballot {B}?": lambda f, n, b: (
+    f"{N} sees no leader. So it asks: may I begin ballot {B}?": lambda f, n, b: (
         b in [str(p.id) for p in f.sent(n, Prepare)] and not hears_a_leader(f, n)
     ),
     f"{N} asks again: may I begin ballot {B}?": lambda f, n, b: (
@@ -250,7 +250,7 @@ CLAIMS: dict[str, Check] = {
             n == m and v == w and must_propose(f, n, a or n, f"{b}={v}", x, among=2)
         )
     ),
-    f"{N} has heard of a vote for {V}. So {N} must propose {V}, not {V}.": (
+    f"{N} has learned of a vote for {V}. So {N} must propose {V}, not {V}.": (
         lambda f, n, v, m, w, x: n == m and v == w and must_propose(f, n, "", v, x)
     ),
     f"{N} proposes {V}, not {V}.": lambda f, n, v, x: (
@@ -343,7 +343,7 @@ CLAIMS: dict[str, Check] = {
     f"All {V} know that {V} is chosen. What still arrives changes nothing.": lambda f, who, v: (
         (who == "nodes") == (up(f) == set(f.node_ids)) and all(f.knows(n, v) for n in up(f))
     ),
-    f"{N} hears {N}, and nothing changes.": lambda f, n, m: (
+    f"{N} receives {N}'s message, and nothing changes.": lambda f, n, m: (
         m in [e.sender.node_id for e in f.heard(n)] and not f.told(n, ValueChosen)
     ),
     # Leaders.

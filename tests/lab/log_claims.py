@@ -152,7 +152,7 @@ LOG_CLAIMS: dict[str, Check] = {
     f"{N} asks, for every slot from {S} on: may I begin ballot {B}?": lambda f, n, s, b: has(
         f, n, log.PrepareFrom, slot=s, id=b
     ),
-    f"{N} hears no leader. So it asks, for every slot from {S} on: may I begin ballot {B}?": (
+    f"{N} sees no leader. So it asks, for every slot from {S} on: may I begin ballot {B}?": (
         lambda f, n, s, b: has(f, n, log.PrepareFrom, slot=s, id=b) and not hears_a_leader(f, n)
     ),
     f"{N} says yes to ballot {B}, for every slot from {S} on.": lambda f, n, b, s: has(
@@ -236,7 +236,7 @@ LOG_CLAIMS: dict[str, Check] = {
     f"A client asks {N}: {V}[.?] {N} first makes sure that it still leads.": lambda f, n, what, m: (
         is_asked(f, n, what) and n == m and has(f, n, log.Confirm)
     ),
-    f"A client asks {N}: {V}. It waits: {S} slots are open, and its window allows no more.": (
+    f"A client asks {N}: {V}. It waits: {S} slots are open, and the pipeline is full.": (
         lambda f, n, what, _: (
             is_asked(f, n, what)
             and not any(
@@ -256,7 +256,7 @@ LOG_CLAIMS: dict[str, Check] = {
     f"{N} has crashed.": lambda f, n: saves(f.now, n, Crashed),
     f"{N} has stopped.": lambda f, n: saves(f.now, n, Crashed),
     f"{N} is back, with what its disk has kept.": lambda f, n: saves(f.now, n, Restarted),
-    f"{N} does not run: {V}": lambda f, n, why: saves(f.now, n, StayedDown),
+    f"{N} cannot start: {V}": lambda f, n, why: saves(f.now, n, StayedDown),
     f"{N} gets a new, empty disk.": lambda f, n: commanded(f, "wipe", n),
     f"The disk of {N} fails from now on.": lambda f, n: commanded(f, "fail", n),
     f"The disk of {N} is slow from now on.": lambda f, n: commanded(f, "hang", n),

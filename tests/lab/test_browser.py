@@ -245,7 +245,7 @@ def test_a_server_that_is_gone_is_named(browser: Browser) -> None:
         thread.join()
     page.route("**/ask", lambda route: route.abort())
     page.get_by_role("button", name="Tea, please!").click()
-    expect(page.locator("body[data-trouble^='Python does not answer']")).to_be_visible()
+    expect(page.locator("body[data-trouble^='The lab is not responding']")).to_be_visible()
     context.close()
 
 

@@ -80,3 +80,15 @@ def test_the_missing_rule_is_named_only_after_the_right_guess() -> None:
     assert "breaks=" not in reader.do("go 0").html
     assert reader.do("go 99").click(SUSPECTS["vote-survives"]).hint.startswith("Not that one.")
     assert "Removed:" in reader.click(SUSPECTS["promise-refuses-lower"]).html
+
+
+@pytest.mark.parametrize("number", [13, 15])
+def test_a_lesson_about_a_crash_fails_if_the_leader_finishes_first(number: int) -> None:
+    reader = Reader().do(f"lesson {number}").click("Let time pass").do("go", "9999")
+    assert "so this attempt failed" in reader.hint
+
+
+def test_the_first_lesson_explains_its_first_step() -> None:
+    reader = Reader().do("lesson 0")
+    assert reader.headline.startswith("A wants tea.")
+    assert reader.hint.startswith("A ballot is one attempt to agree.")

@@ -275,7 +275,7 @@ def test_the_web_site_knows_the_answers_to_the_first_clicks() -> None:
 
 def test_a_site_does_not_overwrite_what_is_there(tmp_path: Path) -> None:
     (tmp_path / "thesis.md").touch()
-    with pytest.raises(MisuseError, match="is not empty: name a new folder"):
+    with pytest.raises(MisuseError, match="is not empty: choose a new directory"):
         write_site(tmp_path, print)
 
 
@@ -341,7 +341,7 @@ def test_a_client_is_told_why_no_slot_is_begun() -> None:
     assert told.endswith("Another client has just asked for the same, so one slot is enough.")
     for drink in ("milk", "soup", "juice", "water"):
         told = reader.do("act ask A put KEY", f"{drink} cold").headline
-    assert told.endswith("It waits: 4 slots are open, and its window allows no more.")
+    assert told.endswith("It waits: 4 slots are open, and the pipeline is full.")
 
 
 def test_without_its_leader_a_log_gets_another_one() -> None:
@@ -372,7 +372,7 @@ def test_a_hint_speaks_of_the_computer_in_the_headline() -> None:
 def test_after_a_crash_the_hint_lets_somebody_else_go_on() -> None:
     reader = Reader().click("Tea, please!").do("act crash A")
     assert reader.hint.strip() == (
-        "A has left ballot 1.A, but others can begin one. Let C ask for cocoa"
+        "A has left ballot 1.A, but others can start one. Let C ask for cocoa"
     )
     reader.click("Let C ask").do("play").do("go", "99")
     assert reader.headline.startswith("All running nodes know that cocoa is chosen.")

@@ -49,7 +49,7 @@ def proposals(f: Facts, node: str) -> dict[str, str]:
 
 
 REASONS: dict[str, Check] = {
-    f"Not yet: {N} has only asked to begin.": lambda f, m, s: (
+    f"No. {N} has only asked to begin.": lambda f, m, s: (
         isinstance(m, Prepare) and str(m.id) not in proposals(f, s)
     ),
     f"No. {N} has promised {B}, and votes in no lower ballot.": lambda f, m, n, b: (
@@ -71,7 +71,7 @@ REASONS: dict[str, Check] = {
     f"No. {N} has voted in {B} already, so this question comes too late.": lambda f, m, n, b: (
         isinstance(m, Prepare) and str(m.id) == b and votes(f, n)[-1].endswith(f" in {b}")
     ),
-    f"No. {N} has begun {B} since, and a yes to {B} does not count there.": lambda f, m, n, b, c: (
+    f"No. {N} has moved on to {B}, where a yes to {B} does not count.": lambda f, m, n, b, c: (
         begun(f, n) == b and isinstance(m, Promise) and str(m.id) == c != b
     ),
     f"No. {N} counts only one yes of {N}.": lambda f, m, n, s: (
@@ -84,11 +84,11 @@ REASONS: dict[str, Check] = {
     f"No. {N} has promises, but nobody has voted in {B} yet.": lambda f, m, n, b: (
         (bool(heard(f, n, Promise)) or isinstance(m, Promise)) and not has_voted_in(f, b)
     ),
-    f"No. {N} has heard of votes in different ballots, and they do not add up.": (
+    f"No. {N} has received votes in different ballots, and they do not add up.": (
         lambda f, m, n: len({m.proposal.id, *(e.message.proposal.id for e in told(f, n))}) > 1
     ),
-    f"No. {N} must propose the value of the highest ballot that it heard of.": lambda f, m, n: (
-        isinstance(m, Promise)
+    f"No. {N} must propose the value of the highest ballot reported.": lambda f, m, n: isinstance(
+        m, Promise
     ),
 }
 """The form of each reason, and what must be so."""

@@ -32,7 +32,7 @@ def test_the_first_message_brings_the_first_question() -> None:
     assert "Quiz me" in reader.html
     reader.do("quiz").click("Tea, please!").click("May I begin")
     assert reader.headline == "B hears: “May I begin ballot 1.A?” What will it say?"
-    assert reader.click("I vote for tea.").headline == "Not yet: A has only asked to begin."
+    assert reader.click("I vote for tea.").headline == "No. A has only asked to begin."
     assert reader.hint.startswith("B says: “Yes. I have not voted yet.”")
     assert "Continue without the rule" not in reader.html  # B would say the same
     assert reader.click("Continue").headline == "B says yes to ballot 1.A. It has not voted yet."
@@ -62,7 +62,7 @@ def test_a_wrong_proposal_is_answered_with_the_vote_that_forbids_it() -> None:
 
 def test_a_promise_is_not_taken_for_a_vote() -> None:
     reader = Reader().click("Tea, please!").click("May I begin").do("quiz").click("Yes.")
-    assert reader.headline.startswith("A hears in ballot 1.A: “Yes. I have not voted yet.”")
+    assert reader.headline.startswith("A receives in ballot 1.A: “Yes. I have not voted yet.”")
     reader.click("tea is chosen!")
     assert reader.headline == "No. A has promises, but nobody has voted in 1.A yet."
     assert reader.hint.startswith("A says: “Please vote for tea.”")

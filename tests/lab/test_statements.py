@@ -152,6 +152,30 @@ def test_paper_terms_name_all_four_messages() -> None:
     assert reader.headline.startswith("Now A knows that tea is chosen")
 
 
+@pytest.mark.parametrize("kind", ["node", "log"])
+@pytest.mark.parametrize("sizes", ["4 0", "0 7", "1 1", "1 0", "3 1", "0 0"])
+def test_every_choice_of_quorums_starts_or_is_rejected_in_plain_words(kind, sizes) -> None:
+    reader = Reader().do("cluster", f"{kind} 3 {sizes}")
+    is_valid = sizes in ("3 1", "0 0") or (kind == "node" and sizes in ("1 1", "1 0"))
+    assert reader.state.get("is_trouble", False) != is_valid
+    assert is_valid or reader.hint.startswith(("A quorum cannot be", "In a log, the two quorum"))
+
+
+@pytest.mark.parametrize("word", ["KEY", "VALUE"])
+def test_a_typed_value_is_not_mistaken_for_a_placeholder(word: str) -> None:
+    reader = Reader().do("act propose A VALUE", word).click("May I").click("Yes.").click("Please")
+    assert reader.headline.startswith(f"A and B have voted for {word}: it is chosen")
+    reader.do("start log").do("act ask A put KEY", f"tea = {word}")
+    assert f"write tea = {word}." in reader.headline
+
+
+def test_the_picture_names_all_four_messages_in_paper_terms() -> None:
+    reader = Reader().do("terms").do("act propose A tea").click("Prepare").click("Promise")
+    html = reader.click("Accept(").html
+    for label in ("Prepare", "Promise", "Accept tea", "Accepted tea"):
+        assert f">{label}</text>" in html
+
+
 def test_a_reader_chooses_the_nodes_and_the_quorums() -> None:
     reader = Reader().do("cluster", "node 5 4 2").do("act propose A tea")
     assert reader.hint.startswith("A ballot is one attempt")
@@ -165,7 +189,7 @@ def test_a_log_has_buttons_for_reads_members_and_snapshots() -> None:
 
     reader = Reader().do("start log")
     assert "snapshot up to slot 7" in after("Write until a snapshot")
-    assert "B answers its client" in after("Read tea at B")
+    assert "B answers its client" in after("Read key tea at B")
     assert "Remove node D" in after("Add node D")
     assert "Add node D" in after("Remove node D")
 

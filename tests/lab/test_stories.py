@@ -87,7 +87,7 @@ deliver A>E promise 1.E nothing
 def test_a_vote_binds_a_proposer_though_its_voter_has_voted_again() -> None:
     run = played(VOTES_AGAIN)
     told = run.beats[-1].caption.text
-    assert told == "E has heard of a vote for tea. So E must propose tea, not cocoa."
+    assert told == "E has learned of a vote for tea. So E must propose tea, not cocoa."
     assert is_true(told, list(facts_of(VOTES_AGAIN, run))[-1])
 
 

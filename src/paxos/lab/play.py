@@ -98,7 +98,7 @@ def _act(asked: Click, state: PageState) -> Recording:
     if verb not in ("look", "guess", "say", "drop", "terms"):
         state.asked, state.guess = "", -1
     if verb not in ACTIONS:
-        raise MisuseError(f"the lab does not know {verb!r}")
+        raise MisuseError(f"the lab has no action {verb!r}")
     return ACTIONS[verb](state, rest, asked.value) or _run_of(state)
 
 
@@ -169,13 +169,17 @@ def _new_cluster(state: PageState, _rest: str, value: str) -> Recording:
     if found is None:
         raise MisuseError(f"{value!r} is not a cluster: choose one in the dialog")
     state.dialog, members = "", NODES[: int(found[2])]
-    options = " ".join(
-        f"phase{n}={size}" for n, size in enumerate(found.groups()[2:], 1) if size != "0"
-    )
-    sizes = [int(size) or len(members) // 2 + 1 for size in found.groups()[2:]]
-    if found[1] == "node" and sum(sizes) <= len(members):
+    count = len(members)
+    promises, votes = (int(size) or count // 2 + 1 for size in found.groups()[2:])
+    options = f"phase1={promises} phase2={votes}" * (found.groups()[2:] != ("0", "0"))
+    if max(promises, votes) > count:
+        raise MisuseError(f"A quorum cannot be larger than the cluster: choose at most {count}.")
+    if promises + votes <= count:
+        if found[1] == "log":
+            raise MisuseError(f"In a log, the two quorum sizes must add up to more than {count}.")
         options += " breaks=quorums-meet"
-    text = f"# {len(members)} nodes must agree on one value.\ncluster node {' '.join(members)} "
+    sizes = f"Phase 1 needs {promises} of them, and phase 2 needs {votes}."
+    text = f"# {count} nodes must agree on one value. {sizes}\ncluster node {' '.join(members)} "
     run = _begin(state, _new_log(members, options) if found[1] == "log" else text + options)
     state.at = run.last
     return run
@@ -187,12 +191,8 @@ def _solve(state: PageState, _rest: str, _value: str) -> Recording:
     for line in LESSONS[state.lesson].solution.split("; "):
         run = _go_on(state) if line == "play" else _perform(state, line)
         state.at = run.last
-    state.at, state.plays, state.is_shown, state.note = (
-        state.home + 1,
-        run.last > state.home + 1,
-        True,
-        "",
-    )
+    state.at, state.is_shown, state.note = state.home + 1, True, ""
+    state.plays = state.at < run.last
     return run
 
 
@@ -351,7 +351,7 @@ def _drop(state: PageState, rest: str, _value: str) -> Recording:
     return run
 
 
-def _mend(state: PageState, _rest: str, _value: str) -> Recording:
+def _restore_rules(state: PageState, _rest: str, _value: str) -> Recording:
     """Replay the run with all rules, skipping the steps that become impossible."""
     right = with_all_rules(_run_of(state))
     run = _begin(state, right.text_until(state.at))
@@ -379,7 +379,9 @@ def _filled_in(line: str, value: str) -> str:
     """Substitute typed text for a command's final `VALUE` or `KEY`, quoting it as needed."""
     key, _, held = value.replace("=", " ", 1).strip().partition(" ")
     both = f"{text_of_value(key or 'tea')} {text_of_value(held.strip() or 'hot')}"
-    return line.replace("KEY", both).replace("VALUE", text_of_value(value.strip() or "tea"))
+    if line.endswith(" put KEY"):
+        return line.removesuffix("KEY") + both
+    return re.sub(r"(?<= )VALUE$", lambda _: text_of_value(value.strip() or "tea"), line)
 
 
 def _try(state: PageState, line: str, value: str) -> Recording:
@@ -462,9 +464,8 @@ def _follow(state: PageState, _rest: str, link: str) -> Recording:
 def _begin(state: PageState, text: str, *, plays: bool = False) -> Recording:
     """Start another run, and reset the state except for the reader's settings."""
     run = played(text)
-    for name, value in msgspec.structs.asdict(
-        PageState(quiz=state.quiz, paper=state.paper)
-    ).items():
+    fresh = PageState(quiz=state.quiz, paper=state.paper)
+    for name, value in msgspec.structs.asdict(fresh).items():
         setattr(state, name, value)
     _keep(state, run)
     state.plays = plays and run.last > 0
@@ -506,7 +507,9 @@ def played(text: str) -> Recording:
     """Play a scenario. Raises `MisuseError`, with the line, for an impossible command."""
     lines = list(parts(text))
     if not lines:
-        raise MisuseError("there is no command in this scenario: begin with cluster node A B C")
+        raise MisuseError(
+            "there is no command in this scenario: start it with `cluster node A B C`"
+        )
     (opening, about), *rest = lines
     run = numbered(opening, lambda line: Recording(line.text, about or ""))
     for line, told in rest:
@@ -560,6 +563,6 @@ ACTIONS: dict[str, Callable[[PageState, str, str], Recording | None]] = {
     "say": _say,
     "without": lambda state, rest, _: _open(state, f"without-{rest}"),
     "drop": _drop,
-    "mend": _mend,
+    "restore": _restore_rules,
 }
 """The handler of each verb. It receives the rest of the action, and the typed text."""

@@ -74,7 +74,7 @@ class _Handler(BaseHTTPRequestHandler):
         if not self._is_own_host():
             return
         if self.headers.get("Origin") != self._origin:
-            self._refuse(HTTPStatus.FORBIDDEN, b"only the page of `paxos lab` may ask")
+            self._refuse(HTTPStatus.FORBIDDEN, b"cross-origin requests are not allowed")
         elif not length.isdecimal() or int(length) > MAX_BYTES:
             self._refuse(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, b"this run is too long")
         else:

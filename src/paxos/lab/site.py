@@ -63,14 +63,14 @@ def write_site(folder: Path, tell: Callable[[str], object]) -> None:
         FaultError: If a package cannot be downloaded.
     """
     if folder.exists() and (not folder.is_dir() or any(folder.iterdir())):
-        raise MisuseError(f"{folder} is not empty: name a new folder")
+        raise MisuseError(f"{folder} is not empty: choose a new directory")
     with TemporaryDirectory() as work:
         there = Path(work) / "site"
         (there / "packages").mkdir(parents=True)
-        tell("fetching Python for the browser ...")
+        tell("downloading Pyodide ...")
         _unpack(_pyodide(Path(work)), there / "pyodide")
         shutil.copyfile(_msgspec(Path(work)), there / "packages/msgspec.zip")
-        tell("answering the first clicks ...")
+        tell("precomputing the first pages ...")
         _write_page(there)
         (there / "first.bin").write_bytes(zlib.compress(first_answers().encode()))
         shutil.copytree(there, folder, dirs_exist_ok=True)
@@ -113,7 +113,7 @@ def _fetched(command: Sequence[str], folder: Path, pattern: str, digest: str) ->
     except FileNotFoundError as error:
         raise FaultError(f"the site needs {command[0]}: install it first") from error
     except subprocess.CalledProcessError as error:
-        raise FaultError(f"{' '.join(command)} fails: {error.stderr.strip()[-500:]}") from error
+        raise FaultError(f"{' '.join(command)} failed: {error.stderr.strip()[-500:]}") from error
     found = next(folder.glob(pattern))
     if sha256(found.read_bytes()).hexdigest() != digest:
         raise FaultError(f"{found.name} is not the package that was tested: its checksum differs")

@@ -58,7 +58,7 @@ def side_by_side(run: Recording, state: PageState, width: int) -> Html:
 def _comparison(run: Recording, right: Recording, at: int, parts_at: int | None) -> Child:
     """Describe how the runs differ up to this beat."""
     if parts_at is None:
-        return "Here, both do the same in all steps. Another run needs the rule."
+        return "Both runs are the same in all steps: this run does not depend on the rule."
     if at < parts_at:
         go = el("button", f"Go to step {parts_at}", data_do=f"go {parts_at}")
         return ["So far, both are the same. ", go]
@@ -68,5 +68,5 @@ def _comparison(run: Recording, right: Recording, at: int, parts_at: int | None)
         " and ".join(dict.fromkeys(c.value for c, when in each.tally.chosen.items() if when <= at))
         for each in (run, right)
     ]
-    go_on = el("button", "Continue with all rules", data_do="mend")
+    go_on = el("button", "Continue with all rules", data_do="restore")
     return f"Chosen above: {ends[0] or 'nothing'}. Chosen below: {ends[1] or 'nothing'}. ", go_on

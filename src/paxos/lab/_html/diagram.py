@@ -57,6 +57,9 @@ def picture_of(
             if step and is_sampled and (name in beat.marks or name in beat.saved):
                 label = beat.marks.get(name, "").replace("for slot", "slot")
                 kind, saves = KINDS.get(label.partition(" ")[0], ""), name in beat.saved
+                is_proposer = paper and kind == "vote" and not run.is_log and view.proposes
+                if is_proposer and view.proposes != run.beats[step - 1].nodes[name].proposes:
+                    label = f"proposes {view.proposes.value}"  # or its own vote hides the Accept
                 label = in_paper_terms(label) if paper and step >= first else label
                 ballot = max(view.promised, view.ballot)
                 picture.marks.append(PictureMark(name, step, label, kind, ballot, saves))

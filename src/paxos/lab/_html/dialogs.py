@@ -59,14 +59,8 @@ def _share() -> Html:
     field = el("input", name="question", maxlength=200, placeholder="Can coffee still be chosen?")
     about = el("p", "Others get this run up to the current step, with your question above it.")
     button = el("button", "Copy as exercise", cls="primary")
-    return el(
-        "form",
-        about,
-        el("label", "Question (optional)", field),
-        button,
-        data_do="cut",
-        cls="fields",
-    )
+    label = el("label", "Question (optional)", field)
+    return el("form", about, label, button, data_do="cut", cls="fields")
 
 
 def _cluster() -> Html:
@@ -77,18 +71,10 @@ def _cluster() -> Html:
         "Promises needed (phase 1)": {"0": "A majority"} | sizes,
         "Votes needed (phase 2)": {"0": "A majority"} | sizes,
     }
-    labels = [
-        el(
-            "label",
-            title,
-            el(
-                "select",
-                [el("option", text, value=value) for value, text in options.items()],
-                name="option",
-            ),
-        )
-        for title, options in fields.items()
-    ]
+    labels: list[Html] = []
+    for title, choices in fields.items():
+        options = [el("option", text, value=value) for value, text in choices.items()]
+        labels.append(el("label", title, el("select", options, name="option")))
     about = el("p", "Paxos is safe only if the two sizes add up to more than the number of nodes.")
     return el(
         "form", labels, about, el("button", "Start", cls="primary"), data_do="cluster", cls="fields"
@@ -101,22 +87,12 @@ def _lecture(state: PageState) -> Html:
     }
     names |= {f"break-{rule}": f"Without the rule: {rule_of(rule).rule}" for rule in START}
     names |= {name: titles()[name] for name in FIRST[6:]}
-    boxes = [
-        el(
-            "label",
-            el("input", type="checkbox", name="story", value=name, checked=name in state.stories),
-            " ",
-            title,
-        )
-        for name, title in names.items()
-    ]
-    return el(
-        "form",
-        boxes,
-        el("button", "Start the lecture", cls="primary"),
-        data_do="playlist",
-        cls="playlist",
-    )
+    labels: list[Html] = []
+    for name, title in names.items():
+        box = el("input", type="checkbox", name="story", value=name, checked=name in state.stories)
+        labels.append(el("label", box, " ", title))
+    start = el("button", "Start the lecture", cls="primary")
+    return el("form", labels, start, data_do="playlist", cls="playlist")
 
 
 def _lessons() -> Child:
@@ -212,12 +188,7 @@ def _rules(state: PageState) -> Html:
 
 def _listed(rules: Iterable[str], picked: str) -> Html:
     buttons = [
-        el(
-            "button",
-            rule_of(rule).rule,
-            data_do=f"rule {rule}",
-            cls="picked" * (rule == picked),
-        )
+        el("button", rule_of(rule).rule, data_do=f"rule {rule}", cls="picked" * (rule == picked))
         for rule in rules
         if rule in REMOVABLE
     ]

@@ -74,7 +74,8 @@ def _narration(run: Recording, state: PageState) -> tuple[str, Child, str]:
     headline, story = headline_of(run, at), story_of(run, at)
     if state.lesson >= 0 and not state.is_trouble:
         hint, kind = _in_a_lesson(run, state)
-        return "" if at == state.home and not kind else headline, [state.note, " ", hint], kind
+        is_setup = at == state.home and not kind and state.lesson > 0
+        return "" if is_setup else headline, [state.note, " ", hint], kind
     tells = is_story(state.name) and not run.cluster.breaks
     to_try = None if state.beside or tells else what_to_try(run, at)
     if state.note == ELSEWHERE:
@@ -119,8 +120,9 @@ def _context(run: Recording, state: PageState) -> Child:
     place = f"Story {state.lecture} of {len(state.stories)}" if state.lecture else "Story"
     if not state.lecture and (not is_story(state.name) or run.cluster.breaks):
         return None
+    title = headline_of(run, 0).rstrip(".")
     how = "Page Down advances." if state.lecture else "Press Play, or Next for single steps."
-    about = how if state.at == 0 and not state.plays else titles().get(state.name, "")
+    about = how if state.at == 0 and not state.plays else titles().get(state.name, title)
     return el("p", el("b", place), " ", None if about.startswith(DROPPED) else about)
 
 
@@ -169,11 +171,11 @@ def _in_a_lesson(run: Recording, state: PageState) -> tuple[Child, str]:
     if is_at_end and state.at > state.home and lesson.is_missed(run):
         chosen = [each.value for each, at in run.tally.chosen.items() if at > state.home]
         again = el("button", "Try this lesson again", data_do=f"lesson {state.lesson}")
-        why = f"{chosen[0].capitalize()} was chosen" if chosen else "Every node knows the decision"
+        why = f"{chosen[0].capitalize()} was chosen" if chosen else "The nodes know the decision"
         return [f"{why}, so this attempt failed. ", lesson.hint, " ", again], "trouble"
     if state.shows_hint:
         return [el("b", "Hint: "), lesson.hint], ""
-    if state.at == state.home:
+    if state.at == state.home and state.lesson > 0:
         does = "Write at the leader" if run.is_log else "Propose a value"
         return f"{does}, click a message to deliver it, drop it with ✕, or crash a node.", ""
     return (after_a_loss(run) if is_at_end else None) or new_word(run, state.at), ""
@@ -203,7 +205,7 @@ def _question(run: Recording, command: Deliver, guess: int) -> tuple[str, Child]
     ]
     heard, ballot = run.says(envelope.message), str(ballot_of(envelope.message))
     of_it = "" if ballot in heard else f" in ballot {ballot}"
-    return f"{envelope.recipient} hears{of_it}: \u201c{heard}\u201d What will it say?", buttons
+    return f"{envelope.recipient} receives{of_it}: \u201c{heard}\u201d What will it say?", buttons
 
 
 def _correction(

@@ -112,7 +112,7 @@ def log_tools(run: Recording, at: int) -> Html:
         max(view.below for view in nodes.values()) + run.cluster.window
     ).members
     tools = {
-        f"Read tea at {name}": f"act ask {name} get tea"
+        f"Read key tea at {name}": f"act ask {name} get tea"
         for name in members[:3]
         if nodes[name].is_up
     }

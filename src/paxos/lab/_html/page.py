@@ -67,6 +67,7 @@ def _header(state: PageState) -> Html:
         following = "Summary" if state.lecture == len(state.stories) else "Next story"
         buttons = [
             *[el("button", following, data_do=f"lecture {state.lecture + 1}")] * more,
+            *[el("button", "Picture", data_do="open picture")] * more,
             el("button", "Choose stories", data_do="open lecture"),
             el("button", "End the lecture", data_do="start"),
         ]
@@ -119,12 +120,8 @@ def _welcome(state: PageState, width: int) -> Html:
 
 def _summary(state: PageState) -> Html:
     points = [el("li", el("b", title), " ", text) for title, text in SUMMARY]
-    back = el(
-        "button",
-        "\u25c0 Back",
-        data_do=f"lecture {state.lecture - 1} end",
-        data_keys="ArrowLeft PageUp",
-    )
+    previous = f"lecture {state.lecture - 1} end"
+    back = el("button", "\u25c0 Back", data_do=previous, data_keys="ArrowLeft PageUp")
     lessons = el("button", "Take the lessons", data_do="lesson 0", cls="primary")
     title = el("p", "Why Paxos never chooses two values", cls="now")
     return el("main", title, el("ol", points), el("p", back, " ", lessons))
@@ -132,16 +129,14 @@ def _summary(state: PageState) -> Html:
 
 def _row(run: Recording) -> int:
     """Return the height of a node's row (pixels), as in `style.css`."""
-    return (
-        92
-        if run.is_log
-        else {4: 76, 5: 62, 6: 52}.get(n := len(run.visible_nodes), 50 if n > 6 else 100)
-    )
+    count = len(run.visible_nodes)
+    return 92 if run.is_log else {4: 76, 5: 62, 6: 52}.get(count, 50 if count > 6 else 100)
 
 
 def _picture(run: Recording, state: PageState, width: int) -> Picture:
-    if width < NARROW:
-        return picture_of(run, state.at, width - 24, 50, 12, paper=state.paper)
+    if width < NARROW:  # it stays in view, so it must leave room for the nodes
+        row = max(34, min(46, 170 // len(run.visible_nodes)))
+        return picture_of(run, state.at, width - 24, row, 12, paper=state.paper)
     is_watching, row = is_story(state.name), _row(run)
     room = (
         min(width, WIDEST) - MARGIN - (LOG_CARD if run.is_log else CARD) - INBOX * (not is_watching)

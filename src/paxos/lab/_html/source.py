@@ -31,10 +31,10 @@ BEHIND: dict[str, tuple[type[Any], str]] = {
 
 FILES = {
     "node.py": "promises, proposals and votes",
-    "quorum.py": "how many are enough",
+    "quorum.py": "quorum sizes",
     "messages.py": "what nodes send",
-    "machine.py": "first save, then send",
-    "heartbeat.py": "who leads",
+    "machine.py": "persist before sending",
+    "heartbeat.py": "leader election",
     "log/log.py": "a decision for each slot",
 }
 """The files to read first."""
@@ -62,10 +62,12 @@ def _step(run: Recording, at: int) -> list[Html]:
         (sender, recipient), message = letter.ends, letter.envelope.message
         if at in letter.arrived and not letter.is_own and type(message).__name__ in BEHIND:
             role, name = BEHIND[type(message).__name__]
-            said = f"{recipient} heard {sender}: \u201c{run.says(message)}\u201d So this ran:"
+            said = (
+                f"{recipient} received from {sender}: \u201c{run.says(message)}\u201d So this ran:"
+            )
             break
         if letter.sent == at and isinstance(message, Prepare):
-            role, name, said = Proposer, "prepare", f"{sender} began a ballot. So this ran:"
+            role, name, said = Proposer, "prepare", f"{sender} started a ballot. So this ran:"
     function = getattr(role, name)
     place = f"paxos/{role.__module__.partition('.')[2].replace('.', '/')}.py"
     where = el("code", f"{place}, line {getsourcelines(function)[1]}")

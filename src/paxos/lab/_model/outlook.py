@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from paxos.lab._model.recording import Recording
-from paxos.lab._text.captions import names
+from paxos.lab._text.captions import have
 from paxos.messages import ProposalID
 
 
@@ -35,5 +35,4 @@ def why_lost_by(run: Recording, at: int, ballot: ProposalID) -> str:
         what = f"{value[:1].upper()}{value[1:]} cannot be chosen in {ballot}"
     higher = {nodes[name].disk.promised for name in refuse}
     promised = higher.pop() if len(higher) == 1 else "higher ballots"
-    have = "has" if len(refuse) == 1 else "have"
-    return f"{what} anymore: {names(refuse)} {have} promised {promised}."
+    return f"{what} anymore: {have(refuse)} promised {promised}."

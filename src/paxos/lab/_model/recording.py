@@ -306,7 +306,7 @@ class Recording:
         return steps[len(steps) - self.beats[at].steps :]
 
     def text_until(self, at: int) -> str:
-        """Return the scenario up to this beat. A macro is expanded only if the beat is inside it."""
+        """Return the scenario up to this beat. A macro is expanded only if it is cut short."""
         end = len(self.steps_until(at))
         lines: list[str] = []
         for story, line, first, last in self._typed:

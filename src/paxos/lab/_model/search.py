@@ -37,7 +37,7 @@ WITHOUT_EFFECT = (
 )
 """Commands that the explorer skips: it already covers delayed and duplicated messages."""
 
-A_QUESTION = 8_000
+STATES_PER_REQUEST = 8_000
 """How many states one request explores: about 0.1 s of work."""
 
 MAX_STATES = 400_000
@@ -62,7 +62,7 @@ class FailureSearch:
                 )
         bounds, only = _bounds(run, steps)
         table = Table(DecisionModel(bounds), only, steps)
-        self._search = Search(table, look_after=A_QUESTION)
+        self._search = Search(table, look_after=STATES_PER_REQUEST)
         self._parts = self._search.parts()
         self.is_over = False
 
@@ -71,7 +71,8 @@ class FailureSearch:
         """A sentence about the search's progress."""
         states, ballots = self._search.progress.states, self._search.table.model.bounds.ballots
         tried = f"{states:,} reachable states were checked, with up to {ballots} ballots"
-        return f"{tried}: {'no failure' if self.is_over else 'no failure yet'}."
+        limit = ", but the search stopped at its limit" * (states > MAX_STATES)
+        return f"{tried}: no failure{limit if self.is_over else ' yet'}."
 
     def go_on(self) -> None:
         """Run one slice of the search."""

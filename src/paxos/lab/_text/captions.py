@@ -138,7 +138,7 @@ def caption(facts: StepFacts) -> Caption:
         return Caption(text, 3, facts.node_id, "breaks a rule")
     amid = [each.command for each in facts.happenings[1:] if isinstance(each, Commanded)]
     if amid:  # a scheduled command
-        return Caption(f"In the middle of this step: {amid[0]}.", 3, facts.node_id, "is disturbed")
+        return Caption(f"In the middle of this step: {amid[0]}.", 3, facts.node_id, "interrupted")
     told = _event(facts) or _asks(facts)
     if told is not None:
         return told
@@ -225,7 +225,7 @@ def _asks(facts: StepFacts) -> Caption | None:
         if isinstance(facts.command, commands.ProposeValue):
             so = f"{node_id} wants {facts.after[node_id].wants}. So it"
         elif isinstance(facts.cluster, ClusterModel) and facts.cluster.kind is Kind.HEARTBEAT:
-            so = node_id if facts.has_leader else f"{node_id} hears no leader. So it"
+            so = node_id if facts.has_leader else f"{node_id} sees no leader. So it"
         return Caption(f"{so} asks{_may_i_begin(prepare)}", 2, node_id, "asks")
     return None
 
@@ -238,7 +238,7 @@ def _chosen(choice: Choice, nodes: Mapping[str, Any]) -> Caption:
     value, earlier = choice.candidate.value, choice.earlier
     believes = {name: view.knows.value for name, view in nodes.items() if view.knows}
     wrong = next((name for name, known in believes.items() if known != value), None)
-    told = f"{names(choice.voters)} {_has_or_have(choice.voters)} voted for {value}"
+    told = f"{have(choice.voters)} voted for {value}"
     others = [each for each in earlier if each != value]
     if others:
         so = f"it is chosen, although {others[0]} is chosen, too!"
@@ -294,7 +294,7 @@ def _must_propose(facts: StepFacts, value: str, not_its_own: str) -> str:
     voters = [name for name, vote in known.items() if (vote.id, vote.value) == (highest, value)]
     so = f"{node_id} must propose {value}{not_its_own}."
     if not voters:  # they have voted again since, or lost their disks
-        return f"{node_id} has heard of a vote for {value}. So {so}" if not_its_own else ""
+        return f"{node_id} has learned of a vote for {value}. So {so}" if not_its_own else ""
     voter = node_id if node_id in voters else voters[0]
     if len({vote.value for vote in known.values()}) > 1:
         whose = "its own" if voter == node_id else f"{voter}'s"
@@ -321,7 +321,7 @@ def _heard(facts: StepFacts, envelope: Envelope[Message[str]]) -> Caption:
     return _changes(facts, sender, envelope.message) or Caption(
         f"Nothing new for {node_id}: it knows that {after.knows.value} is chosen."
         if after.knows
-        else f"{node_id} hears {sender}, and nothing changes.",
+        else f"{node_id} receives {sender}'s message, and nothing changes.",
         1,
         node_id,
     )
@@ -418,7 +418,7 @@ def _repeats(node_id: str, answer: Promise[Any] | Accepted[Any], *, is_own: bool
 
 DISKS: dict[type[Any], tuple[str, str]] = {
     commands.Wipe: ("{} gets a new, empty disk.", "loses its disk"),
-    commands.Rot: ("Data on the disk of {} is damaged.", "disk rots"),
+    commands.Rot: ("Data on the disk of {} is damaged.", "disk damaged"),
     commands.Hang: ("The disk of {} is slow from now on.", "slow disk"),
     commands.Free: ("The disk of {} is fast again.", "fast disk"),
     commands.Fail: ("The disk of {} fails from now on.", "disk fails"),
@@ -498,8 +498,9 @@ def _whose(supporters: Sequence[str], node_id: str) -> str:
     return names(["its own", *others] if node_id in supporters else others)
 
 
-def _has_or_have(names: Sequence[str]) -> str:
-    return "has" if len(names) == 1 else "have"
+def have(nodes: Sequence[str]) -> str:
+    """Return "A has" or "A and B have"."""
+    return f"{names(nodes)} {'has' if len(nodes) == 1 else 'have'}"
 
 
 def _clause(error: Exception) -> str:

@@ -9,6 +9,7 @@ from paxos.lab._html.markup import Html, el
 from paxos.lab._text.log_words import say_entry
 from paxos.log import messages as log
 from paxos.messages import NOTHING_ACCEPTED, Accept, Accepted, Chosen, Nack, Prepare, Promise
+from paxos.proof.scenario.diagram.picture import LEGEND
 
 if TYPE_CHECKING:
     from paxos.lab._model.recording import Recording
@@ -45,6 +46,7 @@ PAPER = {
     r"says no to (?:its own )?ballot": "sends a Nack for ballot",
     r"asks( again)? for votes for": r"sends Accept\1 for",
     r"said yes": "promised",
+    r"has asked for votes": "has sent Accept",
     r"said no to": "sent a Nack to",
     r"Yes\. I have not voted yet\.": "Promise(nothing accepted)",
     r"Yes\. In (\S+), I voted for ([^.]+)\.": r"Promise(accepted \2 in \1)",
@@ -109,4 +111,4 @@ def table() -> Html:
         "Raft elects only a node with an up-to-date log. In Paxos, any node may lead: it learns"
         " from the promises what others have voted for, and proposes that."
     )
-    return el("div", el("table", head, rows, cls="words"), el("p", about))
+    return el("div", el("table", head, rows, cls="words"), el("p", about), el("p", LEGEND))

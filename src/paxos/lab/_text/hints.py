@@ -19,7 +19,10 @@ from paxos.proof.sim.log.commands import words_of_call
 
 WORDS = {
     "asks": "A ballot is one attempt to agree.",
-    "promises": "A promise is not a vote. It means: I won't vote in any lower ballot.",
+    "promises": (
+        "A promise is not a vote. It means: I won't vote in any lower ballot."
+        " A cylinder marks a disk write."
+    ),
     "votes": "One vote decides nothing. Votes count together if they are in the same ballot.",
     "must": "Otherwise, two values could be chosen. This rule is the heart of Paxos.",
     "knows": "A value may be chosen long before anybody knows it.",
@@ -29,6 +32,7 @@ WORDS = {
 
 WORDS_OF_A_LOG = {
     "asks": "Each place in the log is a slot. A ballot is one attempt to agree, on all slots.",
+    "votes": "A slot is chosen once a quorum has voted for it in the same ballot.",
     "knows": "A slot may be chosen long before anybody knows it.",
 }
 
@@ -45,14 +49,14 @@ def new_word(run: Recording, at: int) -> str:
     words = WORDS | (WORDS_OF_A_LOG if run.is_log else {})
     if ballots:
         ballot = ballots[0]
-        begun = f"{ballot} is attempt {ballot.number}, begun by {ballot.node_id}."
+        begun = f"{ballot} is attempt {ballot.number}, started by {ballot.node_id}."
         words["asks"] = f"{words['asks']} {begun}"
     new = [words[word] for word, first in run.words.items() if first == at and word in words]
     if new or not at:
         return new[0] if new else ""
     if run.is_log:
         return _promised_before(run, at)
-    tell = (_second_promise, _old_ballot, _vote_without_promise, _other_drink, _late_own_vote)
+    tell = (_second_promise, _old_ballot, _vote_without_promise, _ignored_vote, _late_own_vote)
     return next(filter(None, (each(run, at) for each in tell)), "")
 
 
@@ -110,7 +114,7 @@ def _vote_without_promise(run: Recording, at: int) -> str:
     return ""
 
 
-def _other_drink(run: Recording, at: int) -> str:
+def _ignored_vote(run: Recording, at: int) -> str:
     """Explain why a proposer may ignore a vote that a late promise reports."""
     for each in run.letters:
         vote: Any = getattr(each.envelope.message, "accepted", NOTHING_ACCEPTED)
@@ -167,7 +171,7 @@ def what_to_try(run: Recording, at: int) -> Child:
         if "knows" in run.beats[at].marks.values() and not (found.is_stuck or found.why_lost):
             return f"{found.node_id} does not know it yet, and goes on with its ballot."
         return advice(run, found)
-    return _another_wish(run)
+    return _suggest_ballot(run)
 
 
 def after_a_loss(run: Recording) -> Child:
@@ -178,12 +182,12 @@ def after_a_loss(run: Recording) -> Child:
     return advice(run, found) if found and found.is_stuck else None
 
 
-def _another_wish(run: Recording) -> Child:
+def _suggest_ballot(run: Recording) -> Child:
     """Suggest a second ballot. After that, suggest letting all nodes learn the decision."""
     others = [name for name in run.cluster.node_ids if _may_ask(run, name)]
     if not _is_chosen(run):
         newest = max(run.tally.ballots)
-        over = f"{newest.node_id} has left ballot {newest}, but others can begin one. "
+        over = f"{newest.node_id} has left ballot {newest}, but others can start one. "
         return [over, _wish(run, others[-1])] if others else None
     if others and len(run.tally.ballots) == 1:
         size = enough(run.cluster.real_quorums, is_phase1=False) or "A quorum of"
@@ -225,7 +229,7 @@ def _without_a_rule(run: Recording) -> Child:
         others = [name for name in run.cluster.node_ids if not run.has_time and _may_ask(run, name)]
         wish = _wish(run, others[-1]) if others and _is_chosen(run) else None
         if not run.has_time and all(view.knows for view in run.beats[-1].nodes.values()):
-            return "Too late for another value: all know this one. Go back, and ask earlier."
+            return "Too late: all nodes know the decision. Go back, and propose earlier."
         return ["Now get another value chosen, too. ", wish] if run.tally.chosen else None
     done = "" if run.beats[0].story else "You did it. "
     return [done, again] if run.broken else None
@@ -241,18 +245,18 @@ def _in_a_log(run: Recording) -> Child:
         client = f"The client of \u201c{say_call(lost[-1].call)}\u201d"
         return [f"{client} still has no answer, so it asks again. ", again]
     if twice := _written_twice(run):
-        return _about_a_command_that_stands_twice(run, *twice)
+        return _explain_duplicate(run, *twice)
     up = {name for name, view in run.beats[-1].nodes.items() if view.is_up}
     down = sorted({*run.visible_nodes} - up)
     back = el("button", f"Restart {down[0]}", data_do=f"act restart {down[0]}") if down else None
     if not _can_decide(run, up):
         return ["Too few nodes are up, so nothing can be chosen. ", back]
     if not led:
-        return "Nobody leads. Let time pass: soon another one takes over."
+        return "There is no leader. Let time pass: another node will take over."
     if run.deliverable():
         return "Click a message to deliver it, or let time pass."
     if not _can_decide(run, up - {led[0]}):
-        return ["Write more. If another one crashes, nothing can be chosen. ", back]
+        return ["Write more. If another node crashes, nothing can be chosen. ", back]
     if run.tally.proposed:
         return f"Write more, or crash {led[0]} and let time pass."
     return f"Each place in the log is a slot. You are the client: write something at {led[0]}."
@@ -275,7 +279,7 @@ def _written_twice(run: Recording) -> tuple[str, Sequence[int]] | None:
     return (newest, slots[-2:]) if is_whole else None
 
 
-def _about_a_command_that_stands_twice(run: Recording, command: str, slots: Sequence[int]) -> Child:
+def _explain_duplicate(run: Recording, command: str, slots: Sequence[int]) -> Child:
     """Explain why a duplicate write is harmless, and which slot answers the client."""
     waits = any(say_call(each.call) == command for each in run.unanswered)
     client = "The client waits for slot" if waits else "The client has its answer, from slot"

@@ -7,7 +7,14 @@ from typing import Any
 
 from paxos.engine import rpc as calls
 from paxos.lab._model.tally import Choice
-from paxos.lab._text.captions import Caption, StepFacts, caption_of_fault, names, text_of_broken
+from paxos.lab._text.captions import (
+    Caption,
+    StepFacts,
+    caption_of_fault,
+    have,
+    names,
+    text_of_broken,
+)
 from paxos.lab._text.log_words import say_call, say_entry, say_wish
 from paxos.log import messages as log
 from paxos.log.events import EntryChosen, MembersChanged
@@ -46,7 +53,7 @@ def log_caption(facts: StepFacts) -> Caption:
 def _with_reason(facts: StepFacts, kind: type[Any], text: str) -> str:
     """Extend a caption with the step's cause, or with the consequences of a decision."""
     if kind is log.PrepareFrom and not facts.has_leader:
-        return f"{facts.node_id} hears no leader. So it{text.removeprefix(facts.node_id)}"
+        return f"{facts.node_id} sees no leader. So it{text.removeprefix(facts.node_id)}"
     if kind is log.AcceptIn and isinstance(facts.command, CallNode):
         asked = f"A client asks {facts.node_id}: {say_wish(facts.command.call)}"
         slot = facts.first(log.AcceptIn).slot
@@ -89,15 +96,14 @@ def _asked(facts: StepFacts, asked: calls.LogCall) -> Caption:
     elif facts.first(log.Confirm):
         why = f" {node_id} first makes sure that it still leads."
     elif view.leads and isinstance(facts.cluster, LogCluster) and taken >= facts.cluster.window:
-        why = f" It waits: {taken} slots are open, and its window allows no more."
+        why = f" It waits: {taken} slots are open, and the pipeline is full."
     return Caption(f"A client asks {node_id}: {say_wish(asked)}{why}", 2, node_id, "is asked")
 
 
 def _chosen(choice: Choice) -> Caption:
     _, value, slot = choice.candidate
-    verb = "has" if len(choice.voters) == 1 else "have"
     so = "was chosen before, and keeps its entry" if choice.earlier else "is chosen"
-    text = f"{names(choice.voters)} {verb} voted. Slot {slot} {so}: {value}."
+    text = f"{have(choice.voters)} voted. Slot {slot} {so}: {value}."
     return Caption(text, 3, choice.voter, f"votes for slot {slot}")
 
 
@@ -137,7 +143,7 @@ def _replies(node_id: str, replied: Replied[calls.LogCall, calls.LogReply]) -> C
 
 
 TELL: dict[type[Any], Callable[[str, Any], Caption | None]] = {
-    StayedDown: lambda n, each: Caption(f"{n} does not run: {each.error}", 3, n, "stops"),
+    StayedDown: lambda n, each: Caption(f"{n} cannot start: {each.error}", 3, n, "stops"),
     Restarted: lambda n, _: Caption(f"{n} is back, with what its disk has kept.", 3, n, "restarts"),
     Crashed: lambda n, each: (
         Caption(f"{n} has stopped.", 3, n, "stops")

@@ -19,14 +19,14 @@ REASONS = {
         "has voted in {ballot} already, so this question comes too late"
     ),
     "vote-may-change": f"{OWN_VOTE}, but may vote for another value in a higher ballot",
-    "adopts-the-highest": "must propose the value of the highest ballot that it heard of",
+    "adopts-the-highest": "must propose the value of the highest ballot reported",
     "promises-of-this-ballot": (
-        "has begun {view.ballot} since, and a yes to {ballot} does not count there"
+        "has moved on to {view.ballot}, where a yes to {ballot} does not count"
     ),
     "each-promiser-once": "counts only one yes of {sender}",
     "one-value-a-ballot": "proposes only once in each ballot",
     "quorum-of-votes": "has promises, but nobody has voted in {ballot} yet",
-    "votes-of-one-ballot": "has heard of votes in different ballots, and they do not add up",
+    "votes-of-one-ballot": "has received votes in different ballots, and they do not add up",
     "each-voter-once": "counts only one vote of {sender}",
 }
 """The fact that a wrong answer overlooks, by rule ID."""
@@ -43,7 +43,7 @@ def reason(run: Recording, command: Deliver, rule: str) -> str:
     sender, name = command.envelope.sender.node_id, command.envelope.recipient
     message, view = command.envelope.message, run.beats[-1].nodes[name]
     if rule == "quorum-of-promises" and isinstance(message, Prepare):
-        return f"Not yet: {sender} has only asked to begin."
+        return f"No. {sender} has only asked to begin."
     if rule in REASONS:
         why = REASONS[rule].format(view=view, ballot=ballot_of(message), sender=sender)
         return f"No. {name} {why}."

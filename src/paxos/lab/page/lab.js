@@ -1,14 +1,14 @@
-// Sends what was clicked to Python, and puts its answer into the page. Only Python knows what the page shows.
+// Sends each click to Python, and patches the returned HTML into the page. All rendering happens in Python.
 //
 // data-do="ACTION"       a click, a new value or a submitted form sends this action
-// data-after="700"       the action follows by itself after so many milliseconds
+// data-after="700"       the action is sent automatically after this many milliseconds
 // data-keys="ArrowLeft"  these keys click the element
-// data-key="node-A"      this is the same thing in each answer: it keeps its focus, its text and its animation
+// data-key="node-A"      identifies an element across responses, so that it keeps its focus, its text and its animation
 // data-next="SELECTOR"   gets the focus if the focused element disappears; otherwise the one with data-home does
 import { animate, pace } from "./motion.js";
 import { ask } from "./python.js";
 
-let state = null; // what the page shows, in Python's own words
+let state = null; // the PageState of the last response
 let timer = 0;
 const waiting = []; // actions that Python has not answered yet, the current one first
 
@@ -42,10 +42,10 @@ function remember(action) {
 
 async function send(action, value = "") {
   const isMoving = value !== "" && waiting.length > 1 && waiting.at(-1)[0] === action;
-  if (isMoving) waiting.pop(); // of a moving slider, only the newest place matters
+  if (isMoving) waiting.pop(); // while a slider moves, only its latest position matters
   waiting.push([action, value]);
   if (waiting.length > 1) return;
-  const patience = setTimeout(() => document.body.classList.add("busy"), 250);
+  const busyTimer = setTimeout(() => document.body.classList.add("busy"), 250);
   while (waiting.length) {
     const [action, value] = waiting[0];
     try {
@@ -53,11 +53,11 @@ async function send(action, value = "") {
       delete document.body.dataset.trouble;
     } catch (error) {
       waiting.length = 1;
-      document.body.dataset.trouble = `Python does not answer. Restart it, then reload this page. (${error.message})`;
+      document.body.dataset.trouble = `The lab is not responding. Restart it, then reload this page. (${error.message})`;
     }
     waiting.shift();
   }
-  clearTimeout(patience);
+  clearTimeout(busyTimer);
   document.body.classList.remove("busy");
 }
 
@@ -69,7 +69,9 @@ function show(answer, action) {
   const fresh = document.createElement("template");
   fresh.innerHTML = answer.html;
   updateChildren(document.body, fresh.content);
+  if (/^(start|lesson|solve|lecture|playlist|cluster|without|demo)/.test(action)) scrollTo(0, 0);
   const { style } = document.documentElement;
+  style.setProperty("--caption", `${document.querySelector(".told").offsetHeight}px`); // on a phone, the picture sticks below it
   style.zoom = zoom();
   style.setProperty("--zoom", style.zoom); // lengths like 88vh grow with it, but the window does not
   document.querySelectorAll("dialog:not([open])").forEach((dialog) => dialog.showModal());
@@ -85,7 +87,7 @@ function show(answer, action) {
   if (later) timer = setTimeout(() => waiting.length || send(later.dataset.do), later.dataset.after * pace());
 }
 
-// Make an element like a fresh one, and touch only what differs.
+// Patch an element to match a fresh one, changing only what differs.
 function update(old, fresh) {
   for (const { name, value } of fresh.attributes) {
     if (old.getAttribute(name) === value) continue;
@@ -128,7 +130,7 @@ addEventListener("click", ({ target }) => {
   const hit = target.closest("[data-do]");
   if (hit && !hit.matches("form, input, .demo .arrow")) {
     send(hit.dataset.do);
-  } else if (target.matches("dialog")) target.close(); // a click beside it
+  } else if (target.matches("dialog")) target.close(); // a click on the backdrop
 });
 addEventListener("input", ({ target }) => target.dataset.do && send(target.dataset.do, target.value));
 addEventListener("submit", (event) => {

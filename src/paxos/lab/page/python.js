@@ -1,4 +1,4 @@
-// Asks the Python behind this page: the server of `paxos lab`.
+// Sends a request to the server of `paxos lab`.
 export async function ask(question) {
   const answer = await fetch("ask", { method: "POST", body: JSON.stringify(question) });
   if (!answer.ok) throw new Error(await answer.text());

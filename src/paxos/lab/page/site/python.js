@@ -1,5 +1,5 @@
-// Asks the Python behind this page: it runs in this browser, in a worker. Until it has started, files answer the
-// questions of a reader's first clicks.
+// Sends a request to Python, which runs in a web worker. Until it has started, precomputed responses cover the
+// reader's first clicks.
 const worker = new Worker("worker.js", { type: "module" });
 const waiting = new Map(); // the questions that Python has not answered yet, by number
 let questions = 0;

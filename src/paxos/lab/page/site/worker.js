@@ -4,8 +4,8 @@ import { loadPyodide } from "./pyodide/pyodide.mjs";
 async function start() {
   const fetched = ["packages/msgspec.zip", "packages/paxos.zip"].map(async (name) => (await fetch(name)).arrayBuffer());
   const python = await loadPyodide();
-  const folder = python.runPython("import sysconfig; sysconfig.get_path('purelib')");
-  for (const archive of await Promise.all(fetched)) python.unpackArchive(archive, "zip", { extractDir: folder });
+  const directory = python.runPython("import sysconfig; sysconfig.get_path('purelib')");
+  for (const archive of await Promise.all(fetched)) python.unpackArchive(archive, "zip", { extractDir: directory });
   return python.runPython("import importlib; importlib.invalidate_caches(); from paxos.lab.play import answer; answer");
 }
 

@@ -95,7 +95,7 @@ class Bar:
     """The change on the disk."""
 
     ended: int | None = None
-    fate: str = "under way"
+    fate: str = "in progress"
     """How it ended: `DONE`, or the failure."""
 
 
@@ -176,7 +176,9 @@ class Chart:
                 self._persists[node_id] = bar
             case SaveEnded(node_id, state):
                 if node_id not in self._persists:
-                    raise MisuseError(f"a persist of {node_id} ends that never began")
+                    raise MisuseError(
+                        f"a disk write of {node_id} finishes but never started: pass the whole run"
+                    )
                 self._disks[node_id] = state
                 self._end_persist(place, node_id, DONE)
             case Told(node_id, event):
@@ -213,7 +215,7 @@ class Chart:
         elif envelope in self._last_left:
             self.arrows.append(Arrow(envelope, self._last_left[envelope], place, again=True))
         else:
-            raise MisuseError(f"{envelope} arrives and has never left: hand over the whole run")
+            raise MisuseError(f"{envelope} arrives but was never sent: pass the whole run")
 
     def _end_persist(self, place: int, node_id: str, fate: str) -> None:
         if node_id in self._persists:
@@ -260,7 +262,7 @@ def label_of(message: Message[str]) -> str:
         case Heartbeat(leading):
             return f"heartbeat {leading}" if leading.number else "may I lead?"
         case HeartbeatAnswer(follows):
-            return f"follows {follows}" if follows.number else "hears no leader"
+            return f"follows {follows}" if follows.number else "sees no leader"
         case _:
             return text_of_message(message)
 
