@@ -1,4 +1,4 @@
-"""What the captions of the lab claim, and the facts that must be behind it.
+"""The claims that the lab's captions make, and the facts that must support each.
 
 The facts come from another player, which knows nothing of the lab.
 """

@@ -1,4 +1,4 @@
-"""What the page says about ballots under way, and the facts that must be behind it."""
+"""The claims that hints make about active ballots, and the facts that must support each."""
 
 from __future__ import annotations
 

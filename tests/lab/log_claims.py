@@ -1,4 +1,4 @@
-"""What the captions of a log claim, and the facts that must be behind it."""
+"""The claims that a log's captions make, and the facts that must support each."""
 
 from __future__ import annotations
 

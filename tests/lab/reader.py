@@ -1,4 +1,4 @@
-"""Somebody who clicks, and sees only the page."""
+"""A test driver that clicks, and sees only the rendered page."""
 
 from __future__ import annotations
 

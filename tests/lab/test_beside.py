@@ -1,4 +1,4 @@
-"""The same steps without a rule and with it: two runs, and where they part."""
+"""The comparison of the same steps without a rule and with it."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def test_without_a_rule_two_drinks_are_chosen_and_with_it_one() -> None:
     assert "Removed:" not in reader.html
 
 
-def test_two_runs_part_where_a_node_says_something_else() -> None:
+def test_two_runs_diverge_at_the_first_different_message() -> None:
     run = played(shipped()["break-adopts-a-vote"])
     right = with_all_rules(run)
     at = parting(run, right)
@@ -38,14 +38,14 @@ def test_two_runs_part_where_a_node_says_something_else() -> None:
 
 
 @pytest.mark.long
-def test_two_runs_of_a_log_stand_side_by_side() -> None:
+def test_two_runs_of_a_log_are_shown_together() -> None:
     text = f"{LOG.replace('seed=1', 'seed=1 breaks=retry-is-answered')}ask A put tea hot\nrun 1\n"
     reader = Reader().do("link", f"#2.{pack(text)}").click("Compare with the rule").do("go", "99")
     assert reader.html.count("<svg") == 2
     assert "<b>With the rule: </b>" in reader.html
 
 
-def test_what_is_broken_in_a_log_is_told_without_bytes() -> None:
+def test_a_violation_in_a_log_is_described_without_raw_bytes() -> None:
     broke = Broke("same-state", "B has applied slot 3, Commands(b'\\x01'), with another outcome")
     told = "Violated: All nodes that have applied the same slots have the same digests."
     assert text_of_broken(broke, is_log=True) == told

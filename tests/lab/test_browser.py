@@ -1,4 +1,4 @@
-"""The page in a real browser: what only its script can break.
+"""The page in a real browser: its script, layout and accessibility.
 
 The pictures in the documentation are made here. To regenerate them, name their directory:
 
@@ -235,7 +235,7 @@ def test_an_exercise_is_copied_without_the_steps_that_follow(page: Page) -> None
     assert copied == f"paxos lab {page.url.partition('#')[2]}"
 
 
-def test_a_server_that_is_gone_is_named(browser: Browser) -> None:
+def test_a_stopped_server_is_reported(browser: Browser) -> None:
     context = browser.new_context()
     with LabServer(0) as there:
         thread = threading.Thread(target=there.serve_forever, kwargs={"poll_interval": 0.01})
@@ -250,7 +250,7 @@ def test_a_server_that_is_gone_is_named(browser: Browser) -> None:
 
 
 @pytest.mark.parametrize("scheme", ["light", "dark"])
-def test_people_who_cannot_see_the_page_can_use_it(page: Page, scheme: str) -> None:
+def test_axe_finds_no_accessibility_violations(page: Page, scheme: str) -> None:
     page.emulate_media(color_scheme=scheme, reduced_motion="reduce")
     for prepare in (
         lambda: None,
@@ -375,6 +375,17 @@ def test_the_layout_check_notices_overlaps_and_clipping(page: Page) -> None:
     }
 
 
+def test_on_a_phone_the_picture_stays_in_view_below_the_caption(page: Page) -> None:
+    page.set_viewport_size({"width": 390, "height": 750})
+    show(page, "lesson-1")
+    deliver(page, "A\u2192C")
+    page.evaluate("scrollTo(0, 300)")
+    caption, picture = (page.locator(name).bounding_box() for name in (".told", ".space-time"))
+    assert picture["y"] == pytest.approx(caption["height"], abs=1)
+    page.locator("[data-do='lesson 0']").dispatch_event("click")
+    expect(page.locator("h1")).to_be_in_viewport()
+
+
 def test_a_long_value_does_not_widen_the_page(page: Page) -> None:
     show(page, "without-adopts-a-vote")
     page.get_by_label("What A wants").fill("w" * 200)
@@ -439,14 +450,14 @@ def test_the_first_screen_plays_by_itself_and_makes_the_animation(
 def test_the_web_site_runs_python_in_the_browser(browser: Browser, tmp_path: Path) -> None:
     if shutil.which("npm") is None:
         pytest.skip("there is no npm on PATH, which fetches Python for the browser")
-    folder = tmp_path / "site"
-    subprocess.run([sys.executable, "-m", "paxos", "lab", "--site", str(folder)], check=True)
+    directory = tmp_path / "site"
+    subprocess.run([sys.executable, "-m", "paxos", "lab", "--site", str(directory)], check=True)
 
     class Quiet(SimpleHTTPRequestHandler):
         def log_message(self, *_: object) -> None:
             pass
 
-    with ThreadingHTTPServer(("127.0.0.1", 0), partial(Quiet, directory=str(folder))) as site:
+    with ThreadingHTTPServer(("127.0.0.1", 0), partial(Quiet, directory=str(directory))) as site:
         thread = threading.Thread(target=site.serve_forever, kwargs={"poll_interval": 0.01})
         thread.start()
         context = browser.new_context(viewport={"width": 1280, "height": 720})

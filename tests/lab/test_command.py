@@ -48,7 +48,7 @@ def test_an_exercise_opens_at_its_step(monkeypatch: pytest.MonkeyPatch) -> None:
         (["3.K0otLkmtS"], "this run is damaged: copy the whole command"),
     ],
 )
-def test_what_cannot_be_opened_says_why(
+def test_a_bad_argument_gets_a_clear_error(
     words: list[str], told: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refuse(_: int) -> None:

@@ -1,4 +1,4 @@
-"""The dialogs list what there is, say where to begin, and show the code that runs."""
+"""The dialogs for stories, rules, questions and source code."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The explorer finds a failure from where a reader stands, and the page stays alive meanwhile."""
+"""The search for a failure starts at the current step, and does not block the page."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the page says about a ballot under way is true: another player has the facts."""
+"""Hints about active ballots agree with an independent replay."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Each lesson begins unsolved, can be solved, and then says what it has shown."""
+"""Each lesson starts unsolved, can be solved, and then shows its moral."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The commands of a log are told in words that need no manual."""
+"""The commands and messages of a log are described in plain English."""
 
 from __future__ import annotations
 

@@ -52,7 +52,7 @@ def test_an_own_class_can_get_two_drinks_chosen_and_ours_cannot(tmp_path: Path) 
     assert "Forgetful" not in reader.html
 
 
-def test_a_slip_shows_its_line_and_the_steps_before_it(tmp_path: Path) -> None:
+def test_an_exception_shows_its_line_and_the_steps_before_it(tmp_path: Path) -> None:
     reader = begin(tmp_path, "Slip")
     reader.do("act propose A tea").do("play")
     assert "my.py:11: `return accept.no_such_field`" in reader.hint

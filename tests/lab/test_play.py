@@ -1,4 +1,4 @@
-"""People click, and the page answers. It is a function, so no browser is needed."""
+"""Clicks and the pages that they produce, tested without a browser."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def test_a_chosen_drink_cannot_be_changed() -> None:
     )
 
 
-def test_whoever_acts_in_the_past_begins_another_future() -> None:
+def test_acting_at_an_earlier_step_branches_the_run() -> None:
     reader = with_tea_chosen().do("go -1").click("Crash")
     assert reader.place == (4, 4)
     assert reader.headline.startswith("A has crashed.")
@@ -160,7 +160,7 @@ def test_messages_behind_a_cut_cable_wait() -> None:
 @pytest.mark.parametrize(
     "value", ["<img src=x onerror=alert(1)>", '" autofocus="', "a\\b\n</p>", "ü 🍵"]
 )
-def test_what_people_type_stays_text(value: str) -> None:
+def test_typed_text_is_escaped(value: str) -> None:
     reader = Reader().do("act propose A VALUE", value).click("May I").click("Yes.").click("Please")
     assert value in reader.headline
     found = Tags()
@@ -176,7 +176,7 @@ def test_what_people_type_stays_text(value: str) -> None:
         ("act propose A VALUE", "x" * 2000, "at most 1024 are allowed"),
         ("go", "north", "'north' is not a step"),
         ("start no-such-story", "", "there is no story 'no-such-story'"),
-        ("dance", "", "the lab does not know 'dance'"),
+        ("dance", "", "the lab has no action 'dance'"),
         ("link", "#3.damaged", "That link is damaged, so here is a new run."),
         ("link", "#3.%%%", "That link is damaged, so here is a new run."),
         ("link", f"#0.{pack('cluster node A')[:-4]}", "That link is damaged"),
@@ -189,13 +189,13 @@ def test_an_impossible_click_says_why(action: str, value: str, told: str) -> Non
     assert reader.do("look").hint.startswith("That is hard")
 
 
-def test_a_question_that_no_page_asks_is_refused() -> None:
+def test_a_malformed_request_is_rejected() -> None:
     for question in ("", "[]", '{"do": 1}', '{"do": "look", "state": {"at": "x"}}'):
         with pytest.raises(msgspec.MsgspecError):
             answer(question)
 
 
-def test_a_story_begins_by_itself_and_ends() -> None:
+def test_a_story_plays_automatically_to_its_end() -> None:
     reader = Reader().click("Watch a story")
     assert reader.headline == "A computer crashes, and another one finishes its work."
     clicks = 0
@@ -326,7 +326,7 @@ def test_a_client_pays_twice_without_a_number_and_once_with_it() -> None:
     assert "data: bill = tea<" in reader.html
 
 
-def test_what_prepares_a_story_is_shown_with_its_cluster() -> None:
+def test_setup_commands_are_applied_before_the_first_step() -> None:
     text = "cluster node A B C\n\n# Before the story, A wants tea.\npropose A tea\n"
     run = played(text)
     assert run.last == 0
@@ -335,7 +335,7 @@ def test_what_prepares_a_story_is_shown_with_its_cluster() -> None:
     assert run.last == played(run.text_until(1)).last == 1
 
 
-def test_a_client_is_told_why_no_slot_is_begun() -> None:
+def test_a_caption_explains_why_a_request_gets_no_slot() -> None:
     reader = Reader().do("start log").do("act ask A put KEY", "tea hot")
     told = reader.do("act ask A put KEY", "tea hot").headline
     assert told.endswith("Another client has just asked for the same, so one slot is enough.")
@@ -432,12 +432,12 @@ def test_after_a_no_a_node_asks_again_with_a_higher_ballot() -> None:
     assert reader.click("Retry").headline == "A wants tea. So it asks: may I begin ballot 2.A?"
 
 
-def test_nobody_asks_again_while_too_few_can_answer() -> None:
+def test_no_retry_is_offered_without_a_reachable_quorum() -> None:
     reader = Reader().do("act propose A tea").do("act crash B").do("act crash C")
     assert reader.hint.endswith("but none is coming. Restart B")
 
 
-def test_a_slot_keeps_its_colour_when_its_votes_are_forgotten() -> None:
+def test_a_slot_keeps_its_color_after_its_votes_are_discarded() -> None:
     run = played(f"{LOG}ask A put tea hot\nrun 0.1\nask A put milk cold\n")
     cells = run.beats[-1].nodes["A"].cells
     card = join(log_card(run, run.last, run.beats[-1].nodes["A"], "A"))

@@ -1,4 +1,4 @@
-"""Whatever the quiz says about a wrong answer is true of the computer that was asked."""
+"""The quiz's explanation of a wrong answer is true of the node in question."""
 
 from __future__ import annotations
 

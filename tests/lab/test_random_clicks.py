@@ -1,4 +1,4 @@
-"""Whatever people click, the page answers, and its link leads to the same page."""
+"""Random clicks always produce a page, and its link reproduces that page."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""People can remove a rule, and see what it was good for."""
+"""The quiz, and the removal of rules."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from html import unescape
 import pytest
 
 from lab.reader import Reader
-from paxos.lab._model.quiz import OF_THE_ROLES, possible_answers
+from paxos.lab._model.quiz import ROLE_RULES, possible_answers
 from paxos.lab.play import played
 from paxos.proof.rules.table import RULES, rule_of
 
@@ -22,7 +22,7 @@ def asked_for_cocoa() -> Reader:
 
 def test_a_question_comes_before_an_answer_that_one_could_get_wrong() -> None:
     reader = asked_for_cocoa().click("May I begin ballot 1.C")
-    assert reader.headline == "A hears: “May I begin ballot 1.C?” What will it say?"
+    assert reader.headline == "A receives: “May I begin ballot 1.C?” What will it say?"
     assert "Yes. In 1.A, I voted for tea." in reader.hint
     assert reader.place == (5, 5)
 
@@ -31,7 +31,7 @@ def test_the_first_message_brings_the_first_question() -> None:
     reader = Reader()
     assert "Quiz me" in reader.html
     reader.do("quiz").click("Tea, please!").click("May I begin")
-    assert reader.headline == "B hears: “May I begin ballot 1.A?” What will it say?"
+    assert reader.headline == "B receives: “May I begin ballot 1.A?” What will it say?"
     assert reader.click("I vote for tea.").headline == "No. A has only asked to begin."
     assert reader.hint.startswith("B says: “Yes. I have not voted yet.”")
     assert "Continue without the rule" not in reader.html  # B would say the same
@@ -43,7 +43,7 @@ def test_in_a_log_the_quiz_says_where_it_asks() -> None:
     assert "Quiz me" in reader.html
     assert reader.do("quiz").hint.startswith("The quiz is about one decision with all rules.")
     reader.click("Start the quiz").click("May I begin")
-    assert reader.headline == "B hears: “May I begin ballot 1.A?” What will it say?"
+    assert reader.headline == "B receives: “May I begin ballot 1.A?” What will it say?"
 
 
 def test_a_wrong_proposal_is_answered_with_the_vote_that_forbids_it() -> None:
@@ -102,7 +102,7 @@ def test_the_quiz_says_how_to_begin() -> None:
     assert Reader().do("quiz").hint.strip().endswith("predict the reply. Click a drink to begin.")
 
 
-def test_whoever_does_not_guess_goes_on() -> None:
+def test_a_reader_can_skip_a_quiz_question() -> None:
     reader = asked_for_cocoa().click("May I begin ballot 1.C").do("go -1")
     assert reader.place == (4, 5)
     assert "What will it say?" not in reader.headline
@@ -130,10 +130,10 @@ def test_each_role_has_wrong_answers() -> None:
     run.perform("deliver C>B prepare 1.C")
     answers = possible_answers(run, "deliver A>B prepare 1.A")
     assert answers["No. I have promised 1.C."] == ""
-    assert set(answers.values()) - {""} <= set(OF_THE_ROLES)
+    assert set(answers.values()) - {""} <= set(ROLE_RULES)
 
 
-def test_what_goes_wrong_is_told_as_it_happens_in_the_story() -> None:
+def test_a_rule_is_explained_with_the_narration_of_its_story() -> None:
     html = unescape(Reader().do("open rules").do("rule adopts-a-vote").html)
     assert "Without it, for example: A and B vote for tea, so tea is chosen." in html
     assert "B knows of its vote for tea, and proposes coffee all the same." in html

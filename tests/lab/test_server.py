@@ -1,4 +1,4 @@
-"""The lab answers only the page that it has served itself."""
+"""The lab's server accepts requests only from its own page."""
 
 from __future__ import annotations
 
@@ -63,11 +63,11 @@ def test_a_click_is_answered(lab: LabServer) -> None:
         {"Host": "localhost:80"},
     ],
 )
-def test_another_site_gets_no_answer(lab: LabServer, headers: dict[str, str]) -> None:
+def test_a_cross_origin_request_is_rejected(lab: LabServer, headers: dict[str, str]) -> None:
     assert ask(lab, "POST", body=LOOK, **headers)[0] == 403
 
 
-def test_another_name_of_this_machine_gets_no_page(lab: LabServer) -> None:
+def test_a_foreign_host_header_is_rejected(lab: LabServer) -> None:
     status, text = ask(lab, "GET", "/", Host="example.com")
     assert (status, text) == (403, f"open {lab.origin} instead")
 
@@ -82,14 +82,14 @@ def test_only_the_files_of_the_page_are_served(lab: LabServer, path: str) -> Non
 @pytest.mark.parametrize(
     "body", ["", "{", "[]", '{"do": 3}', '{"do": "go", "state": {"run": "~"}}']
 )
-def test_nonsense_is_answered_with_its_reason(lab: LabServer, body: str) -> None:
+def test_a_bad_request_gets_an_error_message(lab: LabServer, body: str) -> None:
     status, text = ask(lab, "POST", body=body)
     assert status == 400
     assert text
     assert ask(lab, "POST", body=LOOK)[0] == 200
 
 
-def test_a_question_that_is_too_long_is_not_read(lab: LabServer) -> None:
+def test_an_oversized_request_is_not_read(lab: LabServer) -> None:
     headers = {"Content-Length": str(MAX_BYTES + 1)}
     assert ask(lab, "POST", body="{}", **headers)[0] == 413
 

@@ -1,4 +1,4 @@
-"""What the tables, the picture and the last line say agrees with the state of the nodes."""
+"""The tables, the picture and the verdict agree with the state of the nodes."""
 
 from __future__ import annotations
 

@@ -47,7 +47,7 @@ def test_the_text_of_a_run_plays_to_the_same_run(name: str) -> None:
     assert [beat.nodes for beat in again.beats] == [beat.nodes for beat in run.beats]
 
 
-def test_a_crash_in_the_middle_of_a_step_is_told() -> None:
+def test_a_crash_in_the_middle_of_a_step_gets_a_caption() -> None:
     text = "cluster node A B C\npropose A tea\namid 4 crash B kill\nrun\n"
     run = played(text)
     told = [beat.caption.text for beat in run.beats]

@@ -35,8 +35,8 @@ SNAPSHOT_EVERY = 8
 NODES = "ABCDEFGH"
 YOUR_TURN = "Your turn: click a message to deliver it, drop it with ✕, or crash a node."
 
-MAX_KEPT = 4
-_kept: OrderedDict[str, Recording] = OrderedDict()
+CACHE_SIZE = 4
+_cache: OrderedDict[str, Recording] = OrderedDict()
 """An LRU cache of runs, by their packed text. Any other run is replayed."""
 
 
@@ -79,7 +79,7 @@ def answer(question: str | bytes) -> str:
     except MisuseError as error:
         state.note, state.is_trouble = str(error), True
         if isinstance(error, OwnCodeError):  # the step is half applied, so replay the run
-            _kept.pop(state.run, None)
+            _cache.pop(state.run, None)
             state.at = _run_of(state).last
         run = _run_of(state)
     state.at = max(0, min(state.at, run.last))
@@ -189,7 +189,7 @@ def _solve(state: PageState, _rest: str, _value: str) -> Recording:
     """Restart the lesson, and play a solution."""
     run = _open(state, f"lesson-{state.lesson + 1}")
     for line in LESSONS[state.lesson].solution.split("; "):
-        run = _go_on(state) if line == "play" else _perform(state, line)
+        run = _extend(state) if line == "play" else _perform(state, line)
         state.at = run.last
     state.at, state.is_shown, state.note = state.home + 1, True, ""
     state.plays = state.at < run.last
@@ -265,7 +265,7 @@ def _play(state: PageState, _rest: str, _value: str) -> Recording | None:
     """Start or continue playback. At the end of the run, extend it."""
     run = _run_of(state)
     if state.at >= run.last:
-        return _go_on(state)
+        return _extend(state)
     state.at += 1
     state.plays = state.at < run.last
     return run
@@ -276,7 +276,7 @@ def _seek(state: PageState, _rest: str, _value: str) -> Recording | None:
     run, at = _run_of(state), state.at
     search = search_at((state.run, at), run)
     search.go_on()
-    state.seeks, state.note = not search.is_over, search.told
+    state.seeks, state.note = not search.is_over, search.description
     if (failure := search.failure) is None:
         return None
     steps = "\n".join(map(str, failure.commands))
@@ -411,7 +411,7 @@ def _perform(state: PageState, line: str) -> Recording:
     return run
 
 
-def _go_on(state: PageState) -> Recording:
+def _extend(state: PageState) -> Recording:
     """Extend the run by delivering everything or letting time pass, and play the new steps."""
     run = _run_until(state)
     had = run.last
@@ -474,9 +474,9 @@ def _begin(state: PageState, text: str, *, plays: bool = False) -> Recording:
 
 def _run_of(state: PageState) -> Recording:
     """Return the page's run, from the cache if possible."""
-    if state.run in _kept:
-        _kept.move_to_end(state.run)
-        return _kept[state.run]
+    if state.run in _cache:
+        _cache.move_to_end(state.run)
+        return _cache[state.run]
     run = played(unpack(state.run) if state.run else FRESH)
     _keep(state, run)
     return run
@@ -487,7 +487,7 @@ def _run_until(state: PageState) -> Recording:
     before = _run_of(state)
     run = before.until(state.at)
     if run is before:  # the caller is about to modify it
-        del _kept[state.run]
+        del _cache[state.run]
     run.end_preparation()
     return run
 
@@ -498,9 +498,9 @@ def _keep(state: PageState, run: Recording) -> None:
     packed = "" if text == FRESH else pack(text)
     if packed != state.run:
         state.run, state.name = packed, ""
-    _kept[state.run] = run
-    while len(_kept) > MAX_KEPT:
-        _kept.popitem(last=False)
+    _cache[state.run] = run
+    while len(_cache) > CACHE_SIZE:
+        _cache.popitem(last=False)
 
 
 def played(text: str) -> Recording:

@@ -36,7 +36,7 @@ MSGSPEC = "msgspec==0.23.0", "1836f50ad87e7c56600b648a1b75c3bbcce62835cb1f489435
 PLATFORM = ("--platform=pyemscripten_2026_0_wasm32", "--python-version=314", "--abi=cp314")
 """The pip options that select this Pyodide's platform."""
 
-OF_PYODIDE = (
+PYODIDE_FILES = (
     "pyodide.mjs",
     "pyodide.asm.mjs",
     "pyodide.asm.wasm",
@@ -45,7 +45,7 @@ OF_PYODIDE = (
 )
 """The files of Pyodide that the page needs."""
 
-NOT_THERE = ("cli", "runtime", "testing")
+EXCLUDED = ("cli", "runtime", "testing")
 """The subpackages that the site omits, because they need sockets or a terminal."""
 
 WIDTHS = (390, 1280)
@@ -55,41 +55,41 @@ DEPTH = 4
 """How many clicks of free play are precomputed."""
 
 
-def write_site(folder: Path, tell: Callable[[str], object]) -> None:
+def write_site(directory: Path, report: Callable[[str], object]) -> None:
     """Write the site into a new directory, and pass progress messages to `report`.
 
     Raises:
         MisuseError: If the directory is not empty.
         FaultError: If a package cannot be downloaded.
     """
-    if folder.exists() and (not folder.is_dir() or any(folder.iterdir())):
-        raise MisuseError(f"{folder} is not empty: choose a new directory")
+    if directory.exists() and (not directory.is_dir() or any(directory.iterdir())):
+        raise MisuseError(f"{directory} is not empty: choose a new directory")
     with TemporaryDirectory() as work:
-        there = Path(work) / "site"
-        (there / "packages").mkdir(parents=True)
-        tell("downloading Pyodide ...")
-        _unpack(_pyodide(Path(work)), there / "pyodide")
-        shutil.copyfile(_msgspec(Path(work)), there / "packages/msgspec.zip")
-        tell("precomputing the first pages ...")
-        _write_page(there)
-        (there / "first.bin").write_bytes(zlib.compress(first_answers().encode()))
-        shutil.copytree(there, folder, dirs_exist_ok=True)
+        staging = Path(work) / "site"
+        (staging / "packages").mkdir(parents=True)
+        report("downloading Pyodide ...")
+        _unpack(_pyodide(Path(work)), staging / "pyodide")
+        shutil.copyfile(_msgspec(Path(work)), staging / "packages/msgspec.zip")
+        report("precomputing the first pages ...")
+        _write_page(staging)
+        (staging / "first.bin").write_bytes(zlib.compress(first_answers().encode()))
+        shutil.copytree(staging, directory, dirs_exist_ok=True)
 
 
-def _write_page(folder: Path) -> None:
+def _write_page(directory: Path) -> None:
     """Write the page's files, and this library as a zip archive."""
     page = files("paxos.lab") / "page"
     for name in KINDS:
-        (folder / name).write_bytes(page_file(name))
+        (directory / name).write_bytes(page_file(name))
     for name in ("python.js", "worker.js"):
-        (folder / name).write_bytes((page / "site" / name).read_bytes())
+        (directory / name).write_bytes((page / "site" / name).read_bytes())
     with (
         as_file(files("paxos")) as package,
-        ZipFile(folder / "packages/paxos.zip", "w", ZIP_DEFLATED) as archive,
+        ZipFile(directory / "packages/paxos.zip", "w", ZIP_DEFLATED) as archive,
     ):
         for file in sorted(package.rglob("*")):
             parts = file.relative_to(package).parts
-            if file.is_file() and parts[0] not in NOT_THERE and "__pycache__" not in parts:
+            if file.is_file() and parts[0] not in EXCLUDED and "__pycache__" not in parts:
                 archive.write(file, Path("paxos", *parts))
 
 
@@ -104,30 +104,30 @@ def _msgspec(work: Path) -> Path:
     return _fetched([*pip, *PLATFORM, name], work, "msgspec-*.whl", digest)
 
 
-def _fetched(command: Sequence[str], folder: Path, pattern: str, digest: str) -> Path:
+def _fetched(command: Sequence[str], directory: Path, pattern: str, digest: str) -> Path:
     """Download a package with its registry's client, and verify its checksum."""
     try:
         subprocess.run(  # noqa: S603 - our own arguments
-            command, cwd=folder, check=True, capture_output=True, text=True
+            command, cwd=directory, check=True, capture_output=True, text=True
         )
     except FileNotFoundError as error:
         raise FaultError(f"the site needs {command[0]}: install it first") from error
     except subprocess.CalledProcessError as error:
         raise FaultError(f"{' '.join(command)} failed: {error.stderr.strip()[-500:]}") from error
-    found = next(folder.glob(pattern))
+    found = next(directory.glob(pattern))
     if sha256(found.read_bytes()).hexdigest() != digest:
         raise FaultError(f"{found.name} is not the package that was tested: its checksum differs")
     return found
 
 
-def _unpack(package: Path, folder: Path) -> None:
-    folder.mkdir()
+def _unpack(package: Path, directory: Path) -> None:
+    directory.mkdir()
     with tarfile.open(package) as archive:
-        for name in OF_PYODIDE:
+        for name in PYODIDE_FILES:
             source = archive.extractfile(f"package/{name}")
             if source is None:
                 raise FaultError(f"{package.name} lacks {name}")
-            (folder / name).write_bytes(source.read())
+            (directory / name).write_bytes(source.read())
 
 
 # Precomputed responses.
@@ -155,10 +155,10 @@ def first_answers() -> str:
             click = {"do": do, "value": mark + name, "state": json.loads(state), "width": width}
             page = answer(json.dumps(click))
             answers[question] = pages.setdefault(page, len(pages))
-            told = json.loads(page)
-            shown = json.dumps(told["state"], separators=(",", ":"), ensure_ascii=False)
+            response = json.loads(page)
+            shown = json.dumps(response["state"], separators=(",", ":"), ensure_ascii=False)
             ahead += [
-                (do, shown, deeper) for do, deeper in _next_clicks(told["html"], action, depth)
+                (do, shown, deeper) for do, deeper in _next_clicks(response["html"], action, depth)
             ]
     known = {"narrow": NARROW, "widths": WIDTHS, "answers": answers, "pages": [*pages]}
     return json.dumps(known, separators=(",", ":"), ensure_ascii=False)

@@ -18,7 +18,7 @@ LECTURE = (
 )
 """The default lecture: four stories for a quarter of an hour."""
 
-MAX_LETTERS = 4_000_000
+MAX_SCENARIO_BYTES = 4_000_000
 """The size limit of a scenario in a link (bytes, uncompressed)."""
 
 
@@ -119,7 +119,7 @@ def unpack(letters: str) -> str:
     """Return the scenario of a link. Raises `ValueError` or `zlib.error` for a damaged one."""
     data = urlsafe_b64decode(letters + "=" * (-len(letters) % 4))
     inflater = zlib.decompressobj(-15)
-    text = inflater.decompress(data, MAX_LETTERS)
+    text = inflater.decompress(data, MAX_SCENARIO_BYTES)
     if not inflater.eof:
         raise ValueError("the link is cut off, or too long")
     return text.decode()

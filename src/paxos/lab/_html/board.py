@@ -5,7 +5,7 @@ from __future__ import annotations
 from paxos.lab._html.colors import color
 from paxos.lab._html.log_board import log_card
 from paxos.lab._html.markup import Child, Html, el
-from paxos.lab._model.ballot_status import asks_again, needs_of
+from paxos.lab._model.ballot_status import needs_of, retry_command
 from paxos.lab._model.recording import Letter, Recording
 from paxos.lab._model.tally import missing
 from paxos.lab._text.glossary import message_text
@@ -137,7 +137,7 @@ def _ballot(run: Recording, at: int, name: str) -> Child:
     text: Child = f"{len(heard)} of {len(dots)} {'promises' if is_asking else 'votes'}"
     found = None if run.has_time else needs_of(run, at, view.ballot)
     if found is not None and found.is_stuck:
-        do = f"act {asks_again(run, at, name)}"
+        do = f"act {retry_command(run, at, name)}"
         text = el("button", "Retry", data_do=do, data_next=NEXT_LETTER, title=str(text))
     return el(
         "p", dots if len(dots) < 4 else None, " ", text, cls=f"wish {color(run, view.ballot)}"

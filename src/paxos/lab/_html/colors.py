@@ -15,7 +15,7 @@ MARKS = {
 
 LEGEND = el(
     "p",
-    [[el("i", "A" * (mark == "never"), cls=mark), f" {told} "] for mark, told in MARKS.items()],
+    [[el("i", "A" * (mark == "never"), cls=mark), f" {text} "] for mark, text in MARKS.items()],
     cls="legend",
 )
 

@@ -39,7 +39,7 @@ def side_by_side(run: Recording, state: PageState, width: int) -> Html:
     parts_at, rule = parting(run, right), "our code" if run.own_code else "the rule"
     row = max(40, min(64, ROOM // (2 * len(run.visible_nodes))))
     above, below = (
-        picture_of(each, at, width, row, 13, paper=state.paper) for each in (run, right)
+        picture_of(side, at, width, row, 13, paper=state.paper) for side in (run, right)
     )
     below.arrows = [arrow._replace(action="") for arrow in below.arrows]
     above.parting = below.parting = parts_at if parts_at is not None and parts_at <= at else None
@@ -65,8 +65,8 @@ def _comparison(run: Recording, right: Recording, at: int, parts_at: int | None)
     if at == parts_at:
         return "Here the runs diverge."
     ends = [
-        " and ".join(dict.fromkeys(c.value for c, when in each.tally.chosen.items() if when <= at))
-        for each in (run, right)
+        " and ".join(dict.fromkeys(c.value for c, when in side.tally.chosen.items() if when <= at))
+        for side in (run, right)
     ]
     go_on = el("button", "Continue with all rules", data_do="restore")
     return f"Chosen above: {ends[0] or 'nothing'}. Chosen below: {ends[1] or 'nothing'}. ", go_on

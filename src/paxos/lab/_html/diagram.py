@@ -99,7 +99,7 @@ def _arrows(run: Recording, at: int, first: int, *, paper: bool) -> Iterator[Pic
                 )
         if lost and first <= lost[0] <= at:
             yield PictureArrow(f"{letter.id}", *ends, lost[0], "lost", message, label)
-        elif letter.is_on_its_way(at):
+        elif letter.is_in_flight(at):
             yield PictureArrow(f"{letter.id}", *ends, letter.sent, "waiting", message, label)
 
 

@@ -9,8 +9,8 @@ from urllib.parse import quote
 from paxos.lab._html.markup import Child, Html, el
 from paxos.lab._html.source import code
 from paxos.lab._model.recording import Recording
-from paxos.lab._text.glossary import meanings, table
-from paxos.lab._text.lessons import CHAPTERS_OF_LESSONS, LESSONS, SUMMARY, lesson_name
+from paxos.lab._text.glossary import in_paper_terms, meanings, table
+from paxos.lab._text.lessons import LESSON_CHAPTERS, LESSONS, SUMMARY, lesson_name
 from paxos.lab._text.stories import FIRST, headline_of, titles, told_in
 from paxos.lab.state import PageState
 from paxos.proof.rules.rule import FoundBy, Rule
@@ -23,10 +23,7 @@ def dialog(run: Recording, state: PageState, picture: Picture | None) -> Html | 
     """Return the open dialog. `picture` is the one on the screen, if it is to be exported."""
     name, _, rest = state.dialog.partition(" ")
     dialogs: dict[str, tuple[str, Callable[[], Child]]] = {
-        "picture": (
-            "Save the picture",
-            lambda: _export(picture, headline_of(run, state.at)) if picture else None,
-        ),
+        "picture": ("Save the picture", lambda: _export(picture, run, state) if picture else None),
         "share": ("Share this run as an exercise", _share),
         "stories": ("Stories", _stories),
         "lecture": ("Choose the stories of a lecture", lambda: _lecture(state)),
@@ -48,8 +45,9 @@ def _dialog(title: str, inside: Child) -> Html:
     )
 
 
-def _export(picture: Picture, title: str) -> Child:
+def _export(picture: Picture, run: Recording, state: PageState) -> Child:
     """Preview the picture, and offer it as a file."""
+    title = (in_paper_terms if state.paper else str)(headline_of(run, state.at))
     address = f"data:image/svg+xml,{quote(picture.document(title))}"
     link = el("a", "Save as SVG", href=address, download="paxos.svg", cls="primary")
     return [el("div", Html(picture.inline()), cls="preview", inert=True), el("p", link)]
@@ -99,7 +97,7 @@ def _lessons() -> Child:
     """List the lessons by chapter. The page's script marks those that the reader has solved."""
     chapters = [
         el("section", el("h3", title), el("ul", [el("li", _lesson(number)) for number in numbers]))
-        for title, numbers in CHAPTERS_OF_LESSONS.items()
+        for title, numbers in LESSON_CHAPTERS.items()
     ]
     return [el("p", data_progress=len(LESSONS)), el("div", chapters, cls="lessons")]
 

@@ -169,7 +169,7 @@ def _in_a_lesson(run: Recording, state: PageState) -> tuple[Child, str]:
             return [el("b", ask), rules], "answers"
         return _success(state), "solved"
     if is_at_end and state.at > state.home and lesson.is_missed(run):
-        chosen = [each.value for each, at in run.tally.chosen.items() if at > state.home]
+        chosen = [c.value for c, at in run.tally.chosen.items() if at > state.home]
         again = el("button", "Try this lesson again", data_do=f"lesson {state.lesson}")
         why = f"{chosen[0].capitalize()} was chosen" if chosen else "The nodes know the decision"
         return [f"{why}, so this attempt failed. ", lesson.hint, " ", again], "trouble"

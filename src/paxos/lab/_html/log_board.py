@@ -25,15 +25,15 @@ def slots_at(run: Recording, at: int) -> range:
 
 def log_card(run: Recording, at: int, view: LogView, name: str) -> list[Child]:
     """Return the log of a node, a box for each slot, and a field for its client."""
-    known = {each.slot: each.value for each, when in run.tally.chosen.items() if when <= at}
-    top = max(each.below for each in run.beats[at].nodes.values())
+    known = {c.slot: c.value for c, when in run.tally.chosen.items() if when <= at}
+    top = max(node.below for node in run.beats[at].nodes.values())
     cells = {cell.slot: cell for cell in view.cells}
     boxes = [
         _box(run, view, slot, cells.get(slot) or _forgotten(run, view, name, slot, known), top)
         for slot in slots_at(run, at)
     ]
     if view.is_up and view.leads:
-        written = [each.value for each, first in run.tally.proposed.items() if first <= at]
+        written = [c.value for c, first in run.tally.proposed.items() if first <= at]
         wish = "tea = cold" if written[-1:] == ["tea = hot"] else "tea = hot"
         field = el("input", name="value", value=wish, maxlength=200, aria_label=f"Write at {name}")
         do = f"act ask {name} put KEY"
@@ -86,15 +86,15 @@ def _short(value: str) -> str:
 def slots_table(run: Recording, at: int) -> Html:
     """Return the votes in each slot: a row for each ballot, then a row of the chosen entries."""
     slots, tally = slots_at(run, at), run.tally
-    shown = [each for each, first in tally.proposed.items() if first <= at and each.slot in slots]
-    ballots = list(dict.fromkeys(each.id for each in sorted(shown)))[-MAX_BALLOTS:]
+    shown = [c for c, first in tally.proposed.items() if first <= at and c.slot in slots]
+    ballots = list(dict.fromkeys(proposal.id for proposal in sorted(shown)))[-MAX_BALLOTS:]
     heads = [el("th", f"slot {slot}") for slot in slots]
     rows: list[Html] = []
     for ballot in ballots:
-        of_it = [each for each in shown if each.id == ballot]
-        cells = [_votes(run, at, [each for each in of_it if each.slot == slot]) for slot in slots]
+        of_it = [c for c in shown if c.id == ballot]
+        cells = [_votes(run, at, [c for c in of_it if c.slot == slot]) for slot in slots]
         rows.append(el("tr", el("th", str(ballot), cls=color(run, ballot)), cells))
-    chosen = {each.slot: each.value for each, when in tally.chosen.items() if when <= at}
+    chosen = {c.slot: c.value for c, when in tally.chosen.items() if when <= at}
     last = [el("td", _short(chosen[slot]) if slot in chosen else "", cls="won") for slot in slots]
     rows.append(el("tr", el("th", "chosen"), last))
     heading = el("h3", "The log ", el("small", "who voted where: no node sees this"))
@@ -139,4 +139,4 @@ def _votes(run: Recording, at: int, candidates: list[Candidate]) -> Html:
             mark = "voted" if name in voters else "may" if promised <= candidate.id else "never"
             marks.append(el("i", name, cls=mark, title=f"{name} {MARKS[mark]}"))
     classes = color(run, candidates[0].id) if candidates else ""
-    return el("td", marks, cls=classes, title=", ".join(each.value for each in candidates))
+    return el("td", marks, cls=classes, title=", ".join(c.value for c in candidates))

@@ -149,7 +149,7 @@ def _board(run: Recording, state: PageState, width: int) -> Html:
     """Return the picture and the nodes. While a story plays, the picture replaces the inboxes."""
     is_led = state.at == run.last and state.lesson < 1
     wanted = next_letters(run) if is_led else frozenset[int]()
-    waiting, room = run.on_their_way(state.at), 4 if width < NARROW else _row(run) // board.LETTER
+    waiting, room = run.in_flight(state.at), 4 if width < NARROW else _row(run) // board.LETTER
     nodes = [
         el(
             "li",

@@ -22,7 +22,7 @@ from paxos.node import Phase
 from paxos.proof.scenario.commands import Link
 from paxos.proof.scenario.diagram.picture import shortened
 
-LAWS = {
+INVARIANT_LABELS = {
     "agreement": "Only one value is decided",
     "validity": "Only a proposed value is chosen",
     "one-value-an-id": "One value per ballot",
@@ -33,7 +33,7 @@ LAWS = {
 }
 """The invariants in a few words, by their IDs."""
 
-LAWS_OF_A_LOG = {
+LOG_INVARIANT_LABELS = {
     "one-value-a-slot": "One entry per slot",
     "one-value-an-id": "One entry per slot and ballot",
     "promise-kept": "Promises are kept",
@@ -56,7 +56,7 @@ def below(run: Recording, state: PageState) -> Html:
         parts += [
             _script(run, at, is_secret=is_secret(run, state)),
             el("section", el("h3", "Links ", el("small", "click to cut")), links, cls="cables"),
-            _laws(run, at),
+            _invariants(run, at),
         ]
     tools = log_tools(run, at) if run.is_log and not is_story(state.name) else None
     return el("section", tools, parts, cls="below", aria_label="More about this step")
@@ -65,7 +65,7 @@ def below(run: Recording, state: PageState) -> Html:
 def _votes(run: Recording, at: int) -> Html:
     """Return the table of ballots: who has voted, who still may, and the possible outcome."""
     begun = [ballot for ballot, first in run.tally.ballots.items() if first <= at]
-    won = {each.value: each.id for each, when in reversed(run.tally.chosen.items()) if when <= at}
+    won = {c.value: c.id for c, when in reversed(run.tally.chosen.items()) if when <= at}
     shown = sorted(begun, key=lambda ballot: ballot in won.values())[-MAX_BALLOTS:]
     rows = [_ballot(run, at, ballot) for ballot in begun if ballot in shown]
     heading = el("h3", "Votes ", el("small", "the global view: no node sees this"))
@@ -76,14 +76,14 @@ def _votes(run: Recording, at: int) -> Html:
 def _ballot(run: Recording, at: int, ballot: ProposalID) -> list[Html]:
     """Return a ballot's rows. If a rule is removed, a ballot may propose two values."""
     tally, may = run.tally, may_vote(run, at, ballot)
-    candidates = [each for each, when in tally.proposed.items() if each.id == ballot and when <= at]
+    candidates = [c for c, when in tally.proposed.items() if c.id == ballot and when <= at]
     if not candidates:
         view = run.beats[at].nodes[ballot.node_id]
         is_active = view.ballot == ballot and view.phase is Phase.PREPARING and not view.knows
         told = el("td", "is collecting promises" if is_active else "has proposed nothing")
         return [_ballot_row(run, ballot, [], may, told)]
     rows: list[Html] = []
-    chosen = {each.value for each, when in tally.chosen.items() if when <= at}
+    chosen = {c.value for c, when in tally.chosen.items() if when <= at}
     for candidate in candidates:
         voters = tally.voters_of(candidate, at)
         fate = _fate(run, candidate, voters, may, chosen)
@@ -176,13 +176,13 @@ def ring(names: tuple[str, ...], cut: frozenset[Link], *, is_live: bool) -> Html
     return el("svg", links, ends, viewBox=box, cls="ring", role="group", aria_label="Network")
 
 
-def _laws(run: Recording, at: int) -> Html:
+def _invariants(run: Recording, at: int) -> Html:
     """Return the list of invariants. A violated one links to the step that violated it."""
     broken = {name: told for name, told in run.broken.items() if told[0] <= at}
-    laws = LAWS_OF_A_LOG if run.is_log else LAWS
+    laws = LOG_INVARIANT_LABELS if run.is_log else INVARIANT_LABELS
     others = {name: name.replace("-", " ").capitalize() for name in broken if name not in laws}
     rows = [
-        _broken_law(text, *broken[name]) if name in broken else el("li", f"✓ {text}")
+        _violation(text, *broken[name]) if name in broken else el("li", f"✓ {text}")
         for name, text in (laws | others).items()
     ]
     seek = None
@@ -192,5 +192,5 @@ def _laws(run: Recording, at: int) -> Html:
     return el("section", el("h3", "Invariants ", seek), el("ul", rows), cls="laws")
 
 
-def _broken_law(text: str, at: int, sentence: str) -> Html:
+def _violation(text: str, at: int, sentence: str) -> Html:
     return el("li", el("button", f"✕ {text}", data_do=f"go {at}", title=sentence), cls="broken")

@@ -46,7 +46,7 @@ class Needs(NamedTuple):
     @property
     def senders(self) -> list[str]:
         """The nodes whose replies are in flight."""
-        return sorted({each.ends[0] for each in self.answers})
+        return sorted({letter.ends[0] for letter in self.answers})
 
     @property
     def is_stuck(self) -> bool:
@@ -63,7 +63,7 @@ def needs(run: Recording) -> Needs | None:
         return None
     ballots = dict.fromkeys([current(run), *sorted(run.tally.ballots, reverse=True)])
     found = [*filter(None, (needs_of(run, run.last, ballot) for ballot in ballots))]
-    return min(found, key=lambda each: bool(each.why_lost), default=None)
+    return min(found, key=lambda status: bool(status.why_lost), default=None)
 
 
 def needs_of(run: Recording, at: int, ballot: ProposalID) -> Needs | None:
@@ -79,14 +79,14 @@ def needs_of(run: Recording, at: int, ballot: ProposalID) -> Needs | None:
     has = {*view.supporters}
     if name in may and _answers_itself(run, at, ballot):
         has.add(name)
-    letters = [each for each in run.deliverable(at) if ballot_of(each.envelope.message) == ballot]
-    useful = [each for each in letters if {*each.ends} - {name} - has]
+    letters = [m for m in run.deliverable(at) if ballot_of(m.envelope.message) == ballot]
+    useful = [letter for letter in letters if {*letter.ends} - {name} - has]
     wanted = Nack if why_lost else answer  # only a Nack triggers a higher ballot
-    answers = [each for each in useful if isinstance(each.envelope.message, wanted)]
+    answers = [letter for letter in useful if isinstance(letter.envelope.message, wanted)]
     questions = [
-        each
-        for each in useful
-        if isinstance(each.envelope.message, question) and (why_lost or each.ends[1] in may)
+        letter
+        for letter in useful
+        if isinstance(letter.envelope.message, question) and (why_lost or letter.ends[1] in may)
     ]
     needed, size = (
         len(has) + missing(quorums, has, is_phase1=is_asking),
@@ -98,15 +98,15 @@ def needs_of(run: Recording, at: int, ballot: ProposalID) -> Needs | None:
 def _answers_itself(run: Recording, at: int, ballot: ProposalID) -> bool:
     """Whether a message from a ballot's proposer to itself is in flight."""
     return any(
-        each.is_own and each.is_on_its_way(at) and ballot_of(each.envelope.message) == ballot
-        for each in run.letters
+        letter.is_own and letter.is_in_flight(at) and ballot_of(letter.envelope.message) == ballot
+        for letter in run.letters
     )
 
 
 def current(run: Recording) -> ProposalID:
     """Return the ballot of the last step's newest message; otherwise the highest one."""
-    touched = [each for each in run.letters if run.last in (each.sent, *each.arrived)]
-    ballots = [ballot_of(each.envelope.message) for each in touched]
+    touched = [letter for letter in run.letters if run.last in (letter.sent, *letter.arrived)]
+    ballots = [ballot_of(letter.envelope.message) for letter in touched]
     known = [ballot for ballot in ballots if ballot in run.tally.ballots]
     return known[-1] if known else max(run.tally.ballots)
 
@@ -129,7 +129,7 @@ def _number(many: int) -> str:
     return {1: "one", 2: "two", 3: "three"}.get(many, str(many))
 
 
-def asks_again(run: Recording, at: int, name: str) -> str:
+def retry_command(run: Recording, at: int, name: str) -> str:
     """Return the command that makes a node retry.
 
     That is a timer tick, which resends the request, or a higher ballot after a Nack.
@@ -143,25 +143,25 @@ def advice(run: Recording, found: Needs) -> Child:
 
     If the last step belongs to another ballot that can no longer succeed, say that first.
     """
-    last, told = needs_of(run, run.last, current(run)), found.why_lost or words_of(found)
+    last, text = needs_of(run, run.last, current(run)), found.why_lost or words_of(found)
     if last and last.why_lost and not found.why_lost:
-        told = f"{_refusal(run, last)} {told}"
-    return [told, " ", _way_on(run, found)] if found.is_stuck else told
+        text = f"{_refusal(run, last)} {text}"
+    return [text, " ", _remedy(run, found)] if found.is_stuck else text
 
 
 def _refusal(run: Recording, lost: Needs) -> str:
     """Name the nodes that rejected a doomed ballot. If too few have, say why it is doomed."""
     said_no = {
-        each.ends[0]
-        for each in run.letters
-        if isinstance(each.envelope.message, Nack) and each.envelope.message.id == lost.ballot
+        letter.ends[0]
+        for letter in run.letters
+        if isinstance(letter.envelope.message, Nack) and letter.envelope.message.id == lost.ballot
     }
     if run.cluster.real_quorums.blocks_phase2(said_no):
         return f"{names(sorted(said_no))} said no to {lost.node_id}."
     return lost.why_lost
 
 
-def _way_on(run: Recording, found: Needs) -> Child:
+def _remedy(run: Recording, found: Needs) -> Child:
     """Offer a retry for a stuck ballot, or a repair if too few nodes are reachable."""
     name, nodes, quorums = found.node_id, run.beats[-1].nodes, run.cluster.real_quorums
     near = found.has | {
@@ -171,7 +171,7 @@ def _way_on(run: Recording, found: Needs) -> Child:
     }
     is_enough = quorums.has_phase1 if found.what == "yes" else quorums.has_phase2
     if is_enough(near):
-        return _button(f"Let {name} retry", asks_again(run, run.last, name))
+        return _button(f"Let {name} retry", retry_command(run, run.last, name))
     down = [other for other, view in nodes.items() if not view.is_up]
     return _button(f"Restart {down[0]}", f"restart {down[0]}") if down else "Reconnect a link."
 

@@ -20,10 +20,8 @@ def may_vote(run: Recording, at: int, ballot: ProposalID) -> list[str]:
 def why_lost_by(run: Recording, at: int, ballot: ProposalID) -> str:
     """Say which promises block a ballot. Empty if it can succeed, or if a rule is removed."""
     quorums, nodes = run.cluster.real_quorums, run.beats[at].nodes
-    proposed = [
-        each for each, since in run.tally.proposed.items() if each.id == ballot and since <= at
-    ]
-    voters = {voter for each in proposed for voter in run.tally.voters_of(each, at)}
+    proposed = [c for c, since in run.tally.proposed.items() if c.id == ballot and since <= at]
+    voters = {voter for c in proposed for voter in run.tally.voters_of(c, at)}
     able = {*may_vote(run, at, ballot), *voters}
     refuse = [name for name in sorted(quorums.members) if name not in able]
     has_lost_disks = not all(nodes[name].is_first_disk for name in refuse)

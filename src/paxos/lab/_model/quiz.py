@@ -20,7 +20,7 @@ from paxos.proof.rules.table import CHAPTERS, rule_of
 from paxos.proof.scenario.commands import Deliver, parse
 from paxos.proof.scenario.words import says
 
-OF_THE_ROLES = [rule.id for _, rules in CHAPTERS[:3] for rule in rules if rule.classes]
+ROLE_RULES = [rule.id for _, rules in CHAPTERS[:3] for rule in rules if rule.classes]
 """The rules of acceptors, proposers and learners."""
 
 SILENCE = "(nothing)"
@@ -43,12 +43,12 @@ def possible_answers(run: Recording, line: str) -> dict[str, str]:
         return {}
     node: Node[str] = process.machine.node
     answers = {_answer(node, envelope): ""}
-    for rule in OF_THE_ROLES:
+    for rule in ROLE_RULES:
         try:
             answers.setdefault(_answer(_without(MUTANTS[rule], node), envelope), rule)
         except ConflictError:  # this mutant would halt
             continue
-    sent = next((each.message for each in node.receive(envelope).messages), None)
+    sent = next((e.message for e in node.receive(envelope).messages), None)
     if isinstance(sent, Accept):
         for wrong, rule in _instead_of(sent.proposal, node):
             answers.setdefault(wrong, rule)
@@ -69,14 +69,14 @@ def is_said_without(run: Recording, line: str, answer: str, rule: str) -> bool:
     opening, *lines = text_without(run, run.last, rule).split("\n")
     other = Recording(opening)
     try:
-        for each in (*lines, line):
-            other.perform(each)
+        for step in (*lines, line):
+            other.perform(step)
     except MisuseError:  # an earlier step is impossible without the rule
         return False
     command = parse(line)
     who = command.envelope.recipient if isinstance(command, Deliver) else ""
-    sent = [each for each in other.sent_in(other.last) if each.sender.node_id == who]
-    return answer in {says(each.message) for each in sent}
+    sent = [e for e in other.sent_in(other.last) if e.sender.node_id == who]
+    return answer in {says(envelope.message) for envelope in sent}
 
 
 def _instead_of(proposal: Proposal[str], node: Node[str]) -> Iterator[tuple[str, str]]:

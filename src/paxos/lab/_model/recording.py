@@ -80,7 +80,7 @@ class Letter:
         """Whether a node sent it to itself."""
         return self.ends[0] == self.ends[1]
 
-    def is_on_its_way(self, at: int) -> bool:
+    def is_in_flight(self, at: int) -> bool:
         """Whether it is in flight at the end of this beat."""
         gone = min([*self.arrived, at + 1 if self.lost is None else self.lost])
         return self.sent <= at < gone
@@ -141,7 +141,7 @@ class Recording:
         self.learned: dict[tuple[str, int], ProposalID] = {}
         """The ballot in which each node learned each slot, except for slots from a snapshot."""
 
-        self._travelling: dict[Envelope[Any], tuple[int, ...]] = {}
+        self._in_flight: dict[Envelope[Any], tuple[int, ...]] = {}
         """The IDs of the in-flight copies of each message."""
 
         self._newest: dict[Envelope[Any], int] = {}
@@ -255,10 +255,10 @@ class Recording:
             if envelope.sender.node_id == node_id and self.player.servers[node_id].is_up:
                 yield str(self.player.delivery_of(envelope))
 
-    def on_their_way(self, at: int) -> list[Letter]:
+    def in_flight(self, at: int) -> list[Letter]:
         """Return the messages between nodes that are in flight after this beat."""
         sent = self.letters[: bisect_right(self.letters, at, key=_sent)]
-        return [each for each in sent if not each.is_own and each.is_on_its_way(at)]
+        return [letter for letter in sent if not letter.is_own and letter.is_in_flight(at)]
 
     def deliverable(self, at: int | None = None) -> list[Letter]:
         """Return the messages that can be delivered after a beat (by default, the last one).
@@ -269,14 +269,14 @@ class Recording:
         cut, nodes = self.beats[at].cut, self.beats[at].nodes
         return [
             letter
-            for letter in self.on_their_way(at)
+            for letter in self.in_flight(at)
             if letter.ends not in cut and nodes[letter.ends[1]].is_up
         ]
 
     def sent_in(self, at: int) -> set[Envelope[Any]]:
         """Return the messages that were sent in a beat."""
         first, end = (side(self.letters, at, key=_sent) for side in (bisect_left, bisect_right))
-        return {each.envelope for each in self.letters[first:end]}
+        return {letter.envelope for letter in self.letters[first:end]}
 
     @property
     def says(self) -> Callable[[Any], str]:
@@ -290,9 +290,9 @@ class Recording:
         kind = type(letter.envelope.message).__name__
         sent = self.letters[letter.id + 1 : bisect_right(self.letters, at, key=_sent)]
         newer = [  # `arrive` counts messages of one kind from the newest
-            each
-            for each in sent
-            if each.ends == letter.ends and type(each.envelope.message).__name__ == kind
+            other
+            for other in sent
+            if other.ends == letter.ends and type(other.envelope.message).__name__ == kind
         ]
         return f"arrive {'>'.join(letter.ends)} {kind} {len(newer)}"
 
@@ -313,7 +313,7 @@ class Recording:
             if first >= end:
                 break
             if story is not None:
-                lines += ["", *(f"# {each}".rstrip() for each in story.split("\n") if story)]
+                lines += ["", *(f"# {row}".rstrip() for row in story.split("\n") if story)]
             lines += [line] if last <= end else self._steps[first:end]
         return "\n".join(lines).strip() + "\n"
 
@@ -322,12 +322,12 @@ class Recording:
         end = len(self.steps_until(at))
         if end == len(self._steps) and (same := self._copy()):
             return same
-        earlier = [each for each in self._copies if len(each._steps) <= end]
+        earlier = [checkpoint for checkpoint in self._copies if len(checkpoint._steps) <= end]
         run = copy(earlier[-1]) if earlier else Recording(self._steps[0], self.beats[0].story or "")
         stories = {typed.first: typed.story for typed in self._typed}
         for place in range(len(run._steps), end):
             run.perform(self._steps[place], stories.get(place))
-        run._typed = [each for each in self._typed if each.end <= end]
+        run._typed = [entry for entry in self._typed if entry.end <= end]
         for typed in self._typed:
             if typed.first < end < typed.end:  # the cut is inside a macro
                 run._typed += [
@@ -370,7 +370,7 @@ class Recording:
             chosen = next(filter(None, choices), None)
             facts = self._facts(happenings, nodes, chosen)
             told = log_caption(facts) if self.is_log else caption(facts)
-            is_new = nodes != facts.before or facts.broke or self._is_news(happenings)
+            is_new = nodes != facts.before or facts.broke or self._is_progress(happenings)
             if told.rank > 1 and not is_new:
                 told = told._replace(rank=1, mark="")
             is_quiet = told.rank == 1 and nodes == facts.before
@@ -382,19 +382,19 @@ class Recording:
             self._track_clients(happenings, at)
         self._track_messages(happenings, self.last)
         many = len(self._steps)
-        if many - self._copied_at >= max(BETWEEN_COPIES, many // 20):
+        if many - self._copied_at >= max(CHECKPOINT_INTERVAL, many // 20):
             self._copied_at = many
             self._copies += filter(None, [self._copy()])
 
     def _track_clients(self, happenings: Iterable[TraceEvent], at: int) -> None:
         """Track pending client requests and violated invariants."""
-        for each in happenings:
-            if isinstance(each, Told):
-                self._track_event(each.node_id, each.event)
-            elif isinstance(each, Broke):
-                told = text_of_broken(each, is_log=self.is_log)
-                self.broken.setdefault(each.invariant, (at, told))
-            elif (question := getattr(each, "question", None)) is not None:
+        for happening in happenings:
+            if isinstance(happening, Told):
+                self._track_event(happening.node_id, happening.event)
+            elif isinstance(happening, Broke):
+                told = text_of_broken(happening, is_log=self.is_log)
+                self.broken.setdefault(happening.invariant, (at, told))
+            elif (question := getattr(happening, "question", None)) is not None:
                 again = [
                     asked
                     for asked, since in self.unanswered.items()
@@ -402,12 +402,12 @@ class Recording:
                 ]
                 for asked in again:
                     del self.unanswered[asked]
-                if isinstance(each, Heard):
+                if isinstance(happening, Heard):
                     self.unanswered[question] = None
-            elif isinstance(each, Crashed):
-                self._followers[each.node_id] = False
+            elif isinstance(happening, Crashed):
+                self._followers[happening.node_id] = False
                 for asked, since in self.unanswered.items():
-                    if asked.node_id == each.node_id and since is None:
+                    if asked.node_id == happening.node_id and since is None:
                         self.unanswered[asked] = at
 
     def _track_event(self, node_id: str, event: Any) -> None:
@@ -445,8 +445,8 @@ class Recording:
     ) -> StepFacts:
         """Collect the facts for a step's caption."""
         before = self.beats[-1].nodes
-        broken = (each for each in happenings if isinstance(each, Broke))
-        broke = next((each for each in broken if each.invariant not in self.broken), None)
+        broken = (e for e in happenings if isinstance(e, Broke))
+        broke = next((b for b in broken if b.invariant not in self.broken), None)
         has_said = frozenset(_left(happenings) & self._newest.keys())
         facts = StepFacts(happenings, before, nodes, self.cluster, chosen, broke)
         return replace(
@@ -462,7 +462,7 @@ class Recording:
 
         A node's message to itself gets its own beat only if it decides something.
         """
-        arrived = next((each for each in happenings if isinstance(each, Arrived)), None)
+        arrived = next((e for e in happenings if isinstance(e, Arrived)), None)
         id = self._newest.get(arrived.envelope) if arrived else None
         letter = None if id is None else self.letters[id]
         if letter is not None and letter.is_own and not self.is_log:
@@ -522,37 +522,37 @@ class Recording:
             self.words.setdefault(told.mark.partition(" ")[0], self.last)
         return self.last
 
-    def _is_news(self, happenings: Sequence[TraceEvent]) -> bool:
+    def _is_progress(self, happenings: Sequence[TraceEvent]) -> bool:
         """Whether this step is more than a retransmission. Only timers retransmit."""
         first = happenings[0]
-        is_by_itself = isinstance(first, Commanded) and isinstance(first.command, BY_ITSELF)
-        if not self.has_time or not is_by_itself:
+        is_recurring = isinstance(first, Commanded) and isinstance(first.command, RECURRING)
+        if not self.has_time or not is_recurring:
             return True
         new = _left(happenings) - self._newest.keys()
-        is_answered = any(isinstance(each, Replied) for each in happenings)
-        return is_answered or not all(isinstance(each.message, CHATTER) for each in new)
+        is_answered = any(isinstance(e, Replied) for e in happenings)
+        return is_answered or not all(isinstance(e.message, CHATTER) for e in new)
 
     def _track_messages(self, happenings: Iterable[TraceEvent], at: int) -> None:
         """Record when each message is sent, delivered or lost."""
-        for each in happenings:
-            if not isinstance(each, Left | Arrived | Lost):
+        for happening in happenings:
+            if not isinstance(happening, Left | Arrived | Lost):
                 continue
-            envelope = each.envelope
+            envelope = happening.envelope
             if isinstance(envelope.message, CHATTER):
                 continue
-            copies = self._travelling.get(envelope, ())
-            if isinstance(each, Left):
+            copies = self._in_flight.get(envelope, ())
+            if isinstance(happening, Left):
                 id = len(self.letters)
                 self.letters.append(Letter(id, envelope, at))
-                self._travelling[envelope] = (*copies, id)
+                self._in_flight[envelope] = (*copies, id)
                 self._newest[envelope] = id
                 continue
             id = copies[0] if copies else self._newest[envelope]
-            self._travelling[envelope] = copies[1:]
+            self._in_flight[envelope] = copies[1:]
             letter = self.letters[id]
             self.letters[id] = (
                 replace(letter, arrived=(*letter.arrived, at))
-                if isinstance(each, Arrived)
+                if isinstance(happening, Arrived)
                 else replace(letter, lost=at)
             )
 
@@ -565,13 +565,13 @@ NOTHING_NEW = Caption("Time passes, and nothing new happens.")
 _sent = attrgetter("sent")
 _rank = attrgetter("rank")
 
-BETWEEN_COPIES = 100
+CHECKPOINT_INTERVAL = 100
 """The minimum number of steps between checkpoints. Long runs use more."""
 
 CHATTER = (Heartbeat, HeartbeatAnswer, Confirm, Confirmed)
 """Messages that are too frequent to show."""
 
-BY_ITSELF = (commands.Deliver, Arrive, commands.TickNode, commands.Timer, commands.At)
+RECURRING = (commands.Deliver, Arrive, commands.TickNode, commands.Timer, commands.At)
 """The commands that recur while time passes."""
 
 
@@ -588,4 +588,4 @@ def _why_impossible(line: str, error: MisuseError) -> str:
 
 def _left(happenings: Iterable[TraceEvent]) -> set[Envelope[Any]]:
     """Return the messages that were sent in a step."""
-    return {each.envelope for each in happenings if isinstance(each, Left)}
+    return {e.envelope for e in happenings if isinstance(e, Left)}

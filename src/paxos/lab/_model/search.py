@@ -41,7 +41,7 @@ STATES_PER_REQUEST = 8_000
 """How many states one request explores: about 0.1 s of work."""
 
 MAX_STATES = 400_000
-MAX_KEPT = 2
+CACHE_SIZE = 2
 
 
 class FailureSearch:
@@ -67,7 +67,7 @@ class FailureSearch:
         self.is_over = False
 
     @property
-    def told(self) -> str:
+    def description(self) -> str:
         """A sentence about the search's progress."""
         states, ballots = self._search.progress.states, self._search.table.model.bounds.ballots
         tried = f"{states:,} reachable states were checked, with up to {ballots} ballots"
@@ -91,7 +91,7 @@ def _bounds(run: Recording, steps: list[Any]) -> tuple[Bounds, str | None]:
         rule = rule_of(run.cluster.breaks)
         if rule.breaks == "progress":
             only = DECIDES
-        elif rule.breaks in {each.id for each in INVARIANTS}:
+        elif rule.breaks in {invariant.id for invariant in INVARIANTS}:
             only = rule.breaks
         if rule.found_by is FoundBy.EXPLORER:
             named = bounds_of(rule)
@@ -115,14 +115,14 @@ def _with_drinks(bounds: Bounds) -> Bounds:
     return replace(bounds, proposals=tuple((name, drinks[v]) for name, v in bounds.proposals))
 
 
-_kept: OrderedDict[tuple[str, int], FailureSearch] = OrderedDict()
+_cache: OrderedDict[tuple[str, int], FailureSearch] = OrderedDict()
 """The most recent searches, by run and beat."""
 
 
 def search_at(place: tuple[str, int], run: Recording) -> FailureSearch:
     """Return the search that started at this run and beat, or start one."""
-    if place not in _kept:
-        _kept[place] = FailureSearch(run, place[1])
-        while len(_kept) > MAX_KEPT:
-            _kept.popitem(last=False)
-    return _kept[place]
+    if place not in _cache:
+        _cache[place] = FailureSearch(run, place[1])
+        while len(_cache) > CACHE_SIZE:
+            _cache.popitem(last=False)
+    return _cache[place]

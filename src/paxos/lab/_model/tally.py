@@ -89,14 +89,14 @@ class VoteCount:
     def new_votes(self, happenings: Iterable[TraceEvent], disks: Mapping[str, Any]) -> list[Vote]:
         """Return the votes that were sent, or are found on these disks, for the first time."""
         found: dict[Vote, None] = {}
-        for each in happenings:
-            if isinstance(each, Told) and isinstance(
-                event := cast("Any", each.event), MembersChanged
+        for happening in happenings:
+            if isinstance(happening, Told) and isinstance(
+                event := cast("Any", happening.event), MembersChanged
             ):
                 self.configurations[event.slot] = event.configuration.quorums
-            if not isinstance(each, Left):
+            if not isinstance(happening, Left):
                 continue
-            sender, message = each.envelope.sender, each.envelope.message
+            sender, message = happening.envelope.sender, happening.envelope.message
             if (proposed := proposal_in(message)) is not None:
                 self._values[proposed.slot, proposed.id] = proposed.value
             elif sender.incarnation == FIRST_INCARNATION and (voted := self._vote_in(message)):
@@ -124,7 +124,7 @@ class VoteCount:
         voters = self._voters[candidate] = (*before, voter)
         if was_chosen or not quorums.has_phase2(voters):
             return None
-        earlier = tuple(each.value for each in self.chosen if each.slot == candidate.slot)
+        earlier = tuple(other.value for other in self.chosen if other.slot == candidate.slot)
         return Choice(candidate, voter, sorted(voters), earlier, self.is_known)
 
     def voters_of(self, candidate: Candidate, at: int) -> list[str]:
@@ -134,12 +134,12 @@ class VoteCount:
 
     def note(self, happenings: Iterable[TraceEvent], votes: Iterable[Vote], at: int) -> None:
         """Record the beat of new ballots, proposals and votes."""
-        for each in happenings:
-            if isinstance(each, Left) and type(each.envelope.message).__name__ in BEGIN:
-                ballot = ballot_of(each.envelope.message)
+        for happening in happenings:
+            if isinstance(happening, Left) and type(happening.envelope.message).__name__ in BEGIN:
+                ballot = ballot_of(happening.envelope.message)
                 self.ballots.setdefault(ballot, at)
                 self.places.setdefault(ballot, len(self.places))
-                if (proposed := proposal_in(each.envelope.message)) is not None:
+                if (proposed := proposal_in(happening.envelope.message)) is not None:
                     self.proposed.setdefault(proposed, at)
         for vote in votes:
             self.votes[vote] = at

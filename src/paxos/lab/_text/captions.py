@@ -108,7 +108,7 @@ class StepFacts:
     @cached_property
     def sent(self) -> list[Message[Any]]:
         """The distinct messages that the node sent."""
-        left = [each.envelope.message for each in self.happenings if isinstance(each, Left)]
+        left = [e.envelope.message for e in self.happenings if isinstance(e, Left)]
         return list(dict.fromkeys(left))
 
     @cached_property
@@ -124,8 +124,8 @@ class StepFacts:
 
     def first(self, kind: type[Any]) -> Any:
         """Return the first message or event of this kind, or None."""
-        told = [each.event for each in self.happenings if isinstance(each, Told)]
-        found = (each for each in (*self.sent, *told, *self.happenings) if isinstance(each, kind))
+        told = [e.event for e in self.happenings if isinstance(e, Told)]
+        found = (e for e in (*self.sent, *told, *self.happenings) if isinstance(e, kind))
         return next(found, None)
 
 
@@ -136,7 +136,7 @@ def caption(facts: StepFacts) -> Caption:
     if facts.broke is not None:
         text = _false_belief(facts, facts.broke) or text_of_broken(facts.broke)
         return Caption(text, 3, facts.node_id, "breaks a rule")
-    amid = [each.command for each in facts.happenings[1:] if isinstance(each, Commanded)]
+    amid = [e.command for e in facts.happenings[1:] if isinstance(e, Commanded)]
     if amid:  # a scheduled command
         return Caption(f"In the middle of this step: {amid[0]}.", 3, facts.node_id, "interrupted")
     told = _event(facts) or _asks(facts)
@@ -179,7 +179,7 @@ TWO_VALUES = "it saw two different values where only one is possible"
 SAID = {"prepares": "ballot", "promises": "promise", "votes": "vote"}
 """What must be saved before it is sent, by the verb in the checker's message."""
 
-ALWAYS = {each.id: each.always for each in (NO_CONFLICT, *INVARIANTS, *OF_A_LOG)}
+ALWAYS = {invariant.id: invariant.always for invariant in (NO_CONFLICT, *INVARIANTS, *OF_A_LOG)}
 
 
 def _event(facts: StepFacts) -> Caption | None:
@@ -239,7 +239,7 @@ def _chosen(choice: Choice, nodes: Mapping[str, Any]) -> Caption:
     believes = {name: view.knows.value for name, view in nodes.items() if view.knows}
     wrong = next((name for name, known in believes.items() if known != value), None)
     told = f"{have(choice.voters)} voted for {value}"
-    others = [each for each in earlier if each != value]
+    others = [previous for previous in earlier if previous != value]
     if others:
         so = f"it is chosen, although {others[0]} is chosen, too!"
     elif wrong:
@@ -397,9 +397,7 @@ def _answer(facts: StepFacts, node_id: str, sender: str) -> Caption | None:
                 text = f"{node_id} answers {sender}: {proposal.value} is chosen."
                 return Caption(text, 2, node_id, "tells")
             case Request(value):
-                asked = {
-                    each.envelope.recipient for each in facts.happenings if isinstance(each, Left)
-                }
+                asked = {e.envelope.recipient for e in facts.happenings if isinstance(e, Left)}
                 text = f"{node_id} asks {names(sorted(asked))} to propose {value}."
                 return Caption(text, 2, node_id, "asks")
             case _:

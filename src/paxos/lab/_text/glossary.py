@@ -98,7 +98,7 @@ def message_text(run: Recording, message: Any, *, paper: bool) -> str:
 
 def meanings(text: str) -> str:
     """Explain the terms that occur in a text."""
-    return " ".join(told for term, told in TERMS.items() if re.search(rf"\b{term}\b", text))
+    return " ".join(meaning for term, meaning in TERMS.items() if re.search(rf"\b{term}\b", text))
 
 
 def table() -> Html:

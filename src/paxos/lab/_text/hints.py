@@ -30,7 +30,7 @@ WORDS = {
 }
 """Explanations of the picture's labels. Each is shown when its label first appears."""
 
-WORDS_OF_A_LOG = {
+LOG_WORDS = {
     "asks": "Each place in the log is a slot. A ballot is one attempt to agree, on all slots.",
     "votes": "A slot is chosen once a quorum has voted for it in the same ballot.",
     "knows": "A slot may be chosen long before anybody knows it.",
@@ -46,7 +46,7 @@ def new_word(run: Recording, at: int) -> str:
     if at and [*run.tally.ballots.values()][1:2] == [at]:
         lower, higher = sorted(ballots[:2])
         return f"{higher} is higher than {lower}: the number counts first, then the name."
-    words = WORDS | (WORDS_OF_A_LOG if run.is_log else {})
+    words = WORDS | (LOG_WORDS if run.is_log else {})
     if ballots:
         ballot = ballots[0]
         begun = f"{ballot} is attempt {ballot.number}, started by {ballot.node_id}."
@@ -56,8 +56,8 @@ def new_word(run: Recording, at: int) -> str:
         return new[0] if new else ""
     if run.is_log:
         return _promised_before(run, at)
-    tell = (_second_promise, _old_ballot, _vote_without_promise, _ignored_vote, _late_own_vote)
-    return next(filter(None, (each(run, at) for each in tell)), "")
+    hints = (_second_promise, _old_ballot, _vote_without_promise, _ignored_vote, _late_own_vote)
+    return next(filter(None, (hint(run, at) for hint in hints)), "")
 
 
 def _promised_before(run: Recording, at: int) -> str:
@@ -95,8 +95,8 @@ def _old_ballot(run: Recording, at: int) -> str:
     """Explain that a Nack rejects the ballot, if the node has voted for the same value."""
     for name, mark in run.beats[at].marks.items():
         vote = run.beats[at].nodes[name].vote
-        asked = [proposal_in(each.envelope.message) for each in run.letters if at in each.arrived]
-        if mark == "says no" and vote and vote.value in {each.value for each in asked if each}:
+        asked = [proposal_in(m.envelope.message) for m in run.letters if at in m.arrived]
+        if mark == "says no" and vote and vote.value in {c.value for c in asked if c}:
             return f"It says no to the old ballot, not to {vote.value}."
     return ""
 
@@ -116,36 +116,37 @@ def _vote_without_promise(run: Recording, at: int) -> str:
 
 def _ignored_vote(run: Recording, at: int) -> str:
     """Explain why a proposer may ignore a vote that a late promise reports."""
-    for each in run.letters:
-        vote: Any = getattr(each.envelope.message, "accepted", NOTHING_ACCEPTED)
-        proposed = run.beats[at].nodes[each.ends[1]].proposes
-        if at in each.arrived and proposed and vote is not NOTHING_ACCEPTED:
+    for letter in run.letters:
+        vote: Any = getattr(letter.envelope.message, "accepted", NOTHING_ACCEPTED)
+        proposed = run.beats[at].nodes[letter.ends[1]].proposes
+        if at in letter.arrived and proposed and vote is not NOTHING_ACCEPTED:
             return why_lost_by(run, at, vote.id) if vote.value != proposed.value else ""
     return ""
 
 
 def _late_own_vote(run: Recording, at: int) -> str:
     """Explain why the first proposer has not voted for its own proposal yet."""
-    for each in run.letters if run.words.get("proposes") == at else ():
-        if each.is_own and each.is_on_its_way(at) and isinstance(each.envelope.message, Accept):
-            return f"{each.ends[0]} has not voted yet: its message to itself is on the way, too."
+    for letter in run.letters if run.words.get("proposes") == at else ():
+        is_accept = isinstance(letter.envelope.message, Accept)
+        if is_accept and letter.is_own and letter.is_in_flight(at):
+            return f"{letter.ends[0]} has not voted yet: its message to itself is on the way, too."
     return ""
 
 
 def next_letters(run: Recording) -> frozenset[int]:
     """Return the messages that advance the newest ballot, or a log's newest entry."""
     if run.is_log:
-        return frozenset(each.id for each in run.deliverable() if each.sent == run.last)
+        return frozenset(letter.id for letter in run.deliverable() if letter.sent == run.last)
     found = needs(run)
     if found is None or _is_chosen(run):
         return frozenset()
-    return frozenset(each.id for each in found.answers or found.questions)
+    return frozenset(letter.id for letter in found.answers or found.questions)
 
 
 def _is_chosen(run: Recording) -> bool:
     """Whether the newest ballot has chosen something."""
     newest = max(run.tally.ballots, default=None)
-    return newest in {candidate.id for candidate in run.tally.chosen}
+    return newest in {c.id for c in run.tally.chosen}
 
 
 def what_to_try(run: Recording, at: int) -> Child:
@@ -270,7 +271,7 @@ def _can_decide(run: Recording, names: set[str]) -> bool:
 
 def _written_twice(run: Recording) -> tuple[str, Sequence[int]] | None:
     """Return the newest command and its slots, if it only repeats the one before."""
-    entries = {each.slot: each.value for each in sorted(run.tally.proposed)}
+    entries = {c.slot: c.value for c in sorted(run.tally.proposed)}
     slots = [slot for slot in sorted(entries) if entries[slot] != "a no-op"]
     if len(slots) < 2 or entries[slots[-1]] != entries[slots[-2]]:
         return None
@@ -281,7 +282,7 @@ def _written_twice(run: Recording) -> tuple[str, Sequence[int]] | None:
 
 def _explain_duplicate(run: Recording, command: str, slots: Sequence[int]) -> Child:
     """Explain why a duplicate write is harmless, and which slot answers the client."""
-    waits = any(say_call(each.call) == command for each in run.unanswered)
+    waits = any(say_call(request.call) == command for request in run.unanswered)
     client = "The client waits for slot" if waits else "The client has its answer, from slot"
     same = f"Slots {slots[0]} and {slots[1]} hold the same command."
     key, _, value = command.partition(" = ")

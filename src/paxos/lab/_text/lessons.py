@@ -44,7 +44,7 @@ class Exercise(NamedTuple):
 
 
 def _is_chosen(value: str) -> Callable[[Recording], bool]:
-    return lambda run: any(each.value == value for each in run.tally.chosen)
+    return lambda run: any(c.value == value for c in run.tally.chosen)
 
 
 def _knows(name: str) -> Callable[[Recording], bool]:
@@ -71,7 +71,7 @@ def _waited_for_b(run: Recording) -> bool:
 
 
 def _a_proposes_coffee(run: Recording) -> bool:
-    return any((each.id.node_id, each.value) == ("A", "coffee") for each in run.tally.proposed)
+    return any((c.id.node_id, c.value) == ("A", "coffee") for c in run.tally.proposed)
 
 
 def _nobody_wins(run: Recording) -> bool:
@@ -80,15 +80,15 @@ def _nobody_wins(run: Recording) -> bool:
 
 
 def _two_slots_are_chosen(run: Recording) -> bool:
-    return len({each.slot for each in run.tally.chosen}) >= 2
+    return len({c.slot for c in run.tally.chosen}) >= 2
 
 
 def _b_votes(run: Recording) -> bool:
-    return any("B" in run.tally.voters_of(each, run.last) for each in run.tally.chosen)
+    return any("B" in run.tally.voters_of(c, run.last) for c in run.tally.chosen)
 
 
 def _is_slot_0_decided(run: Recording) -> bool:
-    return any(each.slot == 0 for each in run.tally.chosen)
+    return any(c.slot == 0 for c in run.tally.chosen)
 
 
 def _is_known_to_a(run: Recording) -> bool:
@@ -97,7 +97,10 @@ def _is_known_to_a(run: Recording) -> bool:
 
 
 def _c_finishes_both(run: Recording) -> bool:
-    return {each.slot for each in run.tally.chosen if each.id.node_id == "C"} >= {0, 1}
+    return {c.slot for c in run.tally.chosen if c.id.node_id == "C"} >= {
+        0,
+        1,
+    }
 
 
 def _b_leads(run: Recording) -> bool:
@@ -484,12 +487,12 @@ LESSONS = (
 
 LOG_INTRO = 20
 
-CHAPTERS_OF_LESSONS = {
+LESSON_CHAPTERS = {
     "One decision": range(6),
     "Why each rule is there": range(6, 13),
     "A log": (LOG_INTRO, *range(13, 17)),
     "Find the missing rule": range(17, 20),
 }
 
-COURSE = [number for numbers in CHAPTERS_OF_LESSONS.values() for number in numbers]
+COURSE = [number for numbers in LESSON_CHAPTERS.values() for number in numbers]
 """The lessons in the order in which to take them."""

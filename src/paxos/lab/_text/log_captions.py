@@ -15,7 +15,7 @@ from paxos.lab._text.captions import (
     names,
     text_of_broken,
 )
-from paxos.lab._text.log_words import say_call, say_entry, say_wish
+from paxos.lab._text.log_words import say_call, say_entry, say_request
 from paxos.log import messages as log
 from paxos.log.events import EntryChosen, MembersChanged
 from paxos.messages import LeadershipAcquired, LeadershipLost, Nack
@@ -34,16 +34,16 @@ def log_caption(facts: StepFacts) -> Caption:
     if facts.broke is not None:
         return Caption(text_of_broken(facts.broke, is_log=True), 3, facts.node_id, "breaks a rule")
     if facts.unanswered and facts.first(Crashed):
-        writes = [each for each in facts.unanswered if not isinstance(each, calls.Ask)]
+        writes = [request for request in facts.unanswered if not isinstance(request, calls.Ask)]
         client = f"The client of \u201c{say_call([*writes, *facts.unanswered][0])}\u201d"
         so = "cannot know whether it is written" if writes else "gets no answer"
         text = f"{facts.node_id} has crashed. {client} {so}."
         return Caption(text, 3, facts.node_id, "crashes")
-    for kind, tell in TELL.items():
+    for kind, describe in CAPTIONS.items():
         found = facts.first(kind)
         if kind is log.PrepareFrom and found and facts.before[facts.node_id].leads:
             continue  # a leader is only collecting the remaining promises
-        if found is not None and (told := tell(facts.node_id, found)) is not None:
+        if found is not None and (told := describe(facts.node_id, found)) is not None:
             return told._replace(text=_with_reason(facts, kind, told.text))
     if isinstance(facts.command, CallNode):
         return _asked(facts, facts.command.call)
@@ -55,7 +55,7 @@ def _with_reason(facts: StepFacts, kind: type[Any], text: str) -> str:
     if kind is log.PrepareFrom and not facts.has_leader:
         return f"{facts.node_id} sees no leader. So it{text.removeprefix(facts.node_id)}"
     if kind is log.AcceptIn and isinstance(facts.command, CallNode):
-        asked = f"A client asks {facts.node_id}: {say_wish(facts.command.call)}"
+        asked = f"A client asks {facts.node_id}: {say_request(facts.command.call)}"
         slot = facts.first(log.AcceptIn).slot
         return f"{asked} So {facts.node_id} asks for votes for slot {slot}."
     if kind is log.ReadFrom:
@@ -64,7 +64,7 @@ def _with_reason(facts: StepFacts, kind: type[Any], text: str) -> str:
         return text
     replied, applied = facts.first(Replied), facts.first(Applied)
     answers = replied is not None and isinstance(replied.reply, calls.Answered)
-    if applied is not None and applied.outcomes and all(each.repeated for each in applied.outcomes):
+    if applied is not None and applied.outcomes and all(o.repeated for o in applied.outcomes):
         so = "and only answers" if answers else "so nothing changes"
         return f"{text} {facts.node_id} has done this before, {so}."
     return f"{text.removesuffix('.')}, and answers its client." if answers else text
@@ -72,8 +72,8 @@ def _with_reason(facts: StepFacts, kind: type[Any], text: str) -> str:
 
 def _allows(facts: StepFacts, slot: int) -> str:
     """Say when a node may serve a read that must see all slots below this one."""
-    left = [each.envelope for each in facts.happenings if isinstance(each, Left)]
-    reader = next(each.recipient for each in left if isinstance(each.message, log.ReadFrom))
+    left = [e.envelope for e in facts.happenings if isinstance(e, Left)]
+    reader = next(e.recipient for e in left if isinstance(e.message, log.ReadFrom))
     if not slot:
         return f"{reader} may answer at once."
     does = "It does." if facts.after[reader].below >= slot else "It does not yet."
@@ -89,15 +89,13 @@ def _asked(facts: StepFacts, asked: calls.LogCall) -> Caption:
     elif asked in facts.unanswered:
         why = " Another client has just asked for the same, so one slot is enough."
     elif facts.first(log.AskToRead):
-        leader = next(
-            each.envelope.recipient for each in facts.happenings if isinstance(each, Left)
-        )
+        leader = next(e.envelope.recipient for e in facts.happenings if isinstance(e, Left))
         why = f" {node_id} first asks {leader}, the leader, which slots it must know."
     elif facts.first(log.Confirm):
         why = f" {node_id} first makes sure that it still leads."
     elif view.leads and isinstance(facts.cluster, LogCluster) and taken >= facts.cluster.window:
         why = f" It waits: {taken} slots are open, and the pipeline is full."
-    return Caption(f"A client asks {node_id}: {say_wish(asked)}{why}", 2, node_id, "is asked")
+    return Caption(f"A client asks {node_id}: {say_request(asked)}{why}", 2, node_id, "is asked")
 
 
 def _chosen(choice: Choice) -> Caption:
@@ -142,44 +140,42 @@ def _replies(node_id: str, replied: Replied[calls.LogCall, calls.LogReply]) -> C
             return None
 
 
-TELL: dict[type[Any], Callable[[str, Any], Caption | None]] = {
-    StayedDown: lambda n, each: Caption(f"{n} cannot start: {each.error}", 3, n, "stops"),
+CAPTIONS: dict[type[Any], Callable[[str, Any], Caption | None]] = {
+    StayedDown: lambda n, e: Caption(f"{n} cannot start: {e.error}", 3, n, "stops"),
     Restarted: lambda n, _: Caption(f"{n} is back, with what its disk has kept.", 3, n, "restarts"),
-    Crashed: lambda n, each: (
+    Crashed: lambda n, e: (
         Caption(f"{n} has stopped.", 3, n, "stops")
-        if each.how == "stop"
+        if e.how == "stop"
         else Caption(f"{n} has crashed.", 3, n, "crashes")
     ),
-    TookOn: lambda n, each: Caption(
-        f"{n} loads a snapshot of all slots below {each.applied_below}.", 3, n, "loads snapshot"
+    TookOn: lambda n, e: Caption(
+        f"{n} loads a snapshot of all slots below {e.applied_below}.", 3, n, "loads snapshot"
     ),
-    LeadershipLost: lambda n, each: Caption(
-        f"{n} no longer leads: {each.reason}.", 3, n, "resigns"
-    ),
-    LeadershipAcquired: lambda n, each: Caption(f"{n} leads with ballot {each.id}.", 3, n, "leads"),
-    MembersChanged: lambda n, each: Caption(
-        f"{n} knows the members from slot {each.slot} on:"
-        f" {names([member.node_id for member in each.configuration.members])}.",
+    LeadershipLost: lambda n, e: Caption(f"{n} no longer leads: {e.reason}.", 3, n, "resigns"),
+    LeadershipAcquired: lambda n, e: Caption(f"{n} leads with ballot {e.id}.", 3, n, "leads"),
+    MembersChanged: lambda n, e: Caption(
+        f"{n} knows the members from slot {e.slot} on:"
+        f" {names([member.node_id for member in e.configuration.members])}.",
         2,
         n,
         "new members",
     ),
     EntryChosen: _knows,
     Replied: _replies,
-    log.PrepareFrom: lambda n, each: Caption(
-        f"{n} asks, for every slot from {each.slot} on: may I begin ballot {each.id}?", 2, n, "asks"
+    log.PrepareFrom: lambda n, e: Caption(
+        f"{n} asks, for every slot from {e.slot} on: may I begin ballot {e.id}?", 2, n, "asks"
     ),
     log.PromiseFrom: _promises,
     log.AcceptIn: _asks_for_votes,
-    log.AcceptedIn: lambda n, each: Caption(
-        f"{n} votes for slot {each.slot}.", 2, n, f"votes for slot {each.slot}"
+    log.AcceptedIn: lambda n, e: Caption(
+        f"{n} votes for slot {e.slot}.", 2, n, f"votes for slot {e.slot}"
     ),
-    Nack: lambda n, each: Caption(
-        f"{n} says no to ballot {each.id}: it has promised {each.promised}.", 2, n, "says no"
+    Nack: lambda n, e: Caption(
+        f"{n} says no to ballot {e.id}: it has promised {e.promised}.", 2, n, "says no"
     ),
     log.ReadFrom: lambda n, _: Caption(f"{n} still leads.", 2, n, "allows a read"),
-    log.Learn: lambda n, each: Caption(
-        f"{n} does not know slot {each.slot}, and asks for it.", 2, n, f"lacks slot {each.slot}"
+    log.Learn: lambda n, e: Caption(
+        f"{n} does not know slot {e.slot}, and asks for it.", 2, n, f"lacks slot {e.slot}"
     ),
     log.Decisions: lambda n, _: Caption(
         f"{n} sends what another node has missed.", 2, n, "sends entries"

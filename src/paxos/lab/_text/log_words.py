@@ -15,7 +15,7 @@ from paxos.proof.sim.log.sentences import text_of_entry
 LONGEST = 30
 """The maximum length of an entry in a caption."""
 
-OF_OBJECTS = {
+OBJECT_CALLS = {
     "tick": "some time has passed",
     "open_lease": "begin a lease",
     "claim": "ask for a lock",
@@ -54,7 +54,7 @@ def say(words: Sequence[str]) -> str:
         words, number = words[:-4], f" (no. {sequence})" * (of != "()")
     verb, *rest = map(unpadded, words)
     if verb in ("object", "look"):
-        text = OF_OBJECTS.get(rest[0], rest[0].replace("_", " "))
+        text = OBJECT_CALLS.get(rest[0], rest[0].replace("_", " "))
     else:
         text = PLAIN[verb].format(*rest) if verb in PLAIN else " ".join([verb, *rest])
     return text + number
@@ -65,7 +65,7 @@ def say_call(call: LogCall) -> str:
     return say(words_of_call(call))
 
 
-def say_wish(call: LogCall) -> str:
+def say_request(call: LogCall) -> str:
     """Describe a client's call as a request that ends a sentence."""
     verb = words_of_call(call)[0]
     wish = {"put": "write ", "cas": "write "}.get(verb, "") + _cut(say_call(call))
@@ -76,7 +76,7 @@ def say_wish(call: LogCall) -> str:
 def say_entry(entry: Any) -> str:
     """Describe a log entry in a few words."""
     commands = getattr(entry, "commands", None)
-    text = text_of_entry(entry) if commands is None else " + ".join(map(_say_request, commands))
+    text = text_of_entry(entry) if commands is None else " + ".join(map(_say_encoded, commands))
     return _cut(text)
 
 
@@ -84,7 +84,7 @@ def _cut(text: str) -> str:
     return text if len(text) <= LONGEST else f"{text[: LONGEST - 1].rstrip('.')}\u2026"
 
 
-def _say_request(data: bytes) -> str:
+def _say_encoded(data: bytes) -> str:
     try:
         return say(words_of_request(data))
     except MalformedError:

@@ -111,7 +111,7 @@ def sentences(story: str) -> list[str]:
     """
     paragraphs = story.split("\n\n")[story.startswith(DROPPED) : 2]
     text = re.sub(r"\s+", " ", SOURCES.sub("", " ".join(paragraphs))).strip()
-    return [each for each in re.split(r"(?<=[.?!])\s", text) if each]
+    return [sentence for sentence in re.split(r"(?<=[.?!])\s", text) if sentence]
 
 
 def parts(text: str) -> Iterator[tuple[Line, str | None]]:

@@ -21,7 +21,8 @@ export function animate() {
   const starting = calm.matches ? [] : fresh.filter((element) => !moved.has(element));
   moved = new Set(fresh);
   const delay = starting.some((element) => element.matches(".arrived")) ? TRIP * pace() : 0;
-  starting.slice(-12).forEach((element) => (element.matches(".letter") ? post(element, delay) : travel(element)));
+  const shown = starting.filter((element) => !delay || !element.matches(".lost")); // a loss must not hide an arrival
+  shown.slice(-12).forEach((element) => (element.matches(".letter") ? post(element, delay) : travel(element)));
 }
 
 // Move a message along its arrow, and along its link in the ring. A lost one dies on the way.

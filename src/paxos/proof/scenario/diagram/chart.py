@@ -132,7 +132,7 @@ class Chart:
         self.bars: list[Bar] = []
         self.notes: list[Remark] = []
         self.outages: list[Bar] = []
-        self._on_their_way: defaultdict[Envelope[Message[str]], deque[Arrow]] = defaultdict(deque)
+        self._in_flight: defaultdict[Envelope[Message[str]], deque[Arrow]] = defaultdict(deque)
         self._last_left: dict[Envelope[Message[str]], int] = {}
         self._persists: dict[str, Bar] = {}
         self._disks: dict[str, DurableState[str]] = {}
@@ -144,7 +144,7 @@ class Chart:
     @property
     def breaches(self) -> list[tuple[int, Broke]]:
         """The invariant violations, each with its place."""
-        return [(at, each) for at, each in enumerate(self.happenings) if isinstance(each, Broke)]
+        return [(at, event) for at, event in enumerate(self.happenings) if isinstance(event, Broke)]
 
     def ballots(self) -> list[ProposalID]:
         """Return the ballots of all messages, lowest first."""
@@ -164,12 +164,12 @@ class Chart:
             case Left(envelope):
                 arrow = Arrow(envelope, place)
                 self.arrows.append(arrow)
-                self._on_their_way[envelope].append(arrow)
+                self._in_flight[envelope].append(arrow)
                 self._last_left[envelope] = place
             case Arrived(envelope):
                 self._arrive(place, envelope)
-            case Lost(envelope) if self._on_their_way[envelope]:
-                self._on_their_way[envelope].popleft().lost = place  # it may be sent again
+            case Lost(envelope) if self._in_flight[envelope]:
+                self._in_flight[envelope].popleft().lost = place  # it may be sent again
             case SaveBegan(node_id, state):
                 bar = Bar(node_id, place, text_of_durable(state, self._disks.get(node_id)))
                 self.bars.append(bar)
@@ -210,8 +210,8 @@ class Chart:
                 pass  # already shown by its command or its effects
 
     def _arrive(self, place: int, envelope: Envelope[Message[str]]) -> None:
-        if self._on_their_way[envelope]:
-            self._on_their_way[envelope].popleft().arrived = place
+        if self._in_flight[envelope]:
+            self._in_flight[envelope].popleft().arrived = place
         elif envelope in self._last_left:
             self.arrows.append(Arrow(envelope, self._last_left[envelope], place, again=True))
         else:
@@ -230,7 +230,7 @@ class Chart:
 
 def _steps(happenings: tuple[TraceEvent, ...]) -> list[ChartStep]:
     """Return the steps of a run. Consecutive commands that stall disks form one step."""
-    starts = [at for at, each in enumerate(happenings) if at == 0 or isinstance(each, Commanded)]
+    starts = [at for at, event in enumerate(happenings) if at == 0 or isinstance(event, Commanded)]
     steps: list[ChartStep] = []
     counted = 0
     for first, end in pairwise([*starts, len(happenings)]):

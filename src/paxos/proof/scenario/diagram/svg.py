@@ -36,7 +36,7 @@ def svg(cluster: ClusterModel, happenings: Iterable[TraceEvent], title: str) -> 
         MisuseError: If the events are not a complete run.
     """
     chart = Chart(cluster, happenings)
-    step = [n for n, each in enumerate(chart.steps, 1) for _ in range(each.first, each.end)]
+    step = [n for n, s in enumerate(chart.steps, 1) for _ in range(s.first, s.end)]
     ballots = {ballot: place for place, ballot in enumerate(chart.ballots())}
     width = max(720, 120 + STEP_WIDTH * len(chart.steps))
     picture = Picture(chart.columns, ballots, len(chart.steps), width, row=104, font=13)
@@ -71,7 +71,7 @@ def svg(cluster: ClusterModel, happenings: Iterable[TraceEvent], title: str) -> 
         f"Step {chart.step_at(place).label} breaks {breach.invariant}: {breach.sentence}."
         for place, breach in chart.breaches
     ]
-    steps = "; ".join(f"{each.label}. {each.text}".removeprefix(". ") for each in chart.steps)
+    steps = "; ".join(f"{s.label}. {s.text}".removeprefix(". ") for s in chart.steps)
     about = f"A space-time diagram of the nodes {', '.join(chart.columns)}. The steps: {steps}."
     return picture.document(title, notes, " ".join([about, *notes]))
 
