@@ -143,13 +143,7 @@ class Caller:
     """
 
     def __init__(
-        self,
-        targets: Mapping[str, str],
-        first: str,
-        *,
-        pinned: bool,
-        silence: float,
-        rng: Random,
+        self, targets: Mapping[str, str], first: str, *, pinned: bool, silence: float, rng: Random
     ) -> None:
         self.target = targets[first]
         """The address of the current node, connected or not."""

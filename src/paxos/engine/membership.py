@@ -49,11 +49,7 @@ class MemberChanges:
             self._begin(*self.waiting.popleft(), present, connected)
 
     def _begin(
-        self,
-        client: Client,
-        call: AskForMembers,
-        present: Configuration,
-        connected: Container[str],
+        self, client: Client, call: AskForMembers, present: Configuration, connected: Container[str]
     ) -> None:
         members = [Member(*member) for member in call.members]
         before = [Member(*member) for member in call.instead_of]

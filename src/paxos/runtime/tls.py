@@ -119,10 +119,7 @@ def expiry_warning(tls: TLS, now: float) -> tuple[str, bool]:
     except ssl.SSLCertVerificationError as error:
         if error.verify_code != X509_V_ERR_CERT_HAS_EXPIRED:
             return f"its own certificate is not valid: {problem_of(error)}", True
-        return (
-            "its certificate or its CA has expired, so new connections fail. Renew it",
-            True,
-        )
+        return ("its certificate or its CA has expired, so new connections fail. Renew it", True)
     except (ssl.SSLError, ValueError):
         return "", False
     for certificate in _with_signers(tls, shown):

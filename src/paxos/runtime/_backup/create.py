@@ -36,12 +36,7 @@ from paxos.runtime.log_client import DEFAULT_TIMEOUT, LogClient
 from paxos.state_machine.application import StateMachine, UnknownCommandError, name_of
 from paxos.state_machine.replica import Make, Replica, adapted
 from paxos.state_machine.sessions import DEFAULT_LIMITS, SessionLimits
-from paxos.state_machine.snapshots import (
-    APPLIED_BELOW,
-    CHUNK_BYTES,
-    Digest,
-    decode_description,
-)
+from paxos.state_machine.snapshots import APPLIED_BELOW, CHUNK_BYTES, Digest, decode_description
 from paxos.store import LogStore, open_log_store
 from paxos.store.anchor import decode_anchor
 from paxos.store.archive import Archive

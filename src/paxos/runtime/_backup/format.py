@@ -30,13 +30,7 @@ from paxos.errors import FaultError, MisuseError
 from paxos.immutable import Immutable
 from paxos.runtime._backup.scratch import scratch_dir
 from paxos.state_machine.sessions import SessionLimits
-from paxos.state_machine.snapshots import (
-    CHUNK_BYTES,
-    DIGEST_BYTES,
-    Digest,
-    PartKind,
-    chunks_of,
-)
+from paxos.state_machine.snapshots import CHUNK_BYTES, DIGEST_BYTES, Digest, PartKind, chunks_of
 
 FORMAT_VERSION: Final = 1
 _MAGIC: Final = b"Paxos backup\0\0"

@@ -90,11 +90,10 @@ class EarlyWarnings:
             return
         if self._late_wakes.is_new(now):
             log.warning(
-                "%s: this node stalled for %.1f s, and another node takes over after %g s. If "
-                "your application blocks the event loop (with time.sleep, for example), move "
-                "that code to a thread or use paxos.blocking. If the host is overloaded, give it "
-                "more CPU, or set window = %g under [timing] in all cluster files and restart "
-                "all nodes",
+                "%s: this node stalled for %.1f s, and another node takes over after %g s. If your "
+                "application blocks the event loop (with time.sleep, for example), move that code "
+                "to a thread or use paxos.blocking. If the host is overloaded, give it more CPU, "
+                "or set window = %g under [timing] in all cluster files and restart all nodes",
                 self._node_id,
                 late,
                 self.window,

@@ -181,9 +181,7 @@ async def listen(
 
 
 async def listen_at(
-    bind: Address,
-    connected: Callable[[], asyncio.BaseProtocol],
-    tls: ssl.SSLContext | None = None,
+    bind: Address, connected: Callable[[], asyncio.BaseProtocol], tls: ssl.SSLContext | None = None
 ) -> asyncio.Server:
     """Listen on an address. Forked children do not inherit the socket. Raises `OSError`."""
     timeout = None if tls is None else HANDSHAKE_TIMEOUT

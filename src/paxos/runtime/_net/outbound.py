@@ -28,13 +28,7 @@ from paxos.log.messages import AcceptIn, ChosenBelow, Decisions
 from paxos.messages import Envelope, Identity
 from paxos.runtime import protocol
 from paxos.runtime._net import log_protocol as wire
-from paxos.runtime._net.dial import (
-    CONNECT_TIMEOUT,
-    close,
-    open_streams,
-    reason_of,
-    set_tcp_options,
-)
+from paxos.runtime._net.dial import CONNECT_TIMEOUT, close, open_streams, reason_of, set_tcp_options
 from paxos.runtime._net.hooks import AnyEnvelope, ServerHooks
 from paxos.runtime._net.log_once import log_once
 from paxos.runtime.cluster_file import Address
