@@ -1,6 +1,6 @@
-"""Histories of clients, and the check whether they are linearizable.
+"""Client histories, and a linearizability checker for them.
 
-`history` holds operations and their file format, `sequential` defines what an object does for one
-client alone, and `linearizability` combines both. `paxos.proof.verify` exports the checker for
-applications.
+`history` defines operations and their file format, `sequential` defines how an object behaves with
+a single client, and `linearizability` checks one against the other. Applications import the checker
+from `paxos.proof.verify`.
 """

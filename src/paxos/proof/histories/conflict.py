@@ -1,10 +1,10 @@
-"""Finds the few operations of a failing history that prove the failure.
+"""Shrinks a non-linearizable history to the few operations that prove the failure.
 
-A history is shrunk by weakening it, so that the rest is still a proof. Operations that change
-nothing (reads) are left out. Any other operation becomes unknown: it may take effect at any time
-from its invocation on, or never. An order of the whole history stays an order after both changes.
-So if the weakened history has no order, the whole one has none either. A read that loses its writer
-is never mistaken for a conflict, because the write can still be used.
+Shrinking only *weakens* the history, so the result is still a proof. Read-only operations are
+removed. Any other operation becomes unknown: it may take effect at any time after its invocation,
+or never. A valid order of the whole history stays valid after both changes, so if the weakened
+history has no order, neither does the original. A read whose write was weakened is never mistaken
+for a conflict, because the write can still take effect.
 """
 
 from __future__ import annotations
@@ -23,20 +23,23 @@ from paxos.proof.histories.sequential import Hint, Model, State
 __all__ = ["Conflict", "find_conflict"]
 
 NEAR = 200
-"""How many operations before the last are tried first: several times as many as overlap."""
+"""How many operations before the last one are tried first: several times the usual concurrency."""
 
 DETOURS = 5_000
-"""How many more configurations than the direct way a weaker history may need, or twice as many as
-the whole history. Beyond that, it is skipped for another one. The direct way has at most one for
-each operation, and the search may take it twice, if refusals are tried separately."""
+"""How many extra configurations a weakened history may need before it is skipped.
+
+The limit grows to twice what the whole history needed. It is in addition to the direct path, which
+takes at most one configuration per operation, or two if refusals are tried separately.
+"""
 
 EFFORT, PASSES = 100_000, 50
-"""How many configurations and operations may be looked at for one conflict, and how often each
-operation on top of that. A conflict too large to be tested one by one helps nobody, so the rest of
-it stays."""
+"""The shrinking budget: a fixed number of configurations and operations, plus passes per operation.
+
+A very large conflict is of little use to a reader, so shrinking stops when the budget is spent.
+"""
 
 MAX_STOPPED = 5
-"""After about this many searches without a result, the effort is spent: they cost the most."""
+"""About this many inconclusive searches use up the budget. They are the most expensive ones."""
 
 
 class Conflict(Immutable):
@@ -47,19 +50,20 @@ class Conflict(Immutable):
     """The operations, sorted by invocation. No order explains them, even if every other operation
     of this partition may take effect at any time after its invocation, or never."""
     helpers: tuple[Operation, ...]
-    """The other operations that leave a state which one of `operations` needs. They cannot resolve
-    the conflict."""
+    """The other operations that produce a state that one of `operations` needs. They cannot resolve
+    the conflict.
+    """
     minimal: bool
-    """Whether each of `operations` is needed: with any one of them weakened, too, there is an
-    order. If False, the search was cut short, and some may be unnecessary."""
+    """Whether the conflict disappears if any one of `operations` is weakened too. If False,
+    shrinking stopped early, and some may be unnecessary.
+    """
     prefix: int
-    """How many operations of this partition return before the first return that no order can
-    include, and have an order themselves."""
+    """How many operations of this partition return before `impossible`. They have a valid order."""
     state: State
     """The state at the end of that order. Another order may end in another state.
     `Hint.VARIES` if the search for that order was stopped."""
     impossible: Operation
-    """The operation with that return."""
+    """The first operation, by return, that no order can include."""
 
 
 def find_conflict(
@@ -88,7 +92,7 @@ def find_conflict(
 
 
 class _Shrinking:
-    """Weakens a history as long as it still has no order."""
+    """Weakens a history for as long as it still has no valid order."""
 
     def __init__(self, model: Model, size: int, states: int, watch: Watch | None) -> None:
         self._model = model
@@ -125,9 +129,9 @@ class _Shrinking:
         return _until(operations, returns[high])
 
     def _by_then(self, operations: Sequence[Operation], returns: Sequence[int], start: int) -> int:
-        """Return the index of a return that ends a prefix without an order, near `start`.
+        """Return the index of a return near `start` that ends a prefix with no valid order.
 
-        This costs little, because distant operations are weakened, and refusals are left out.
+        This is cheap, because distant operations are weakened and refusals are left out.
         """
         _, others = split_refusals(self._model, operations)
         near, last = NEAR, len(returns) - 1
@@ -143,7 +147,7 @@ class _Shrinking:
     def _first(
         self, operations: Sequence[Operation], returns: Sequence[int], low: int, high: int
     ) -> int:
-        """Return the first index from `low` on that ends a prefix without an order; `high` does."""
+        """Bisect for the first return that ends a prefix with no order, as `high` does."""
         between = range(low, high)
         return low + bisect_left(
             between, True, key=lambda at: self._has_none(_until(operations, returns[at]))
@@ -152,7 +156,7 @@ class _Shrinking:
     def shrink(
         self, operations: Sequence[Operation]
     ) -> tuple[list[Operation], list[Operation], bool]:
-        """Return the needed operations; the others, weakened; and whether all are surely needed."""
+        """Return the needed operations, the weakened others, and whether the result is minimal."""
         self._unsure = False
         core = [each for each in operations if each.known]
         rest = [each for each in operations if not each.known]
@@ -171,7 +175,7 @@ class _Shrinking:
     def _needed(
         self, core: list[Operation], others: Sequence[Operation]
     ) -> tuple[list[Operation], list[Operation]]:
-        """Weaken ever smaller parts of `core`. Return the needed operations, and the weakened."""
+        """Weaken `core` in shrinking chunks. Return the needed and the weakened operations."""
         size, rest = len(core), list[Operation]()
         while size:
             at = 0
@@ -205,7 +209,7 @@ class _Shrinking:
 
 
 def _until(operations: Sequence[Operation], last: int) -> list[Operation]:
-    """Return the history up to a return. Operations that are under way then become unknown."""
+    """Return the history up to a return. Operations still in flight become unknown."""
     return [
         each if each.due <= last else replace(each, returned=None)
         for each in operations

@@ -1,7 +1,8 @@
-"""Events as other tools write them: in one array, on several lines, or in EDN.
+"""Reads events written by other tools: a JSON array, multiline JSON, or EDN.
 
-Jepsen and Knossos write EDN, the notation of Clojure. It differs from JSON in few ways: `:ok` is a
-word, `nil` is null, commas are blanks, `;` begins a comment, and `#name` is the type of a value.
+Jepsen and Knossos write EDN, Clojure's data notation. It differs from JSON in a few ways: `:ok` is
+a keyword, `nil` is null, commas are whitespace, `;` starts a comment, and `#name` tags a value with
+a type.
 """
 
 from __future__ import annotations
@@ -19,9 +20,11 @@ TOKEN = re.compile(rf'(?:{SKIPPED})*("(?:[^"\\]|\\.)*"|[{{}}\[\]()]|[^\s,{{}}\[\
 
 
 def read_objects(text: str) -> Iterator[tuple[int, object]]:
-    """Yield each object, inside an array or not, and how many lines end before it.
+    """Yield the zero-based line number and value of each object, whether or not it is in an array.
 
-    Raises `ValueError` or `RecursionError` at the first place that is neither JSON nor EDN.
+    Raises:
+        ValueError: The text is neither JSON nor EDN.
+        RecursionError: The text is nested too deeply.
     """
     read_json = json.JSONDecoder().raw_decode
     lines = at = 0
@@ -38,7 +41,7 @@ def read_objects(text: str) -> Iterator[tuple[int, object]]:
 
 
 def _read_edn(text: str, start: int) -> tuple[object, int]:
-    """Return the map or list that begins here, and where it ends."""
+    """Return the map or list at `start`, and the offset of its end."""
     items, at = list[object](), start + 1
     while token := TOKEN.match(text, at):
         word, at = token[1], token.end()

@@ -1,8 +1,8 @@
-"""Histories: the operations of clients on a shared object, and their file format.
+"""Histories of client operations on a shared object, and their file format.
 
-A history is a file of JSON lines, one event a line, in the order in which the events happened. Each
-operation is an `invoke`, and at most one answer to it: `ok`, `fail` (it certainly did not happen)
-or `info` (the outcome is unknown). docs/histories.md describes the format.
+A history file is JSON Lines with one event per line, in the order in which the events happened.
+Each operation is an `invoke` and at most one response: `ok`, `fail` (it certainly had no effect) or
+`info` (the outcome is unknown). docs/histories.md describes the format.
 """
 
 from __future__ import annotations
@@ -39,43 +39,43 @@ __all__ = [
 FORMAT, VERSION = "plain-paxos-history", 1
 
 MAX_LINE_BYTES = 1 << 20
-"""The longest line. For a longer value, record a hash."""
+"""The maximum line length. Record a hash instead of a longer value."""
 
 MAX_FOREIGN_BYTES = 1 << 30
-"""The most bytes that are read at once, if a file does not have one event a line."""
+"""The maximum size of a file that does not have one event per line, since it is read whole."""
 
 MAX_OPERATIONS = 4_000_000
-"""The most operations. At some 400 bytes each, they fit into the memory of a small computer."""
+"""The maximum number of operations. At about 400 bytes each, they fit in a small host's memory."""
 
 NEVER = sys.maxsize
 """A position after all others."""
 
 Scalar: TypeAlias = bool | int | str | None
 Json: TypeAlias = Scalar | tuple[Scalar | tuple[Scalar, ...], ...]
-"""A value in a history. Numbers are whole, because comparisons must not round."""
+"""A value in a history. Numbers are integers, so that comparisons are exact."""
 
 
 class HistoryError(FaultError):
-    """This is not a valid history. The text names the line and the remedy."""
+    """The history is invalid. The message gives the line and how to fix it."""
 
-    def __init__(self, line: int, trouble: str) -> None:
-        super().__init__(f"line {line}: {trouble}")
+    def __init__(self, line: int, problem: str) -> None:
+        super().__init__(f"line {line}: {problem}")
         self.line = line
 
 
 class Missing(Enum):
-    """Placeholders for missing values. They equal no value."""
+    """Placeholders for missing values. They never equal a real value."""
 
     NO_VALUE = "no value"  # the event has no value; null is a value
     NO_ANSWER = "no answer"  # the operation may or may not have taken effect
 
 
 class Operation(Immutable):
-    """The request of one process, and its answer.
+    """One request of a client process, and its response.
 
     `invoked` and `returned` are positions in the history, and only their order matters. In a
-    history from a file, they are line numbers. `returned` is None for an operation that may take
-    effect at any time from its invocation on, or never.
+    history read from a file, they are line numbers. `returned` is None for an operation that may
+    take effect at any time after its invocation, or never.
     """
 
     process: int | str
@@ -88,33 +88,34 @@ class Operation(Immutable):
 
     @property
     def known(self) -> bool:
-        """Whether it has certainly taken effect, between `invoked` and `returned`."""
+        """Whether the operation certainly took effect, between `invoked` and `returned`."""
         return self.returned is not None
 
     @property
     def due(self) -> int:
-        """The position before which it has taken effect; `NEVER` if that is not certain."""
+        """The position by which the operation took effect, or `NEVER` if its outcome is unknown."""
         return NEVER if self.returned is None else self.returned
 
 
 class History(Immutable):
-    """Operations in the order of their invocation.
+    """Operations in invocation order.
 
-    Operations that certainly never happened are left out: `failed` counts them.
+    Operations that certainly had no effect are left out, and counted in `failed`.
     """
 
     operations: tuple[Operation, ...]
     failed: int = 0
     ignored: tuple[str, ...] = ()
-    """The names of fields that are in the file, and mean nothing here."""
+    """The names of unknown fields in the file, which were ignored."""
 
     back_in_time: int | None = None
-    """The first event with an earlier `time` than the one before it: perhaps the file was joined
-    from several."""
+    """The position of the first event whose `time` is earlier than the previous event's. This
+    suggests that several files were concatenated.
+    """
 
 
 class Event(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """One line. `index`, `time` and `error` are for people, and change no verdict."""
+    """One line of a history file. `index`, `time` and `error` do not affect the verdict."""
 
     process: int | str
     type: Literal["invoke", "ok", "fail", "info"]
@@ -132,7 +133,14 @@ class _Header(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def read_history(file: BinaryIO | Path | str) -> History:
-    """Read a history from a file or its path. Raises `HistoryError` for the first invalid line."""
+    """Read a history from a file.
+
+    Args:
+        file: A path, or a file opened in binary mode.
+
+    Raises:
+        HistoryError: A line is invalid. The error reports the first such line.
+    """
     if isinstance(file, Path | str):
         with Path(file).open("rb") as opened:
             return read_history(opened)
@@ -169,9 +177,9 @@ def _read_events(file: BinaryIO, ignored: set[str]) -> Iterator[tuple[int, Event
 
 
 def _read_foreign(first: int, content: bytearray, ignored: set[str]) -> Iterator[tuple[int, Event]]:
-    """Yield the events of a file, or of its rest, that other tools may have written.
+    """Yield the events in the rest of a file that is not in our format.
 
-    An event that begins on the same line as another one counts as a line of its own.
+    An event that starts on the same line as another one gets the next line number.
     """
     if len(content) > MAX_FOREIGN_BYTES:
         raise HistoryError(
@@ -183,14 +191,14 @@ def _read_foreign(first: int, content: bytearray, ignored: set[str]) -> Iterator
             number = max(number + 1, first + lines)
             yield number, _foreign_event(found, ignored)
     except JSONDecodeError as error:
-        number, trouble = first + error.lineno - 1, error.msg
+        number, problem = first + error.lineno - 1, error.msg
     except UnicodeDecodeError as error:
-        number, trouble = first + content.count(b"\n", 0, error.start), "not UTF-8"
-    except (ValueError, RecursionError) as error:  # msgspec's are among the first
-        number, trouble = max(number, first), str(error)
+        number, problem = first + content.count(b"\n", 0, error.start), "not UTF-8"
+    except (ValueError, RecursionError) as error:  # msgspec's errors are ValueErrors
+        number, problem = max(number, first), str(error)
     else:
         return
-    raise HistoryError(number, f"no event: {trouble}. {_USAGE}")
+    raise HistoryError(number, f"no event: {problem}. {_USAGE}")
 
 
 def _foreign_event(found: object, ignored: set[str]) -> Event:
@@ -208,7 +216,11 @@ def _foreign_event(found: object, ignored: set[str]) -> Event:
 
 
 def history_of(events: Iterable[Event]) -> History:
-    """Make a history of these events; positions count from 1. Raises `HistoryError`."""
+    """Build a history from events. Positions start at 1.
+
+    Raises:
+        HistoryError: The events do not pair up into invocations and responses.
+    """
     pairing = _Pairing()
     for number, event in enumerate(events, start=1):
         pairing.add(number, event)
@@ -216,7 +228,7 @@ def history_of(events: Iterable[Event]) -> History:
 
 
 def encode_history(events: Iterable[Event]) -> Iterable[bytes]:
-    """Yield the lines of a history file. The first one names the format."""
+    """Yield the lines of a history file, starting with a header that identifies the format."""
     encode = msgspec.json.Encoder().encode
     yield encode(_Header(FORMAT, VERSION)) + b"\n"
     for event in events:
@@ -230,7 +242,7 @@ _USAGE = (
 
 
 def _is_header(line: bytes) -> bool:
-    """Whether this line names our format. Raises `HistoryError` for another version."""
+    """Whether this line is our header. Raises `HistoryError` for another version."""
     try:
         header = msgspec.json.decode(line, type=_Header)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
@@ -245,13 +257,12 @@ def _is_header(line: bytes) -> bool:
 
 
 class _Pairing:
-    """Matches answers to invocations."""
+    """Matches responses to invocations."""
 
     def __init__(self) -> None:
         self._operations: list[Operation | None] = []
-        self._under_way: dict[int | str, int | None] = {}
-        """For each process, the index of its open operation; None if its last one ended with
-        `info`."""
+        self._in_flight: dict[int | str, int | None] = {}
+        """The index of each process's open operation, or None if its last one ended with `info`."""
 
         self._time = -math.inf
         self._back_in_time: int | None = None
@@ -264,11 +275,11 @@ class _Pairing:
         if event.type == "invoke":
             self._invoke(number, event)
             return
-        index = self._under_way.get(event.process)
+        index = self._in_flight.get(event.process)
         opened = None if index is None else self._operations[index]
         if index is None or opened is None:
             if event.process == "nemesis" and event.type == "info":
-                return  # Jepsen's notes on the faults that it caused
+                return  # Jepsen's record of the faults that it injected
             raise HistoryError(
                 number,
                 f"process {event.process!r} has nothing under way that could be {event.type!r}: "
@@ -276,31 +287,31 @@ class _Pairing:
             )
         _check_same(number, event, opened)
         if event.type == "info":
-            self._under_way[event.process] = None
+            self._in_flight[event.process] = None
             return
-        del self._under_way[event.process]
+        del self._in_flight[event.process]
         answered = replace(opened, output=_value(event), returned=number)
         self._operations[index] = None if event.type == "fail" else answered
 
     def _invoke(self, number: int, event: Event) -> None:
         if event.f is None:
             raise HistoryError(number, 'an invoke says what is asked for: give "f"')
-        if event.process in self._under_way:
-            index = self._under_way[event.process]
+        if event.process in self._in_flight:
+            index = self._in_flight[event.process]
             opened = None if index is None else self._operations[index]
-            trouble = (
+            problem = (
                 "ended unknown (info), so its operation may still take effect: go on under a name "
                 "that no process had"
                 if opened is None
                 else f"still waits for the answer to line {opened.invoked}: a process does one "
                 "thing at a time"
             )
-            raise HistoryError(number, f"process {event.process!r} {trouble}")
+            raise HistoryError(number, f"process {event.process!r} {problem}")
         if len(self._operations) == MAX_OPERATIONS:
             raise HistoryError(
                 number, f"more than {MAX_OPERATIONS} operations: check the history in parts, by key"
             )
-        self._under_way[event.process] = len(self._operations)
+        self._in_flight[event.process] = len(self._operations)
         self._operations.append(
             Operation(
                 event.process, event.f, _value(event), Missing.NO_ANSWER, number, None, event.key
@@ -308,19 +319,19 @@ class _Pairing:
         )
 
     def history(self) -> History:
-        there = tuple(each for each in self._operations if each is not None)
-        failed = len(self._operations) - len(there)
-        return History(there, failed, back_in_time=self._back_in_time)
+        kept = tuple(each for each in self._operations if each is not None)
+        failed = len(self._operations) - len(kept)
+        return History(kept, failed, back_in_time=self._back_in_time)
 
 
 def _check_same(number: int, event: Event, operation: Operation) -> None:
-    """Check that an answer does not contradict its invocation."""
+    """Check that a response does not contradict its invocation."""
     for name in ("f", "key"):
-        said, asked = getattr(event, name), getattr(operation, name)
-        if said is not None and said != asked:
+        given, asked = getattr(event, name), getattr(operation, name)
+        if given is not None and given != asked:
             raise HistoryError(
                 number,
-                f"{name} is {said!r}, but line {operation.invoked} asked for {asked!r}: "
+                f"{name} is {given!r}, but line {operation.invoked} asked for {asked!r}: "
                 "repeat it, or leave it out",
             )
 

@@ -1,14 +1,15 @@
-"""Checks whether a history of clients is linearizable (Herlihy and Wing 1990).
+"""Checks whether a client history is linearizable (Herlihy and Wing 1990).
 
-It is if each operation could have happened at one moment between its invocation and its answer.
+A history is linearizable if each operation could have taken effect atomically at some point between
+its invocation and its response.
 
     with open("history.jsonl", "rb") as file:
         history = read_history(file)
     result = check_history(history, Register())
     result.linearizable, result.conflict
 
-`history` reads histories; `sequential` defines what the object does for one client alone;
-`ordering` searches one partition for an order, and `conflict` finds the operations to blame.
+`history` reads histories, and `sequential` defines how the object behaves with a single client.
+`ordering` searches one partition for a valid order, and `conflict` finds the operations to blame.
 """
 
 from __future__ import annotations
@@ -26,42 +27,48 @@ from paxos.proof.histories.sequential import Model
 __all__ = ["MAX_STATES", "Linearizability", "check_history"]
 
 MAX_STATES = 1_000_000
-"""By default, how many configurations of one partition are remembered: some 300 MB."""
+"""The default limit on configurations stored for one partition: about 300 MB."""
 
 FIRST_STATES = 1_000
-"""How many configurations each partition gets before others are searched. One for each operation,
-and as many again, come on top: the direct way to an order needs them."""
+"""How many configurations each partition gets in the first round. Two more per operation are added,
+because even a search without backtracking needs them.
+"""
 
 
 class Linearizability(Immutable):
     """The result of a check."""
 
     linearizable: bool | None
-    """None if a search was stopped before it could tell."""
+    """None if the search was stopped before it reached a verdict."""
     operations: int
     partitions: int
     states: int
-    """How many configurations were seen, in all partitions."""
+    """How many search configurations were visited, across all partitions."""
     failing: tuple[object, ...]
     """Partitions that are certainly not linearizable, the easiest to explain first."""
     conflict: Conflict | None
-    """The operations in the first of these that have no order."""
+    """The operations that cannot be ordered in the first failing partition."""
     unknown: tuple[object, ...]
-    """The partitions that were not decided, because their search was stopped or another one
-    fails."""
+    """The partitions without a verdict, because their search was stopped or another one failed."""
     stopped: str | None
-    """Why the search of the first of these was stopped."""
+    """Why the search of the first unknown partition was stopped."""
 
 
 def check_history(
     history: History, model: Model, max_states: int = MAX_STATES, watch: Watch | None = None
 ) -> Linearizability:
-    """Check each partition of a history separately.
+    """Check whether a history is linearizable, one partition at a time.
 
-    `max_states` limits the configurations that are remembered for one partition. `watch` is called
-    now and then, with the number of configurations of the current partition. If it returns a
-    string, the search ends, with this reason. Raises `HistoryError` for an operation that the model
-    does not know.
+    Args:
+        history: The operations to check.
+        model: The sequential specification of the object.
+        max_states: The maximum number of search configurations to store for one partition.
+        watch: Called periodically with the number of configurations in the current partition. If it
+            returns a string, the search stops with that reason.
+
+    Raises:
+        HistoryError: The model does not support one of the operations.
+        MisuseError: `max_states` is less than 1.
     """
     if max_states < 1:
         raise MisuseError(f"{max_states} states are too few for a search: give 1 or more")
@@ -92,10 +99,11 @@ def _orders(
     max_states: int,
     watch: Watch | None,
 ) -> dict[object, Ordering]:
-    """Search each partition for a moment, and then the undecided ones for longer and longer.
+    """Search each partition briefly, then retry the undecided ones with growing limits.
 
-    So a hard partition never hides that another one has no order. Once that is known, the hard ones
-    do not matter. Each search begins again, because the memory of many would not fit.
+    That way a hard partition cannot hide a failure in another one. Once a failure is known, the
+    hard partitions no longer matter. Each retry starts from scratch, because keeping many searches
+    would take too much memory.
     """
     found: dict[object, Ordering] = {}
     waiting, fails = deque((name, 1) for name in partitions), False
@@ -112,7 +120,7 @@ def _orders(
 
 
 def _partitions(operations: Iterable[Operation], model: Model) -> dict[object, list[Operation]]:
-    """Group the operations by partition, in the order of the first of each."""
+    """Group the operations by partition, in order of first appearance."""
     partitions: dict[object, list[Operation]] = {}
     for operation in map(model.normalized, operations):
         complaint = model.complaint(operation)

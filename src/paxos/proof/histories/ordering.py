@@ -1,30 +1,31 @@
-"""The search for an order of one partition's operations that a model allows.
+"""Searches for an order of one partition's operations that the model allows.
 
-It is the search of Wing and Gong (1993): take an operation that no other one precedes, try it on
-the model, go on, and go back if that leads nowhere. Lowe's (2017) memory of configurations avoids
-following two ways to the same set of operations and the same state. A set is stored relative to the
-first operation that it lacks, so the cost of a step depends on how many operations overlap, and not
-on the length of the history.
+This is the algorithm of Wing and Gong (1993): take an operation that no other one precedes, apply
+it to the model, continue, and backtrack at a dead end. As in Lowe (2017), visited *configurations*
+(a set of ordered operations and a state) are memoized. A set is stored relative to the first
+operation that it lacks, so the cost of a step depends on the concurrency, not on the length of the
+history.
 
-Eight rules cut the search short. None loses an order, and each is tested against a search of all
-permutations. They depend on a model's hints; a model without hints gets the plain search.
+Eight rules prune the search. None discards a valid order, and each is tested against a search of
+all permutations. They rely on the model's hints: the state that an operation *needs*, and the one
+that it *makes*. A model without hints gets the plain search.
 
-A. An operation that changes nothing is taken as soon as it is possible. In any order that has it
-   later, it can be moved to here.
-B. A state is not left while a completed operation still needs it and no remaining one makes it:
-   that operation would never be possible again.
-C. An unknown operation is taken only if one that could follow it at once needs it. In an order with
-   the fewest unknown operations, each is followed by one that needs it.
-D. Steps are not taken back if no remaining operation needs a state between the first and the last
-   of them, and none has varying needs or makes. With the operations that rule A took after them,
-   they can be moved to here in any order, because their old neighbours need none of these states.
-E. A needed state must come from somewhere: from the present one, or from one that an operation
-   leaves that was invoked before. If the model says that none leads to it, the search goes back.
-F. A needed state existed. If only one operation leaves a state, it has taken effect before the
-   first operation that needs this state returns. So it counts as returned then, answered or not.
-G. States that no operation can tell apart count as one, such as the orders of appends that are
+A. A read-only operation is taken as soon as it is possible. In any order that has it later, it can
+   be moved here.
+B. The search does not leave a state that a completed operation still needs and no remaining one
+   makes: that operation could never be taken.
+C. An unknown operation is taken only if a possible next operation needs it. In an order with the
+   fewest unknown operations, each is followed by one that needs it.
+D. Steps are not undone if no remaining operation needs a state between the first and the last of
+   them, and none has varying needs or makes. Together with the operations that rule A took after
+   them, they can be moved here in any order, because their old neighbors need none of these states.
+E. A needed state must be reachable from the current state, or from one that an earlier invoked
+   operation makes. If the model says that it is not, the search backtracks.
+F. If only one operation makes a state, it took effect before the first operation that needs this
+   state returned. So it counts as having returned by then, even without a response.
+G. States that no operation can distinguish are merged, such as the orders of appends that are
    overwritten unread. Only a refusal (see below) can need an unknown operation for such a state.
-H. A way that uses more unknown operations to get to the same point as an earlier one is dropped.
+H. A path is dropped if an earlier one reached the same point with fewer unknown operations.
 """
 
 from __future__ import annotations
@@ -43,20 +44,19 @@ from paxos.proof.histories.sequential import Hint, Model, State
 __all__ = ["Ordering", "Watch", "order"]
 
 Watch = Callable[[int], str | None]
-"""Called now and then, with the number of configurations so far. A returned string ends the search.
-"""
+"""Called periodically with the number of configurations so far. Return a string to stop."""
 
 WATCH_EVERY = 512
 
 MAX_FRUITLESS_STEPS = 1_000
-"""After this many configurations without progress, a search has lost its way."""
+"""After this many configurations without progress, the search is retried without refusals."""
 
 
 class Ordering(Immutable):
     """The result of a search."""
 
     possible: bool | None
-    """None if the search was stopped before it could tell."""
+    """None if the search was stopped before it reached a verdict."""
     order: tuple[Operation, ...] = ()
     """If possible: one order, including the unknown operations that it needs."""
     states: int = 0
@@ -71,7 +71,7 @@ def order(
 ) -> Ordering:
     """Search one partition; stop at `max_states` configurations, or when `watch` returns a reason.
 
-    When the search loses its way, the history is first tried without its refusals.
+    If the search stops making progress, the history is first tried without its refusals.
     """
     search = _Search(model, operations)
     return (
@@ -85,7 +85,7 @@ def order(
 def _order_around_refusals(
     whole: _Search, operations: Iterable[Operation], max_states: int, watch: Watch | None
 ) -> Ordering | None:
-    """Order the other operations, and insert the refusals; None if that decides nothing."""
+    """Order the other operations, then insert the refusals. Return None if that is inconclusive."""
     refusals, others = split_refusals(whole.model, operations)
     if not refusals:
         return None
@@ -101,9 +101,9 @@ def _order_around_refusals(
 
 @dataclass(slots=True)
 class _Frame:
-    """A step of the search, which may have to be taken back."""
+    """A step of the search, which may have to be undone."""
 
-    taken: int  # -1: the beginning
+    taken: int  # -1 for the initial frame
     before: State
     state: State
     linearized: tuple[int, int, int]
@@ -119,9 +119,9 @@ class _Frame:
 
 
 class _Search:
-    """The search. Known operations have the numbers 0 to n - 1, by invocation; unknown ones follow.
+    """One search. Known operations are numbered from 0 in invocation order; unknown ones follow.
 
-    An operation is known if it has certainly taken effect, and `due` tells by when (rule F).
+    An operation is known if it certainly took effect, and `due` is its deadline (rule F).
     Invocations and returns form a linked list (Lowe 2017, section 3), whose head is entry 0.
     """
 
@@ -140,27 +140,28 @@ class _Search:
             (need, Hint.VARIES) if made is Hint.VARIES else (need,)
             for need, made in zip(self.needs, self.makes, strict=True)
         ]
-        """The states, or hints, that an operation may want to follow."""
+        """For each operation, the states or hints that may have to precede it."""
         self.classify = model.classifier(self.operations)
         self.has_refusals = bool(split_refusals(model, known)[0])
         self._link()
         self._group()
         self._count()
         self.first, self.later, self.unknown_taken = 0, 0, 0
-        """The operations that are in order: all known ones below `first`, those in the bits of
-        `later`, and bits of unknown ones."""
+        """The operations ordered so far: all known ones below `first`, those in the bit set
+        `later`, and the unknown ones in the bit set `unknown_taken`.
+        """
         self.seen: set[tuple[int, int, int, State]] = set()
         self.first_used: dict[tuple[int, int, State], int] = {}
-        """The unknown operations on the first way to each configuration of known ones (rule H)."""
+        """The unknown operations on the first path to each configuration of known ones (rule H)."""
         self.furthest = 0
         """The last return that the search could not include so far."""
         self.least = self.remaining
-        """How few known operations were left at the furthest point."""
+        """How many known operations remained at the furthest point."""
         self.stack = [_Frame(-1, Hint.IMPOSSIBLE, model.initial, self._linearized())]
-        self._look_around(self.stack[0])
+        self._expand(self.stack[0])
 
     def _link(self) -> None:
-        """Make the list of entries."""
+        """Build the linked list of invocations and returns."""
         entries = [(each.invoked, i, True) for i, each in enumerate(self.operations[: self.known])]
         entries += [(at, i, False) for i, at in enumerate(self.due)]
         entries.sort()
@@ -177,7 +178,7 @@ class _Search:
     def _group(self) -> None:
         """Group unknown operations with equal requests.
 
-        The earliest is always taken first, because it may stand wherever another one may.
+        The earliest of a group is always taken first, because it fits wherever a later one does.
         """
         groups: dict[object, list[int]] = defaultdict(list)
         for i in range(self.known, len(self.operations)):
@@ -200,18 +201,18 @@ class _Search:
 
     # The search itself.
 
-    def run(self, max_states: int, patience: int, watch: Watch | None) -> Ordering | None:
+    def run(self, max_states: int, max_fruitless: int, watch: Watch | None) -> Ordering | None:
         """Search until an order is complete, or nothing is left to try.
 
-        Returns None if `max_states` are seen before, or more than `patience` since the furthest
-        point; then it can be called again.
+        Return None after `max_states` configurations, or after more than `max_fruitless` without
+        progress. Calling it again resumes the search.
         """
-        seen, stack, asked, got_further = self.seen, self.stack, 0, len(self.seen)
+        seen, stack, next_watch, last_progress = self.seen, self.stack, 0, len(self.seen)
         while self.remaining:
             frame = stack[-1]
             if not frame.choices and not self._turns_to_unknown(frame):
                 self.furthest = max(self.furthest, self.due[frame.blocker])
-                self._take_back(stack.pop())
+                self._backtrack(stack.pop())
                 if not stack:
                     return Ordering(False, states=len(seen), blocked=self.furthest)
                 continue
@@ -220,7 +221,7 @@ class _Search:
             kind = self.classify(following.state)
             if kind is Hint.IMPOSSIBLE or self._is_hopeless(following):
                 continue
-            self._look_around(following)
+            self._expand(following)
             configuration = (self.first, self.later, self.unknown_taken, kind)
             used = self.first_used.setdefault((self.first, self.later, kind), self.unknown_taken)
             if configuration in seen or used == used & self.unknown_taken != self.unknown_taken:
@@ -228,14 +229,14 @@ class _Search:
                 continue
             seen.add(configuration)
             self._settle()
-            if len(seen) >= asked:
-                asked = len(seen) + WATCH_EVERY
+            if len(seen) >= next_watch:
+                next_watch = len(seen) + WATCH_EVERY
                 stopped = watch(len(seen)) if watch is not None else None
                 if stopped is not None:
                     return Ordering(None, states=len(seen), stopped=stopped)
             if self.remaining < self.least:
-                self.least, got_further = self.remaining, len(seen)
-            if len(seen) >= max_states or len(seen) - got_further > patience:
+                self.least, last_progress = self.remaining, len(seen)
+            if len(seen) >= max_states or len(seen) - last_progress > max_fruitless:
                 return None
         return Ordering(True, self._order(stack), len(seen))
 
@@ -243,13 +244,13 @@ class _Search:
         return self.first, self.later, self.unknown_taken
 
     def _take(self, frame: _Frame, i: int) -> _Frame:
-        """Put an operation next."""
+        """Append operation `i` to the order."""
         linearized = self._linearized()
         state = self.model.step(frame.state, self.operations[i])
         self._lift(i)
         return _Frame(i, frame.state, state, linearized, blocker=frame.blocker)
 
-    def _take_back(self, frame: _Frame) -> None:
+    def _backtrack(self, frame: _Frame) -> None:
         for i in reversed(frame.absorbed):
             self._unlift(i)
         if frame.taken >= 0:
@@ -262,11 +263,11 @@ class _Search:
 
     # The possible next operations.
 
-    def _look_around(self, frame: _Frame) -> None:
-        """Take the operations that change nothing (rule A), and find the possible next ones.
+    def _expand(self, frame: _Frame) -> None:
+        """Take the read-only operations (rule A), and find the possible next ones.
 
-        An operation may come next if it was invoked before the first return of one that is not in
-        order yet (Wing and Gong 1993, section 3).
+        An operation may come next if it was invoked before any unordered operation returned (Wing
+        and Gong 1993, section 3).
         """
         state, operations, needs, makes = frame.state, self.operations, self.needs, self.makes
         step = self.model.step
@@ -317,25 +318,25 @@ class _Search:
             if need in looked_for:
                 continue
             looked_for.add(need)
-            for g in self._groups_of_use(need):
+            for g in self._useful_groups(need):
                 i = -1 if g in looked_at else self._next_of(g, frame.blocker)
                 looked_at.add(g)
                 if i < 0:
                     continue
                 wanted += self.wants[i]
-                if self._is_of_use(frame.state, i):
+                if self._is_useful(frame.state, i):
                     found.append(i)
         return found
 
-    def _is_of_use(self, state: State, i: int) -> bool:
+    def _is_useful(self, state: State, i: int) -> bool:
         """Whether an unknown operation is possible in this state, and passes rule G."""
         after = self.model.step(state, self.operations[i])
         return after is not Hint.IMPOSSIBLE and (
             self.has_refusals or self.classify(after) is not Hint.UNSEEN
         )
 
-    def _groups_of_use(self, need: State) -> Iterable[int]:
-        """Yield the groups of unknown operations that could leave a needed state."""
+    def _useful_groups(self, need: State) -> Iterable[int]:
+        """Return the groups of unknown operations that could make a needed state."""
         if need is Hint.VARIES:
             return range(len(self.groups))
         return (*self.groups_making.get(need, ()), *self.groups_making.get(Hint.VARIES, ()))
@@ -361,7 +362,7 @@ class _Search:
         )
 
     def _settle(self) -> None:
-        """Apply rule D: forget the alternatives to the last steps."""
+        """Apply rule D: discard the alternatives to the last steps."""
         left, stack = self.all_needs, self.stack
         if left[stack[-1].state] or left[Hint.VARIES] or self.all_makes[Hint.VARIES]:
             return
@@ -389,11 +390,11 @@ class _Search:
 
     def _leads_to(self, sources: Iterable[State], need: State) -> bool:
         """Whether one of these states is the needed one, or may become it."""
-        there = (each for each in sources if not isinstance(each, Hint))
-        return any(each == need or self.model.leads_to(each, need) for each in there)
+        candidates = (each for each in sources if not isinstance(each, Hint))
+        return any(each == need or self.model.leads_to(each, need) for each in candidates)
 
     def _unknown_lead_to(self, need: State, blocker: int) -> bool:
-        """Whether an unused unknown operation that was invoked early enough leads there."""
+        """Whether an unused unknown operation, invoked early enough, leads to the needed state."""
         if need not in self.groups_leading_to:
             self.groups_leading_to[need] = [
                 g
@@ -403,10 +404,10 @@ class _Search:
             ]
         return any(self._next_of(g, blocker) >= 0 for g in self.groups_leading_to[need])
 
-    # The operations that are in order.
+    # The set of ordered operations.
 
     def _lift(self, i: int) -> None:
-        """Add an operation to those in order, and remove it from the list."""
+        """Mark an operation as ordered, and remove it from the linked list."""
         need = self.needs[i]
         self.all_needs[need] -= 1
         self.all_makes[self.makes[i]] -= 1
@@ -417,7 +418,7 @@ class _Search:
         self.known_needs[need] -= 1
         self.remaining -= 1
         before, after = self.before, self.after
-        for at in (self.return_at[i], self.call_at[i]):  # so that `after` an invocation stays right
+        for at in (self.return_at[i], self.call_at[i]):  # this order keeps `after` valid
             left, right = before[at], after[at]
             after[left], before[right] = right, left
         if i != self.first:
@@ -447,7 +448,7 @@ class _Search:
 
 
 def _deadlines(model: Model, operations: Sequence[Operation]) -> list[int]:
-    """Return by when each operation has taken effect; `NEVER` if that is not certain (rule F)."""
+    """Return the deadline by which each operation took effect, or `NEVER` (rule F)."""
     due = [each.due for each in operations]
     only_makers = _only_makers(model, operations)
     for i in sorted(range(len(due)), key=due.__getitem__):
@@ -459,7 +460,7 @@ def _deadlines(model: Model, operations: Sequence[Operation]) -> list[int]:
 
 
 def _only_makers(model: Model, operations: Sequence[Operation]) -> dict[State, int]:
-    """Return the states that only one operation can leave, with the index of that operation."""
+    """Return the states that only one operation makes, with the index of that operation."""
     makes = [model.makes(each) for each in operations]
     times = Counter(makes)
     if times[Hint.VARIES]:
@@ -476,16 +477,15 @@ def _useful(
 ) -> list[Operation]:
     """Return the unknown operations that may matter.
 
-    The others neither enable an order nor prevent one. An operation that changes no state may as
-    well not have happened. The same holds for one that leaves a state which nothing needs, if all
-    later operations name the states that they need and make.
+    The others neither enable nor prevent an order. A read-only operation can be ignored. So can one
+    that makes a state that no operation needs, provided that no operation has varying hints.
     """
     left = [each for each in unknown if model.makes(each) is not Hint.SAME]
     known = list(known)
     while True:
-        there = [*known, *left]
-        needs = {model.needs(each) for each in there}
-        if Hint.VARIES in needs or any(model.makes(each) is Hint.VARIES for each in there):
+        candidates = [*known, *left]
+        needs = {model.needs(each) for each in candidates}
+        if Hint.VARIES in needs or any(model.makes(each) is Hint.VARIES for each in candidates):
             return left
         useful = [each for each in left if model.makes(each) in needs]
         if len(useful) == len(left):
@@ -493,11 +493,10 @@ def _useful(
         left = useful
 
 
-# Refusals: operations that change nothing, above all a cas that found another value. One tells only
-# what the state was not. While one is left, any operation may be of use, if only to leave the
-# forbidden state, so the search can rule out little. But refusals rarely decide anything. A history
-# without an order for the other operations has none at all, and an order of the others usually has
-# room for the refusals.
+# A refusal is an operation that changes nothing and only shows what the state was not, typically a
+# failed cas. While one remains, any operation may be useful just to leave the forbidden state, so
+# the search can prune little. But refusals rarely decide the verdict. If the other operations have
+# no order, the history has none, and if they have one, the refusals usually fit into it.
 
 
 def split_refusals(
@@ -514,7 +513,7 @@ def split_refusals(
 def put_refusals_in(
     model: Model, order: Sequence[Operation], refusals: Iterable[Operation]
 ) -> tuple[Operation, ...] | None:
-    """Insert the refusals into an order, each as early as possible; None if one finds no place."""
+    """Insert each refusal into an order as early as possible. Return None if one does not fit."""
     known = (each for each in refusals if each.known)
     waiting = deque(sorted(known, key=lambda each: each.invoked))
     complete: list[Operation] = []

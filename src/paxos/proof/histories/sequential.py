@@ -1,8 +1,8 @@
 # ruff: noqa: D102 - `Model` says what its methods return
-"""Sequential models: what an object does if one client uses it alone.
+"""Sequential models: how an object behaves with a single client.
 
-A model is a sequential specification (Herlihy and Wing 1990, section 2.2). Four come with paxos: a
-register, a store of keys and values, a counter and a queue. To make your own, derive from `Model`.
+A model is a sequential specification (Herlihy and Wing 1990, section 2.2). Four are built in: a
+register, a key-value store, a counter and a queue. To write your own, subclass `Model`.
 """
 
 from __future__ import annotations
@@ -24,31 +24,32 @@ State: TypeAlias = Hashable
 
 
 class Hint(Enum):
-    """Answers of a model that are not states. No state equals them."""
+    """Special values that a model's methods return instead of a state."""
 
     IMPOSSIBLE = "impossible"  # not possible with this outcome, in this state
     ANY = "any"  # possible in every state
     SAME = "same"  # leaves every state unchanged
     VARIES = "varies"  # depends on the state
-    UNSEEN = "unseen"  # a state that nobody reads: see `Model.classifier`
+    UNSEEN = "unseen"  # a state that is never read: see `Model.classifier`
 
-    __hash__ = object.__hash__  # like equality; the enumeration's own is slow
+    __hash__ = object.__hash__  # faster than Enum's own hash
 
 
 class Model(ABC):
     """A sequential specification.
 
-    `step` defines everything. `needs` and `makes` are hints: they let the checker look further
-    ahead, and must agree with `step`. States are immutable and hashable.
+    `step` defines the behavior. `needs` and `makes` are optional hints that speed up the checker,
+    and must be consistent with `step`. States must be immutable and hashable.
     """
 
     initial: State
 
     @abstractmethod
     def step(self, state: State, operation: Operation) -> State:
-        """Return the state after an operation, or `Hint.IMPOSSIBLE` if it could not end like this.
+        """Return the state after an operation, or `Hint.IMPOSSIBLE` if its output cannot occur.
 
-        An operation without an answer has the output `Missing.NO_ANSWER`, which fits any outcome.
+        An operation without a response has the output `Missing.NO_ANSWER`, which matches any
+        outcome.
         """
 
     def partition(self, operation: Operation) -> Hashable:
@@ -60,19 +61,19 @@ class Model(ABC):
         return operation.key
 
     def normalized(self, operation: Operation) -> Operation:
-        """Return an operation as the other methods expect it, if it may be written otherwise."""
+        """Convert an operation from another notation to the form that the model expects."""
         return operation
 
     def complaint(self, operation: Operation) -> str | None:
-        """Return why this object does not know an operation, and the remedy; or None."""
+        """Return an error message if the model does not support the operation, or else None."""
         return None
 
     def needs(self, operation: Operation) -> State:
-        """Return the only state in which it is possible; or `Hint.ANY`, or `Hint.VARIES`."""
+        """Return the only state in which the operation is possible, `Hint.ANY` or `Hint.VARIES`."""
         return Hint.VARIES
 
     def makes(self, operation: Operation) -> State:
-        """Return the state after it, whatever was before; or `Hint.SAME`, or `Hint.VARIES`."""
+        """Return the state that the operation always produces, `Hint.SAME` or `Hint.VARIES`."""
         return Hint.VARIES
 
     def leads_to(self, state: State, wanted: State) -> bool:
@@ -80,18 +81,19 @@ class Model(ABC):
         return True
 
     def classifier(self, operations: Sequence[Operation]) -> Callable[[State], State]:
-        """Return a function that merges the states that these operations cannot tell apart.
+        """Return a function that merges states that these operations cannot distinguish.
 
-        It returns `Hint.IMPOSSIBLE` for a state that is part of no order, and `Hint.UNSEEN` for one
-        that makes nothing possible, now or later, except a refusal such as a failed cas.
+        The function returns `Hint.IMPOSSIBLE` for a state that is part of no valid order. It
+        returns `Hint.UNSEEN` for a state that enables no operation, now or later, except a refusal
+        such as a failed cas.
         """
         return lambda state: state
 
 
 class Register(Model):
-    """One value, or one for each key: read, write, cas (compare and set). None at first.
+    """A register, or one per key, with read, write and cas (compare-and-swap). Initially None.
 
-    The input of cas is (expected, new). Its output is False if another value was found.
+    The input of cas is `(expected, new)`. Its output is False if the comparison failed.
     """
 
     names: ClassVar[dict[str, str]] = {"read": "read", "write": "write", "cas": "cas"}
@@ -123,7 +125,7 @@ class Register(Model):
                 return Hint.ANY if answer is Missing.NO_ANSWER else answer
             case "cas":
                 return Hint.VARIES if operation.output is False else _pair(operation)[0]
-            case "append":  # not to a number; but few programs put numbers into such a key
+            case "append":  # impossible on a number, but such keys rarely hold numbers
                 return Hint.VARIES
             case _:
                 return Hint.ANY
@@ -142,7 +144,7 @@ class Register(Model):
                 return operation.input
 
     def normalized(self, operation: Operation) -> Operation:
-        """Take the key out of a value `[key, value]`, as Jepsen writes it for several registers."""
+        """Extract the key from a `[key, value]` pair, as Jepsen writes for multiple registers."""
         given, answer = map(_parts, (operation.input, operation.output))
         is_cas = self.names.get(operation.f) == "cas"
         if operation.key is not None or len(given) != 2 or (is_cas and not _parts(given[1])):
@@ -158,10 +160,10 @@ class Register(Model):
 
 
 class KeyValue(Register):
-    """Keys, each with a value or none: get, put, delete, cas and append.
+    """A key-value store with get, put, delete, cas and append.
 
-    The state is that of one key; None means that the key does not exist. `append` treats a missing
-    key like "".
+    The state is the value of one key, or None if the key does not exist. `append` treats a missing
+    key as an empty string.
     """
 
     names: ClassVar[dict[str, str]] = {
@@ -173,12 +175,12 @@ class KeyValue(Register):
     }
 
     def leads_to(self, state: State, wanted: State) -> bool:
-        """Whether `wanted` begins with `state`, because appending leads only to such values."""
+        """Whether `wanted` starts with `state`, since appending can only extend a value."""
         start = "" if state is None else state
         return isinstance(wanted, str) and isinstance(start, str) and wanted.startswith(start)
 
     def classifier(self, operations: Sequence[Operation]) -> Callable[[State], State]:
-        """Merge the strings that are no prefix of anything that is read or expected."""
+        """Merge the strings that are not a prefix of any value that is read or expected."""
         has_numbers = any(isinstance(self.makes(op), int) for op in operations)
         if has_numbers or type(self).step is not KeyValue.step:  # then strings differ in more ways
             return super().classifier(operations)
@@ -202,9 +204,9 @@ class KeyValue(Register):
 
 
 class CounterModel(Model):
-    """A number, or one for each key: add and read. 0 at first.
+    """A counter, or one per key, with add and read. Initially 0.
 
-    The output of add is the new number, if the counter tells it.
+    The output of add is the new value, if the counter returns it.
     """
 
     initial: State = 0
@@ -244,9 +246,9 @@ class CounterModel(Model):
 
 
 class QueueModel(Model):
-    """Items in order, or one queue for each key: put and pop. Empty at first.
+    """A FIFO queue, or one per key, with put and pop. Initially empty.
 
-    The output of pop is the first item, or None if there is none.
+    The output of pop is the first item, or None if the queue is empty.
     """
 
     initial: State = ()
@@ -268,7 +270,7 @@ class QueueModel(Model):
         return Hint.SAME if operation.f == "pop" and operation.output is None else Hint.VARIES
 
     def classifier(self, operations: Sequence[Operation]) -> Callable[[State], State]:
-        """Rule out queues whose order contradicts the pops, and merge items that no pop names."""
+        """Rule out queues whose order contradicts the pops, and merge items that no pop returns."""
         if type(self).step is not QueueModel.step:
             return super().classifier(operations)
         puts = Counter(op.input for op in operations if op.f == "put")

@@ -1,5 +1,5 @@
-"""The rules of the algorithm, and a mutant without each of them.
+"""The rules of the algorithm, each with a mutant that breaks it.
 
-The Markdown files are the source, and `table` has their contents. The Python file next to a text
-has its mutants: classes of a few lines in nodes that are otherwise real.
+The Markdown files define the rules, and `table` loads them. The Python file next to each chapter
+has its mutants: small subclasses that replace one part of an otherwise real node.
 """

@@ -21,10 +21,10 @@ AnyNode: TypeAlias = Node[str] | HeartbeatNode[str]
 AnyMachine: TypeAlias = Machine[Any, DurableState[str], str]
 
 Asking: TypeAlias = tuple[T, Accept[str] | None]
-"""A proposer after a promise, and what it asks for then."""
+"""A proposer after it receives a promise, and the Accept that it sends, if any."""
 
 Telling: TypeAlias = tuple[T, Chosen[str] | None]
-"""A learner after a vote, and what it tells then."""
+"""A learner after it receives a vote, and the Chosen that it sends, if any."""
 
 AnyService: TypeAlias = Service[Any, Any]
 AnyWorld: TypeAlias = World[Any]
@@ -33,10 +33,9 @@ Perform: TypeAlias = Callable[[AnyService, AnyWorld, AnySave | None], None]
 
 
 class DiskBetween:
-    """A disk that passes all calls on to another one. Mutants of durable memory override a method.
+    """A proxy between a store and its real or simulated disk. Storage mutants override a method.
 
-    It stands between a store and its real or simulated disk. Each opening of the store makes a new
-    one.
+    A new proxy is created each time the store is opened.
     """
 
     def __init__(self, disk: Disk) -> None:
@@ -47,7 +46,7 @@ class DiskBetween:
 
 
 class WorldBetween:
-    """Stands between `perform` and a world, and passes all calls on. Mutants override a method."""
+    """A proxy between `perform` and a world. Mutants override a method."""
 
     def __init__(self, service: AnyService, world: AnyWorld) -> None:
         self.service = service
@@ -57,19 +56,19 @@ class WorldBetween:
         return getattr(self.world, name)
 
     def hear(self, own: Iterable[Envelope[Any]]) -> None:
-        """Pass messages of the node to itself to its service."""
+        """Deliver the messages that the node sent to itself."""
         for envelope in own:
             self.service.receive(envelope, self.world.now())
 
     @classmethod
     def perform(cls, service: AnyService, world: AnyWorld, saved: AnySave | None = None) -> None:
-        """Perform the effects of a service in the order of this mutant."""
+        """Perform a service's effects through this proxy."""
         between: Any = cls(service, world)
         perform(service, between, saved)
 
 
 class SendsAtOnce(LogMachine[Any]):
-    """A machine, of one decision or of a log, that sends some messages before the disk has them."""
+    """A machine, single-decree or log, that sends some messages before their state is on disk."""
 
     __slots__ = ()
 
@@ -96,7 +95,7 @@ class Breakage:
 
     @classmethod
     def named(cls, *classes: str) -> Self:
-        """Import the classes from the files beside this one. Name them like `roles.SaysItOnce`."""
+        """Import mutant classes from this package by names such as `roles.SaysItOnce`."""
         found: list[type] = []
         for each in classes:
             file, name = each.split(".")
@@ -105,12 +104,12 @@ class Breakage:
 
     def part(self, real: type[T]) -> type[T]:
         """Return the mutant that derives from this class, or else the class itself."""
-        plain = get_origin(real) or real  # of `Node[str]` it is `Node`
+        plain = get_origin(real) or real  # `Node` for `Node[str]`
         mutants: list[type[T]] = [each for each in self.classes if issubclass(each, plain)]
         return mutants[0] if mutants else real
 
     def has_own(self, real: type[object]) -> bool:
-        """Whether a class of the user's replaces this one, and not a mutant of ours."""
+        """Whether a user's class, rather than a built-in mutant, replaces this class."""
         return not self.part(real).__module__.startswith("paxos.")
 
     def with_roles(self, node: Node[T]) -> Node[T]:
@@ -123,7 +122,7 @@ class Breakage:
         )
 
     def disk(self, disk: T) -> T:
-        """Return the disk to open a store with. Call it again for each opening."""
+        """Wrap a disk in the mutant's proxy, if any. Call this each time the store is opened."""
         between: Any = self.part(DiskBetween)
         return disk if between is DiskBetween else between(disk)
 

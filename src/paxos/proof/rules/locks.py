@@ -1,5 +1,5 @@
-# ruff: noqa: D102 - what a method of a mutant does wrong, its class says
-"""Locks that each break one rule: on the side of a program, of a node, or in the replicated state.
+# ruff: noqa: D102 - the class docstring describes each mutant
+"""Mutants that each break one lock rule in the client, the node or the replicated state.
 
 The Markdown file of the same name has the rules.
 """
@@ -19,7 +19,7 @@ from paxos.state_machine.application import Call, command, query
 
 
 class HoldsUntilItIsTold(Holder):
-    """Believes in its locks until the log says that they are lost."""
+    """Assumes that it holds its locks until the log reports them lost."""
 
     def _extend(self, sent_at: float) -> None:
         super()._extend(sent_at)
@@ -27,22 +27,22 @@ class HoldsUntilItIsTold(Holder):
 
 
 class CountsFromTheAnswer(Holder):
-    """Takes a lease to be as young as the answer to its renewal."""
+    """Measures a lease from the reply to its renewal, not from the request."""
 
     def _renew(self, now: float) -> Order:
         order = super()._renew(now)
 
-        def answered(answer: Any, heard_at: float) -> None:
+        def answered(answer: Any, received_at: float) -> None:
             before = self.good_until
-            order.answered(answer, heard_at)
+            order.answered(answer, received_at)
             if self.good_until != before:
-                self._extend(heard_at)
+                self._extend(received_at)
 
         return Order(order.call, answered, order.failed)
 
 
 class CountsSinceItsStart(Ticker):
-    """Does not notice that time has passed in the log, by its own ticks or those of others."""
+    """Ignores earlier ticks, its own and those of other nodes, when it measures elapsed time."""
 
     def due(self, objects: Objects, now: float) -> Call[None] | None:
         if self._seen >= 0:
@@ -51,14 +51,14 @@ class CountsSinceItsStart(Ticker):
 
 
 class NeverTicks(Ticker):
-    """Lets no time pass in the log."""
+    """Never advances log time."""
 
     def due(self, objects: Objects, now: float) -> Call[None] | None:
         return None
 
 
 class CountsTheWholeFirstTick(Objects):
-    """Takes a renewed lease to be as old as the tick before it."""
+    """Measures a renewed lease from the tick before the renewal."""
 
     @command
     def tick(self: LeaseStore, seen: int, passed: int) -> None:
@@ -69,7 +69,7 @@ class CountsTheWholeFirstTick(Objects):
 
 
 class CountsEveryTick(Objects):
-    """Lets time pass although another tick has done so for the same moment."""
+    """Applies a tick even if another tick has already advanced from the same log time."""
 
     @command
     def tick(self: LeaseStore, seen: int, passed: int) -> None:
@@ -77,7 +77,7 @@ class CountsEveryTick(Objects):
 
 
 class GrantsOneTokenForAll(Objects):
-    """Gives the same token to the next holder."""
+    """Gives the same fencing token to the next holder."""
 
     def _grant(self, lock: str) -> None:
         self.token = 0
@@ -85,7 +85,7 @@ class GrantsOneTokenForAll(Objects):
 
 
 class HeedsOldTokens(Objects):
-    """Carries out a write whose program has lost the lock."""
+    """Applies a write from a client that has lost the lock."""
 
     @command
     def guarded(self: LeaseStore, lock: str, token: int, call: bytes) -> bytes:
@@ -110,7 +110,7 @@ class KeepsEphemeralKeys(Objects):
 
 
 class SetsKeysOnce(Holder):
-    """Gives up its ephemeral keys with its lease."""
+    """Does not restore its ephemeral keys after its lease expires."""
 
     def _end_lease(self) -> None:
         super()._end_lease()
@@ -118,7 +118,7 @@ class SetsKeysOnce(Holder):
 
 
 class HidesGaps(Objects):
-    """Answers a watcher with the changes that are still kept, although some are gone."""
+    """Sends a watcher the retained changes without reporting that earlier ones are gone."""
 
     @query
     def since(self: ObjectStore, name: str, kind: str, number: int) -> list[RawChange] | None:
@@ -128,7 +128,7 @@ class HidesGaps(Objects):
 
 
 class LosesTakenItems(Objects):
-    """Takes an item out of its queue for good, whoever dies."""
+    """Does not put an item back in its queue when the consumer crashes."""
 
     def _put_back(self, taken: Taken) -> None:
         pass

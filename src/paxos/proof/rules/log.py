@@ -1,5 +1,5 @@
-# ruff: noqa: D102 - what a method of a mutant does wrong, its class says
-"""Logs that each break one rule about slots, and mutants of logs for the rules of one decision.
+# ruff: noqa: D102 - the class docstring describes each mutant
+"""Mutants that each break one rule about slots, and log mutants for the single-decree rules.
 
 The Markdown file of the same name has the rules.
 """
@@ -40,14 +40,14 @@ CommandList: TypeAlias = tuple[bytes, ...]
 
 
 class TakesAPageForThePromise(AnyLog):
-    """Takes the first page of a promise for a promise about all later slots."""
+    """Treats the first page of a promise as a promise for all later slots."""
 
     def _receive_promise(self, sender: str, page: Page) -> Step:
         return super()._receive_promise(sender, replace(page, end=EVERY_LATER_SLOT))
 
 
 class IgnoresTrims(AnyLog):
-    """Takes trimmed slots for promised ones without votes."""
+    """Treats trimmed slots as promised slots without votes."""
 
     def _receive_promise(self, sender: str, page: Page) -> Step:
         whole = replace(page, slot=min(page.slot, self.chosen_below), chosen_below=0)
@@ -92,7 +92,7 @@ class PromisesWhereItHasVoted(AnyLog):
 
 
 class BeginsBehindItsNewestVote(AnyProposer):
-    """Takes all its votes for chosen when it begins to lead."""
+    """Assumes that all its votes are chosen when it becomes the leader."""
 
     def lead_or_wait(self, slots: AnySlots) -> ProposerStep[bytes]:
         step = super().lead_or_wait(slots)
@@ -103,21 +103,21 @@ class BeginsBehindItsNewestVote(AnyProposer):
 
 
 class LeavesHoles(AnyProposer):
-    """Proposes nothing in empty slots when it begins to lead."""
+    """Proposes nothing in empty slots when it becomes the leader."""
 
     def _next_entry(self, slots: AnySlots, slot: int) -> tuple[Entry[bytes] | None, Self]:
         return (None, self) if slot < slots.end else super()._next_entry(slots, slot)
 
 
 class ForgetsWhatItWasTold(AnyLog):
-    """Ignores reported votes when it begins to lead."""
+    """Ignores reported votes when it becomes the leader."""
 
     def _receive_promise(self, sender: str, page: Page) -> Step:
         return super()._receive_promise(sender, replace(page, accepted=()))
 
 
 class ProposesBeyondTheWindow(AnyProposer):
-    """Proposes beyond its window, where it cannot know yet who decides."""
+    """Proposes beyond its pipeline window, where the membership is not known yet."""
 
     def propose(self, slots: AnySlots) -> ProposerStep[bytes]:
         limits = slots.limits
@@ -158,7 +158,7 @@ class RefusesWhatItProposed(AnyLog):
 
 
 class TrustsTheIndexAlone(AnyLog):
-    """Takes all its votes below the announced slot for chosen."""
+    """Assumes that all its votes below the announced slot are chosen."""
 
     def _receive_chosen_below(self, sender: str, message: ChosenBelow) -> Step:
         slots = self.slots
@@ -203,14 +203,14 @@ class ReportsOutOfOrder(AnyLog):
 
 
 class ForgetsBeforeItIsOnDisk(AnyLog):
-    """Forgets chosen slots after any persist, even one that began before they were chosen."""
+    """Forgets chosen slots after any write, even one that started before they were chosen."""
 
     def persist_ended(self) -> Step:
         log = replace(self, slots=replace(self.slots, saving_below=self.chosen_below))
         return super(ForgetsBeforeItIsOnDisk, log).persist_ended()
 
 
-# The rules of one decision, dropped in a log.
+# Single-decree rules, broken in a log.
 
 
 class ForgetsTheNumberOfItsBallot(AnyLog):
@@ -234,7 +234,7 @@ class LeadsWithAFullDisk(LogMachine[bytes]):
 
 
 def marks_first(saved: State, state: State) -> tuple[Record[bytes], ...]:
-    """Instead of `records_since`: marks slots as chosen before their entries are written."""
+    """A mutant of `records_since` that marks slots as chosen before their entries are written."""
     records = records_since(saved, state)
     marks = tuple(each for each in records if isinstance(each, ChosenRecord))
     return (*marks, *(each for each in records if each not in marks))

@@ -1,5 +1,5 @@
-# ruff: noqa: D102 - what a method of a mutant does wrong, its class says
-"""Logs and nodes that each break one rule about members.
+# ruff: noqa: D102 - the class docstring describes each mutant
+"""Mutants that each break one membership rule.
 
 The Markdown file of the same name has the rules.
 """
@@ -25,7 +25,7 @@ from paxos.store.jobs import KeepNote
 
 
 class ChangesAtOnce(AnyLog):
-    """Applies a change of members from the next slot on."""
+    """Applies a membership change from the next slot on."""
 
     def _having_changed(self, slot: int, change: Change) -> tuple[Self, MembersChanged]:
         configurations = self.configurations.having_chosen(slot, change, 1)
@@ -48,7 +48,7 @@ class UsesNewMembersUnasked(AnyProposer):
 
 
 class LeavesEarly(AnyLog):
-    """Falls silent as soon as its removal is chosen, although it still decides some slots."""
+    """Stops responding as soon as its removal is chosen, although it still decides some slots."""
 
     def handle(self, sender: Identity, message: LogMessage[bytes]) -> Step:
         names = [member.node_id for member in self.configurations.newest.members]
@@ -58,7 +58,7 @@ class LeavesEarly(AnyLog):
 
 
 class GoesUnreleased(AnyLog):
-    """Reports that it may leave as soon as it has lost its vote."""
+    """Reports that it can be shut down as soon as it has lost its vote."""
 
     def _advance(self) -> Step:
         step: Step = super()._advance()
@@ -77,7 +77,7 @@ class KeepsItsMembersInMemory(AnyLog):
 
 
 class ChangesWithoutTheLog(AnyLog):
-    """Applies a requested change of members at once, and only on the leader."""
+    """Applies a requested membership change immediately, and only on the leader."""
 
     def change_members(self, configuration: Configuration) -> Step:
         if not self.leads:
@@ -88,7 +88,7 @@ class ChangesWithoutTheLog(AnyLog):
 
 
 class CountsThePromiseOfALostDisk(AnyLog):
-    """Counts a promise although its sender has another disk by now."""
+    """Counts a promise although its sender's disk has been replaced since."""
 
     def _without_promises_of_other_disks(self) -> Self:
         return self
@@ -102,28 +102,28 @@ class CallsBackWhoIsLeaving(AnyProposer):
 
 
 class LearnsFromAskersNever(AnyLog):
-    """Ignores questions about slots that it does not know."""
+    """Learns nothing from requests for slots that it does not know."""
 
     def _receive_learn(self, sender: Identity, slot: int) -> Step:
         return super()._receive_learn(sender, min(slot, self.chosen_below))
 
 
 class LeadsWithoutTheLockedOut(LogNode[bytes]):
-    """Ignores members that have promised more than its ballot."""
+    """Ignores members that have promised a higher ballot than its own."""
 
     def _has_lost(self, member: str, nack: Nack, now: float) -> bool:
         return False
 
 
 class NamesNoDisks(AnyLog):
-    """Does not record in the log which disks the first members have."""
+    """Does not record the disks of the initial members in the log."""
 
     def name_disks(self) -> Step:
         return LogStep(self)
 
 
-class VotesForStrangers(LogNode[bytes]):
-    """Votes for proposers that are not members by its own log."""
+class VotesForNonMembers(LogNode[bytes]):
+    """Votes for proposers that are not members according to its own log."""
 
     def _has_no_vote(self, sender: Identity) -> bool:
         return False
@@ -137,7 +137,7 @@ class ChangesWhatItDoesNotKnow(AnyProposer):
 
 
 class HeedsOlderCopies(PeerDisks):
-    """Listens to a node that runs from an older copy of its folder."""
+    """Accepts a peer that runs from a stale data directory."""
 
     def check(self, node_id: str, incarnation: str, report: bytes, synced: int = 0) -> None:
         with suppress(MalformedError):
@@ -145,14 +145,14 @@ class HeedsOlderCopies(PeerDisks):
 
 
 class VotesAlthoughRefused(PeerDisks):
-    """Goes on although another node says that its folder is an older copy."""
+    """Keeps voting although a peer reports that its data directory is stale."""
 
     def refused(self, reason: str) -> KeepNote | None:
         return None
 
 
 class RefusesTheDisk(PeerDisks):
-    """Refuses the original, too, once it has refused a copy of its folder."""
+    """Rejects the original too, once it has rejected a copy of its data directory."""
 
     def check(self, node_id: str, incarnation: str, report: bytes, synced: int = 0) -> None:
         try:
@@ -177,7 +177,7 @@ class RecordsInheritedBatches(PeerDisks):
 
 
 class AlwaysAccuses(PeerDisks):
-    """Accuses a peer although its own data directory lacks what that peer has recorded."""
+    """Reports a peer as stale although its own data directory lacks what that peer has recorded."""
 
     def _may_accuse(self, recorded: DiskPosition | None, synced: int) -> bool:
         return True

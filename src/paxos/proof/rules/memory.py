@@ -1,5 +1,5 @@
-# ruff: noqa: D102 - what a method of a mutant does wrong, its class says
-"""Nodes that forget, send too early, or trust a disk or a stranger too much.
+# ruff: noqa: D102 - the class docstring describes each mutant
+"""Mutants that lose state, send too early, or put too much trust in a disk or a peer.
 
 The Markdown file of the same name has the rules.
 """
@@ -29,7 +29,7 @@ from paxos.quorum import Quorums
 
 Found: TypeAlias = DurableState[str] | None
 
-# The memory of a node after a crash.
+# State that must survive a crash.
 
 
 class ForgetsItsNumber(Node[str]):
@@ -57,7 +57,7 @@ class ForgetsItsVote(Node[str]):
 
 
 class RemembersOneNumber(Node[str]):
-    """Takes the promised ID for that of its vote after a restart."""
+    """Uses the promised ID as the ID of its vote after a restart."""
 
     @classmethod
     def recover(cls, identity: Identity, quorums: Quorums, durable: Found = None) -> Self:
@@ -70,7 +70,7 @@ class RemembersOneNumber(Node[str]):
 
 
 class TrustsWhatWasTorn(Node[str]):
-    """Takes the promise on its disk as it stands, even if the vote beside it is newer."""
+    """Trusts the promise on its disk, even if the vote next to it is newer."""
 
     @classmethod
     def recover(cls, identity: Identity, quorums: Quorums, durable: Found = None) -> Self:
@@ -94,7 +94,7 @@ class ResumesItsBallot(Node[str]):
 
 
 class ListensToTheWiped(Node[str]):
-    """Listens to a member that has lost its disk."""
+    """Accepts messages from a member that has lost its disk."""
 
     def _reason_to_refuse(self, envelope: Envelope[object]) -> str | None:
         return super(ListensToTheWiped, replace(self, incarnations=()))._reason_to_refuse(envelope)
@@ -107,7 +107,7 @@ class ListensToAnybody(Node[str]):
         return None
 
 
-# When messages leave.
+# When messages are sent.
 
 
 class SendsPreparesAtOnce(SendsAtOnce):
@@ -140,7 +140,7 @@ class HearsItselfAtOnce(SendsAtOnce):
 
 
 class AnswersDuplicatesAtOnce(AnyMachine):
-    """Answers a repeated message while the state behind the answer is still being saved."""
+    """Answers a repeated message while the state that the reply reports is still being saved."""
 
     __slots__ = ()
 
@@ -153,7 +153,7 @@ class AnswersDuplicatesAtOnce(AnyMachine):
 
 
 class TakesAllForSaved(AnyMachine):
-    """Takes later changes for saved too when a persist ends."""
+    """Assumes that later changes are saved too when a write completes."""
 
     __slots__ = ()
 
@@ -209,7 +209,7 @@ class WritesNothingTwice(DiskBetween):
 
 
 class StopsAtNoConflict(Proposer[str]):
-    """Hears of two values under one ID, keeps the first, and goes on."""
+    """Keeps the first of two values reported under one ID, instead of halting."""
 
     def receive_promise(self, sender: str, promise: Promise[str]) -> Asking[Self]:
         try:
@@ -222,7 +222,7 @@ class StopsAtNoConflict(Proposer[str]):
 
 
 class LooksAtIDsAlone(Learner[str]):
-    """Takes two values under one ID for the same proposal."""
+    """Treats two values under one ID as the same proposal."""
 
     def receive_accepted(self, sender: str, accepted: Accepted[str]) -> Telling[Self]:
         alike = [vote for _, vote in self.votes if vote.id == accepted.proposal.id]

@@ -1,4 +1,4 @@
-"""The mutant of each rule, by the rule's ID: one for a decision, one for a log, or both."""
+"""The mutants of each rule, by rule ID: for a single decision, for a log, or both."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ LOG_MUTANTS: dict[str, Breakage] = {
 
 
 def log_without(breakage: Breakage, log: Log[T]) -> Log[T]:
-    """Return the same log, made of the mutant's classes."""
+    """Return the same log, rebuilt with the mutant's classes."""
     slots, proposer = log.slots, breakage.made_part(LogProposer[T], log.proposer)
     blank, nodes = breakage.with_roles(slots.blank), tuple(map(breakage.with_roles, slots.nodes))
     slots = replace(slots, blank=blank, nodes=nodes)
@@ -33,7 +33,7 @@ def log_without(breakage: Breakage, log: Log[T]) -> Log[T]:
 
 
 def log_node_without(breakage: Breakage, node: LogNode[T]) -> LogNode[T]:
-    """Return the same node of a log, made of the mutant's classes."""
+    """Return the same log node, rebuilt with the mutant's classes."""
     made = replace(
         node,
         log=log_without(breakage, node.log),

@@ -1,9 +1,9 @@
-"""Classes of one's own in place of ours, and what is said when they fail.
+"""Loads user classes in place of the library's, and formats the errors that they raise.
 
     name = adopt("my.py:MyAcceptor", OF_A_DECISION)
     cluster = ClusterModel(("A", "B", "C"), breaks=name)
 
-So students try their own acceptor in every world of `proof`, from a file anywhere.
+This lets students run their own acceptor, from any file, in every tool of `paxos.proof`.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from paxos.proof.rules.mutants import LOG_MUTANTS, MUTANTS
 from paxos.quorum import Quorums
 
 Parts: TypeAlias = tuple[type[object], ...]
-"""Classes of ours that one's own may replace."""
+"""Library classes that a user's class may replace."""
 
 OF_A_DECISION: Parts = (Acceptor, Proposer, Learner, Node, Quorums)
 WITH_HEARTBEATS: Parts = (*OF_A_DECISION, Timing, Heartbeats, HeartbeatNode)
@@ -39,17 +39,24 @@ PARTS: dict[str | None, Parts] = {
     "heartbeat": WITH_HEARTBEATS,
     "log": OF_A_LOG,
 }
-"""The classes that one's own may replace, by the kind of the nodes."""
+"""The replaceable classes for each kind of node."""
 
 LIBRARY = str(Path(paxos.__file__).parent)
 PROOF = str(Path(LIBRARY, "proof"))
 
 
 def adopt(named: str, parts: Parts = (*WITH_HEARTBEATS, Log, LogProposer)) -> str:
-    """Import a class from a file, named as `my.py:MyAcceptor`, or all classes of `my.py` that fit.
+    """Import user classes, and register them like the mutant of a rule.
 
-    Clusters know it from now on by the name that this returns, as if it broke a rule. Raises
-    `MisuseError` for a file that cannot be imported, and for a class that replaces none of `parts`.
+    Args:
+        named: `my.py:MyAcceptor` for one class, or `my.py` for all suitable classes in the file.
+        parts: The library classes that may be replaced.
+
+    Returns:
+        The name to pass as `breaks=` to a cluster.
+
+    Raises:
+        MisuseError: The file cannot be imported, or no class derives from one of `parts`.
     """
     found = re.fullmatch(r"(.+\.py)(?::(\w+))?", named)
     if found is None:
@@ -78,9 +85,9 @@ def adopt(named: str, parts: Parts = (*WITH_HEARTBEATS, Log, LogProposer)) -> st
 
 
 def _refuse_unused(own: type[object]) -> None:
-    """Raise `MisuseError` for a method that looks like one of ours, but is spelled differently.
+    """Raise `MisuseError` for a method whose name looks like a misspelled override.
 
-    Nothing would call it, and a search would find no mistake in it.
+    Such a method would never be called, so a search would find no bug in it.
     """
     at = next(
         place for place, each in enumerate(own.__mro__) if each.__module__.startswith("paxos.")
@@ -97,7 +104,7 @@ def _refuse_unused(own: type[object]) -> None:
 
 
 def with_own_code(scenario: str, named: str) -> str:
-    """Return this scenario, whose cluster then runs classes of one's own: see `adopt`."""
+    """Return the scenario with its cluster changed to run the user's classes. See `adopt`."""
     name = adopt(named)
 
     def renamed(opening: re.Match[str]) -> str:
@@ -107,10 +114,10 @@ def with_own_code(scenario: str, named: str) -> str:
 
 
 def imported(file: Path) -> ModuleType:
-    """Import a file, which may import its neighbours."""
+    """Import a file, which may import other files in its directory."""
     if not file.is_file():
         raise MisuseError(f"there is no file {file}")
-    name = f"own_code.{file.stem}"  # never that of another module
+    name = f"own_code.{file.stem}"  # cannot collide with another module
     spec = spec_from_file_location(name, file.resolve())
     if spec is None or spec.loader is None:
         raise MisuseError(f"{file} is no Python file")
@@ -124,21 +131,22 @@ def imported(file: Path) -> ModuleType:
 
 
 def text_of_error(error: BaseException) -> str:
-    """Return an error and its line: the last one outside the library, and the last one of all."""
-    told = TracebackException.from_exception(error)
-    frames = [each for each in told.stack if not each.filename.startswith(("<frozen", PROOF))]
+    """Format an error with its last frame outside the library, and its last frame overall."""
+    trace = TracebackException.from_exception(error)
+    frames = [each for each in trace.stack if not each.filename.startswith(("<frozen", PROOF))]
     own = [frame for frame in frames if not frame.filename.startswith(LIBRARY)]
     shown = [f" ({f.filename}:{f.lineno}: `{f.line}`)" for f in (*own[-1:], *frames[-1:])]
-    text = " ".join("".join(told.format_exception_only()).split()) + "".join(dict.fromkeys(shown))
+    text = " ".join("".join(trace.format_exception_only()).split()) + "".join(dict.fromkeys(shown))
     if not own and "unpack" in text:
         text += ": this method must return the next state, and a message or None"
     return text
 
 
 def place_in(named: str, error: BaseException) -> str:
-    """Return the last line of one's own file on the way to an error, or an empty text.
+    """Return the last line of the user's file in a traceback, or an empty string.
 
-    `named` is the argument of `adopt`. People need this line after they have interrupted a loop.
+    `named` is the argument of `adopt`. The line shows users where their code was when they
+    interrupted an infinite loop.
     """
     file = re.sub(r"(?<=\.py):\w+$", "", named)
     steps = TracebackException.from_exception(error).stack

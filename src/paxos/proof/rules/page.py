@@ -9,7 +9,7 @@ from paxos.proof.rules.table import BELIEFS, FILES
 
 
 def render() -> str:
-    """Join the texts of the rules, and list what they contradict."""
+    """Concatenate the rule chapters, and append the list of misconceptions."""
     texts = [(files("paxos.proof.rules") / f"{name}.md").read_text("utf-8") for name in FILES]
     beliefs = "\n".join(f"- {name}: {belief}" for name, belief in BELIEFS.items())
     return "\n".join([*texts, f"# Common misconceptions\n\n{beliefs}\n"])

@@ -1,5 +1,5 @@
-# ruff: noqa: D102 - what a method of a mutant does wrong, its class says
-"""Nodes that each break one rule of progress. They choose nothing wrong, but may never decide.
+# ruff: noqa: D102 - the class docstring describes each mutant
+"""Mutants that each break one liveness rule. They are safe, but may never decide.
 
 The Markdown file of the same name has the rules.
 """
@@ -30,7 +30,7 @@ from paxos.quorum import Quorums
 
 
 class BacksOffAlike(Timing):
-    """Waits as long as all other nodes, however often it has failed."""
+    """Uses the same delay as all other nodes, no matter how often it has failed."""
 
     def delay(self, node_id: str, attempt: int) -> float:
         return super().delay("", min(attempt, 1))
@@ -51,7 +51,7 @@ class MindsNoHangingDisk(Heartbeats):
 
 
 class AsksNobody(Heartbeats):
-    """Begins a ballot without asking whether others hear a leader."""
+    """Starts a ballot without asking whether the others have a live leader."""
 
     def ask(self, now: float) -> Reaction:
         reaction = super().ask(now)
@@ -61,7 +61,7 @@ class AsksNobody(Heartbeats):
 
 
 class AsksForPromisesOnly(Heartbeats):
-    """Begins a ballot when enough members agree to promise, but too few to vote."""
+    """Starts a ballot when enough members agree to promise, but too few to vote."""
 
     def receive_answer(self, sender: str, answer: HeartbeatAnswer, now: float) -> Reaction:
         reaction = super().receive_answer(sender, answer, now)
@@ -73,14 +73,14 @@ class AsksForPromisesOnly(Heartbeats):
 
 
 class PromisesLatePrepares(Heartbeats):
-    """Promises a late Prepare, although it follows a settled leader."""
+    """Promises a late Prepare, although it follows an established leader."""
 
     def ignores(self, prepare: ProposalID, now: float) -> bool:
         return False
 
 
 class CountsLateAnswers(Heartbeats):
-    """Counts an answer from its arrival, however old the question is."""
+    """Counts a reply from its arrival, no matter how old the heartbeat is."""
 
     def receive_answer(self, sender: str, answer: HeartbeatAnswer, now: float) -> Reaction:
         return super().receive_answer(sender, HeartbeatAnswer(answer.follows, now), now)
@@ -102,29 +102,29 @@ class FollowsWhomItRefuses(Heartbeats):
 
 
 class GivesNoChance(Heartbeats):
-    """Does not wait when another node has begun a ballot."""
+    """Does not wait when another node has started a ballot."""
 
     def receive_prepare(self, prepare: ProposalID, now: float) -> Self:
         return self
 
 
 class ChallengesForever(Heartbeats):
-    """Waits for promises without end."""
+    """Waits for promises forever."""
 
     def _turn(self, stance: Stance, waits_until: float, **changes: Any) -> Self:
-        patience = NEVER if stance is Stance.CHALLENGING else waits_until
-        return super()._turn(stance, patience, **changes)
+        deadline = NEVER if stance is Stance.CHALLENGING else waits_until
+        return super()._turn(stance, deadline, **changes)
 
 
-class LosesPatience(Heartbeats):
-    """Gives every ballot the same time, however often that was too short."""
+class KeepsItsTimeoutFixed(Heartbeats):
+    """Gives every ballot the same timeout, no matter how often it was too short."""
 
     def challenge(self, now: float) -> Reaction:
         reaction = super().challenge(now)
         if not reaction.challenge:
             return reaction
-        impatient = replace(reaction.heartbeats, waits_until=now + self.timing.window)
-        return reaction._replace(heartbeats=impatient)
+        fixed = replace(reaction.heartbeats, waits_until=now + self.timing.window)
+        return reaction._replace(heartbeats=fixed)
 
 
 class KeepsItsValue(HeartbeatNode[str]):
@@ -146,7 +146,7 @@ class AsksPromisersAlone(Node[str]):
 
 
 class TellsNobody(Node[str]):
-    """Answers nobody after it has learned the decision."""
+    """Stops replying after it has learned the decision."""
 
     def tell(self, late_comer: str) -> Step[Any, str]:
         return Step(self)
@@ -176,7 +176,7 @@ class SaysItOnce(Proposer[str]):
 
 
 class WaitsForAll(Quorums):
-    """Takes only all members together for a quorum."""
+    """Requires all members for a quorum."""
 
     def has_phase1(self, promisers: Collection[str]) -> bool:
         return self.weight(promisers) == self.weight(self.members)

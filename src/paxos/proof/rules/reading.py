@@ -1,7 +1,7 @@
-"""Read rules from their texts, the Markdown files of this folder.
+"""Parses the rules in this package's Markdown files.
 
-A heading of level 2 begins a chapter, one of level 3 a rule. Below a rule's heading stand the
-paragraphs of `PARTS`, in that order; the last is a list of `FACTS`. A rule of a log may end with
+A level-2 heading starts a chapter, and a level-3 heading starts a rule. A rule consists of the
+paragraphs in `PARTS`, in that order; the last is a list of `FACTS`. A rule for logs may end with
 the explorer's shortest path to a violation.
 """
 
@@ -67,8 +67,8 @@ def parse(text: str, name: str) -> list[tuple[str, tuple[Rule, ...]]]:
 
 
 def _rule(rule_id: str, body: str, name: str, line: int) -> Rule:
-    """Make a rule of the text below its heading. The text begins at `line`."""
-    said: dict[str, str] = {}
+    """Parse the text below a rule's heading. The text starts at `line`."""
+    fields: dict[str, str] = {}
     paragraphs = re.finditer(r"(?:.+\n)+", body)
     place = ""
     for example, pattern in PARTS.items():
@@ -78,23 +78,23 @@ def _rule(rule_id: str, body: str, name: str, line: int) -> Rule:
         found = re.fullmatch(pattern, _unwrapped(paragraph[0]) if paragraph else "", re.DOTALL)
         if found is None:
             raise MisuseError(f"{place} needs a paragraph like this: {example}")
-        said |= found.groupdict()
-    facts = _facts(said["facts"], place)
+        fields |= found.groupdict()
+    facts = _facts(fields["facts"], place)
     way = WAY.search(body)
-    answers = tuple(each[3:] for each in said["answers"].split("\n"))
+    answers = tuple(each[3:] for each in fields["answers"].split("\n"))
     return Rule(
         rule_id,
-        said["rule"],
-        said["source"],
-        said["story"],
-        Lesson(said["question"], answers, int(said["right"]) - 1, said["why"]),
+        fields["rule"],
+        fields["source"],
+        fields["story"],
+        Lesson(fields["question"], answers, int(fields["right"]) - 1, fields["why"]),
         OUTCOMES[facts["Breaks"]],
         FoundBy(facts["Found by"]),
         facts["Test"].strip("`"),
         _classes(facts.get("Mutant", "")),
         _classes(facts.get("Mutant of a log", "")),
         _arguments(facts.get("Bounds", "``")[1:-1], place),
-        tuple((fact[12:], said) for fact, said in facts.items() if fact.startswith("Contradicts ")),
+        tuple((fact[12:], text) for fact, text in facts.items() if fact.startswith("Contradicts ")),
         facts.get("Note", ""),
         way and Way(tuple(way["steps"].splitlines()), way["broken"], way["sentence"]),
     )
@@ -109,14 +109,14 @@ def _unwrapped(paragraph: str) -> str:
 def _facts(items: str, place: str) -> dict[str, str]:
     """Read a list of facts."""
     parts = (item.removeprefix("- ").partition(": ") for item in items.split("\n"))
-    facts = {fact: said for fact, _, said in parts}
-    for fact, said in facts.items():
+    facts = {fact: text for fact, _, text in parts}
+    for fact, text in facts.items():
         pattern = FACTS.get(re.sub(r"^Contradicts M\d+$", "Contradicts M1", fact))
         if pattern is None:
             raise MisuseError(f"{place}: no fact is called {fact!r}. There are {', '.join(FACTS)}")
-        if not re.fullmatch(pattern, said):
+        if not re.fullmatch(pattern, text):
             right = "`rule.py` lists the outcomes" if fact == "Breaks" else f"Write it as {pattern}"
-            raise MisuseError(f"{place}: {fact} is {said!r}. {right}")
+            raise MisuseError(f"{place}: {fact} is {text!r}. {right}")
     missing = {"Breaks", "Found by", "Test"} - facts.keys()
     if missing or not facts.keys() & {"Mutant", "Mutant of a log"}:
         raise MisuseError(f"{place}: name the fact {min(missing, default='Mutant')}")

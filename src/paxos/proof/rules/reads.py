@@ -1,4 +1,4 @@
-# ruff: noqa: D102 - what a method of a mutant does wrong, its class says
+# ruff: noqa: D102 - the class docstring describes each mutant
 """Leaders that each break one rule about reads or leases.
 
 The Markdown file of the same name has the rules.
@@ -38,7 +38,7 @@ class ReadsWhatIsKnownToBeChosen(Reads):
         return super().begin(quorums, max(slot - 1, 0))
 
 
-class ReadsBeforeItHasHeardOfAll(AnyProposer):
+class ReadsBeforeAllPromises(AnyProposer):
     """Answers reads as soon as it leads in one slot."""
 
     def knows_what_was_accepted(self, slots: AnySlots) -> bool:
@@ -46,7 +46,7 @@ class ReadsBeforeItHasHeardOfAll(AnyProposer):
 
 
 class ReadsPastAFoundChange(AnyProposer):
-    """Answers reads although it has found an unfinished change of members."""
+    """Answers reads although it has found an unfinished membership change."""
 
     def open_changes(self, slots: AnySlots) -> tuple[Configuration, ...]:
         return ()
@@ -69,7 +69,7 @@ class UsesARoundTwice(Reads):
 
 
 class ReadsForLateComers(Reads):
-    """Lets a read join the round of confirmations that is under way."""
+    """Lets a read join a round of confirmations that is already in progress."""
 
     def wait(self, *readers: Reader) -> Self:
         if self.is_open:
@@ -81,7 +81,7 @@ class ReadsForLateComers(Reads):
 
 
 class CountsItsSecondsInFull(Leases):
-    """Does not shorten its lease by the difference that clocks may have."""
+    """Does not shorten its lease to allow for clock drift."""
 
     def granted(self, member: str, ballot: ProposalID, seconds: float) -> Self:
         grantors = {**dict(self.grantors), member: self.asked_at + seconds}
@@ -89,7 +89,7 @@ class CountsItsSecondsInFull(Leases):
 
 
 class ForgetsItsLeasesAtARestart(Leases):
-    """Promises at once after a restart."""
+    """Promises immediately after a restart, without waiting for leases to expire."""
 
     def forbid(self, prepare: PrepareFrom, now: float) -> bool:
         forgetful = replace(self, silent_until=float("-inf"))
@@ -97,7 +97,7 @@ class ForgetsItsLeasesAtARestart(Leases):
 
 
 class KeepsItsLeaseWhenItHandsOver(Leases):
-    """Keeps its lease when it hands over."""
+    """Keeps its lease when it transfers leadership."""
 
     def give_up(self, ballot: ProposalID) -> Self:
         return self

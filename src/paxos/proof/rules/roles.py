@@ -1,4 +1,4 @@
-# ruff: noqa: D102 - what a method of a mutant does wrong, its class says
+# ruff: noqa: D102 - the class docstring describes each mutant
 """Acceptors, proposers, learners and quorums that each break one rule.
 
 The Markdown file of the same name has the rules.
@@ -147,15 +147,19 @@ class ChangesItsProposal(Proposer[str]):
     """Adopts a vote that is reported after it has proposed, in the same ballot."""
 
     def receive_promise(self, sender: str, promise: Promise[str]) -> Asking[Self]:
-        told = promise.accepted
-        if self.phase is Phase.PREPARING or promise.id != self.ballot or told is NOTHING_ACCEPTED:
+        reported = promise.accepted
+        if (
+            self.phase is Phase.PREPARING
+            or promise.id != self.ballot
+            or reported is NOTHING_ACCEPTED
+        ):
             return super().receive_promise(sender, promise)
-        second = Proposal(self.ballot, told.value)
+        second = Proposal(self.ballot, reported.value)
         return replace(self, proposal=second), Accept(second)
 
 
 class ReusesItsID(Proposer[str]):
-    """Begins every ballot under the ID of its first one."""
+    """Reuses the ID of its first ballot for every later one."""
 
     def prepare(self) -> tuple[Self, Prepare]:
         following, prepare = super().prepare()
@@ -202,21 +206,21 @@ class CountsVotesNotVoters(Learner[str]):
 
 
 class OnePromiseIsEnough(Quorums):
-    """Takes a single promise for a quorum."""
+    """Treats a single promise as a quorum."""
 
     def has_phase1(self, promisers: Collection[str]) -> bool:
         return len(promisers) > 0
 
 
 class OneVoteIsEnough(Quorums):
-    """Takes a single vote for a quorum."""
+    """Treats a single vote as a quorum."""
 
     def has_phase2(self, voters: Collection[str]) -> bool:
         return len(voters) > 0
 
 
 class HalfIsEnough(Quorums):
-    """Takes half of the members for a quorum, so two quorums need not overlap."""
+    """Treats half of the members as a quorum, so two quorums need not overlap."""
 
     def has_phase1(self, promisers: Collection[str]) -> bool:
         return 2 * self.weight(promisers) >= self.weight(self.members)

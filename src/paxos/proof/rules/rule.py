@@ -1,4 +1,4 @@
-"""The contents of a rule's text."""
+"""The data model of a rule."""
 
 from __future__ import annotations
 
@@ -38,20 +38,20 @@ OUTCOMES = {
     "an ephemeral key does not follow its program": "ephemeral-keys",
     "a watcher has a state that never was": "watches-follow",
 }
-"""The possible failures without a rule, in the words of its text, with their IDs."""
+"""Maps each failure, as worded in a rule's `Breaks` line, to its ID."""
 
 
 class FoundBy(enum.Enum):
     """The tool that finds a mutant without a hint where to look."""
 
     EXPLORER = "explorer"
-    """The explorer, which tries everything within the rule's bounds."""
+    """The explorer, which searches exhaustively within the rule's bounds."""
 
     EXACT_COUNT = "exact count"
     """The explorer: no invariant breaks, but the number of states differs from the paper's."""
 
     SIMULATOR = "simulator"
-    """The simulator, which draws faults from a seed."""
+    """The simulator, which injects random faults from a seed."""
 
     STORE_KIT = "store kit"
     """The tests that every store has to pass."""
@@ -88,10 +88,10 @@ class Rule:
     id: str
     rule: str
     source: str
-    """Paper and section; for a rule of ours, the contract in ARCHITECTURE.md or the reason."""
+    """The paper and section or, for our own rules, the contract in ARCHITECTURE.md or a reason."""
 
     story: str
-    """The story of a cluster without the rule."""
+    """An example of what goes wrong without the rule."""
 
     lesson: Lesson
     breaks: str
@@ -116,17 +116,17 @@ class Rule:
 
     @property
     def is_of_a_log(self) -> bool:
-        """Whether a log adds this rule to those of one decision."""
+        """Whether the rule applies only to logs, not to a single decision."""
         return not self.classes
 
     @property
     def mutant(self) -> str:
-        """Name the class or classes that drop the rule."""
+        """The name of the class or classes that break the rule."""
         return ", ".join(each.rpartition(".")[2] for each in self.classes or self.log_classes)
 
     @cached_property
     def scenario(self) -> str | None:
-        """Name the file in `scenario/files` that shows the rule broken. None if there is none."""
+        """The file in `scenario/files` that shows the failure, or None."""
         name = f"break-{self.id}.scenario"
         return name if (files("paxos.proof.scenario") / "files" / name).is_file() else None
 
@@ -143,7 +143,7 @@ class Rule:
 
     @property
     def shown_in_a_log_by(self) -> str | None:
-        """The same for a log, if a log inherits the rule."""
+        """The arguments that show the failure in a log, if logs inherit the rule."""
         return self._simulation("--kind log ") if self.classes and self.log_classes else None
 
     def _simulation(self, kind: str) -> str:

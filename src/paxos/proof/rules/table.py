@@ -17,12 +17,12 @@ FILES = (
     *("roles", "memory", "progress"),
     *("log", "founding", "members", "reads", "replicas", "locks", "worlds"),
 )
-"""The texts, in the order in which they are best read."""
+"""The Markdown files, in reading order."""
 
 CHAPTERS: tuple[tuple[str, tuple[Rule, ...]], ...] = tuple(
     chapter for name in FILES for chapter in read(f"{name}.md")
 )
-"""The rules by chapter: first those of one decision, then those that a log adds."""
+"""The rules by chapter: first those for a single decision, then those that a log adds."""
 
 RULES: tuple[Rule, ...] = tuple(rule for _, rules in CHAPTERS for rule in rules)
 
@@ -56,4 +56,4 @@ _IN_JSON = (
     *("id", "rule", "source", "mutant", "scenario", "test", "lesson", "story", "breaks"),
     *("found_by", "note", "shown_by", "shown_in_a_log_by", "way"),
 )
-"""The attributes of a rule that stand there under their own names."""
+"""The rule attributes that appear in the JSON under their own names."""

@@ -1,5 +1,5 @@
-# ruff: noqa: D102 - what a method of a mutant does wrong, its class says
-"""Worlds that perform effects in a wrong order.
+# ruff: noqa: D102 - the class docstring describes each mutant
+"""I/O loops that perform effects in the wrong order.
 
 The Markdown file of the same name has the rules.
 """
@@ -11,7 +11,7 @@ from paxos.service import Save
 
 
 class SendsBeforeItSaves(WorldBetween):
-    """Sends what waits for a save when the save begins."""
+    """Sends the messages that depend on a save as soon as the save starts."""
 
     def save(self, save: AnySave) -> bool:
         self.hear(self.world.route(save.then_send))
@@ -19,7 +19,7 @@ class SendsBeforeItSaves(WorldBetween):
 
 
 class AnswersBeforeItSaves(WorldBetween):
-    """Lets a node hear its own vote when the save begins, so that clients get early answers."""
+    """Delivers a node's own vote as soon as the save starts, so clients get replies too early."""
 
     def save(self, save: AnySave) -> bool:
         self.hear([each for each in save.then_send if each.recipient == each.sender.node_id])

@@ -1,20 +1,23 @@
-"""The explorer: tries every order of events within bounds, on the classes that users run.
+"""The explorer: a bounded model checker that runs the library's real classes.
+
+It tries every order of events within the given bounds::
 
     bounds = Bounds(ClusterModel(("A", "B", "C")), (("A", "x"), ("B", "y")), ballots=2)
     result = explore(bounds)
     result.exhausted, result.progress.states, result.counterexample
 
-Three files, read in this order, show how steps of real machines become an exhaustive search:
+To see how it works, read these modules in order:
 
 1. `model`: the effect of one action on one node and its disk.
-2. `table`: the possible moves in a state of all nodes, as integers.
-3. `search`: how each state is seen once, and a shortest path to a violation is found.
+2. `table`: the possible moves in a state of the whole cluster, as integers.
+3. `search`: how each state is visited once, and a shortest path to a violation is found.
 
-One decision and a log share these. `decision_model` and `log_model` add the differences. `verdicts`
-applies the invariants to each step. `explore` and `log_explore` combine it all. `symmetry` makes
-large searches possible. `lamport` compares the states with the published specification.
+Single decisions and logs share these modules; `decision_model` and `log_model` add the differences.
+`verdicts` checks the invariants at each step, and `explore` and `log_explore` are the entry points.
+`symmetry` makes large searches feasible. `lamport` compares the states with the published
+specification.
 
-This package also exports the checker of clients' histories, `check_history`.
+This package also exports the linearizability checker, `check_history`.
 """
 
 from paxos.proof.histories.conflict import Conflict

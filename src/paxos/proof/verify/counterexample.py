@@ -1,4 +1,4 @@
-"""A way to a violation, as commands of a scenario."""
+"""Turns a path to a violation into the commands of a scenario."""
 
 from __future__ import annotations
 
@@ -14,21 +14,21 @@ from paxos.proof.verify.table import Move, Table
 from paxos.proof.verify.verdicts import Violation
 
 TakenStep: TypeAlias = tuple[Action, list[Deliver] | None]
-"""An action on the path. If it is a mere reply, also what it sends."""
+"""An action on the path and, if it only sends a reply, the messages that it sends."""
 
 
 class Counterexample(Immutable):
     """A shortest path to a violation."""
 
     opening: ClusterModel
-    """The cluster: the first line of the path's scenario."""
+    """The cluster, which is the first line of the scenario."""
 
     commands: tuple[Action | Command, ...]
     violation: Violation
 
     @property
     def steps(self) -> int:
-        """How many steps the path has. Commands that only hold a disk back do not count."""
+        """The length of the path, not counting commands that only pause a disk."""
         return sum(not isinstance(command, Hang) for command in self.commands)
 
 
@@ -44,9 +44,9 @@ def counterexample(search: Search, broken: BrokenStep) -> Counterexample:
 
 
 def actions_to(search: Search, broken: BrokenStep) -> tuple[list[Action], Violation]:
-    """Return a shortest path to a violation, and the violation with the names on this path."""
+    """Return a shortest path to a violation, and the violation with this path's node names."""
     table, violation = search.table, None
-    steps, state = _way(search, broken.state)
+    steps, state = _steps_to(search, broken.state)
     if broken.move is not None:
         move = _same_move(search, state, broken)
         steps += [(action, None) for action in move.actions]
@@ -59,8 +59,8 @@ def actions_to(search: Search, broken: BrokenStep) -> tuple[list[Action], Violat
     return _without_idle_replies(steps), violation or broken.violation
 
 
-def _way(search: Search, state: int) -> tuple[list[TakenStep], int]:
-    """Return the steps to a state, and the state reached, which may differ by names alone."""
+def _steps_to(search: Search, state: int) -> tuple[list[TakenStep], int]:
+    """Return the steps to a state, and the state reached, which may differ in node names."""
     table, here = search.table, search.table.start()
     steps: list[TakenStep] = []
     for wanted in path_to(search, state)[1:]:
@@ -87,7 +87,7 @@ def path_to(search: Search, state: int) -> list[int]:
 
 
 def _replies(table: Table, state: int) -> list[Move]:
-    """Return the replies that leave at once, in a possible order."""
+    """Return the replies that are sent immediately, in a valid order."""
     given: list[Move] = []
     while True:
         before = state
@@ -110,7 +110,7 @@ def _without_idle_replies(steps: list[TakenStep]) -> list[Action]:
 
 
 def _same_move(search: Search, state: int, broken: BrokenStep) -> Move:
-    """Return the wrong move from the reached state, with the names there."""
+    """Return the violating move from the reached state, with that state's node names."""
     if state == broken.state and broken.move is not None:
         return broken.move
     return next(
@@ -123,7 +123,7 @@ def _same_move(search: Search, state: int, broken: BrokenStep) -> Move:
 
 
 def _with_persists(table: Table, actions: list[Action]) -> list[Action]:
-    """Add a command for each persist that the search did at once."""
+    """Add an explicit command for each persist that the search completed immediately."""
     model, encoding, start = table.model, table.encoding, table.start()
     nodes = {node_id: encoding.local(start, at) for at, node_id in enumerate(encoding.node_ids)}
     crashes, commands = encoding.counters(start)[1], list[Action]()

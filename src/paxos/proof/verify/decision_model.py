@@ -1,5 +1,5 @@
 # ruff: noqa: D102 - `NodeModel` says what its methods return
-"""The model of nodes that decide once: their bounds, and the facts to check. See `model`."""
+"""The model of single-decree nodes: their bounds, and the facts to check. See `model`."""
 
 from __future__ import annotations
 
@@ -61,28 +61,30 @@ from paxos.proof.verify.verdicts import DECIDES, Rulebook, Violation
 
 @dataclass(frozen=True)
 class Bounds:
-    """A cluster, and the limits of its events. Events without a limit here are unlimited.
+    """A cluster to explore, and limits on its events. Events without a limit here are unlimited.
 
-    Raises `MisuseError` for a limit that is too high, and for a proposal at an unknown node.
+    Raises:
+        MisuseError: A limit is out of range, or a proposal names an unknown node.
     """
 
     cluster: ClusterModel
 
     proposals: tuple[tuple[str, str], ...]
-    """Nodes and values: a node may be asked for its value, again and again."""
+    """Pairs of node and value. The node may be asked to propose the value any number of times."""
 
     ballots: int = field(metadata={"help": "ballots of all proposers together (default: 2)"})
 
     number: int | None = None
-    """The highest number that a node may prepare; 1 gives each proposer one ballot."""
+    """The highest ballot number that a node may use. 1 gives each proposer one ballot."""
 
     crashes: int = option(0, "kills and power cuts (default: 0)")
     restarts: bool = option(True, "crashed nodes start again")
     timeouts: int = option(0, "timers that may fire, with --kind heartbeat (default: 2)")
     slow_disks: bool = option(False, "disks may be slow, with --kind heartbeat")
     hints: bool = option(True, "deliver refusals and decisions; there are fewer states without")
-    """They only make a node do less, as if it received nothing more. So without them, the other
-    nodes can still reach all the same states. But see `left_out`."""
+    """Hints (nacks and decisions) only make a node do less, as if it received no more messages. So
+    without them, the other nodes can still reach the same states. But see `left_out`.
+    """
 
     every_step: bool = option(False, "include states that no node can tell from others")
 
@@ -96,11 +98,12 @@ class Bounds:
 
     @property
     def left_out(self) -> str | None:
-        """The cases that even a complete exploration misses; None if there are none.
+        """The cases that even a complete exploration misses, or None.
 
-        A refused proposer may begin its next ballot. So without hints, everything is seen only if
-        there is no next ballot: with `number` 1, or with two ballots in all, because a refusal that
-        ends one of them needs the other. Heartbeats react to hints in more ways than that.
+        A proposer that gets a nack may start its next ballot. So without hints, the search is
+        complete only if there is no next ballot: with `number=1`, or with two ballots in total,
+        because it takes one of them to reject the other. Nodes with heartbeats react to hints in
+        further ways.
         """
         if (disjoint := self.cluster.disjoint_quorums) is not None:
             first, second = (" ".join(quorum) for quorum in disjoint)
@@ -124,7 +127,7 @@ SOMETIMES = {
     "leadership-lost": "A leader stops leading.",
     "vote-kept": "A node starts again with a vote on its disk.",
 }
-"""Situations that a good exploration reaches, besides those of the invariants."""
+"""Situations that a good exploration reaches, in addition to those of the invariants."""
 
 ALWAYS_WHEN_QUIET = (
     "When nothing happens any more by itself, the highest ballot has decided, unless its proposer "
@@ -133,13 +136,13 @@ ALWAYS_WHEN_QUIET = (
 
 
 class DecisionModel(NodeModel):
-    """Nodes that decide once."""
+    """Single-decree nodes."""
 
     bounds: Bounds
 
     def __init__(self, bounds: Bounds) -> None:
         super().__init__(bounds)
-        # The applications may as well have asked before everything else.
+        # Assume that the applications proposed their values before anything else happened.
         given = [Proposed(*proposal) for proposal in bounds.proposals]
         self.rules = Rulebook(bounds.cluster.real_quorums, given)
         self._disjoint = bounds.cluster.disjoint_quorums
@@ -152,8 +155,8 @@ class DecisionModel(NodeModel):
     def alike(self) -> tuple[str, ...]:
         """The members that never propose.
 
-        A node with heartbeats may, even if no application asks it for a value. Two are not worth
-        it: to exchange them costs as much as it saves.
+        A node with heartbeats may propose even if its application never does. Symmetry is used only
+        for three or more nodes: with two, it costs as much as it saves.
         """
         proposing = {node_id for node_id, _ in self.bounds.proposals}
         names = tuple(each for each in self.bounds.cluster.members if each not in proposing)
@@ -193,7 +196,7 @@ class DecisionModel(NodeModel):
         return actions
 
     def crashes(self, node_id: str, local: Running) -> list[Action]:
-        """Return the one way to crash: see `model`."""
+        """Return the only kind of crash that needs exploring. See `model`."""
         is_saving = local.writing is not None
         ending = commands.Ending.POWER_OLD if is_saving else commands.Ending.KILL_WRITTEN
         return [commands.Crash(node_id, ending)]
@@ -224,26 +227,28 @@ class DecisionModel(NodeModel):
         return plain_node(local.snapshot.node).proposer.ballot
 
     def normalised(self, snapshot: State) -> State:
-        """Return the same state without details that make no difference here.
+        """Return the state without details that do not affect the exploration.
 
-        All nodes have heard each other, and no disk is lost, so incarnations never change. Messages
-        that wait for one persist leave together, so their order does not matter.
+        All nodes know each other and no disk is lost, so incarnations never change. Messages that
+        wait for the same persist are sent together, so their order does not matter.
         """
         node: AnyNode = snapshot.node
         if isinstance(node, HeartbeatNode):
-            # Its value still matters after its last ballot: it may pass it on.
-            node = abstract_time.normalised(replace(node, node=self._acquainted(node.node)))
+            # Its value still matters after its last ballot, because it may forward it.
+            node = abstract_time.normalised(
+                replace(node, node=self._with_known_incarnations(node.node))
+            )
         else:
-            node = self._ended(self._acquainted(node))
+            node = self._ended(self._with_known_incarnations(node))
         return snapshot._replace(node=node, now=NOW, waiting=in_order(snapshot.waiting))
 
-    def _acquainted(self, node: Node[str]) -> Node[str]:
+    def _with_known_incarnations(self, node: Node[str]) -> Node[str]:
         if node.incarnations == self._incarnations:
             return node
         return replace(node, incarnations=self._incarnations)
 
     def _ended(self, node: Node[str]) -> Node[str]:
-        """Forget a node's value and the highest ID heard of, once its last ballot has proposed."""
+        """Forget a node's value and highest seen ID once its last ballot has proposed."""
         proposer = node.proposer
         if proposer.ballot.number != self.bounds.number or proposer.proposal is NO_VALUE:
             return node
@@ -251,20 +256,20 @@ class DecisionModel(NodeModel):
         return replace(node, proposer=replace(proposer, value=value, highest_seen=seen))
 
     def observed(self, step: ModelStep) -> Effect:
-        """Return the effect of a step, with the situations that it shows and facts to check.
+        """Return the effect of a step, with the situations that it reaches and the facts to check.
 
-        Invariants check each new belief, whether or not the node reports it, except one that it has
-        just received. A node may not tell others, or its application, anything that it does not
-        believe. So every claim was checked when its sender began to believe it, and it stays true,
-        because votes only grow in number. So a `Chosen` is checked even if it is never delivered.
+        The invariants check each decision that a node learns, whether or not it reports it, unless
+        it has just received it in a `Chosen`. A node may report only what it has learned itself. So
+        every claim was checked when its sender learned it, and it stays true, because votes only
+        accumulate. As a result, a `Chosen` is checked even if it is never delivered.
         """
         node, events = plain_node(step.node), cast("list[Event[str]]", step.events)
         messages: list[Message[str]] = [each.envelope.message for each in step.sent]
-        said, reached, wrong = list[Proposal[str]](), list[str](), list[Violation]()
+        claimed, reached, wrong = list[Proposal[str]](), list[str](), list[Violation]()
         for event in events:
             match event:
                 case ValueChosen(proposal):
-                    said.append(proposal)
+                    claimed.append(proposal)
                 case BallotLost():
                     reached.append("ballot-lost")
                 case LeadershipLost():
@@ -277,22 +282,22 @@ class DecisionModel(NodeModel):
             if isinstance(message, Accept) and message.proposal.value != node.proposer.value:
                 reached.append("adopted")
         believed, before = node.chosen, plain_node(step.before.snapshot.node).chosen
-        facts = dict.fromkeys(Learned(node.node_id, proposal) for proposal in said)
+        facts = dict.fromkeys(Learned(node.node_id, proposal) for proposal in claimed)
         if believed is not NOTHING_CHOSEN and believed != before:
             facts[Learned(node.node_id, believed)] = None
         match step.action:
-            case commands.Deliver(Envelope(message=Chosen(heard))):
-                facts.pop(Learned(node.node_id, heard), None)
+            case commands.Deliver(Envelope(message=Chosen(received))):
+                facts.pop(Learned(node.node_id, received), None)
             case _:
                 pass
-        said += [message.proposal for message in messages if isinstance(message, Chosen)]
+        claimed += [message.proposal for message in messages if isinstance(message, Chosen)]
         wrong += [
             Violation(
                 "learns-what-is-chosen",
                 f"{node.node_id} says that {each.value!r} is chosen under {each.id}"
                 ", and has not learned that itself",
             )
-            for each in said
+            for each in claimed
             if each != believed
         ]
         return Effect(
@@ -303,9 +308,9 @@ class DecisionModel(NodeModel):
             wrong=tuple(wrong),
         )
 
-    # Progress. Paxos promises none to proposers that duel. But if no node begins a higher ballot,
-    # the highest one has nothing left to wait for. And once any node knows a decision, the members
-    # learn it, and so does each node that began a ballot, because it has asked.
+    # Liveness. Paxos guarantees none for dueling proposers. But if no node starts a higher ballot,
+    # the highest one must finish. And once any node knows a decision, all members learn it, as does
+    # each node that started a ballot, because it has asked.
 
     def undecided(self, nodes: list[Local]) -> str | None:
         bounds = self.bounds
@@ -318,15 +323,15 @@ class DecisionModel(NodeModel):
         if highest == NO_PROPOSAL or self._disjoint or (may_fail and not is_known):
             return None
         if bounds.hints:
-            must_know = [node for node in running if self._hears_of_it(node)]
-        else:  # it counts the votes itself; but who knows a decision answers only with that
+            must_know = [node for node in running if self._must_learn(node)]
+        else:  # the proposer counts votes itself, but a node that has decided sends none
             must_know = [] if owner is None or may_fail or is_known else [owner]
         for node in must_know:
             if node.chosen is NOTHING_CHOSEN:
                 return f"nobody outbids {highest}, and {node.node_id} knows of no decision"
         return None
 
-    def _hears_of_it(self, node: Node[str]) -> bool:
+    def _must_learn(self, node: Node[str]) -> bool:
         """Whether a node receives each decision, or asks for it by beginning a ballot."""
         return node.node_id in self.bounds.cluster.members or node.proposer.ballot != NO_PROPOSAL
 
@@ -348,7 +353,7 @@ def _has_crashed_since(owner: Node[str]) -> bool:
 
 
 def _taking_part(local: Local) -> Node[str] | None:
-    """Return the node if it runs and needs no time to make progress, as heartbeats do."""
+    """Return the node if it is running and makes progress without timers, or else None."""
     if isinstance(local, Down) or local.snapshot.stopped is not None:
         return None
     node = local.snapshot.node

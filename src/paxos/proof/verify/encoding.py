@@ -1,12 +1,12 @@
-"""States as integers.
+"""Encodes states as integers.
 
-Local states, actions, messages and facts get numbers when they first occur. A state of the whole
+Local states, actions, messages and facts are numbered when they first occur. A state of the whole
 cluster is one Python integer:
 
     | every message ever sent, and every fact, a bit each | counters | node 0 | node 1 | ... |
 
-A sent message stays: it may arrive at any time, any number of times, or never. So loss, repetition,
-reordering and delay need no separate steps.
+A sent message stays in the state: it may arrive at any time, any number of times, or never. So
+loss, duplication, reordering and delay need no separate steps.
 """
 
 from __future__ import annotations
@@ -19,24 +19,24 @@ from paxos.proof.scenario.invariants import Fact
 from paxos.proof.verify.model import MAX_COUNT, Action, Local
 
 LOCAL_BITS = 22
-"""Room for the number of a local state: four million for each node."""
+"""The width of a local state's number: enough for four million states per node."""
 
 LOCAL_MASK = (1 << LOCAL_BITS) - 1
 
 COUNTER_BITS = MAX_COUNT.bit_length()
-"""Room for each of the three counters: ballots, crashes, timeouts."""
+"""The width of each of the three counters: ballots, crashes and timeouts."""
 
 
 class StateEncoding:
     """Numbers the parts of all states."""
 
     def __init__(self, node_ids: tuple[str, ...], remember: Callable[[int, Fact], None]) -> None:
-        """Take the nodes, and a function that gets each new fact and its bit."""
+        """`remember` is called with each new fact and its bit."""
         nodes = range(len(node_ids))
         self.node_ids = node_ids
         self.met_local: Callable[[int, int], None] = lambda node, number: None
         self.met_bit: Callable[[int, Deliver | Fact], None] = lambda bit, of: None
-        """Called with each new local state, message and fact. They may add more."""
+        """Callbacks for each new local state, message and fact. They may add more."""
 
         self.shifts = [node * LOCAL_BITS for node in nodes]
         self.counters_at = len(node_ids) * LOCAL_BITS
@@ -48,7 +48,7 @@ class StateEncoding:
         """For each node, the part of a state on which its moves depend."""
 
         self.messages: list[list[tuple[int, int]]] = [[] for _ in nodes]
-        """For each node, the messages to it: their bits, and their deliveries by number."""
+        """For each node, the bit and the delivery action number of each message sent to it."""
 
         self.actions: list[Action] = []
         self.bits: dict[Deliver | Fact, int] = {}
@@ -101,6 +101,6 @@ class StateEncoding:
         return [of for of, bit in self.bits.items() if state & bit and isinstance(of, Deliver)]
 
     def counters(self, state: int) -> list[int]:
-        """Return how many ballots, crashes and timeouts there were."""
+        """Return the number of ballots, crashes and timeouts so far."""
         packed = state >> self.counters_at
         return [packed >> at * COUNTER_BITS & MAX_COUNT for at in range(3)]

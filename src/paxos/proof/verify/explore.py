@@ -1,4 +1,4 @@
-"""Explore a cluster within bounds: `explore`, its plan and its result."""
+"""Explores a single-decree cluster within bounds: `explore`, its options and its result."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ AnyCounterexample = TypeVar("AnyCounterexample")
 
 
 class Always(Immutable):
-    """A property that must hold in every state, and whether it held in all states seen."""
+    """A property that must hold in every state, and whether it held in all visited states."""
 
     id: str
     sentence: str
@@ -42,22 +42,22 @@ class Sometimes(Immutable):
 
 @dataclass(frozen=True)
 class Explored(Generic[AnyBounds, AnyCounterexample]):
-    """The result of an exploration, of one decision (`Result`) or of a log (`LogResult`)."""
+    """The result of exploring a single decision (`Result`) or a log (`LogResult`)."""
 
     bounds: AnyBounds
     progress: Progress
     stopped: str | None
-    """Why some states were not seen. None if all were, or if there is a violation."""
+    """Why some states were not visited. None if all were, or if a violation was found."""
 
     local_states: int
     messages: int
-    """Different messages and facts."""
+    """The number of distinct messages and facts."""
 
     steps: int
-    """How often the library's own code ran."""
+    """How many times the library's real code was run."""
 
     renamings: int
-    """The most states, different only in names, for which one seen state stands."""
+    """The maximum number of symmetric states that one visited state represents."""
 
     always: tuple[Always, ...]
     sometimes: tuple[Sometimes, ...]
@@ -67,19 +67,19 @@ class Explored(Generic[AnyBounds, AnyCounterexample]):
 
     @property
     def exhausted(self) -> bool:
-        """Whether every state within the bounds was seen. Only that is a proof."""
+        """Whether every state within the bounds was visited. Only then is the result a proof."""
         return self.stopped is None and self.violation is None
 
     @classmethod
     def by(
         cls,
         search: Search,
-        only: object = None,  # noqa: ARG003 - like the next two: the search knows them by now
+        only: object = None,  # noqa: ARG003 - kept for compatibility, like the next two
         always: object = None,  # noqa: ARG003 - as above
         sometimes: object = None,  # noqa: ARG003 - as above
         counterexample: AnyCounterexample | None = None,
     ) -> Self:
-        """Sum up a search. `only`, `always` and `sometimes` have no effect."""
+        """Summarize a search. `only`, `always` and `sometimes` have no effect."""
         table, violation = search.table, search.broken and search.broken.violation
         model, judged = table.model, table.judge.only
         sentences = model.always | {each.id: each.always for each in (NO_CONFLICT, NO_ERROR)}
@@ -108,17 +108,19 @@ class Result(Explored[Bounds, Counterexample]):
 
 @dataclass(frozen=True)
 class SearchPlan:
-    """The plan of a search. It changes the cost of an exploration, not its findings.
+    """Options for a search.
 
     `depth_first`, `forgetting`, `workers`, `checkpoint` and `resume` have no effect.
     """
 
     only: str | None = None
-    """The ID of the only invariant to check; None for all. A mutant may break others first."""
+    """The ID of the only invariant to check, or None for all. Useful when a mutant breaks others
+    first.
+    """
 
     depth_first: bool = False
     symmetry: bool = True
-    """Whether one state may stand for all that differ only in names, if that saves time."""
+    """Whether to merge states that differ only in node names, where that saves time."""
 
     forgetting: bool = True
     watch: Watch = field(default=lambda _: None)
@@ -126,21 +128,26 @@ class SearchPlan:
     checkpoint: Path | None = None
     resume: Path | None = None
     after: tuple[Action, ...] = ()
-    """The actions before the search begins. They count for the bounds."""
+    """Actions to apply before the search starts. They count toward the bounds."""
 
 
 Plan = SearchPlan
 
 
 def explore(bounds: Bounds, plan: SearchPlan | None = None) -> Result:
-    """See every state within the bounds, or the first violation."""
+    """Visit every state within the bounds, or stop at the first violation.
+
+    Args:
+        bounds: The cluster, and the limits on its events.
+        plan: Search options. By default, all invariants are checked.
+    """
     search = run(lambda: DecisionModel(bounds), plan or SearchPlan())
     found = search.broken and counterexample(search, search.broken)
     return Result.by(search, counterexample=found)
 
 
 def run(new_model: Callable[[], NodeModel], plan: SearchPlan) -> Search:
-    """Search as planned."""
+    """Run a search, and repeat it without symmetry if node names turn out to matter."""
     table = Table(new_model(), plan.only, plan.after)
     try:
         is_alike = plan.symmetry and table.model.alike
@@ -149,15 +156,20 @@ def run(new_model: Callable[[], NodeModel], plan: SearchPlan) -> Search:
         search.run()
         if symmetry is not None and search.stopped is None:
             symmetry.check_no_flaw()
-    except NamesMatterError:  # a mutant may tell names apart
+    except NamesMatterError:  # a mutant may depend on node names
         return run(new_model, replace(plan, symmetry=False))
     return search
 
 
 def bounds_of(rule: Rule, *, broken: bool = True) -> Bounds:
-    """Return the bounds that a rule names: for its mutant, or for the unmutated code.
+    """Return the bounds within which the explorer finds a rule's mutant.
 
-    Raises `MisuseError` for a rule whose mutant no exploration finds.
+    Args:
+        rule: The rule.
+        broken: Whether the cluster runs the mutant. If False, it runs the real code.
+
+    Raises:
+        MisuseError: The rule's mutant is not one that the explorer finds.
     """
     if rule.found_by is not FoundBy.EXPLORER:
         raise MisuseError(
@@ -168,7 +180,7 @@ def bounds_of(rule: Rule, *, broken: bool = True) -> Bounds:
         "proposers": (),
         "proposals": (("A", "a"), ("B", "b")),
         "ballots": 2,
-        "hints": False,  # most mutants show without them, and sooner
+        "hints": False,  # most mutants are found without hints, and sooner
         **rule.bounds,
     }
     members, proposers = named.pop("members"), named.pop("proposers")

@@ -1,12 +1,14 @@
-"""Compare the explorer with Lamport's published specification of Paxos.
+"""Compares the explorer with Lamport's published specification of Paxos.
 
-The specification is *Paxos* in TLA+ (Leslie Lamport, published with the TLA+ examples). Its state
-holds, for each acceptor, the highest ballot promised and the ballot and value of the last vote, and
-the set of all messages sent: 1a, 1b, 2a, 2b. We explore separate roles, project each state onto
-that, and must reach exactly the states that TLC counts.
+The specification is *Paxos* in TLA+ (Leslie Lamport, published with the TLA+ examples). For each
+acceptor, its state holds the highest ballot promised and the ballot and value of the last vote. It
+also holds the set of all messages sent: 1a, 1b, 2a and 2b. We explore a cluster with separate roles
+and project each state onto the specification. The number of projected states must equal TLC's
+count.
 
-Each ballot has one proposer, as there. A promise joins the messages when its persist is done.
-Refusals, decisions and recipients are not in the specification, and the projection leaves them out.
+As in the specification, each ballot has one proposer. A promise counts as sent when its persist
+completes. Nacks, decisions and recipients are not in the specification, so the projection leaves
+them out.
 """
 
 from __future__ import annotations
@@ -40,7 +42,7 @@ NO_BALLOT = -1
 
 EXACT_COUNT = "exact-count"
 TLC_COUNTS = {(2, 1, 2): 81, (2, 2, 2): 145, (3, 1, 2): 1_681, (3, 2, 2): 3_921}
-"""The states of the specification by acceptors, values and ballots, as TLC counts them."""
+"""TLC's state counts for the specification, by number of acceptors, values and ballots."""
 
 SpecMessage: TypeAlias = tuple[str | int, ...]
 SpecState: TypeAlias = tuple[tuple[tuple[int, int, str], ...], frozenset[SpecMessage]]
@@ -52,7 +54,7 @@ SpecGraph = dict[SpecState, set[SpecState]]
 def separate_roles(
     acceptors: int, values: int, ballots: int, *, hints: bool = False, crashes: int = 0
 ) -> Bounds:
-    """Return bounds with acceptors that never propose, and a proposer for each ballot."""
+    """Return bounds with acceptors that never propose, and one proposer per ballot."""
     proposers = tuple(f"P{number}" for number in range(1, ballots + 1))
     wanted = tuple(f"v{number}" for number in range(1, values + 1))
     return Bounds(
@@ -68,27 +70,36 @@ def separate_roles(
 
 
 class Specification(Immutable):
-    """How many states of the specification an exploration reached."""
+    """How many states of Lamport's specification an exploration reached."""
 
     distinct: int
-    """States of the specification."""
+    """The number of distinct states of the specification."""
 
     depth: int
-    """Steps from the first state to the farthest. TLC prints one more: it counts states."""
+    """Steps from the initial state to the farthest one. TLC counts states, so it prints one more.
+    """
 
     states: int
-    """Our own states, which project onto them."""
+    """The number of explorer states that were projected onto the specification."""
 
     stopped: str | None
 
     @property
     def exhausted(self) -> bool:
-        """Whether all of them were seen."""
+        """Whether the exploration was complete."""
         return self.stopped is None
 
 
 def specification(bounds: Bounds, watch: Watch = lambda _: None) -> Specification:
-    """Explore, project and count. No invariant is checked: the count is the claim."""
+    """Explore the bounds, and count the states of Lamport's specification that are reached.
+
+    No invariant is checked.
+
+    Args:
+        bounds: Bounds from `separate_roles`.
+        watch: Called periodically with the progress. If it returns a string, the search stops with
+            that reason.
+    """
     search = Search(Table(DecisionModel(bounds), only=""), watch)
     search.run()
     graph, depth = projected(search)
@@ -111,9 +122,10 @@ def projected(search: Search) -> tuple[SpecGraph, int]:
 
 
 def compare_with_specification(bounds: Bounds, plan: SearchPlan) -> Result:
-    """Explore as `explore` does, and count the states of the specification.
+    """Run `explore`, and compare the number of specification states with TLC's count.
 
-    A wrong number is a violation, although it does no harm: these nodes are not the proved ones.
+    A different count is reported as a violation even if no invariant breaks, because the nodes then
+    do not implement the algorithm that was proved.
     """
     result, found = explore(bounds, plan), specification(bounds, plan.watch)
     values = {value for _, value in bounds.proposals}

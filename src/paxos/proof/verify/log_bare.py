@@ -1,7 +1,7 @@
-"""A log's node without heartbeats, and its disk, for explorations.
+"""A log node without heartbeats, and its disk, for the explorer.
 
-`BareLog` is a `LogNode` without time and reads. The explorer makes the decisions of heartbeats:
-which node begins a ballot, and when messages are repeated.
+`BareLog` is a `LogNode` without timers or reads. The explorer makes the choices that heartbeats
+normally make: which node starts a ballot, and when messages are resent.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ from paxos.node import Phase
 
 
 class BeginBallot(Immutable):
-    """Input: begin a ballot, whoever leads."""
+    """An input: start a ballot, even if there is a leader."""
 
 
 class AskNode(Immutable):
-    """The world asks a node to do something."""
+    """An action that gives a node an input other than a message."""
 
     node_id: str
     input: Append[str] | ChangeMembers | BeginBallot | Tick
@@ -46,7 +46,7 @@ class AskNode(Immutable):
 
 
 class CrashTorn(Immutable):
-    """A node crashes, and its disk keeps this many of the records on their way."""
+    """A node crashes, and only the first `records` records of its pending write reach the disk."""
 
     node_id: str
     records: int
@@ -64,7 +64,7 @@ BareInput: TypeAlias = (
 
 
 class BareLog(Immutable):
-    """A node that does nothing by itself."""
+    """A node that acts only on inputs from the explorer."""
 
     log: Log[str]
 
@@ -84,7 +84,7 @@ class BareLog(Immutable):
         return None
 
     def is_saved_by(self, saved: LogState[str]) -> bool:
-        """See `Log.is_saved_by`."""
+        """Whether the saved state covers everything that must be durable."""
         return self.log.is_saved_by(saved)
 
     def step(self, input: BareInput, now: float) -> LogStep[Self, str]:
@@ -101,7 +101,7 @@ class BareLog(Immutable):
             case BeginBallot():
                 return self._followed(log.prepare())
             case Tick() if not log.is_member and log.phase is Phase.IDLE:
-                # A node without a vote asks all members for what it has missed: see `LogNode`.
+                # Like `LogNode`, a nonvoting node asks all members for what it missed.
                 return self._followed(log.ask_to_learn(*log.voters))
             case Tick():
                 return self._followed(log.send_again())
@@ -131,7 +131,7 @@ class BareLog(Immutable):
 
 
 class LogDisk(LogState[str]):
-    """A disk for records, as a value. It keeps the newest record of each kind and slot."""
+    """An immutable model of a disk. It keeps the newest record of each kind and slot."""
 
     def with_records(self, records: Iterable[Record[str]]) -> Self:
         """Return the disk with these records."""
@@ -153,7 +153,7 @@ class LogDisk(LogState[str]):
         return tuple(self.vote(slot) for slot in range(self.chosen_below))
 
     def state(self, initial: Configurations, window: int) -> LogState[str]:
-        """Return the state from which a node starts, with these members at first."""
+        """Return the state that a node recovers from this disk, given the initial members."""
         configurations = initial
         for slot, held in enumerate(self.chosen):
             if held is not NOTHING_ACCEPTED and isinstance(held.value, Change):
@@ -169,7 +169,7 @@ class LogDisk(LogState[str]):
 
     def decisions(self, slot: int, page: int) -> Decisions[str] | None:
         """Return the chosen entries from this slot on, or None if it lacks any."""
-        told: Any = self.chosen[slot : slot + page]
-        if not told or NOTHING_ACCEPTED in told:
+        entries: Any = self.chosen[slot : slot + page]
+        if not entries or NOTHING_ACCEPTED in entries:
             return None
-        return Decisions[str](slot, told, self.chosen_below)
+        return Decisions[str](slot, entries, self.chosen_below)

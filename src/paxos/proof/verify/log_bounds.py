@@ -1,4 +1,4 @@
-"""The bounds of a log's exploration."""
+"""The bounds for exploring a log."""
 
 from __future__ import annotations
 
@@ -28,29 +28,31 @@ class LogRules:
 
 @dataclass(frozen=True)
 class LogBounds:
-    """A log's nodes, and the limits of their events. Events without a limit here are unlimited.
+    """The nodes of a log, and limits on their events. Events without a limit here are unlimited.
 
-    Raises `MisuseError` for limits that are too high or contradict each other.
+    Raises:
+        MisuseError: The limits are out of range or inconsistent.
     """
 
     members: tuple[str, ...]
-    """The members at the start."""
+    """The initial members."""
 
     proposers: tuple[str, ...]
-    """The nodes that may begin ballots, and get commands while they lead. Proposers that are not
-    members have no vote."""
+    """The nodes that may start ballots, and receive commands while they lead. Proposers that are
+    not members have no vote.
+    """
 
     slots: int = option(2, "slots to fill (default: 2)")
     ballots: int = option(2, "ballots of all proposers together (default: 2)")
 
     number: int | None = None
-    """The highest number that a node may prepare; 1 gives each proposer one ballot."""
+    """The highest ballot number that a node may use. 1 gives each proposer one ballot."""
 
     once: bool = option(False, "each proposer begins at most one ballot")
-    """This gives fewer states, and misses only runs in which one node begins two ballots."""
+    """This gives fewer states, and misses only runs in which one node starts two ballots."""
 
     late: tuple[str, ...] = ()
-    """Has no effect: all proposers begin at any time."""
+    """Has no effect: any proposer may start at any time."""
 
     crashes: int = option(0, "kills and power cuts (default: 0)")
 
@@ -64,7 +66,7 @@ class LogBounds:
     asked: tuple[str, ...] | None = option(
         None, "proposers that get commands, such as P+Q (default: all)"
     )
-    """Others only finish the proposals that they find."""
+    """Other proposers only finish the proposals that they find."""
 
     changes: tuple[tuple[str, ...], ...] = option(
         (), "members that a leader may be asked for, such as A+B+D (repeatable)", "change"
@@ -74,12 +76,14 @@ class LogBounds:
     taught: tuple[str, ...] | None = option(
         None, "nodes that hear decisions, such as A+Q, or none (default: all)"
     )
-    """The rest know only decisions for which they counted the votes. An exploration in which no
-    node receives any proves nothing about nodes that do."""
+    """Other nodes know only the decisions whose votes they counted themselves. If no node receives
+    decisions, the exploration proves nothing about nodes that do.
+    """
 
     again: bool = option(False, "proposers repeat messages that got no answer")
-    """Any message may arrive twice in any case. But a leader asks for missing promises from another
-    slot on than the first time."""
+    """Any message may arrive twice even without this option. But a resent Prepare may start at a
+    different slot than the original.
+    """
 
     every_step: bool = option(False, "include states that no node can tell from others")
     rules: LogRules = field(default_factory=LogRules)
@@ -88,7 +92,7 @@ class LogBounds:
     timeouts: ClassVar[int] = 0
     slow_disks: ClassVar[bool] = False
 
-    # Other searches are no longer possible. Programs may still ask.
+    # Kept for compatibility. They have no effect.
     begins_at_once: ClassVar[bool] = False
     who_begins_at_once: ClassVar[tuple[str, ...]] = ()
     has_needless_promises: ClassVar[bool] = False
@@ -117,9 +121,10 @@ class LogBounds:
 
     @property
     def steps_wait(self) -> bool:
-        """Whether every step that sends nothing waits (see `LogModel.is_unnoticed`).
+        """Whether every step that sends nothing is deferred (see `LogModel.is_unnoticed`).
 
-        Mutants need `once` for that; otherwise the path to a violation would not be the shortest.
+        For mutants, this requires `once`. Otherwise the path to a violation would not be the
+        shortest.
         """
         return not self.every_step and (self.once or self.rules == LogRules())
 
@@ -141,16 +146,16 @@ class LogBounds:
 
     @property
     def initial(self) -> Configurations:
-        """The configuration at the start."""
+        """The initial configuration."""
         return Configurations.fixed(configuration(self.members))
 
     @property
     def left_out(self) -> str | None:
-        """The cases that even a complete exploration misses; None if there are none.
+        """The cases that even a complete exploration misses, or None.
 
-        A refused proposer may begin its next ballot, whose number depends on the messages that it
-        received. So without refusals, everything is seen only if there is no next ballot (see
-        `Bounds.left_out`).
+        A proposer that gets a nack may start its next ballot, whose number depends on the messages
+        that it received. So without nacks, the search is complete only if there is no next ballot
+        (see `Bounds.left_out`).
         """
         if not self.refusals and self.number != 1 and self.ballots > 2:
             return "without refusals, nobody who is refused begins again"

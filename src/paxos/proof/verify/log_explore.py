@@ -14,7 +14,7 @@ from paxos.proof.verify.verdicts import Violation
 
 
 class LogCounterexample(Immutable):
-    """A shortest path to a violation of a log."""
+    """A shortest path to a violation in a log."""
 
     actions: tuple[Action, ...]
     violation: Violation
@@ -26,7 +26,7 @@ class LogCounterexample(Immutable):
 
     @property
     def text(self) -> str:
-        """The steps, one to a line, and the violation after the last."""
+        """The steps, one per line, followed by the violation."""
         lines = [f"{at:3}  {text_of_action(each)}" for at, each in enumerate(self.actions, 1)]
         return "\n".join([*lines, f"BROKEN {self.violation.invariant}: {self.violation.sentence}"])
 
@@ -36,7 +36,7 @@ class LogResult(Explored[LogBounds, LogCounterexample]):
 
 
 def explore_log(bounds: LogBounds, plan: SearchPlan | None = None) -> LogResult:
-    """See every state within the bounds, or the first violation."""
+    """Visit every state of a log within the bounds, or stop at the first violation."""
     search = run(lambda: LogModel(bounds), plan or SearchPlan())
     if search.broken is None:
         return LogResult.by(search)

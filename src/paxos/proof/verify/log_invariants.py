@@ -1,7 +1,7 @@
-"""The invariants of a log: what a `Witness` says of a new fact, after the earlier ones.
+"""The invariants of a log: a `Witness` checks each new fact against the earlier ones.
 
-A fact about a log is a message that left a node, or a belief of a node. An explorer remembers each
-verdict, so the invariants also say on which earlier facts it depends.
+A fact about a log is a message that a node sent, or an entry that it learned. The explorer caches
+each verdict, so the invariants also declare which earlier facts a verdict depends on.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ BELIEVED = Invariant(
     "PMS 2.3: a learner finds out that a proposal was accepted by a majority",
     "A node sends a chosen entry to another one.",
 )
-"""`LogModel` checks this itself, and `IN_ORDER`."""
+"""`LogModel` checks this invariant and `IN_ORDER` itself."""
 
 _BASE = {each.id: each for each in INVARIANTS}
 
@@ -88,11 +88,11 @@ OF_A_LOG: tuple[Invariant, ...] = (
     ),
     replace(DURABLE_FIRST, kinds=(Binding,)),
 )
-"""All invariants of a log. A witness judges them."""
+"""All invariants of a log that a `Witness` checks."""
 
 
 class LogRulebook(Rulebook):
-    """See `Rulebook`."""
+    """The invariants of a log."""
 
     invariants = OF_A_LOG
 
@@ -100,7 +100,7 @@ class LogRulebook(Rulebook):
         self._bounds = bounds
 
     def judge(self, before: list[AnyFact], new: AnyFact) -> tuple[dict[str, str], set[str]]:
-        """See `Rulebook`."""
+        """Replay the earlier facts to a new witness, then check the new fact."""
         broken: dict[str, str] = {}
         witness = Witness(self._bounds.initial, self._bounds.window, broken.setdefault)
         for fact in sorted(before, key=_order):
@@ -113,7 +113,7 @@ class LogRulebook(Rulebook):
         return broken, witness.reached
 
     def depends(self, new: AnyFact, old: AnyFact) -> bool:
-        """See `Rulebook`."""
+        """Whether the verdict on a new fact may depend on this older one."""
         message, slot, bounds = about(new), int(old.message.slot), self._bounds
         is_own = old.sender == getattr(new, "sender", None)
         match message, old.message:
@@ -133,11 +133,11 @@ class LogRulebook(Rulebook):
         return first <= slot <= last or (may_matter and slot <= last - bounds.window)
 
     def too_early(self, sent: AnyFact) -> str | None:
-        """See `Rulebook`."""
+        """Return what a message reports that is not on its sender's disk, or None."""
         return None if sent.disk is None else too_early(sent.sender, sent.message, sent.disk)
 
     def _is_wanted(self, entry: Entry[str]) -> bool:
-        """Whether somebody asked for this entry, or it fills a hole."""
+        """Whether this entry was requested, or is a no-op."""
         bounds = self._bounds
         match entry:
             case Commands(batch):
@@ -151,7 +151,7 @@ class LogRulebook(Rulebook):
 
 
 def _order(fact: AnyFact) -> tuple[bool, int]:
-    """Show votes slot by slot, after the proposals. The rest of the order makes no difference."""
+    """Sort votes by slot, after the proposals. The rest of the order does not matter."""
     return isinstance(fact.message, AcceptedIn), fact.message.slot
 
 

@@ -1,7 +1,7 @@
 # ruff: noqa: D102 - `NodeModel` says what its methods return
 """The model of a log's nodes: their possible events, and the facts to check. See `model`.
 
-Their disks store records, so a crash keeps any first part of those on their way.
+Disks store records, so a crash may keep any prefix of the records being written.
 """
 
 from __future__ import annotations
@@ -84,7 +84,7 @@ SOMETIMES = {
     "newcomer": "A node that was not a member at first votes.",
     "released": "A removed member learns that it is no longer needed.",
 }
-"""Situations that a good exploration reaches, besides those of the invariants."""
+"""Situations that a good exploration reaches, in addition to those of the invariants."""
 
 SHOWN_BY = {MembersChanged: "changed", EntriesWanted: "from-disk", Removed: "released"}
 """Situations that a single event shows."""
@@ -110,7 +110,7 @@ class LogModel(NodeModel):
 
     @property
     def alike(self) -> tuple[str, ...]:
-        """The members that only vote, as long as no member changes."""
+        """The members that only vote, provided that the membership never changes."""
         bounds = self.bounds
         apart = (*bounds.proposers, *(bounds.crashing or ()), *(bounds.taught or ()))
         free = tuple(each for each in bounds.members if each not in apart)
@@ -147,8 +147,8 @@ class LogModel(NodeModel):
     def choices(self, node_id: str, local: Running) -> list[Action]:
         bounds, log = self.bounds, log_of(local)
         is_outside = node_id in bounds.newcomers and not log.is_member
-        under_way = bounds.again and log.phase is not Phase.IDLE
-        actions: list[Action] = [AskNode(node_id, Tick())] if is_outside or under_way else []
+        may_resend = bounds.again and log.phase is not Phase.IDLE
+        actions: list[Action] = [AskNode(node_id, Tick())] if is_outside or may_resend else []
         has_had_its_ballot = bounds.once and log.ballot != NO_PROPOSAL
         if node_id in bounds.proposers and not has_had_its_ballot:
             actions.append(AskNode(node_id, BeginBallot()))
@@ -168,18 +168,18 @@ class LogModel(NodeModel):
         return actions
 
     def duties(self, node_id: str, local: Running) -> list[Action]:
-        """Return the end of a persist only if every step is taken.
+        """Return the completion of a persist as a separate step only with `every_step`.
 
-        A persist may end when it begins: the messages that leave then may still arrive late, and
-        with batches of one command a log does not depend on its disk's progress. So a persist that
-        does not end at once is one that a crash ends.
+        Otherwise a persist can complete as soon as it starts: the messages that it releases may
+        still arrive late, and with batches of one command, a log does not depend on the disk's
+        speed. So a persist either completes immediately or is interrupted by a crash.
         """
         return super().duties(node_id, local) if self.bounds.every_step else []
 
     def crashes(self, node_id: str, local: Running) -> list[Action]:
-        """Return how the node can crash: its disk keeps any part of the records, but not all.
+        """Return the possible crashes: the disk keeps any proper prefix of the pending records.
 
-        If it kept all, the persist would have ended first.
+        Keeping all of them is the same as completing the persist first.
         """
         parts = range(len(local.writing or (None,)))
         is_free = node_id in self.bounds.who_may_crash
@@ -192,7 +192,7 @@ class LogModel(NodeModel):
         return Effect(Down(disk), reached=("persist-torn" if action.records else "persist-lost",))
 
     def started(self, node_id: str, durable: LogDisk | None = None) -> Effect:
-        """Start the node. It believes the state on its disk, and may report it."""
+        """Start the node. Every entry that its disk marks as chosen counts as learned."""
         bounds, disk, facts = self.bounds, durable or LogDisk(), list[Any]()
         for slot, held in enumerate(disk.chosen):
             if held is NOTHING_ACCEPTED:
@@ -209,16 +209,17 @@ class LogModel(NodeModel):
         return effect._replace(reached=reached, facts=(*facts, *effect.facts))
 
     def speeds(self, node_id: str, *, can_crash: bool) -> tuple[bool, ...]:
-        """Return the cases to explore: a persist ends at once (True), or a crash cuts it off."""
+        """Return the cases to explore: a persist completes (True), or a crash interrupts it."""
         if self.bounds.every_step:
             return super().speeds(node_id, can_crash=can_crash)
         return (True, False) if can_crash and node_id in self.bounds.who_may_crash else (True,)
 
     def is_unnoticed(self, before: Local, effect: Effect, judgement: Judgement | None) -> bool:
-        """Whether an action that sends nothing, and counts for nothing, may wait. It always may.
+        """Whether an action that sends nothing and counts toward no bound may be deferred.
 
-        It affects only its own node, and commutes with the actions of others. If it reports
-        something to the application, that is checked in every state in which it is possible.
+        With `steps_wait`, any such action may, unless it is a violation: it affects only its own
+        node, and commutes with the actions of other nodes. If it reports something to the
+        application, that is checked in every state in which the action is possible.
         """
         if not self.bounds.steps_wait:
             return super().is_unnoticed(before, effect, judgement)
@@ -234,7 +235,7 @@ class LogModel(NodeModel):
         return log_of(local).ballot
 
     def is_delivered(self, envelope: AnyEnvelope) -> bool:
-        """Whether the bounds allow the delivery of such a message. New members may always ask."""
+        """Whether the bounds allow delivering this message. New members may always catch up."""
         bounds, sender = self.bounds, envelope.sender.node_id
         match envelope.message:
             case Nack():
@@ -247,12 +248,12 @@ class LogModel(NodeModel):
                 return True
 
     def normalised(self, snapshot: State) -> State:
-        """Return the same state without details that make no difference here.
+        """Return the state without details that do not affect the exploration.
 
-        A message may arrive any number of times, and a heartbeat lets a node ask again at any time.
-        So it does not matter whether it remembers a question. Nor do the IDs that it has heard of,
-        if its next ballot is above them anyway, or there is none. Nor does it matter who has
-        promised a leader with enough promises.
+        A message may arrive any number of times, and a heartbeat lets a node ask again at any time,
+        so pending requests are dropped. The IDs that a node has seen are dropped if its next ballot
+        is higher anyway, or if there is none. Once a leader has enough promises, it does not matter
+        which members made them.
         """
         log = snapshot.node.log
         proposer, slots = log.proposer, log.slots
@@ -269,7 +270,7 @@ class LogModel(NodeModel):
         return snapshot._replace(node=node, waiting=in_order(snapshot.waiting))
 
     def _is_promised_enough(self, log: Log[str]) -> bool:
-        """Whether a leader has enough promises for good (`Log._is_promised_enough`)."""
+        """Whether a leader needs no more promises (compare `Log._is_promised_enough`)."""
         bounds = self.bounds
         if not bounds.steps_wait or bounds.changes or bounds.again:
             return False
@@ -287,12 +288,12 @@ class LogModel(NodeModel):
         facts = tuple(LearnedIn(log.node_id, slot, new[slot]) for slot in sorted(new))
         is_taught = any(fact.proposal.id.node_id != log.node_id for fact in facts)
         reached = ["taught"] if is_taught else []
-        wrong, told = list[Violation](), old.chosen_below
+        wrong, reported = list[Violation](), old.chosen_below
         for event in events:
             match event:
                 case EntryChosen():
-                    wrong += _out_of_order(log, told, event)
-                    told = event.slot + 1
+                    wrong += _out_of_order(log, reported, event)
+                    reported = event.slot + 1
                 case MembersChanged() | EntriesWanted() | Removed():
                     reached.append(SHOWN_BY[type(event)])
                 case Stopped(error):
@@ -301,8 +302,8 @@ class LogModel(NodeModel):
                     raise MisuseError(f"{log.node_id} refuses {sender}: {reason}")
                 case _:
                     pass
-        if told < log.chosen_below and not wrong:
-            sentence = f"{log.node_id} goes on to slot {log.chosen_below}, and told of {told}"
+        if reported < log.chosen_below and not wrong:
+            sentence = f"{log.node_id} goes on to slot {log.chosen_below}, and told of {reported}"
             wrong.append(Violation(IN_ORDER.id, sentence))
         for envelope, held in sent:
             wrong += _unbelieved(log, held, envelope)
@@ -310,7 +311,7 @@ class LogModel(NodeModel):
         return Effect(step.after, sent, facts, reached=tuple(reached), wrong=tuple(wrong))
 
     def _taught(self, identity: Identity, event: LogEvent[str], disk: LogDisk) -> Sending | None:
-        """Answer from the disk, as a world does, if the machine has forgotten the slots."""
+        """Reply from the disk, as a server does, if the slots are no longer in memory."""
         if not isinstance(event, EntriesWanted):
             return None
         decisions: Any = disk.decisions(event.slot, self.bounds.page)
@@ -336,7 +337,7 @@ class LogModel(NodeModel):
 
     @property
     def _is_progress_checked(self) -> bool:
-        """A ballot under way asks new members only by messages that it repeats."""
+        """After a membership change, a running ballot reaches new members only by resending."""
         return not self.bounds.changes or self.bounds.again
 
     def undecided(self, nodes: list[Local]) -> str | None:
@@ -352,7 +353,7 @@ class LogModel(NodeModel):
         for log in logs:
             room = log.slots.window_start + log.slots.limits.reach
             if log.is_member and log.node_id not in bounds.who_is_taught and owner.slots.end > room:
-                return None  # it is too far behind to vote, and never taught
+                return None  # that member is too far behind to vote, and cannot catch up
         why = f"nobody outbids {owner.ballot}, and "
         if not owner.leads:
             return f"{why}{owner.node_id} does not lead"
@@ -363,7 +364,7 @@ class LogModel(NodeModel):
 
 
 def _is_held_up(local: Local) -> bool:
-    """Whether a node is down, stopped, or waits for its disk for ever."""
+    """Whether a node is down, stopped, or blocked on its disk forever."""
     if isinstance(local, Down) or local.writing is not None:
         return True
     return local.snapshot.stopped is not None
@@ -397,7 +398,7 @@ def _out_of_order(log: Log[str], next_slot: int, event: EntryChosen[str]) -> lis
 
 
 def _unbelieved(log: Log[str], disk: LogDisk, envelope: AnyEnvelope) -> list[Violation]:
-    """Return the claims in a message that its sender does not believe."""
+    """Return a violation if a message claims a decision that its sender has not learned."""
     message: Any = envelope.message
     match message:
         case ChosenBelow(_, slot) | SavedBelow(slot) if slot > log.chosen_below:

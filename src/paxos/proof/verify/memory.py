@@ -1,4 +1,4 @@
-"""The memory of a search."""
+"""Memory accounting and memoization for searches."""
 
 from __future__ import annotations
 
@@ -11,29 +11,29 @@ from typing import TypeVar
 K = TypeVar("K")
 T = TypeVar("T")
 
-BYTES_A_UNIT = 1 if sys.platform == "darwin" else 1024
+MAXRSS_UNIT_BYTES = 1 if sys.platform == "darwin" else 1024
 """`ru_maxrss` counts in bytes on macOS, and in KiB elsewhere."""
 
 SLOT_BYTES = 16
-"""The bytes of one slot in a set: a hash and a pointer."""
+"""The size of one slot in a set: a hash and a pointer."""
 
 
 def peak_bytes() -> int:
-    """Return this process's peak memory in bytes; 0 if the system does not report it.
+    """Return this process's peak memory in bytes, or 0 if the system does not report it.
 
-    It never falls, so it includes everything before the search.
+    The peak never decreases, so it includes memory used before the search.
     """
     try:
         import resource  # noqa: PLC0415 - Windows has no such module
     except ImportError:
         return 0
-    return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * BYTES_A_UNIT
+    return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * MAXRSS_UNIT_BYTES
 
 
 def growth_ahead(states: set[int], more: int) -> int:
-    """Return how many more bytes a set needs if `more` elements make it grow; otherwise 0.
+    """Return the extra bytes that a set needs if adding `more` elements resizes it, or else 0.
 
-    CPython fills a set to three fifths, and then creates one twice as large beside it.
+    When a set is three-fifths full, CPython allocates a table twice as large next to the old one.
     """
     empty: set[int] = set()
     table = sys.getsizeof(states) - sys.getsizeof(empty)
@@ -43,9 +43,9 @@ def growth_ahead(states: set[int], more: int) -> int:
 
 @contextmanager
 def without_collection() -> Generator[None]:
-    """Switch off the garbage collector inside the block.
+    """Disable the garbage collector inside the block.
 
-    A search makes no cycles, but millions of objects that stay. Scanning them again and again would
+    A search creates no cycles, but millions of long-lived objects. Scanning them repeatedly would
     take a third of its time.
     """
     was_enabled = gc.isenabled()

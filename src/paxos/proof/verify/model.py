@@ -1,18 +1,18 @@
-"""The model: the effect of one action on one node and its disk, computed by the real machine.
+"""The effect of one action on one node and its disk, computed by the real machine.
 
-A node is a value here: its machine's snapshot, its disk, and the messages that wait for its
-persist. An action runs the real machine once, and gives another such value and some messages.
-`table` and `search` only count and combine.
+A node is an immutable value here: its machine's snapshot, its disk, and the messages that wait for
+its persist. An action runs the real machine once, and yields a new value and some messages. `table`
+and `search` only number and combine these results.
 
-Three things are done in one step, because separate steps would only add states:
+Each of the following is one atomic step, because splitting it would only add states:
 
-- An input is handled, messages leave that need not wait, and a persist begins. A crash in between
-  is like a run in which those messages never arrive.
-- A persist ends, and the messages that waited for it leave: the same holds.
-- A restart reads, writes and syncs: nothing leaves before that is done.
+- The node handles an input, sends the messages that need not wait, and starts a persist. A crash in
+  between is equivalent to a run in which those messages never arrive.
+- A persist completes, and the messages that waited for it are sent. The same argument applies.
+- A restart reads, writes and syncs. Nothing is sent before that is done.
 
-A crash loses unsynced data. A crash that keeps it is like a run in which the persist ended first,
-and its messages never arrive.
+A crash loses unsynced data. A crash that keeps it is equivalent to a run in which the persist
+completed first, and its messages never arrive.
 """
 
 from __future__ import annotations
@@ -44,70 +44,70 @@ Action: TypeAlias = (
     | AskNode
     | CrashTorn
 )
-"""Those of one decision are commands of a scenario file, so that each path is a scenario."""
+"""Single-decree actions are scenario commands, so every path is a valid scenario."""
 
 CRASHES = (commands.Crash, CrashTorn)
 CHOICES = (commands.ProposeValue, commands.Timer, AskNode, *CRASHES)
-"""The actions that a fair world need not take. It owes messages, persists and restarts."""
+"""Optional actions. In contrast, a fair run eventually delivers, persists and restarts."""
 
-Node: TypeAlias = Any  # of one decision, with or without heartbeats, or of a log
+Node: TypeAlias = Any  # a single-decree node, with or without heartbeats, or a log node
 Disk: TypeAlias = Any
 State: TypeAlias = Snapshot[Node, Disk]
 AnyEnvelope: TypeAlias = Envelope[Any]
 AnyMachine: TypeAlias = Machine[Node, Disk, Any]
 
 MAX_COUNT = 63
-"""The highest number of ballots, crashes or timeouts that a table can count, in six bits."""
+"""The maximum number of ballots, crashes or timeouts, since each counter has six bits."""
 
 MAX_SAVES = 100
-"""The most persists in one step. The library needs two."""
+"""The maximum number of persists in one step. The library needs two."""
 
 
 def option(default: T, what: str, name: str | None = None) -> T:
-    """Return a field of bounds that `paxos explore` has as an option, perhaps by another name."""
+    """Return a bounds field that `paxos explore` exposes as an option, called `name` if given."""
     metadata = {"help": what} | ({} if name is None else {"option": name})
     made: T = field(default=default, metadata=metadata)
     return made
 
 
 class Running(NamedTuple):
-    """A node whose process runs."""
+    """A running node."""
 
     snapshot: State
     disk: Disk
     """The contents of its stable storage, whatever the machine believes."""
 
     writing: Disk = None
-    """The data on its way there."""
+    """The data being written, or None."""
 
     leaving: tuple[AnyEnvelope, ...] = ()
-    """The messages that leave once the data is there."""
+    """The messages to send once the write completes."""
 
 
 class Down(NamedTuple):
     """A node that crashed."""
 
     durable: Disk
-    """The state that its next start finds."""
+    """The state that it will recover on restart."""
 
 
 Local: TypeAlias = Running | Down
 
 
 def is_saving(local: Local) -> bool:
-    """Whether a persist is under way."""
+    """Whether a persist is in progress."""
     return isinstance(local, Running) and local.writing is not None
 
 
 class Sending(NamedTuple):
-    """A message that leaves, and the contents of its sender's stable storage at that time."""
+    """A sent message, and the contents of its sender's stable storage at that time."""
 
     envelope: AnyEnvelope
     disk: Disk
 
 
 class ModelStep(NamedTuple):
-    """One action of a machine: `after` is the node then, and `node` the machine's."""
+    """One step of a machine. `after` is the new local state; `node` is the machine's own node."""
 
     before: Running
     action: Action
@@ -123,7 +123,7 @@ class Effect(NamedTuple):
     local: Local
     sent: tuple[Sending, ...] = ()
     facts: tuple[Any, ...] = ()
-    """New beliefs of the node, and reports to its application."""
+    """Decisions that the node has just learned, or reported to its application."""
 
     ballots: int = 0
     reached: tuple[str, ...] = ()
@@ -132,9 +132,10 @@ class Effect(NamedTuple):
 
 
 class NodeModel(ABC):
-    """The nodes of one exploration, and the effect of each action on one of them. Pure.
+    """The nodes of one exploration, and the effect of each action on one of them.
 
-    `DecisionModel` and `LogModel` say what differs between one decision and a log.
+    A model has no side effects. `DecisionModel` and `LogModel` implement the parts that differ
+    between a single decision and a log.
     """
 
     machine: type[AnyMachine]
@@ -144,8 +145,9 @@ class NodeModel(ABC):
     """Whether a node may send something without changing its own state."""
 
     steps_wait = False
-    """Whether every step that sends nothing waits, also if it saves something. Then a crash may
-    come after any of them."""
+    """Whether every step that sends nothing is deferred, even if it saves state. If so, a crash may
+    follow any of them.
+    """
 
     def __init__(self, bounds: Any) -> None:
         self.bounds = bounds
@@ -167,22 +169,22 @@ class NodeModel(ABC):
 
     @abstractmethod
     def undecided(self, nodes: list[Local]) -> str | None:
-        """Return what should be decided or known, and is not, when nothing happens any longer."""
+        """Return what should have been decided or learned in a quiescent state, or None."""
 
     # The possible events of a node, besides messages.
 
     def events(self, node_id: str, local: Local) -> tuple[list[Action], ...]:
-        """Return `duties`, `choices` and `crashes`. A node that is down can only start again."""
+        """Return `duties`, `choices` and `crashes`. A node that is down can only restart."""
         if isinstance(local, Down):
             return [commands.Restart(node_id)] if self.bounds.restarts else [], [], []
         return tuple(of(node_id, local) for of in (self.duties, self.choices, self.crashes))
 
     @abstractmethod
     def choices(self, node_id: str, local: Running) -> list[Action]:
-        """Return the events that need not happen, besides crashes."""
+        """Return the optional events, other than crashes."""
 
     def duties(self, node_id: str, local: Running) -> list[Action]:
-        """Return the events that a world owes the node."""
+        """Return the events that must eventually happen in a fair run."""
         return [] if local.writing is None else [commands.Persist(node_id)]
 
     @abstractmethod
@@ -197,13 +199,13 @@ class NodeModel(ABC):
         return action.node_id
 
     def speeds(self, node_id: str, *, can_crash: bool) -> tuple[bool, ...]:
-        """Return whether a persist ends as soon as it begins, or not, or both: see `effect`."""
+        """Return the values of `at_once` to explore. See `effect`."""
         return (not can_crash and not self.bounds.slow_disks,)
 
     def is_unnoticed(self, before: Local, effect: Effect, judgement: Judgement | None) -> bool:
-        """Whether an action that sends nothing, and counts for nothing, may wait.
+        """Whether an action that sends nothing and counts toward no bound may be deferred.
 
-        It may if it saves nothing, and there is nothing to check about it.
+        It may if it saves nothing and needs no check.
         """
         after = effect.local
         if after is before or isinstance(before, Down) or isinstance(after, Down):
@@ -216,16 +218,16 @@ class NodeModel(ABC):
     def effect(self, local: Local, action: Action, *, at_once: bool) -> Effect | None:
         """Return the effect of an action on the node, or None if a bound forbids it.
 
-        `at_once`: a persist ends as soon as it begins. If nothing can crash any longer, that
-        reaches the same states as a later end, because the node does not depend on its disk's
-        progress.
+        With `at_once`, a persist completes as soon as it starts. If no more crashes are possible,
+        that reaches the same states as completing later, because the node does not depend on the
+        disk's speed.
 
-        An error is a violation: its class may be one's own.
+        An exception is reported as a violation, because it may come from a user's class.
         """
         try:
             effect = self._effect(local, action, at_once=at_once)
             _check_hashable(effect)
-        except Exception as error:  # noqa: BLE001 - the search shows it, with the steps before it
+        except Exception as error:  # noqa: BLE001 - reported with the steps that led to it
             wrong = f"{self.node_of(action)} fails: {text_of_error(error)}"
         else:
             messages = [] if effect is None else [each.envelope.message for each in effect.sent]
@@ -241,7 +243,7 @@ class NodeModel(ABC):
                 return self.started(action.node_id, local.durable)
             return Effect(local)
         if local.snapshot.stopped is not None:
-            return Effect(local)  # for good: not even a restart could repair it
+            return Effect(local)  # permanent: not even a restart repairs it
         if isinstance(action, CRASHES):
             return self.crashed(local, action)
         effect = self._stepped(local, action, at_once=at_once)
@@ -280,7 +282,7 @@ class NodeModel(ABC):
     ) -> Effect:
         """Perform the machine's effects. `before` is the node before the action.
 
-        `saved` are the messages that waited for a persist that has just ended.
+        `saved` holds the messages that waited for a persist that has just completed.
         """
         world = _World(self, machine, local, at_once=at_once)
         perform(machine, world, None if saved is None else Save(None, saved))
@@ -293,7 +295,7 @@ class NodeModel(ABC):
         )
 
     def saved(self, local: Running) -> Running:
-        """Return the node after the data on its way to the disk has arrived there."""
+        """Return the node after its pending write has reached the disk."""
         disk = local.disk
         if local.writing is not None:
             disk = self.on_disk(disk, local.writing)
@@ -305,7 +307,7 @@ class NodeModel(ABC):
 
     @abstractmethod
     def crashed(self, local: Running, action: commands.Crash | CrashTorn) -> Effect:
-        """End the node's process."""
+        """Crash the node."""
 
     def written(self, saved: Disk, durable: Disk) -> Disk:
         """Return the data that a persist writes: the whole durable state."""
@@ -325,11 +327,11 @@ class NodeModel(ABC):
 
     @abstractmethod
     def normalised(self, snapshot: State) -> State:
-        """Return the same state without details that make no difference here."""
+        """Return the state without details that do not affect the exploration."""
 
     @abstractmethod
     def observed(self, step: ModelStep) -> Effect:
-        """Return the effect of a step, with the situations that it shows and facts to check."""
+        """Return the effect of a step, with the situations reached and the facts to check."""
 
 
 def _input_of(snapshot: State, action: Action) -> tuple[State, Any]:
@@ -389,7 +391,7 @@ class _World(World[Any]):
 
 
 def in_order(envelopes: tuple[AnyEnvelope, ...]) -> tuple[AnyEnvelope, ...]:
-    """Sort messages that leave together: votes before promises, as machines send them."""
+    """Sort messages that are sent together: votes before promises, as machines send them."""
     if len(envelopes) < 2:
         return envelopes
     return tuple(sorted(envelopes, key=lambda each: repr((each.message, each.recipient))))

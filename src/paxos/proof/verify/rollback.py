@@ -1,18 +1,18 @@
-"""Explores the detection of stale data directories: copies, writes, restarts and contact.
+"""Model-checks stale data directory detection under copies, writes, restarts and reports.
 
     found = explore_rollback(RollbackBounds(copies=2, writes=2, restarts=1))
     found.states, found.way
 
-It drives `PeerDisks`, which users run. A copy runs beside its original, and any directory may stay
-silent forever. So a directory that was replaced by a copy is one of the explored cases. A
-restart or a copy starts with the current records or, as after a kill, with the last saved ones.
+The model drives the real `PeerDisks`. A copy runs alongside its original, and any directory may
+stay silent forever, which covers the case in which a copy replaces the original. A restart or a
+copy starts with the current records or, as after a kill, with the last saved ones.
 
-Unlike a node, the model knows which run wrote every batch. By that, it checks two properties:
+Unlike a node, the model knows which run wrote every batch. With that, it checks two properties:
 
-1. *An original is never refused by another original, or retired by anybody, unless a copy of it
+1. *An original is never refused by another original, or retired by any node, unless a copy of it
    voted in this cluster:* a run of the copy synced a batch, and a member accepted that run's report
    of it. A copy counts as a member if it is not retired and holds all that the original has
-   recorded for its node, because nothing then tells it from the member.
+   recorded for its node, because it is then indistinguishable from the member.
 2. *A rollback that a reachable peer has recorded is refused.* If the peer is a member in that
    sense, the refused directory retires, and stays retired after a restart.
 """
@@ -34,7 +34,7 @@ Batches: TypeAlias = tuple[int, ...]
 
 
 class RollbackBounds(Immutable):
-    """How much may happen, in all directories together."""
+    """Limits on the events, summed over all directories."""
 
     copies: int = 2
     writes: int = 2
@@ -76,7 +76,7 @@ class RollbackState(NamedTuple):
     """The directories, and what is left of the bounds."""
 
     directories: tuple[int, ...]
-    """The originals and then the copies. Numbers are compared faster than directories."""
+    """The originals, then the copies, as numbers, which are faster to compare."""
 
     writes: int
     restarts: int
@@ -86,10 +86,10 @@ class RollbackState(NamedTuple):
 
 
 class RollbackModel:
-    """All that can happen to some data directories, within bounds."""
+    """The possible events of the data directories, within bounds."""
 
     def __init__(self, bounds: RollbackBounds, detector: type[PeerDisks]) -> None:
-        """Take the class that decides: the real one, or a mutant."""
+        """`detector` is the class under test: the real one, or a mutant."""
         self._bounds, self._detector = bounds, detector
         self._runs = bounds.restarts + 1
         """How many numbers are reserved for the runs of each directory."""
@@ -149,13 +149,13 @@ class RollbackModel:
         return self._detector(knowledge.note, (directory.name[0], "disk"))
 
     def _running(self, directory: DataDir) -> PeerDisks:
-        """Rebuild the object of a run. Starting the same run again changes nothing."""
+        """Rebuild the detector of a run. Starting the same run again changes nothing."""
         detector = self._load(directory, directory.memory)
         detector.start(directory.run, directory.began)
         return detector
 
     def _after_start(self, directory: DataDir, run: int, saved: Knowledge) -> int:
-        """Start a run with what is saved."""
+        """Start a run from the saved records."""
         began = len(directory.batches)
         saved = saved._replace(note=self._load(directory, saved).start(run, began).note)
         return self._number(directory._replace(run=run, began=began, memory=saved, saved=saved))

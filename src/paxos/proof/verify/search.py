@@ -15,16 +15,15 @@ from paxos.proof.verify.symmetry import Symmetry
 from paxos.proof.verify.table import Move, Table
 from paxos.proof.verify.verdicts import Violation
 
-STATES_A_LOOK = 20_000
-"""How many states are expanded between two checks of time and memory: a fraction of a second's
-work."""
+STATES_PER_CHECK = 20_000
+"""How many states to expand between checks of time and memory: a fraction of a second of work."""
 
-FOUND_A_STATE = 10
+NEW_PER_STATE = 10
 """Expanding one state finds fewer new states than this, on average."""
 
 
 class BrokenStep(NamedTuple):
-    """A state, the wrong move from there (None if the state itself is), and the violation."""
+    """A state, the violating move from it (None if the state itself is bad), and the violation."""
 
     state: int
     move: Move | None
@@ -44,14 +43,14 @@ class Progress:
     """States found and not yet expanded."""
 
     quiet: int = 0
-    """States that only choices can change."""
+    """The number of quiescent states, which only optional events can change."""
 
     bytes: int = 0
-    """Peak memory, plus the growth expected until the next look."""
+    """Peak memory, plus the growth expected before the next check."""
 
 
 Watch: TypeAlias = Callable[[Progress], str | None]
-"""Receives the progress now and then; returns a reason to stop, or None."""
+"""Called periodically with the progress. Returns a reason to stop, or None."""
 
 
 @dataclass
@@ -72,16 +71,16 @@ class Search:
     levels: list[list[int]] = field(default_factory=list)
     """All states found, by their distance from the start. The last level is still growing."""
 
-    look_after: int = STATES_A_LOOK
+    look_after: int = STATES_PER_CHECK
 
     def run(self) -> None:
-        """Search until all states are seen, one is wrong, or `watch` returns a reason to stop."""
+        """Search until all states are visited, a violation is found, or `watch` stops it."""
         with without_collection():
             for _ in self.parts():
                 pass
 
     def parts(self) -> Iterator[None]:
-        """Search in the same way, and yield after every `look_after` states."""
+        """Search like `run`, but yield after every `look_after` states."""
         start = self.stored(self.table.start())
         self.seen, self.levels = {start}, [[start]]
         while self.levels[-1]:
@@ -101,12 +100,12 @@ class Search:
 
     def _look(self, frontier: int) -> None:
         """Report the progress to `watch`, which may stop the search."""
-        memory = peak_bytes() + growth_ahead(self.seen, FOUND_A_STATE * self.look_after)
+        memory = peak_bytes() + growth_ahead(self.seen, NEW_PER_STATE * self.look_after)
         self.progress.frontier = frontier
         self.progress.bytes = max(self.progress.bytes, memory)
         self.stopped = self.watch(self.progress)
 
-    def _expand(self, states: list[int]) -> list[int]:  # noqa: C901 - calls would cost more than they hide
+    def _expand(self, states: list[int]) -> list[int]:  # noqa: C901 - inlined for speed
         """Compute all successors of these states; return the new ones. This is the hot loop."""
         table, seen = self.table, self.seen
         canonical = None if self.symmetry is None else self.symmetry.canonical
@@ -155,5 +154,5 @@ class Search:
         return self.named(self.table.with_replies(state))
 
     def named(self, state: int) -> int:
-        """Return the state that stands for all that differ from this one only in names."""
+        """Return the canonical state among those that differ from this one only in node names."""
         return state if self.symmetry is None else self.symmetry.canonical(state)

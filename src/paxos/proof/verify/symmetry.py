@@ -1,15 +1,15 @@
-"""Symmetry: one state stands for all that differ only in the names of nodes.
+"""Symmetry reduction: one state represents all states that differ only in node names.
 
-Members that never propose are interchangeable. States that differ only in their names lead to
-states that differ in the same way, and are right or wrong together. So a search stores one of them,
-the *canonical* one.
+Members that never propose are interchangeable. States that differ only in their names have
+successors that differ in the same way, and violate the same invariants. So a search stores only one
+of them, the *canonical* state.
 
-Which one is that? Each interchangeable node has a *piece* of a state: its own local state, and the
-messages and facts that name it. The nodes are sorted by their pieces. Where pieces are alike, the
-local states of the other nodes decide: a proposer knows who has promised, and who has not.
+Each interchangeable node has a *piece* of a state: its own local state, and the messages and facts
+that name it. The canonical state sorts the nodes by their pieces. The local states of the other
+nodes break ties, since a proposer knows which members have promised.
 
-Two assumptions are checked: that each message, fact and local state belongs to one piece at most,
-and that the library's classes do not tell names apart (`check_no_flaw`).
+Two assumptions are checked: that each message, fact and local state belongs to at most one piece,
+and that the library's classes do not depend on node names (`check_no_flaw`).
 """
 
 from __future__ import annotations
@@ -32,31 +32,31 @@ from paxos.proof.verify.table import Table
 from paxos.quorum import Quorums
 
 Order: TypeAlias = tuple[int, ...]
-"""A renaming: for each interchangeable node, the place of the one whose name it gets."""
+"""A renaming: for each interchangeable node, the index of the node whose name it gets."""
 
 Question: TypeAlias = tuple[int, int, int, bool]
-"""A step, as numbers: a node, its local state, an action, and whether a persist ends at once."""
+"""A step, as numbers: a node, its local state, an action, and `at_once`."""
 
 
 class NamesMatterError(Exception):
-    """Something tells names apart, so a search by symmetry proves nothing."""
+    """Behavior depends on node names, so symmetry reduction would be unsound."""
 
 
 class Renaming:
-    """Gives nodes other names in anything that an explorer holds.
+    """Renames nodes in any value that the explorer holds.
 
-    A set of nodes, or of facts about one node each, is a sorted tuple in a local state: it is
-    sorted again by the new names.
+    A local state stores a set of nodes, or of per-node facts, as a sorted tuple. Such tuples are
+    sorted again after renaming.
     """
 
     def __init__(self, names: Mapping[str, str], node_ids: Iterable[str]) -> None:
-        """Take the new name of each renamed node, and the names of all nodes."""
+        """`names` maps old names to new ones, and `node_ids` lists all nodes."""
         self._names = dict(names)
         self._node_ids = frozenset(node_ids)
         self._fields = Computed(_fields_of)
 
     def __call__(self, thing: Any) -> Any:
-        """Return the thing under the new names; the same object if none is in it."""
+        """Return the value with nodes renamed, or the same object if it names none of them."""
         if isinstance(thing, str):
             return self._names.get(thing, thing)
         if isinstance(thing, tuple):
@@ -97,14 +97,14 @@ class Symmetry:
     """Finds the canonical state for each state."""
 
     def __init__(self, table: Table, names: Iterable[str]) -> None:
-        """Take the interchangeable nodes, and an empty table."""
+        """`table` must be empty, and `names` lists the interchangeable nodes."""
         encoding, names = table.encoding, tuple(names)
         node_ids, self._table, self._encoding = encoding.node_ids, table, encoding
         self._free = [node_ids.index(name) for name in names]
         self._fixed = [node for node in range(len(node_ids)) if node not in self._free]
         places = range(len(names))
         self._exchanges = [_exchange(places, one, one + 1) for one in places[:-1]]
-        """The exchange of each node with its neighbour. Combined, they make every order."""
+        """The swap of each node with its neighbor. These generate every permutation."""
 
         self._renamings = Computed(partial(self._renaming, names))
         self._locals = Computed[Order, Computed[tuple[int, int], tuple[int, int]]](
@@ -126,7 +126,7 @@ class Symmetry:
         """The first one's pieces as they would be for each other one."""
 
         self._least = Computed(self._least_image)
-        """The least image of the other nodes' local states, by these and the ranks of pieces."""
+        """Caches the smallest image of the other nodes' local states, given the pieces' ranks."""
 
         encoding.met_local, encoding.met_bit = self._met_local, self._met_bit
 
@@ -138,7 +138,7 @@ class Symmetry:
     # New local states, messages and facts.
 
     def _met_local(self, node: int, number: int) -> None:
-        """Demand that an interchangeable node remembers no other one by its name."""
+        """Check that an interchangeable node's state does not name another such node."""
         local = self._encoding.locals[node][number]
         for at, order in enumerate(self._exchanges if node in self._free else ()):
             is_its_own = self._free.index(node) in (at, at + 1)
@@ -158,7 +158,7 @@ class Symmetry:
     # The canonical state.
 
     def canonical(self, state: int) -> int:
-        """Return the state that stands for this one, and for all that differ only in names."""
+        """Return the canonical state among those that differ from this one only in node names."""
         fixed, pieces = state & self._fixed_mask, [state & mask for mask in self._piece_masks]
         alike = [known[piece] for known, piece in zip(self._as_first, pieces)]  # noqa: B905 - the hot path
         ordered = sorted(alike)
@@ -205,14 +205,14 @@ class Symmetry:
     def _image_of_bit(self, order: Order, bit: int) -> int:
         return self._encoding.bit_of(self._renamings[order](self._meanings[bit]))
 
-    # The check of the assumptions.
+    # Checking the assumptions.
 
     def check_no_flaw(self) -> None:
-        """Raise `NamesMatterError` if interchangeable names make a difference.
+        """Raise `NamesMatterError` if the names of interchangeable nodes make a difference.
 
-        Every step of the search is repeated under other names, and must do the same under those
-        names. So the states seen do stand for all others. This takes no more steps than a search
-        without symmetry would.
+        Every step of the search is repeated under other names, and must have the same result after
+        renaming. That proves that the visited states represent all others. It takes no more steps
+        than a search without symmetry would.
         """
         known: Iterable[tuple[int, Iterable[tuple[int, int, bool]]]] = enumerate(
             self._table.results

@@ -1,11 +1,11 @@
-"""The possible moves in a state, looked up in tables.
+"""Memoized tables of the possible moves in a state.
 
-The model runs the library's real step once for each local state and action; the table remembers the
-result as integers (see `encoding`). From then on, a step of the search is an addition and an "or":
-`state + delta | sent`.
+The model runs the library's real step once for each local state and action, and the table caches
+the result as integers (see `encoding`). After that, a step of the search is just `state + delta |
+sent`.
 
-Two reductions are built in here. Unnoticed steps wait (`paths`), and replies that change nothing in
-their sender leave at once (`with_replies`).
+Two reductions are built in. Steps that other nodes cannot notice are deferred (`paths`), and
+replies that do not change their sender are sent immediately (`with_replies`).
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class StepResult(NamedTuple):
     counted: int
     judgement: Judgement | None
     is_unnoticed: bool
-    """Whether it may wait until the node's next step that is noticed."""
+    """Whether it may be deferred until the node's next noticeable step."""
 
 
 class Move(NamedTuple):
@@ -50,20 +50,20 @@ class Move(NamedTuple):
     delta: int
     sent: int
     judgement: Judgement | None
-    """How to check it; None if it cannot be wrong."""
+    """How to check the move, or None if it cannot violate an invariant."""
 
     is_duty: bool
-    """Whether a fair world takes it sooner or later: messages, persists, restarts."""
+    """Whether a fair run eventually takes it: deliveries, persists and restarts."""
 
     actions: tuple[Action, ...]
-    """The action, after the waiting actions of the same node."""
+    """The action, preceded by the deferred actions of the same node."""
 
     is_reply: bool
     """Whether it only sends hints, and changes nothing else."""
 
     @property
     def is_wrong(self) -> bool:
-        """Whether it is wrong in any state, even if it changes nothing."""
+        """Whether it is a violation in every state, even if it changes nothing."""
         return self.judgement is not None and self.judgement.wrong is not None
 
     @property
@@ -73,7 +73,7 @@ class Move(NamedTuple):
 
     @property
     def what(self) -> tuple[int, int, bool, Judgement | None]:
-        """Its changes. Of two moves with the same changes that are not wrong, one is enough."""
+        """A key for deduplication: of two valid moves with the same changes, one is enough."""
         judged = self.judgement if self.only_tells else None
         return self.delta, self.sent, self.is_wrong, judged
 
@@ -111,15 +111,16 @@ class Table:
     def __init__(
         self, model: NodeModel, only: str | None = None, after: Sequence[Action] = ()
     ) -> None:
-        """Take the model, perhaps the only invariant (by its ID) to check, and what has happened.
+        """Start with empty tables.
 
-        What has happened counts for the bounds, and is not checked.
+        `only` is the ID of the only invariant to check. The actions in `after` are applied before
+        the search. They count toward the bounds, and are not checked.
         """
         nodes = range(len(model.bounds.node_ids))
         self.model = model
         self._after = after
         self.steps = 0
-        """How often the library's own code ran."""
+        """How many times the library's real code was run."""
 
         self.judge = StepJudge(only, model.rules)
         self.reached = self.judge.reached
@@ -146,7 +147,7 @@ class Table:
         self._may_reply = model.may_reply and not model.bounds.every_step
 
     def start(self) -> int:
-        """Return the first state."""
+        """Return the initial state."""
         state, encoding = 0, self.encoding
         for node, node_id in enumerate(encoding.node_ids):
             effect = self.model.effect(Down(None), Restart(node_id), at_once=True)
@@ -166,7 +167,7 @@ class Table:
         return state
 
     def successors(self, state: int) -> Iterator[tuple[int, Move]]:
-        """Yield each state after one move; the same state only if the move is wrong."""
+        """Yield each successor and its move. Self-loops appear only if they need checking."""
         for node, keymask in enumerate(self.encoding.keymasks):
             key = state & keymask
             for move in self.moves[node][key]:
@@ -201,8 +202,8 @@ class Table:
     def _least(self, node: int, key: int, moves: Moves) -> Moves:
         """Leave out moves whose result the node can also reach unnoticed after another move.
 
-        If both send the same messages, and the same facts are checked, then everything that is
-        possible after the one is possible after the other.
+        If both moves send the same messages and check the same facts, everything that is possible
+        after the omitted move is possible after the other.
         """
         alike: dict[tuple[object, ...], list[Move]] = {}
         for move in moves:
@@ -227,13 +228,13 @@ class Table:
         node, key = of
         return frozenset(path.local for path in self.paths(node, self._local(node, key), key))
 
-    # Unnoticed steps wait.
+    # Deferring unnoticed steps.
 
     def paths(self, node: int, local: int, key: int) -> list[Path]:
-        """Return the local states that a node can reach unnoticed, this one first.
+        """Return the local states that a node can reach unnoticed, starting with the current one.
 
-        An unnoticed step sends nothing, and commutes with the steps of other nodes. So it may wait
-        until just before the node's next step that is noticed. If that never comes, or a crash
+        An unnoticed step sends nothing, and commutes with the steps of other nodes. So it can be
+        deferred until just before the node's next noticeable step. If that never comes, or a crash
         comes first, the unnoticed step does not matter.
         """
         paths, left = {local: Path(local, ())}, self.bounds_left(key)
@@ -271,7 +272,7 @@ class Table:
     def _moves_at(
         self, node: int, local: int, path: Path, left: BoundsLeft, arriving: list[int]
     ) -> list[Move]:
-        """Return the moves there: first those that need a message."""
+        """Return the moves at the end of a path, deliveries first."""
         own, moves = self.own_actions[node, path.local], self._ends[node, local, path, left]
         numbers = [*arriving, *own.duties, *own.asks]
         if left.timeout:
@@ -327,13 +328,13 @@ class Table:
         asks = tuple(each for each in choices if each not in timers)
         return OwnActions(duties, asks, timers, crashes)
 
-    # Replies that change nothing in their sender leave at once.
+    # Replies that do not change their sender are sent immediately.
 
     def with_replies(self, state: int) -> int:
         """Return the state after every node has sent the replies that do not change it.
 
-        A node may refuse, answer or report at once. Such a reply is like a message that is on its
-        way for long: it need not arrive, and it makes nothing impossible.
+        Sending such a reply early is like delaying it in the network: it need not arrive, and it
+        rules out no other step.
         """
         if not self._may_reply:
             return state
@@ -354,7 +355,7 @@ class Table:
         return [move for move in moves if move.is_reply]
 
     def _are_hints(self, result: StepResult) -> bool:
-        """Whether none of the sent messages can be wrong, or make a later one wrong."""
+        """Whether none of the sent messages can cause a violation, now or later."""
         if result.sent & self.judge.remembered:
             return False
         if result.judgement is not None:
@@ -363,7 +364,7 @@ class Table:
             self.judge.note_reached(result.judgement)
         return True
 
-    # The library's own step, once for each question.
+    # The library's real step, run once per input.
 
     def result(self, node: int, local: int, number: int, *, at_once: bool) -> StepResult | None:
         """Return the result of an action on a node in a local state; None if a bound forbids it."""
@@ -394,10 +395,10 @@ class Table:
             effect, local, sent, counted << encoding.counters_at, judgement, is_unnoticed
         )
 
-    # Quiet states: no message, persist or restart changes them unnoticed by all others.
+    # Quiescent states: no delivery, persist or restart changes them in a way that others notice.
 
     def quiet_ends(self, state: int) -> list[Path]:
-        """Return each node's way on, until all messages have arrived that nobody notices."""
+        """Return each node's remaining unnoticed steps, until all its messages are delivered."""
         return [
             self._end_of(node, Path(state >> shift & LOCAL_MASK, ()), self.arriving(node, state))
             for node, shift in enumerate(self.encoding.shifts)
@@ -411,7 +412,7 @@ class Table:
         return path
 
     def undecided(self, state: int) -> Violation | None:
-        """Return the violation of a quiet state in which something should be decided or known."""
+        """Return a violation if something should have been decided in this quiescent state."""
         if self.judge.only not in (None, DECIDES):
             return None
         ends = enumerate(self.quiet_ends(state))

@@ -1,4 +1,4 @@
-"""Checks each step by the invariants, and remembers the verdicts.
+"""Checks each step against the invariants, and caches the verdicts.
 
 A step adds facts to those that a state holds as bits. The verdict on a new fact depends on only a
 few earlier facts, so there are far fewer verdicts than states.
@@ -16,18 +16,18 @@ from paxos.proof.scenario.invariants import DURABLE_FIRST, INVARIANTS, Fact, Inv
 from paxos.proof.verify.memory import Computed
 from paxos.quorum import Quorums
 
-AnyFact: TypeAlias = Any  # that of a log is a message that was sent, or a `LearnedIn`
+AnyFact: TypeAlias = Any  # for a log, a sent message or a `LearnedIn`
 
 
 class Violation(NamedTuple):
-    """A broken invariant, and a sentence about it."""
+    """The ID of a violated invariant, and a description of the violation."""
 
     invariant: str
     sentence: str
 
 
 DECIDES = "decides-when-quiet"
-"""The ID of the invariant about states in which nothing happens any longer."""
+"""The ID of the liveness invariant, which is checked in quiescent states."""
 
 NO_ERROR = Invariant(
     "no-error", "No node's code raises an error, or sends what is no message.", "", ""
@@ -36,12 +36,12 @@ NO_ERROR = Invariant(
 
 
 class Rulebook:
-    """The invariants of one decision. `LogRulebook` has those of a log."""
+    """The single-decree invariants. `LogRulebook` has those of a log."""
 
     invariants = INVARIANTS
 
     def __init__(self, quorums: Quorums, given: Iterable[Fact]) -> None:
-        """Take the facts at the start, too."""
+        """`given` holds the facts that are true from the start."""
         self._quorums = quorums
         self._given = tuple(given)
 
@@ -50,7 +50,7 @@ class Rulebook:
         return any(each.judges(new) and each.by(new, old) for each in INVARIANTS)
 
     def judge(self, before: list[AnyFact], new: AnyFact) -> tuple[dict[str, str], set[str]]:
-        """Return the invariants that a new fact breaks, with sentences, and those it tests."""
+        """Return the invariants that a new fact violates, with messages, and those it exercises."""
         moment = Moment(self._quorums, [*self._given, *before], new)
         judging = [each for each in INVARIANTS if each.judges(new)]
         found = {each.id: each.broken_by(moment) for each in judging}
@@ -58,7 +58,7 @@ class Rulebook:
         return broken, {each.id for each in judging if each.reached_by(moment)}
 
     def too_early(self, sent: AnyFact) -> str | None:
-        """Return what a message tells that its sender's disk does not hold, or None."""
+        """Return what a message reports that is not on its sender's disk, or None."""
         return DURABLE_FIRST.broken_by(Moment(self._quorums, (), sent))
 
 
@@ -74,17 +74,17 @@ class Judgement:
     """A violation that does not depend on earlier facts."""
 
     concern: int = 0
-    """The bits of the facts on which all this depends."""
+    """The bits of the facts on which the verdict depends."""
 
     sound: set[int] = field(default_factory=set[int])
-    """The sets of facts after which there is no violation."""
+    """The sets of earlier facts that are known to give no violation."""
 
 
 class StepJudge:
-    """Applies the invariants to each step, and remembers the verdicts."""
+    """Checks each step against the invariants, and caches the verdicts."""
 
     def __init__(self, only: str | None, rules: Rulebook) -> None:
-        """Take the only invariant to check (its ID), or None for all."""
+        """`only` is the ID of the only invariant to check, or None for all."""
         self.only = only
         self._rules = rules
         invariants = [each for each in rules.invariants if only in (None, each.id)]
@@ -119,10 +119,11 @@ class StepJudge:
         facts: tuple[Fact, ...],
         bits: Sequence[int],
     ) -> Judgement | None:
-        """Return the check for a step; None if it cannot be wrong.
+        """Return the check for a step, or None if it cannot violate an invariant.
 
-        `wrong` has the violations that its model found, and `sent` the contents of the sender's
-        disk. `facts` are the facts that it adds to a state, in these bits.
+        `wrong` has the violations that the model found, and `sent` has each message with its
+        sender's disk. `facts` are the facts that the step adds to a state, and `bits` are their
+        bits.
         """
         too_early = ((DURABLE_FIRST.id, self._rules.too_early(fact)) for fact in sent)
         for violation in (*wrong, *(Violation(id, why) for id, why in too_early if why)):
