@@ -103,7 +103,7 @@ def test_reaching_the_time_limit_exits_with_three(
 @pytest.mark.parametrize(
     ("content", "complaint"),
     [
-        ('{"process": 1, "type": "ok"}\n', "line 1: process 1 has nothing under way"),
+        ('{"process": 1, "type": "ok"}\n', "line 1: process 1 has no pending operation"),
         (
             '{"process": 1, "type": "invoke", "f": "get"}\n',
             "line 1: f must be one of read, write, cas",

@@ -129,7 +129,10 @@ def test_a_bug_in_a_custom_class_is_simulated_and_replayed_to_its_line(
 @pytest.mark.parametrize(
     ("method", "error"),
     [
-        ("recieve_accept", "which Acceptor does not know, so nothing would call it. Did you mean"),
+        (
+            "recieve_accept",
+            "which Acceptor does not define, so nothing would call it. Did you mean",
+        ),
         ("receive_prepare", "this method must return the next state"),
     ],
 )

@@ -80,7 +80,7 @@ def test_an_add_may_be_silent_about_the_new_number() -> None:
         (CounterModel, "read", NOTHING, "x", "needs the counter's number"),
         (CounterModel, "put", 1, NOTHING, "one of add, read"),
         (QueueModel, "put", NOTHING, NOTHING, "needs an item"),
-        (QueueModel, "put", "a", "b", "another value"),
+        (QueueModel, "put", "a", "b", "a different value"),
         (QueueModel, "pop", "a", "a", "has no value"),
         (QueueModel, "pop", NOTHING, NOTHING, "needs the item"),
         (QueueModel, "get", NOTHING, "a", "one of put, pop"),

@@ -126,21 +126,21 @@ def test_notes_on_injected_faults_are_no_operations() -> None:
 @pytest.mark.parametrize(
     ("lines", "line", "complaint"),
     [
-        ([HEADER | {"version": 2}], 1, "Take a newer paxos"),
+        ([HEADER | {"version": 2}], 1, "Upgrade paxos"),
         ([HEADER | {"format": "x"}], 1, "only 'plain-paxos-history'"),
-        ([CALL, HEADER], 2, "no event"),
-        ([[CALL, 5]], 2, "no event"),
+        ([CALL, HEADER], 2, "invalid event"),
+        ([[CALL, 5]], 2, "invalid event"),
         ([{"process": 1}], 1, "type"),
         ([CALL | {"value": 1.5}], 1, "whole"),
         ([CALL | {"value": {"a": 1}}], 1, "whole"),
         ([event(1, "invoke")], 1, 'give "f"'),
-        ([event(1, "ok")], 1, "nothing under way"),
+        ([event(1, "ok")], 1, "no pending operation"),
         ([event(2, "info")], 1, "leave out other lines"),
-        ([CALL, CALL], 2, "still waits for the answer to line 1"),
+        ([CALL, CALL], 2, "is still waiting for the response to line 1"),
         ([CALL, event(1, "ok", f="read")], 2, "asked for 'write'"),
         ([CALL, event(1, "ok", key="k")], 2, "key is 'k'"),
-        ([CALL, event(1, "info"), CALL], 3, "go on under a name that no process had"),
-        ([CALL, event(1, "info"), event(1, "ok")], 3, "nothing under way"),
+        ([CALL, event(1, "info"), CALL], 3, "continue under a new process name"),
+        ([CALL, event(1, "info"), event(1, "ok")], 3, "no pending operation"),
     ],
 )
 def test_what_makes_no_sense_is_told_with_its_line(

@@ -399,7 +399,7 @@ def test_a_watcher_ends_the_search() -> None:
 
 
 def test_a_bound_of_none_is_refused() -> None:
-    with pytest.raises(MisuseError, match="1 or more"):
+    with pytest.raises(MisuseError, match="at least 1"):
         check_history(History(()), Register(), max_states=0)
 
 
@@ -411,7 +411,7 @@ def test_a_bound_of_none_is_refused() -> None:
         (Register(), Operation(1, "read", 5, 5, 7, 8), "has no value"),
         (Register(), Operation(1, "read", NOTHING, True, 7, 8), "needs what was read"),
         (Register(), Operation(1, "write", NOTHING, NOTHING, 7, 8), "needs a value"),
-        (Register(), Operation(1, "write", 1, 2, 7, 8), "another value than its invoke"),
+        (Register(), Operation(1, "write", 1, 2, 7, 8), "a different value than its invoke"),
         (Register(), Operation(1, "cas", 1, NOTHING, 7, 8), "expected, new"),
         (KeyValue(), Operation(1, "get", NOTHING, 1, 7, 8), 'needs a "key"'),
         (KeyValue(), Operation(1, "put", None, NOTHING, 7, 8, "k"), "use delete"),

@@ -28,7 +28,7 @@ from paxos.engine.rpc import AskForTransfer, Done
 from paxos.log.events import LogEvent, Transfer
 from paxos.messages import LeadershipLost
 from paxos.proof.rules.breakage import Breakage
-from paxos.proof.rules.members import HeedsOlderCopies
+from paxos.proof.rules.members import AcceptsStalePeers
 from paxos.proof.sim.log.plan import LogSimOptions
 from paxos.proof.sim.outcome import simulate
 from paxos.store.archive import Archive
@@ -98,7 +98,7 @@ class HandsOverWhenItLeadsNoMore(Service[Any]):
 
 
 MUTANTS = [
-    HeedsOlderCopies,
+    AcceptsStalePeers,
     LetsClientsActivateVersions,
     AnswersQueriesAtOnce,
     SaysThatNothingWasDone,

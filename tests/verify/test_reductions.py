@@ -204,7 +204,7 @@ def test_then_an_exploration_that_comes_to_its_end_is_not_exhausted() -> None:
     result = explore(replace(DUEL, hints=False))
     assert result.violation is None
     assert not result.exhausted
-    assert result.stopped == "without hints, a refused proposer does not begin again"
+    assert result.stopped == "without hints, a refused proposer does not start another ballot"
 
 
 @pytest.mark.parametrize("limits", [{"ballots": 2}, {"number": 1}])
@@ -262,7 +262,7 @@ def test_a_bound_that_cannot_be_counted_is_refused(limits: dict[str, int]) -> No
 
 
 def test_a_proposal_at_a_node_that_is_not_there_is_refused() -> None:
-    with pytest.raises(MisuseError, match="Z is none of"):
+    with pytest.raises(MisuseError, match="Z is not one of"):
         Bounds(ClusterModel(("A",)), (("Z", "x"),), ballots=1)
 
 

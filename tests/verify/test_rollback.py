@@ -40,7 +40,7 @@ def test_originals_are_accepted_and_recorded_rollbacks_are_refused(bounds):
 @pytest.mark.parametrize(
     ("mutant", "bounds", "violation"),
     [
-        (members.HeedsOlderCopies, (1, 1, 0), "A1 goes on, although it lacks"),
+        (members.AcceptsStalePeers, (1, 1, 0), "A1 goes on, although it lacks"),
         (members.VotesAlthoughRefused, (1, 1, 0), "A1 goes on, although it lacks"),
         (members.RefusesTheDisk, (1, 1, 0), REFUSED),
         (members.ComparesLengths, (1, 2, 0), "goes on, although it lacks"),

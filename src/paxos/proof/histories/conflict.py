@@ -76,14 +76,14 @@ def find_conflict(
     """Return the conflict in a partition for which the search has found no order."""
     shrinking = _Shrinking(model, len(operations), failed.states, watch)
     cut = shrinking.cut(operations, failed)
-    returns = [each for each in cut if each.known]
-    last = max(returns, key=lambda each: each.returned or 0)
+    returns = [op for op in cut if op.known]
+    last = max(returns, key=lambda op: op.returned or 0)
     core, rest, minimal = shrinking.shrink(cut)
-    needs = {model.needs(each) for each in core}
+    needs = {model.needs(op) for op in core}
     return Conflict(
         partition,
-        tuple(sorted(core, key=lambda each: each.invoked)),
-        tuple(each for each in rest if model.makes(each) in needs),
+        tuple(sorted(core, key=lambda op: op.invoked)),
+        tuple(op for op in rest if model.makes(op) in needs),
         minimal,
         len(returns) - 1,
         _state_before(model, cut, last, watch),
@@ -121,7 +121,7 @@ class _Shrinking:
         A prefix of a history with an order has one, too (Herlihy and Wing 1990, section 2.3). The
         search itself may give up earlier, because it looks ahead.
         """
-        returns = sorted(each.returned for each in operations if each.returned is not None)
+        returns = sorted(op.returned for op in operations if op.returned is not None)
         low = returns.index(failed.blocked) if failed.blocked in returns else 0
         high = self._by_then(operations, returns, low)
         if low < high and self._has_none(_until(operations, returns[high - 1])):
@@ -137,8 +137,8 @@ class _Shrinking:
         near, last = NEAR, len(returns) - 1
         while near <= last:
             since, end = returns[max(0, start - near)], min(start + near, last)
-            recent = [each if each.due >= since else self._weakened(each) for each in others]
-            there = [each for each in recent if each is not None]
+            recent = [op if op.due >= since else self._weakened(op) for op in others]
+            there = [op for op in recent if op is not None]
             if self._has_none(_until(there, returns[end])):
                 return self._first(there, returns, start, end)
             near *= 4
@@ -158,16 +158,16 @@ class _Shrinking:
     ) -> tuple[list[Operation], list[Operation], bool]:
         """Return the needed operations, the weakened others, and whether the result is minimal."""
         self._unsure = False
-        core = [each for each in operations if each.known]
-        rest = [each for each in operations if not each.known]
+        core = [op for op in operations if op.known]
+        rest = [op for op in operations if not op.known]
         near, far = self._split(core)
-        weaker = [each for each in map(self._weakened, far) if each is not None]
+        weaker = [op for op in map(self._weakened, far) if op is not None]
         if far and self._has_none([*near, *rest, *weaker]):
             core, rest = near, [*rest, *weaker]
         # Where states build on each other, as with appends, fewer reads make searches shorter.
-        is_hard = any(self._model.makes(each) is Hint.VARIES for each in core)
-        reads = [each for each in core if is_hard and self._weakened(each) is None]
-        others = [each for each in core if not is_hard or self._weakened(each) is not None]
+        is_hard = any(self._model.makes(op) is Hint.VARIES for op in core)
+        reads = [op for op in core if is_hard and self._weakened(op) is None]
+        others = [op for op in core if not is_hard or self._weakened(op) is not None]
         reads, _ = self._needed(reads, [*others, *rest])
         others, weaker = self._needed(others, [*reads, *rest])
         return [*reads, *others], [*rest, *weaker], not self._unsure
@@ -194,12 +194,12 @@ class _Shrinking:
 
         Most conflicts are near the end, except for a needed write.
         """
-        model, last = self._model, max(core, key=lambda each: each.returned or 0)
+        model, last = self._model, max(core, key=lambda op: op.returned or 0)
         need, start = model.needs(last), core[-NEAR:][0].invoked
         near, far = list[Operation](), list[Operation]()
-        for each in core:
-            related = need in (model.needs(each), model.makes(each))
-            (near if each.invoked >= start or related else far).append(each)
+        for op in core:
+            related = need in (model.needs(op), model.makes(op))
+            (near if op.invoked >= start or related else far).append(op)
         return near, far
 
     def _weakened(self, operation: Operation) -> Operation | None:
@@ -211,9 +211,9 @@ class _Shrinking:
 def _until(operations: Sequence[Operation], last: int) -> list[Operation]:
     """Return the history up to a return. Operations still in flight become unknown."""
     return [
-        each if each.due <= last else replace(each, returned=None)
-        for each in operations
-        if each.invoked < last
+        op if op.due <= last else replace(op, returned=None)
+        for op in operations
+        if op.invoked < last
     ]
 
 
@@ -221,6 +221,6 @@ def _state_before(
     model: Model, operations: Sequence[Operation], last: Operation, watch: Watch | None
 ) -> State:
     """Return the state after an order of all operations that return before the last one."""
-    earlier = [replace(each, returned=None) if each == last else each for each in operations]
+    earlier = [replace(op, returned=None) if op == last else op for op in operations]
     found = order(model, earlier, 2 * len(earlier) + EFFORT // MAX_STOPPED, watch)
     return reduce(model.step, found.order, model.initial) if found.possible else Hint.VARIES

@@ -160,7 +160,7 @@ def _read_events(file: BinaryIO, ignored: set[str]) -> Iterator[tuple[int, Event
             line = line[3:]
         if len(line) > MAX_LINE_BYTES and not line.lstrip().startswith(b"["):
             raise HistoryError(
-                number, f"more than {MAX_LINE_BYTES} bytes: put a hash in place of a long value"
+                number, f"more than {MAX_LINE_BYTES} bytes: record a hash of a long value"
             )
         if not line.strip():
             continue
@@ -183,7 +183,7 @@ def _read_foreign(first: int, content: bytearray, ignored: set[str]) -> Iterator
     """
     if len(content) > MAX_FOREIGN_BYTES:
         raise HistoryError(
-            first, f"too long for an array: write one event a line, from here on. {_USAGE}"
+            first, f"too large to read as an array: write one event per line. {_USAGE}"
         )
     number = first - 1
     try:
@@ -198,7 +198,7 @@ def _read_foreign(first: int, content: bytearray, ignored: set[str]) -> Iterator
         number, problem = max(number, first), str(error)
     else:
         return
-    raise HistoryError(number, f"no event: {problem}. {_USAGE}")
+    raise HistoryError(number, f"invalid event: {problem}. {_USAGE}")
 
 
 def _foreign_event(found: object, ignored: set[str]) -> Event:
@@ -251,7 +251,7 @@ def _is_header(line: bytes) -> bool:
         raise HistoryError(
             1,
             f"{header.format!r}, version {header.version}: only {FORMAT!r}, version {VERSION}, is "
-            "known here. Take a newer paxos, or write that",
+            "supported. Upgrade paxos, or use that format",
         )
     return True
 
@@ -282,8 +282,8 @@ class _Pairing:
                 return  # Jepsen's record of the faults that it injected
             raise HistoryError(
                 number,
-                f"process {event.process!r} has nothing under way that could be {event.type!r}: "
-                "every answer follows an invoke of the same process; leave out other lines",
+                f"process {event.process!r} has no pending operation for this {event.type!r}: "
+                "each response needs an invoke by the same process; leave out other lines",
             )
         _check_same(number, event, opened)
         if event.type == "info":
@@ -295,16 +295,16 @@ class _Pairing:
 
     def _invoke(self, number: int, event: Event) -> None:
         if event.f is None:
-            raise HistoryError(number, 'an invoke says what is asked for: give "f"')
+            raise HistoryError(number, 'an invoke must name its operation: give "f"')
         if event.process in self._in_flight:
             index = self._in_flight[event.process]
             opened = None if index is None else self._operations[index]
             problem = (
-                "ended unknown (info), so its operation may still take effect: go on under a name "
-                "that no process had"
+                "ended with an unknown outcome (info), so its operation may still take "
+                "effect: continue under a new process name"
                 if opened is None
-                else f"still waits for the answer to line {opened.invoked}: a process does one "
-                "thing at a time"
+                else f"is still waiting for the response to line {opened.invoked}: a process "
+                "runs one operation at a time"
             )
             raise HistoryError(number, f"process {event.process!r} {problem}")
         if len(self._operations) == MAX_OPERATIONS:
@@ -319,7 +319,7 @@ class _Pairing:
         )
 
     def history(self) -> History:
-        kept = tuple(each for each in self._operations if each is not None)
+        kept = tuple(op for op in self._operations if op is not None)
         failed = len(self._operations) - len(kept)
         return History(kept, failed, back_in_time=self._back_in_time)
 

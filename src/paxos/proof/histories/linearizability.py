@@ -71,12 +71,12 @@ def check_history(
         MisuseError: `max_states` is less than 1.
     """
     if max_states < 1:
-        raise MisuseError(f"{max_states} states are too few for a search: give 1 or more")
+        raise MisuseError(f"max_states must be at least 1, got {max_states}")
     partitions = _partitions(history.operations, model)
     found = _orders(model, partitions, max_states, watch)
-    failing = [name for name, each in found.items() if each.possible is False]
+    failing = [name for name, result in found.items() if result.possible is False]
     failing.sort(key=lambda name: found[name].states)
-    unknown = [name for name, each in found.items() if each.possible is None]
+    unknown = [name for name, result in found.items() if result.possible is None]
     conflict: Conflict | None = None
     if failing:
         name = failing[0]
@@ -85,7 +85,7 @@ def check_history(
         False if failing else None if unknown else True,
         len(history.operations),
         len(partitions),
-        sum(each.states for each in found.values()),
+        sum(result.states for result in found.values()),
         tuple(failing),
         conflict,
         tuple(unknown),

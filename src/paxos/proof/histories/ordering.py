@@ -127,15 +127,15 @@ class _Search:
 
     def __init__(self, model: Model, operations: Iterable[Operation]) -> None:
         self.model = model
-        by_invocation = sorted(operations, key=lambda each: each.invoked)
+        by_invocation = sorted(operations, key=lambda op: op.invoked)
         due = _deadlines(model, by_invocation)
-        known = [each for each, at in zip(by_invocation, due, strict=True) if at < NEVER]
-        unknown = [each for each, at in zip(by_invocation, due, strict=True) if at == NEVER]
+        known = [op for op, at in zip(by_invocation, due, strict=True) if at < NEVER]
+        unknown = [op for op, at in zip(by_invocation, due, strict=True) if at == NEVER]
         self.operations = known + _useful(model, known, unknown)
         self.known = len(known)
         self.due = [at for at in due if at < NEVER]
-        self.needs = [model.needs(each) for each in self.operations]
-        self.makes = [model.makes(each) for each in self.operations]
+        self.needs = [model.needs(op) for op in self.operations]
+        self.makes = [model.makes(op) for op in self.operations]
         self.wants = [
             (need, Hint.VARIES) if made is Hint.VARIES else (need,)
             for need, made in zip(self.needs, self.makes, strict=True)
@@ -162,7 +162,7 @@ class _Search:
 
     def _link(self) -> None:
         """Build the linked list of invocations and returns."""
-        entries = [(each.invoked, i, True) for i, each in enumerate(self.operations[: self.known])]
+        entries = [(op.invoked, i, True) for i, op in enumerate(self.operations[: self.known])]
         entries += [(at, i, False) for i, at in enumerate(self.due)]
         entries.sort()
         size = len(entries)
@@ -182,8 +182,8 @@ class _Search:
         """
         groups: dict[object, list[int]] = defaultdict(list)
         for i in range(self.known, len(self.operations)):
-            each = self.operations[i]
-            groups[each.f, each.input, each.output].append(i)
+            op = self.operations[i]
+            groups[op.f, op.input, op.output].append(i)
         self.groups = list(groups.values())
         self.used = [0] * len(self.groups)
         self.group_of = {i: g for g, members in enumerate(self.groups) for i in members}
@@ -196,7 +196,7 @@ class _Search:
         self.known_needs = Counter(self.needs[: self.known])
         self.all_needs = Counter(self.needs)
         self.all_makes = Counter(self.makes)
-        self.needs_one = any(not isinstance(each, Hint) for each in self.known_needs)
+        self.needs_one = any(not isinstance(need, Hint) for need in self.known_needs)
         self.groups_leading_to = dict[State, list[int]]()
 
     # The search itself.
@@ -390,8 +390,8 @@ class _Search:
 
     def _leads_to(self, sources: Iterable[State], need: State) -> bool:
         """Whether one of these states is the needed one, or may become it."""
-        candidates = (each for each in sources if not isinstance(each, Hint))
-        return any(each == need or self.model.leads_to(each, need) for each in candidates)
+        candidates = (source for source in sources if not isinstance(source, Hint))
+        return any(source == need or self.model.leads_to(source, need) for source in candidates)
 
     def _unknown_lead_to(self, need: State, blocker: int) -> bool:
         """Whether an unused unknown operation, invoked early enough, leads to the needed state."""
@@ -449,7 +449,7 @@ class _Search:
 
 def _deadlines(model: Model, operations: Sequence[Operation]) -> list[int]:
     """Return the deadline by which each operation took effect, or `NEVER` (rule F)."""
-    due = [each.due for each in operations]
+    due = [op.due for op in operations]
     only_makers = _only_makers(model, operations)
     for i in sorted(range(len(due)), key=due.__getitem__):
         at, maker = due[i], only_makers.get(model.needs(operations[i]))
@@ -461,7 +461,7 @@ def _deadlines(model: Model, operations: Sequence[Operation]) -> list[int]:
 
 def _only_makers(model: Model, operations: Sequence[Operation]) -> dict[State, int]:
     """Return the states that only one operation makes, with the index of that operation."""
-    makes = [model.makes(each) for each in operations]
+    makes = [model.makes(op) for op in operations]
     times = Counter(makes)
     if times[Hint.VARIES]:
         return {}
@@ -480,14 +480,14 @@ def _useful(
     The others neither enable nor prevent an order. A read-only operation can be ignored. So can one
     that makes a state that no operation needs, provided that no operation has varying hints.
     """
-    left = [each for each in unknown if model.makes(each) is not Hint.SAME]
+    left = [op for op in unknown if model.makes(op) is not Hint.SAME]
     known = list(known)
     while True:
         candidates = [*known, *left]
-        needs = {model.needs(each) for each in candidates}
-        if Hint.VARIES in needs or any(model.makes(each) is Hint.VARIES for each in candidates):
+        needs = {model.needs(op) for op in candidates}
+        if Hint.VARIES in needs or any(model.makes(op) is Hint.VARIES for op in candidates):
             return left
-        useful = [each for each in left if model.makes(each) in needs]
+        useful = [op for op in left if model.makes(op) in needs]
         if len(useful) == len(left):
             return left
         left = useful
@@ -504,9 +504,9 @@ def split_refusals(
 ) -> tuple[list[Operation], list[Operation]]:
     """Separate the refusals from the other operations."""
     refusals, others = list[Operation](), list[Operation]()
-    for each in operations:
-        refused = model.makes(each) is Hint.SAME and model.needs(each) is Hint.VARIES
-        (refusals if refused else others).append(each)
+    for op in operations:
+        refused = model.makes(op) is Hint.SAME and model.needs(op) is Hint.VARIES
+        (refusals if refused else others).append(op)
     return refusals, others
 
 
@@ -514,8 +514,8 @@ def put_refusals_in(
     model: Model, order: Sequence[Operation], refusals: Iterable[Operation]
 ) -> tuple[Operation, ...] | None:
     """Insert each refusal into an order as early as possible. Return None if one does not fit."""
-    known = (each for each in refusals if each.known)
-    waiting = deque(sorted(known, key=lambda each: each.invoked))
+    known = (op for op in refusals if op.known)
+    waiting = deque(sorted(known, key=lambda op: op.invoked))
     complete: list[Operation] = []
     state, overdue = model.initial, NEVER
     for step, first_return in zip((None, *order), _first_returns(order), strict=True):
@@ -537,4 +537,4 @@ def put_refusals_in(
 
 def _first_returns(order: Sequence[Operation]) -> list[int]:
     """Return, for each place in an order, the first return of the operations after it."""
-    return [*accumulate((each.due for each in reversed(order)), min, initial=NEVER)][::-1]
+    return [*accumulate((op.due for op in reversed(order)), min, initial=NEVER)][::-1]

@@ -302,7 +302,7 @@ class QueueModel(Model):
             case "put" if operation.input is None or not is_value:
                 return "a put needs an item as value: a string or a whole number"
             case "put" if answer not in (Missing.NO_ANSWER, Missing.NO_VALUE, operation.input):
-                return "the ok of a put has another value than its invoke: leave it out"
+                return "the ok of a put has a different value than its invoke: leave it out"
             case "pop" if operation.input not in (None, Missing.NO_VALUE):
                 return "the invoke of a pop has no value: give the item in the ok"
             case "pop" if answer is not Missing.NO_ANSWER and not _is_value(answer):
@@ -382,4 +382,4 @@ def _complaint_about_output(name: str, operation: Operation) -> str | None:
         return None if _is_value(answer) else f"the ok of a {f} needs what was read: {right}"
     if answer in (Missing.NO_VALUE, None, operation.input):  # it may repeat the value
         return None
-    return f"the ok of a {f} has another value than its invoke: leave it out"
+    return f"the ok of a {f} has a different value than its invoke: leave it out"

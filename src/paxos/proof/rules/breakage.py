@@ -97,15 +97,15 @@ class Breakage:
     def named(cls, *classes: str) -> Self:
         """Import mutant classes from this package by names such as `roles.SaysItOnce`."""
         found: list[type] = []
-        for each in classes:
-            file, name = each.split(".")
+        for path in classes:
+            file, name = path.split(".")
             found.append(getattr(import_module(f"paxos.proof.rules.{file}"), name))
         return cls(tuple(found))
 
     def part(self, real: type[T]) -> type[T]:
         """Return the mutant that derives from this class, or else the class itself."""
         plain = get_origin(real) or real  # `Node` for `Node[str]`
-        mutants: list[type[T]] = [each for each in self.classes if issubclass(each, plain)]
+        mutants: list[type[T]] = [mutant for mutant in self.classes if issubclass(mutant, plain)]
         return mutants[0] if mutants else real
 
     def has_own(self, real: type[object]) -> bool:

@@ -1,4 +1,4 @@
-"""A founder that breaks the founding rule. The Markdown file of the same name has the rule."""
+"""A mutant that breaks the bootstrap rule. The Markdown file of the same name has the rule."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from paxos.engine.bootstrap import Bootstrapper, BootstrapPlan
 
 
 class VotesUnjoined(Bootstrapper):
-    """Votes as soon as all others have said that nothing has begun there."""
+    """Votes as soon as it has joined a plan, without waiting for the others to join it."""
 
     def _is_agreed(self, plan: BootstrapPlan) -> bool:
         return True

@@ -183,7 +183,7 @@ class TellsItsVoteAsADecision(AnyLog):
 
     def _receive_accept(self, sender: str, accept: AcceptIn[bytes]) -> Step:
         step: Step = super()._receive_accept(sender, accept)
-        if not any(isinstance(each.message, AcceptedIn) for each in step.messages):
+        if not any(isinstance(envelope.message, AcceptedIn) for envelope in step.messages):
             return step
         told = Decisions(accept.slot, (accept.proposal,), accept.slot + 1)
         return replace(step, messages=step.messages + step.node.to(sender, told))
@@ -236,5 +236,5 @@ class LeadsWithAFullDisk(LogMachine[bytes]):
 def marks_first(saved: State, state: State) -> tuple[Record[bytes], ...]:
     """A mutant of `records_since` that marks slots as chosen before their entries are written."""
     records = records_since(saved, state)
-    marks = tuple(each for each in records if isinstance(each, ChosenRecord))
-    return (*marks, *(each for each in records if each not in marks))
+    marks = tuple(record for record in records if isinstance(record, ChosenRecord))
+    return (*marks, *(record for record in records if record not in marks))

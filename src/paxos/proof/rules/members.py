@@ -136,7 +136,7 @@ class ChangesWhatItDoesNotKnow(AnyProposer):
         return self.leads
 
 
-class HeedsOlderCopies(PeerDisks):
+class AcceptsStalePeers(PeerDisks):
     """Accepts a peer that runs from a stale data directory."""
 
     def check(self, node_id: str, incarnation: str, report: bytes, synced: int = 0) -> None:

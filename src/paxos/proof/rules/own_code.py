@@ -60,26 +60,28 @@ def adopt(named: str, parts: Parts = (*WITH_HEARTBEATS, Log, LogProposer)) -> st
     """
     found = re.fullmatch(r"(.+\.py)(?::(\w+))?", named)
     if found is None:
-        raise MisuseError(f"{named!r} names no class: write it as my.py:MyAcceptor")
+        raise MisuseError(f"{named!r} does not name a class: write it as my.py:MyAcceptor")
     module = imported(Path(found[1]))
     own = [
-        each for each in vars(module).values() if getattr(each, "__module__", "") == module.__name__
+        member
+        for member in vars(module).values()
+        if getattr(member, "__module__", "") == module.__name__
     ]
-    classes = [each for each in own if isinstance(each, type) and found[2] in (None, each.__name__)]
+    classes = [cls for cls in own if isinstance(cls, type) and found[2] in (None, cls.__name__)]
     if not classes:
         raise MisuseError(f"{found[1]} defines no class {found[2] or ''}".rstrip())
-    fitting = tuple(each for each in classes if issubclass(each, parts))
+    fitting = tuple(cls for cls in classes if issubclass(cls, parts))
     if not fitting:
-        ours = ", ".join(each.__name__ for each in parts)
+        ours = ", ".join(cls.__name__ for cls in parts)
         raise MisuseError(
-            f"{classes[0].__name__} replaces no class of ours. Derive it from one of {ours}, "
+            f"{classes[0].__name__} replaces no library class. Derive it from one of {ours}, "
             "as in `class MyAcceptor(Acceptor):`"
         )
-    for each in fitting:
-        _refuse_unused(each)
-    name = "+".join(each.__name__ for each in fitting)
+    for cls in fitting:
+        _refuse_unused(cls)
+    name = "+".join(cls.__name__ for cls in fitting)
     for known, replaceable in (MUTANTS, WITH_HEARTBEATS), (LOG_MUTANTS, OF_A_LOG):
-        if any(issubclass(each, replaceable) for each in fitting):
+        if any(issubclass(cls, replaceable) for cls in fitting):
             known[name] = Breakage(fitting)
     return name
 
@@ -89,17 +91,15 @@ def _refuse_unused(own: type[object]) -> None:
 
     Such a method would never be called, so a search would find no bug in it.
     """
-    at = next(
-        place for place, each in enumerate(own.__mro__) if each.__module__.startswith("paxos.")
-    )
+    at = next(place for place, cls in enumerate(own.__mro__) if cls.__module__.startswith("paxos."))
     replaced = own.__mro__[at]
-    methods = {name for each in own.__mro__[:at] for name, it in vars(each).items() if callable(it)}
+    methods = {name for cls in own.__mro__[:at] for name, it in vars(cls).items() if callable(it)}
     ours = {name for name in dir(replaced) if not name.startswith("_")} - methods
     for name in sorted(methods - {*dir(replaced)}):
         for meant in get_close_matches(name, ours, n=1, cutoff=0.85):
             raise MisuseError(
-                f"{own.__name__} has a method {name}, which {replaced.__name__} does not know, so "
-                f"nothing would call it. Did you mean {meant}?"
+                f"{own.__name__} has a method {name}, which {replaced.__name__} does not define, "
+                f"so nothing would call it. Did you mean {meant}?"
             )
 
 
@@ -120,7 +120,7 @@ def imported(file: Path) -> ModuleType:
     name = f"own_code.{file.stem}"  # cannot collide with another module
     spec = spec_from_file_location(name, file.resolve())
     if spec is None or spec.loader is None:
-        raise MisuseError(f"{file} is no Python file")
+        raise MisuseError(f"{file} is not a Python file")
     module = sys.modules[name] = module_from_spec(spec)
     sys.path.append(str(file.resolve().parent))
     try:
@@ -133,7 +133,7 @@ def imported(file: Path) -> ModuleType:
 def text_of_error(error: BaseException) -> str:
     """Format an error with its last frame outside the library, and its last frame overall."""
     trace = TracebackException.from_exception(error)
-    frames = [each for each in trace.stack if not each.filename.startswith(("<frozen", PROOF))]
+    frames = [frame for frame in trace.stack if not frame.filename.startswith(("<frozen", PROOF))]
     own = [frame for frame in frames if not frame.filename.startswith(LIBRARY)]
     shown = [f" ({f.filename}:{f.lineno}: `{f.line}`)" for f in (*own[-1:], *frames[-1:])]
     text = " ".join("".join(trace.format_exception_only()).split()) + "".join(dict.fromkeys(shown))

@@ -31,7 +31,7 @@ CLASSES = r"\[\w+\]\(\w+\.py\)(, \[\w+\]\(\w+\.py\))*"
 
 FACTS = {
     "Breaks": "|".join(OUTCOMES),
-    "Found by": "|".join(each.value for each in FoundBy),
+    "Found by": "|".join(tool.value for tool in FoundBy),
     "Bounds": r"`\w+=.+`",
     "Mutant": CLASSES,
     "Mutant of a log": CLASSES,
@@ -81,7 +81,7 @@ def _rule(rule_id: str, body: str, name: str, line: int) -> Rule:
         fields |= found.groupdict()
     facts = _facts(fields["facts"], place)
     way = WAY.search(body)
-    answers = tuple(each[3:] for each in fields["answers"].split("\n"))
+    answers = tuple(answer[3:] for answer in fields["answers"].split("\n"))
     return Rule(
         rule_id,
         fields["rule"],
@@ -132,6 +132,6 @@ def _arguments(text: str, place: str) -> dict[str, Any]:
     """Evaluate keyword arguments, all of them literals."""
     try:
         call: Any = ast.parse(f"_({text})", mode="eval").body
-        return {each.arg: ast.literal_eval(each.value) for each in call.keywords}
+        return {keyword.arg: ast.literal_eval(keyword.value) for keyword in call.keywords}
     except (SyntaxError, ValueError):
         raise MisuseError(f"{place}: write Bounds like `ballots=3, crashes=1`") from None

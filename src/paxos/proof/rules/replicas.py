@@ -1,4 +1,4 @@
-# ruff: noqa: D102 - what a method of a mutant does wrong, its class says
+# ruff: noqa: D102 - the class docstring describes each mutant
 """Replicas, state machines and a client that each break one rule.
 
 The Markdown file of the same name has the rules.
@@ -29,7 +29,7 @@ class AppliesRetries(Replica[KeyValueMachine]):
 
 
 class DiffersByItsPast(KeyValueMachine):
-    """Shows how many commands it has applied since it was made, which no snapshot contains."""
+    """Exposes how many commands it has applied since it was created, which is in no snapshot."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -53,7 +53,7 @@ class ReturnsToItsSnapshot(Replica[KeyValueMachine]):
 
 
 class LeavesItAsItIs(Changes):
-    """Leaves what a command has put into the state as it is."""
+    """Does not separate objects that a command has put into the state twice."""
 
     __slots__ = ()
 
@@ -63,21 +63,21 @@ class LeavesItAsItIs(Changes):
 
 
 class SharesARecord(RecordMachine):
-    """Lets one record stand in two places. A snapshot restores two records."""
+    """Keeps one record in two places, although a snapshot restores two records."""
 
     def __init__(self, *_args: object, **_kwargs: object) -> None:
         vars(self)[Changes.KEY].__class__ = LeavesItAsItIs
 
 
 class KnowsTheFirstMembersAlone(Caller):
-    """Does not learn who the members are."""
+    """Never updates its list of members."""
 
     def _update_members(self, status: LogStatus) -> None:
         pass
 
 
 class BelievesTheLastReport(Caller):
-    """Believes the report about the members that came last."""
+    """Trusts the membership report that arrived last."""
 
     def _update_members(self, status: LogStatus) -> None:
         self._known_below = 0

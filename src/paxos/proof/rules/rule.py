@@ -122,7 +122,7 @@ class Rule:
     @property
     def mutant(self) -> str:
         """The name of the class or classes that break the rule."""
-        return ", ".join(each.rpartition(".")[2] for each in self.classes or self.log_classes)
+        return ", ".join(name.rpartition(".")[2] for name in self.classes or self.log_classes)
 
     @cached_property
     def scenario(self) -> str | None:

@@ -27,7 +27,7 @@ CHAPTERS: tuple[tuple[str, tuple[Rule, ...]], ...] = tuple(
 RULES: tuple[Rule, ...] = tuple(rule for _, rules in CHAPTERS for rule in rules)
 
 BELIEFS: dict[str, str] = dict(
-    sorted((belief for rule in RULES for belief in rule.beliefs), key=lambda each: int(each[0][1:]))
+    sorted((belief for rule in RULES for belief in rule.beliefs), key=lambda pair: int(pair[0][1:]))
 )
 """Common misconceptions about Paxos, by ID."""
 

@@ -22,5 +22,5 @@ class AnswersBeforeItSaves(WorldBetween):
     """Delivers a node's own vote as soon as the save starts, so clients get replies too early."""
 
     def save(self, save: AnySave) -> bool:
-        self.hear([each for each in save.then_send if each.recipient == each.sender.node_id])
+        self.hear([sent for sent in save.then_send if sent.recipient == sent.sender.node_id])
         return self.world.save(save)

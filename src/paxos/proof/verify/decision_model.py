@@ -94,7 +94,7 @@ class Bounds:
             raise MisuseError(f"each bound must be between 0 and {MAX_COUNT}")
         for node_id, _ in self.proposals:
             if node_id not in self.cluster.node_ids:
-                raise MisuseError(f"{node_id} is none of {self.cluster.node_ids}")
+                raise MisuseError(f"{node_id} is not one of {self.cluster.node_ids}")
 
     @property
     def left_out(self) -> str | None:
@@ -110,7 +110,7 @@ class Bounds:
             return f"phase-1 quorum {{{first}}} and phase-2 quorum {{{second}}} do not intersect"
         may_begin_again = self.number != 1 and self.ballots > 2
         if not self.hints and (may_begin_again or self.cluster.kind is Kind.HEARTBEAT):
-            return "without hints, a refused proposer does not begin again"
+            return "without hints, a refused proposer does not start another ballot"
         return None
 
     @property
@@ -121,17 +121,17 @@ class Bounds:
 
 SOMETIMES = {
     "ballot-lost": "A quorum refuses a ballot.",
-    "persist-lost": "A crash loses the write under way.",
-    "group-commit": "An input is handled while a persist is under way.",
-    "adopted": "A proposer proposes another value than its own.",
+    "persist-lost": "A crash loses the write in progress.",
+    "group-commit": "An input is handled while a persist is in progress.",
+    "adopted": "A proposer proposes a value other than its own.",
     "leadership-lost": "A leader stops leading.",
-    "vote-kept": "A node starts again with a vote on its disk.",
+    "vote-kept": "A node restarts with a vote on its disk.",
 }
 """Situations that a good exploration reaches, in addition to those of the invariants."""
 
 ALWAYS_WHEN_QUIET = (
-    "When nothing happens any more by itself, the highest ballot has decided, unless its proposer "
-    "crashed; and if anybody knows a decision, every member and every proposer does."
+    "Once the cluster is quiet, the highest ballot has decided, unless its proposer crashed; "
+    "and if any node knows a decision, every member and every proposer does."
 )
 
 
@@ -159,14 +159,14 @@ class DecisionModel(NodeModel):
         for three or more nodes: with two, it costs as much as it saves.
         """
         proposing = {node_id for node_id, _ in self.bounds.proposals}
-        names = tuple(each for each in self.bounds.cluster.members if each not in proposing)
+        names = tuple(member for member in self.bounds.cluster.members if member not in proposing)
         words = {CLUSTER_NAME, FIRST_INCARNATION, *(value for _, value in self.bounds.proposals)}
         is_plain = self.bounds.cluster.kind is Kind.NODE and words.isdisjoint(names)
         return names if is_plain and len(names) > 2 and not self.bounds.cluster.own_quorums else ()
 
     @property
     def always(self) -> dict[str, str]:
-        always = {each.id: each.always for each in INVARIANTS}
+        always = {invariant.id: invariant.always for invariant in INVARIANTS}
         if self.bounds.cluster.kind is Kind.NODE and self._disjoint is None:
             always[DECIDES] = ALWAYS_WHEN_QUIET
         return always
@@ -182,7 +182,7 @@ class DecisionModel(NodeModel):
             "leadership-lost": bounds.cluster.kind is not Kind.HEARTBEAT,
             "vote-kept": not (bounds.crashes and bounds.restarts),
         }
-        known = {each.id: each.sometimes for each in INVARIANTS} | SOMETIMES
+        known = {invariant.id: invariant.sometimes for invariant in INVARIANTS} | SOMETIMES
         return {id: sentence for id, sentence in known.items() if not impossible.get(id)}
 
     def choices(self, node_id: str, local: Running) -> list[Action]:
@@ -264,7 +264,7 @@ class DecisionModel(NodeModel):
         accumulate. As a result, a `Chosen` is checked even if it is never delivered.
         """
         node, events = plain_node(step.node), cast("list[Event[str]]", step.events)
-        messages: list[Message[str]] = [each.envelope.message for each in step.sent]
+        messages: list[Message[str]] = [sending.envelope.message for sending in step.sent]
         claimed, reached, wrong = list[Proposal[str]](), list[str](), list[Violation]()
         for event in events:
             match event:
@@ -294,11 +294,11 @@ class DecisionModel(NodeModel):
         wrong += [
             Violation(
                 "learns-what-is-chosen",
-                f"{node.node_id} says that {each.value!r} is chosen under {each.id}"
+                f"{node.node_id} says that {claim.value!r} is chosen under {claim.id}"
                 ", and has not learned that itself",
             )
-            for each in claimed
-            if each != believed
+            for claim in claimed
+            if claim != believed
         ]
         return Effect(
             step.after,
@@ -314,7 +314,7 @@ class DecisionModel(NodeModel):
 
     def undecided(self, nodes: list[Local]) -> str | None:
         bounds = self.bounds
-        running = [node for each in nodes if (node := _taking_part(each)) is not None]
+        running = [node for local in nodes if (node := _taking_part(local)) is not None]
         highest = max(map(_newest_ballot, bounds.node_ids, nodes))
         owner = next((node for node in running if node.proposer.ballot == highest), None)
         is_known = any(node.chosen is not NOTHING_CHOSEN for node in running)

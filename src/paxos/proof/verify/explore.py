@@ -82,7 +82,9 @@ class Explored(Generic[AnyBounds, AnyCounterexample]):
         """Summarize a search. `only`, `always` and `sometimes` have no effect."""
         table, violation = search.table, search.broken and search.broken.violation
         model, judged = table.model, table.judge.only
-        sentences = model.always | {each.id: each.always for each in (NO_CONFLICT, NO_ERROR)}
+        sentences = model.always | {
+            invariant.id: invariant.always for invariant in (NO_CONFLICT, NO_ERROR)
+        }
         return cls(
             model.bounds,
             search.progress,

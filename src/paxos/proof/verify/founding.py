@@ -1,15 +1,14 @@
-"""Explores the founding rule: every order of starts, messages, crashes and lost disks.
+"""Model-checks the bootstrap protocol in every order of starts, messages, crashes and lost disks.
 
-    found = explore_founding(FoundingBounds(lost=2))
+    found = explore_bootstrap(BootstrapBounds(lost=2))
     found.states, found.way
 
-It drives `Bootstrapper`, which users run. Messages have any age: a founder may act on any
-combination of what the others ever said. So lost, delayed and repeated messages are included, and
-restarts. A crash may come between any two effects: what was not saved has not happened, and what
-was saved may be heard at any later time.
+The model drives the real `Bootstrapper`. A node may act on any combination of replies that the
+others ever sent, which covers restarts and lost, delayed and duplicated messages. A crash may occur
+between any two effects: unsaved state is lost, and saved state may be reported at any later time.
 
-A second log must never decide anything while a disk exists that founded the first one. That disk is
-the witness that there is something to lose.
+The invariant is that a second log never decides anything while a disk that bootstrapped the first
+one still exists. Such a disk shows that there is data to lose.
 """
 
 from __future__ import annotations
@@ -28,34 +27,34 @@ from paxos.log.entries import Configuration, Member
 BROKEN: Final = "a second log decides something, while {} still has a disk of the first one"
 
 
-class FoundingBounds(Immutable):
-    """How much may happen."""
+class BootstrapBounds(Immutable):
+    """Limits on the events of an exploration."""
 
     lost: int = 2
-    """How many disks are lost."""
+    """How many disks may be lost."""
 
     edited: tuple[str, ...] = ()
-    """If not empty: the cluster file of one founder may change, and names these founders then."""
+    """If not empty, one node's cluster file may be changed to list these members."""
 
     rounds: int = 1
-    """The last round in which anybody joins a founding."""
+    """The last round in which a node may join a plan."""
 
-    founders: tuple[str, ...] = ("A", "B", "C")
+    members: tuple[str, ...] = ("A", "B", "C")
 
 
-class FoundingResult(Immutable):
+class BootstrapResult(Immutable):
     """The result of an exploration."""
 
     states: int
     way: tuple[str, ...] = ()
-    """A shortest way to a second log. Empty if there is none within the bounds."""
+    """A shortest path to a second log. Empty if there is none within the bounds."""
 
 
-class FounderNode(NamedTuple):
-    """A founder."""
+class NodeState(NamedTuple):
+    """The state of one initial member."""
 
     record: BootstrapRecord
-    """The card on its disk."""
+    """The record on its disk."""
 
     votes: bool = False
     lost: int = 0
@@ -63,134 +62,130 @@ class FounderNode(NamedTuple):
 
     @property
     def answer(self) -> Answer:
-        """Its answer to those that ask."""
-        founding = self.record.founding
-        if founding is None or not self.votes:
+        """Its reply to the other nodes."""
+        plan = self.record.founding
+        if plan is None or not self.votes:
             return self.record
-        members = founding.configuration.members
+        members = plan.configuration.members
         return Voter(
-            self.record.node_id, tuple((each.node_id, each.incarnation) for each in members)
+            self.record.node_id, tuple((member.node_id, member.incarnation) for member in members)
         )
 
 
-Said: TypeAlias = tuple[int, ...]
-"""All that each node ever said: a bit for each answer."""
+Sent: TypeAlias = tuple[int, ...]
+"""For each node, a bit set of all replies that it ever sent."""
 
 
 class State(NamedTuple):
-    """The nodes, and the logs that have decided something, the oldest first."""
+    """The nodes, and the logs that have decided something, oldest first."""
 
     nodes: tuple[int, ...]
-    """The number of each node. Numbers are compared faster than cards."""
+    """The node states, as numbers, which are faster to compare."""
 
     decided: tuple[BootstrapPlan, ...] = ()
 
 
-Place: TypeAlias = tuple[State, Said]
-Step: TypeAlias = tuple[str, Place]
-"""An event, and the place to which it leads."""
+Point: TypeAlias = tuple[State, Sent]
+Step: TypeAlias = tuple[str, Point]
+"""An event, and the point that it leads to."""
 
-Before: TypeAlias = dict[Place, Step | None]
-"""The step that has led to each place. None for the start."""
+Before: TypeAlias = dict[Point, Step | None]
+"""The step that led to each point, or None for the start."""
 
 
-class FoundingModel:
-    """All that can happen to some founders, within bounds."""
+class BootstrapModel:
+    """The possible events of the initial members, within bounds."""
 
-    def __init__(self, bounds: FoundingBounds, founder: type[Bootstrapper] = Bootstrapper) -> None:
-        """Take the class that decides: the real one, or a mutant."""
+    def __init__(
+        self, bounds: BootstrapBounds, bootstrapper: type[Bootstrapper] = Bootstrapper
+    ) -> None:
+        """`bootstrapper` is the class under test: the real one, or a mutant."""
         self._bounds = bounds
-        self._founder = founder
-        self._nodes = list[FounderNode]()
-        self._numbers = dict[FounderNode, int]()
-        self._changes = cache(self._after_hearing)
+        self._bootstrapper = bootstrapper
+        self._nodes = list[NodeState]()
+        self._numbers = dict[NodeState, int]()
+        self._changes = cache(self._possible_steps)
         self._after = cache(self._after_answers)
 
-    def start(self) -> Place:
-        """Return the start: each disk has drawn its number."""
-        founders, edited = self._bounds.founders, self._bounds.edited
-        names = sorted({*founders, *edited})
-        files = [founders if name in founders else edited for name in names]
+    def start(self) -> Point:
+        """Return the initial point, at which each disk has its ID."""
+        members, edited = self._bounds.members, self._bounds.edited
+        names = sorted({*members, *edited})
+        files = [members if name in members else edited for name in names]
         nodes = tuple(
-            self._number(FounderNode(BootstrapRecord(name, f"{name}0", file)))
+            self._number(NodeState(BootstrapRecord(name, f"{name}0", file)))
             for name, file in zip(names, files, strict=True)
         )
         return State(nodes), tuple(1 << node for node in nodes)
 
-    def nodes_of(self, place: Place) -> list[FounderNode]:
-        """Return the nodes."""
-        return [self._nodes[number] for number in place[0].nodes]
+    def nodes_of(self, point: Point) -> list[NodeState]:
+        """Return the node states at a point."""
+        return [self._nodes[number] for number in point[0].nodes]
 
-    def steps(self, place: Place) -> Iterator[Step]:
+    def steps(self, point: Point) -> Iterator[Step]:
         """Yield everything that can happen next."""
-        (_, decided), said = place
-        nodes = self.nodes_of(place)
+        (_, decided), sent = point
+        nodes = self.nodes_of(point)
         for at, node in enumerate(nodes):
-            others = said[:at] + said[at + 1 :]
-            changes = () if node.votes else self._changes(place[0].nodes[at], others)
+            others = sent[:at] + sent[at + 1 :]
+            changes = () if node.votes else self._changes(point[0].nodes[at], others)
             for what, after in (*changes, *self._faults(nodes, node)):
-                yield what, self._with(place, at, after)
-        for founding in {each.record.founding for each in nodes if each.votes}:
-            if founding is not None and founding not in decided and has_quorum(nodes, founding):
-                state = place[0]._replace(decided=(*decided, founding))
-                yield f"the log of {disks_in(founding)} decides something", (state, said)
+                yield what, self._with(point, at, after)
+        for plan in {peer.record.founding for peer in nodes if peer.votes}:
+            if plan is not None and plan not in decided and has_quorum(nodes, plan):
+                state = point[0]._replace(decided=(*decided, plan))
+                yield f"the log of {disks_in(plan)} decides something", (state, sent)
 
-    def _number(self, node: FounderNode) -> int:
+    def _number(self, node: NodeState) -> int:
         if node not in self._numbers:
             self._numbers[node] = len(self._nodes)
             self._nodes.append(node)
         return self._numbers[node]
 
-    def _with(self, place: Place, at: int, node: FounderNode) -> Place:
-        """Return the place after a node has changed. From now on, it may have said so."""
-        (nodes, decided), said = place
+    def _with(self, point: Point, at: int, node: NodeState) -> Point:
+        """Return the point after a node has changed, with its new reply marked as sent."""
+        (nodes, decided), sent = point
         number = self._number(node)
         state = State((*nodes[:at], number, *nodes[at + 1 :]), decided)
-        return state, (*said[:at], said[at] | 1 << number, *said[at + 1 :])
+        return state, (*sent[:at], sent[at] | 1 << number, *sent[at + 1 :])
 
-    def _after_hearing(self, number: int, others: Said) -> tuple[tuple[str, FounderNode], ...]:
-        """Return what a founder may do when the others have said this."""
+    def _possible_steps(self, number: int, others: Sent) -> tuple[tuple[str, NodeState], ...]:
+        """Return a node's possible steps, given all replies that the others have sent."""
         steps = [
             self._after(number, tuple(bit for bit in replies if bit is not None))
-            for replies in product(*((None, *bits_of(each)) for each in others))
+            for replies in product(*((None, *bits_of(mask)) for mask in others))
         ]
         return tuple(dict.fromkeys(step for step in steps if step is not None))
 
-    def _after_answers(
-        self, number: int, replies: tuple[int, ...]
-    ) -> tuple[str, FounderNode] | None:
-        """Return what a founder does when it knows these answers."""
+    def _after_answers(self, number: int, replies: tuple[int, ...]) -> tuple[str, NodeState] | None:
+        """Return the step that a node takes after it receives these replies."""
         node = self._nodes[number]
-        founder = self._founder(node.record, file_of(node.record.founders))
-        answers = [self._nodes[each].answer for each in replies]
-        founder.replies |= {answer.node_id: answer for answer in answers[1:]}
+        bootstrapper = self._bootstrapper(node.record, file_of(node.record.founders))
+        answers = [self._nodes[reply].answer for reply in replies]
+        bootstrapper.replies |= {answer.node_id: answer for answer in answers[1:]}
         try:
             for answer in answers[:1]:
-                founder.receive(answer)  # only now does it decide
+                bootstrapper.receive(answer)  # it decides only on the last reply
         except MisuseError:
             return None
-        if founder.may_vote:
+        if bootstrapper.may_vote:
             return f"{node.record.disk} may vote", node._replace(votes=True)
-        record = founder.to_save
+        record = bootstrapper.to_save
         if record is None or record.round > self._bounds.rounds:
             return None
         return f"{record.disk} {change_in(record)}", node._replace(record=record)
 
-    def _faults(
-        self, nodes: list[FounderNode], node: FounderNode
-    ) -> Iterator[tuple[str, FounderNode]]:
-        """Yield the loss of this node's disk, and the change of its file."""
+    def _faults(self, nodes: list[NodeState], node: NodeState) -> Iterator[tuple[str, NodeState]]:
+        """Yield the loss of this node's disk, and an edit of its cluster file."""
         name, bounds = node.record.node_id, self._bounds
-        if sum(each.lost for each in nodes) < bounds.lost:
+        if sum(peer.lost for peer in nodes) < bounds.lost:
             lost = node.lost + 1
             yield (
                 f"{name} loses its disk",
-                FounderNode(
-                    BootstrapRecord(name, f"{name}{lost}", node.record.founders), lost=lost
-                ),
+                NodeState(BootstrapRecord(name, f"{name}{lost}", node.record.founders), lost=lost),
             )
-        with_old_file = [each for each in nodes if each.record.founders == bounds.founders]
-        if bounds.edited and len(with_old_file) == len(bounds.founders) and node in with_old_file:
+        with_old_file = [peer for peer in nodes if peer.record.founders == bounds.members]
+        if bounds.edited and len(with_old_file) == len(bounds.members) and node in with_old_file:
             record = replace(node.record, founders=bounds.edited)
             yield (
                 f"the file of {name} names {'+'.join(bounds.edited)}",
@@ -198,89 +193,87 @@ class FoundingModel:
             )
 
 
-def explore_founding(
-    bounds: FoundingBounds, founder: type[Bootstrapper] = Bootstrapper
-) -> FoundingResult:
-    """See every place within the bounds, or the first second log."""
-    model, before = FoundingModel(bounds, founder), dict[Place, Step | None]()
-    for place in places(model, before):
-        witness = forgotten(model.nodes_of(place), place[0].decided)
+def explore_bootstrap(
+    bounds: BootstrapBounds, bootstrapper: type[Bootstrapper] = Bootstrapper
+) -> BootstrapResult:
+    """Visit every point within the bounds, or stop at the first violation."""
+    model, before = BootstrapModel(bounds, bootstrapper), dict[Point, Step | None]()
+    for point in points(model, before):
+        witness = forgotten(model.nodes_of(point), point[0].decided)
         if witness:
-            return FoundingResult(len(before), (*way_to(place, before), BROKEN.format(witness)))
-    return FoundingResult(len(before))
+            return BootstrapResult(len(before), (*path_to(point, before), BROKEN.format(witness)))
+    return BootstrapResult(len(before))
 
 
-def places(model: FoundingModel, before: Before) -> Iterator[Place]:
-    """Yield all places, the nearest first. `before` then knows the way to each.
+def points(model: BootstrapModel, before: Before) -> Iterator[Point]:
+    """Yield all points breadth first, and record the path to each in `before`.
 
-    A place is left out if the nodes are the same in another one, and have said at least as much:
-    everything that can follow here can follow there, too.
+    A point is skipped if another one has the same node states and at least the same sent replies,
+    because everything that can follow this one can follow the other.
     """
-    seen, start = defaultdict[State, list[Said]](list), model.start()
+    seen, start = defaultdict[State, list[Sent]](list), model.start()
     before[start], seen[start[0]] = None, [start[1]]
     waiting = deque([start])
     while waiting:
-        place = waiting.popleft()
-        if place[1] not in seen[place[0]]:
+        point = waiting.popleft()
+        if point[1] not in seen[point[0]]:
             continue
-        yield place
-        for what, after in model.steps(place):
-            if is_news(seen[after[0]], after[1]):
-                before[after] = what, place
+        yield point
+        for what, after in model.steps(point):
+            if add_if_new(seen[after[0]], after[1]):
+                before[after] = what, point
                 waiting.append(after)
 
 
-def is_news(known: list[Said], said: Said) -> bool:
-    """Whether nobody has said as much before. If so, it replaces what said less."""
-    if any(all(new & ~old == 0 for new, old in zip(said, each, strict=True)) for each in known):
+def add_if_new(known: list[Sent], sent: Sent) -> bool:
+    """Add `sent` to `known` unless an entry covers it, and return whether it was added."""
+    if any(all(new & ~old == 0 for new, old in zip(sent, other, strict=True)) for other in known):
         return False
     known[:] = [
-        each for each in known if any(old & ~new for new, old in zip(said, each, strict=True))
+        other for other in known if any(old & ~new for new, old in zip(sent, other, strict=True))
     ]
-    known.append(said)
+    known.append(sent)
     return True
 
 
-def way_to(place: Place, before: Before) -> list[str]:
-    """Return what has happened from the start to this place."""
+def path_to(point: Point, before: Before) -> list[str]:
+    """Return the events from the start to this point."""
     way = list[str]()
-    while (step := before[place]) is not None:
-        what, place = step
+    while (step := before[point]) is not None:
+        what, point = step
         way.append(what)
     return way[::-1]
 
 
-def forgotten(nodes: list[FounderNode], decided: tuple[BootstrapPlan, ...]) -> str:
-    """Return a node that still has a disk of an earlier log, although another one has decided."""
-    for founding in decided[:-1]:
+def forgotten(nodes: list[NodeState], decided: tuple[BootstrapPlan, ...]) -> str:
+    """Return a node that still has a disk of an earlier log, although a later one has decided."""
+    for plan in decided[:-1]:
         for node in nodes:
-            if node.record.is_in(founding):
+            if node.record.is_in(plan):
                 return node.record.node_id
     return ""
 
 
-def has_quorum(nodes: list[FounderNode], founding: BootstrapPlan) -> bool:
+def has_quorum(nodes: list[NodeState], plan: BootstrapPlan) -> bool:
     """Whether enough nodes vote in this log."""
-    voters = {
-        each.record.node_id for each in nodes if each.votes and each.record.founding == founding
-    }
-    quorums = founding.configuration.quorums
+    voters = {peer.record.node_id for peer in nodes if peer.votes and peer.record.founding == plan}
+    quorums = plan.configuration.quorums
     return quorums.has_phase1(voters) and quorums.has_phase2(voters)
 
 
 @cache
-def file_of(founders: tuple[str, ...]) -> Configuration:
-    """Return the founders as a cluster file has them."""
-    return Configuration(tuple(Member(name, "") for name in founders))
+def file_of(members: tuple[str, ...]) -> Configuration:
+    """Return the configuration of a cluster file that lists these members."""
+    return Configuration(tuple(Member(name, "") for name in members))
 
 
-def disks_in(founding: BootstrapPlan) -> str:
-    """Name the disks of a founding."""
-    return "+".join(each.incarnation for each in founding.configuration.members)
+def disks_in(plan: BootstrapPlan) -> str:
+    """Format the disks of a plan."""
+    return "+".join(member.incarnation for member in plan.configuration.members)
 
 
 def change_in(record: BootstrapRecord) -> str:
-    """Say what a founder has just saved."""
+    """Describe the record that a node has just saved."""
     if record.founding is None:
         return f"goes on to round {record.round}"
     if record.joined is None:
@@ -289,7 +282,7 @@ def change_in(record: BootstrapRecord) -> str:
 
 
 def bits_of(mask: int) -> Iterator[int]:
-    """Yield the place of each bit that is set."""
+    """Yield the index of each bit that is set."""
     while mask:
         bit = mask & -mask
         yield bit.bit_length() - 1

@@ -141,7 +141,7 @@ class LogDisk(LogState[str]):
                 case PromiseRecord(ballot, promised):
                     disk = replace(disk, ballot=ballot, promised=promised)
                 case VoteRecord(slot, proposal):
-                    before = [disk.vote(each) for each in range(max(slot, len(disk.votes)))]
+                    before = [disk.vote(at) for at in range(max(slot, len(disk.votes)))]
                     disk = replace(disk, votes=(*before[:slot], proposal, *before[slot + 1 :]))
                 case ChosenRecord(below):
                     disk = replace(disk, chosen_below=max(disk.chosen_below, below))

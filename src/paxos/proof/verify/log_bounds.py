@@ -74,7 +74,7 @@ class LogBounds:
     refusals: bool = option(False, "deliver refusals: they only make proposers do less", "hints")
 
     taught: tuple[str, ...] | None = option(
-        None, "nodes that hear decisions, such as A+Q, or none (default: all)"
+        None, "nodes that receive decisions, such as A+Q, or none (default: all)"
     )
     """Other nodes know only the decisions whose votes they counted themselves. If no node receives
     decisions, the exploration proves nothing about nodes that do.
@@ -100,11 +100,11 @@ class LogBounds:
     def __post_init__(self) -> None:
         counts = (self.ballots, self.crashes, self.number or 0)
         if min(counts) < 0 or max(counts) > MAX_COUNT:
-            raise MisuseError(f"a bound is 0 to {MAX_COUNT}: nobody can explore more")
+            raise MisuseError(f"each bound must be between 0 and {MAX_COUNT}")
         if self.slots < 1 or not self.proposers:
-            raise MisuseError("a log needs a slot and a proposer, or nothing happens to it")
+            raise MisuseError("a log needs at least one slot and one proposer")
         if self.once and self.ballots < len(self.proposers):
-            raise MisuseError("one ballot for each proposer: allow as many ballots")
+            raise MisuseError("with once, allow at least as many ballots as there are proposers")
         if not set(self.asked or ()) <= set(self.proposers):
             raise MisuseError("only a proposer can be asked for commands")
 
@@ -158,7 +158,7 @@ class LogBounds:
         (see `Bounds.left_out`).
         """
         if not self.refusals and self.number != 1 and self.ballots > 2:
-            return "without refusals, nobody who is refused begins again"
+            return "without refusals, a refused proposer does not start another ballot"
         return None
 
     def commands(self, node_id: str) -> tuple[str, ...]:

@@ -27,7 +27,7 @@ class LogCounterexample(Immutable):
     @property
     def text(self) -> str:
         """The steps, one per line, followed by the violation."""
-        lines = [f"{at:3}  {text_of_action(each)}" for at, each in enumerate(self.actions, 1)]
+        lines = [f"{at:3}  {text_of_action(action)}" for at, action in enumerate(self.actions, 1)]
         return "\n".join([*lines, f"BROKEN {self.violation.invariant}: {self.violation.sentence}"])
 
 

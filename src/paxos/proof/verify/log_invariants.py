@@ -47,7 +47,7 @@ BELIEVED = Invariant(
 )
 """`LogModel` checks this invariant and `IN_ORDER` itself."""
 
-_BASE = {each.id: each for each in INVARIANTS}
+_BASE = {invariant.id: invariant for invariant in INVARIANTS}
 
 OF_A_LOG: tuple[Invariant, ...] = (
     replace(_BASE["agreement"], kinds=(AcceptedIn, LearnedIn)),
@@ -109,7 +109,7 @@ class LogRulebook(Rulebook):
         _show(witness, new)
         if isinstance(about(new), AcceptIn) and not self._is_wanted(new.message.proposal.value):
             entry = text_of_entry(new.message.proposal.value)
-            broken["validity"] = f"{new.sender} proposes {entry}, and nobody asked for it"
+            broken["validity"] = f"{new.sender} proposes {entry}, which was never requested"
         return broken, witness.reached
 
     def depends(self, new: AnyFact, old: AnyFact) -> bool:

@@ -76,11 +76,11 @@ SOMETIMES = {
     "page-split": "A promise takes more than one page.",
     "taught": "A node learns chosen entries from another node's log.",
     "from-disk": "A node learns slots that the other node has only on its disk.",
-    "persist-lost": "A crash loses the write under way.",
-    "persist-torn": "A crash keeps a part of the write under way.",
-    "group-commit": "An input is handled while a persist is under way.",
-    "vote-kept": "A node starts again with a vote on its disk.",
-    "changed": "A change of the members is chosen.",
+    "persist-lost": "A crash loses the write in progress.",
+    "persist-torn": "A crash keeps a part of the write in progress.",
+    "group-commit": "An input is handled while a persist is in progress.",
+    "vote-kept": "A node restarts with a vote on its disk.",
+    "changed": "A membership change is chosen.",
     "newcomer": "A node that was not a member at first votes.",
     "released": "A removed member learns that it is no longer needed.",
 }
@@ -91,8 +91,8 @@ SHOWN_BY = {MembersChanged: "changed", EntriesWanted: "from-disk", Removed: "rel
 
 
 ALWAYS_WHEN_QUIET = (
-    "When nothing happens any more by itself, who began the highest ballot leads, and all that it "
-    "has proposed is chosen, unless a node is down or it crashed."
+    "Once the cluster is quiet, the proposer of the highest ballot leads, and all its proposals "
+    "are chosen, unless it crashed or a node is down."
 )
 
 
@@ -113,12 +113,12 @@ class LogModel(NodeModel):
         """The members that only vote, provided that the membership never changes."""
         bounds = self.bounds
         apart = (*bounds.proposers, *(bounds.crashing or ()), *(bounds.taught or ()))
-        free = tuple(each for each in bounds.members if each not in apart)
+        free = tuple(member for member in bounds.members if member not in apart)
         return free if len(free) > 1 and not bounds.changes else ()
 
     @property
     def always(self) -> dict[str, str]:
-        always = {each.id: each.always for each in (*OF_A_LOG, IN_ORDER, BELIEVED)}
+        always = {invariant.id: invariant.always for invariant in (*OF_A_LOG, IN_ORDER, BELIEVED)}
         if self._is_progress_checked:
             always[DECIDES] = ALWAYS_WHEN_QUIET
         return always
@@ -141,7 +141,7 @@ class LogModel(NodeModel):
             "newcomer": all(members <= before for members in after),
             "released": not are_taught or all(before <= members for members in after),
         }
-        known = {each.id: each.sometimes for each in OF_A_LOG} | SOMETIMES
+        known = {invariant.id: invariant.sometimes for invariant in OF_A_LOG} | SOMETIMES
         return {id: sentence for id, sentence in known.items() if not impossible.get(id)}
 
     def choices(self, node_id: str, local: Running) -> list[Action]:
@@ -163,8 +163,10 @@ class LogModel(NodeModel):
         if next_free + bounds.window <= bounds.slots:
             present = log.configurations.newest
             wanted = [configuration(members) for members in bounds.changes]
-            new = [each for each in wanted if each != present and each not in proposer.changes]
-            actions += [AskNode(node_id, ChangeMembers(each)) for each in new]
+            new = [
+                change for change in wanted if change != present and change not in proposer.changes
+            ]
+            actions += [AskNode(node_id, ChangeMembers(change)) for change in new]
         return actions
 
     def duties(self, node_id: str, local: Running) -> list[Action]:
@@ -196,7 +198,7 @@ class LogModel(NodeModel):
         bounds, disk, facts = self.bounds, durable or LogDisk(), list[Any]()
         for slot, held in enumerate(disk.chosen):
             if held is NOTHING_ACCEPTED:
-                sentence = f"{node_id} starts, and its disk calls slot {slot} chosen: it is empty"
+                sentence = f"{node_id} starts, but slot {slot} is empty and marked as chosen"
                 return Effect(Down(disk), wrong=(Violation(IN_ORDER.id, sentence),))
             facts.append(LearnedIn(node_id, slot, held))
         state = disk.state(bounds.initial, bounds.window)
@@ -280,11 +282,11 @@ class LogModel(NodeModel):
     def observed(self, step: ModelStep) -> Effect:
         old, log, disk = log_of(step.before), step.node.log, step.after.disk
         events: list[LogEvent[str]] = step.events
-        taught = (self._taught(log.identity, each, disk) for each in events)
-        sent = (*step.sent, *(each for each in taught if each is not None))
+        taught = (self._taught(log.identity, event, disk) for event in events)
+        sent = (*step.sent, *(reply for reply in taught if reply is not None))
         known = _known(old)
         new = {slot: p for slot, p in _known(log).items() if known.get(slot) != p}
-        new |= {each.slot: each.proposal for each in events if isinstance(each, EntryChosen)}
+        new |= {event.slot: event.proposal for event in events if isinstance(event, EntryChosen)}
         facts = tuple(LearnedIn(log.node_id, slot, new[slot]) for slot in sorted(new))
         is_taught = any(fact.proposal.id.node_id != log.node_id for fact in facts)
         reached = ["taught"] if is_taught else []
@@ -303,7 +305,9 @@ class LogModel(NodeModel):
                 case _:
                     pass
         if reported < log.chosen_below and not wrong:
-            sentence = f"{log.node_id} goes on to slot {log.chosen_below}, and told of {reported}"
+            sentence = (
+                f"{log.node_id} advances to slot {log.chosen_below}, but reported only {reported}"
+            )
             wrong.append(Violation(IN_ORDER.id, sentence))
         for envelope, held in sent:
             wrong += _unbelieved(log, held, envelope)
@@ -343,7 +347,7 @@ class LogModel(NodeModel):
     def undecided(self, nodes: list[Local]) -> str | None:
         if not self._is_progress_checked or any(map(_is_held_up, nodes)):
             return None
-        bounds, logs = self.bounds, [log_of(each) for each in nodes if isinstance(each, Running)]
+        bounds, logs = self.bounds, [log_of(local) for local in nodes if isinstance(local, Running)]
         owner = max(logs, key=lambda log: log.ballot)
         if owner.ballot == NO_PROPOSAL or owner.phase is Phase.IDLE:
             return None
@@ -389,10 +393,10 @@ def _known(log: Log[str]) -> dict[int, Proposal[Entry[str]]]:
 def _out_of_order(log: Log[str], next_slot: int, event: EntryChosen[str]) -> list[Violation]:
     slot, proposal = event.slot, event.proposal
     if slot != next_slot:
-        sentence = f"{log.node_id} tells of slot {slot}, and next is slot {next_slot}"
+        sentence = f"{log.node_id} reports slot {slot}, but slot {next_slot} is next"
         return [Violation(IN_ORDER.id, sentence)]
     if _known(log).get(slot, proposal) != proposal:
-        sentence = f"{log.node_id} tells its application another entry of {slot}"
+        sentence = f"{log.node_id} reports the wrong entry for slot {slot} to its application"
         return [Violation(BELIEVED.id, sentence)]
     return []
 
@@ -405,9 +409,11 @@ def _unbelieved(log: Log[str], disk: LogDisk, envelope: AnyEnvelope) -> list[Vio
             return [Violation(BELIEVED.id, f"{log.node_id} says that all below {slot} is chosen")]
         case Decisions(slot, proposals):
             known = dict(enumerate(disk.chosen)) | _known(log)
-            if any(known.get(each) != proposal for each, proposal in enumerate(proposals, slot)):
+            if any(known.get(at) != proposal for at, proposal in enumerate(proposals, slot)):
                 return [
-                    Violation(BELIEVED.id, f"{log.node_id} tells what it does not know: {message}")
+                    Violation(
+                        BELIEVED.id, f"{log.node_id} reports entries it has not learned: {message}"
+                    )
                 ]
         case _:
             pass

@@ -230,11 +230,13 @@ class NodeModel(ABC):
         except Exception as error:  # noqa: BLE001 - reported with the steps that led to it
             wrong = f"{self.node_of(action)} fails: {text_of_error(error)}"
         else:
-            messages = [] if effect is None else [each.envelope.message for each in effect.sent]
-            flaws = [flaw for each in messages if (flaw := flaw_in(each, (Encodable,)))]
+            messages = (
+                [] if effect is None else [sending.envelope.message for sending in effect.sent]
+            )
+            flaws = [flaw for message in messages if (flaw := flaw_in(message, (Encodable,)))]
             if not flaws:
                 return effect
-            wrong = f"{self.node_of(action)} sends what is no message: {flaws[0]}"
+            wrong = f"{self.node_of(action)} sends an invalid message: {flaws[0]}"
         return Effect(local, wrong=(Violation(NO_ERROR.id, wrong),))
 
     def _effect(self, local: Local, action: Action, *, at_once: bool) -> Effect | None:
@@ -247,8 +249,8 @@ class NodeModel(ABC):
         if isinstance(action, CRASHES):
             return self.crashed(local, action)
         effect = self._stepped(local, action, at_once=at_once)
-        if any(not self.is_delivered(each.envelope) for each in effect.sent):
-            sent = tuple(each for each in effect.sent if self.is_delivered(each.envelope))
+        if any(not self.is_delivered(sending.envelope) for sending in effect.sent):
+            sent = tuple(sending for sending in effect.sent if self.is_delivered(sending.envelope))
             effect = effect._replace(sent=sent)
         if isinstance(effect.local, Down) or effect.local is local:
             return effect
@@ -353,7 +355,7 @@ def _check_hashable(effect: Effect | None) -> None:
     try:
         hash(effect)
     except TypeError as error:
-        raise TypeError(f"{error}. States and messages are values: keep tuples in them") from None
+        raise TypeError(f"{error}. States and messages must be hashable: use tuples") from None
 
 
 class _World(World[Any]):
@@ -379,7 +381,7 @@ class _World(World[Any]):
     def save(self, save: Save[Any]) -> bool:
         self._saves += 1
         if self._saves > MAX_SAVES:
-            raise RuntimeError("it saves its state again and again: `is_saved_by` is never true")
+            raise RuntimeError("it saves its state endlessly: `is_saved_by` is never true")
         writing = self._model.written(self._machine.snapshot().saved, save.state)
         self.node = self.node._replace(writing=writing, leaving=tuple(save.then_send))
         if self._at_once:
@@ -394,4 +396,6 @@ def in_order(envelopes: tuple[AnyEnvelope, ...]) -> tuple[AnyEnvelope, ...]:
     """Sort messages that are sent together: votes before promises, as machines send them."""
     if len(envelopes) < 2:
         return envelopes
-    return tuple(sorted(envelopes, key=lambda each: repr((each.message, each.recipient))))
+    return tuple(
+        sorted(envelopes, key=lambda envelope: repr((envelope.message, envelope.recipient)))
+    )

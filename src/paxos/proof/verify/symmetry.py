@@ -86,7 +86,7 @@ def _name_in(item: Any) -> str:
 
 
 def _fields_of(kind: Any) -> tuple[str, ...]:
-    return tuple(each.name for each in fields(kind) if each.init)
+    return tuple(field.name for field in fields(kind) if field.init)
 
 
 def _are_same(some: Iterable[object], others: Iterable[object]) -> bool:

@@ -301,7 +301,7 @@ class Table:
         result = self.result(node, path.local, number, at_once=at_once)
         if result is None or (result.effect.ballots and not left.ballot):
             return None
-        actions = tuple(encoding.actions[each] for each in (*path.actions, number))
+        actions = tuple(encoding.actions[index] for index in (*path.actions, number))
         judgement = result.judgement
         if result.is_unnoticed and not self.model.bounds.every_step:
             if judgement is None:
@@ -309,7 +309,7 @@ class Table:
             move = Move(0, 0, judgement, is_duty=False, actions=actions, is_reply=False)
         else:
             delta = (result.local - local << encoding.shifts[node]) + result.counted
-            is_duty = not any(isinstance(each, CHOICES) for each in actions)
+            is_duty = not any(isinstance(action, CHOICES) for action in actions)
             is_reply = self._may_reply and not delta and self._are_hints(result)
             move = Move(delta, result.sent, judgement, is_duty, actions, is_reply)
             if move.only_tells and not move.is_wrong:
@@ -323,9 +323,11 @@ class Table:
     def _own_actions(self, of: tuple[int, int]) -> OwnActions:
         encoding, (node, local) = self.encoding, of
         events = self.model.events(encoding.node_ids[node], encoding.locals[node][local])
-        duties, choices, crashes = (tuple(map(encoding.number_of_action, each)) for each in events)
-        timers = tuple(each for each in choices if isinstance(encoding.actions[each], Timer))
-        asks = tuple(each for each in choices if each not in timers)
+        duties, choices, crashes = (
+            tuple(map(encoding.number_of_action, group)) for group in events
+        )
+        timers = tuple(number for number in choices if isinstance(encoding.actions[number], Timer))
+        asks = tuple(number for number in choices if number not in timers)
         return OwnActions(duties, asks, timers, crashes)
 
     # Replies that do not change their sender are sent immediately.

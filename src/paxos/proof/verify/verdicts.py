@@ -30,7 +30,7 @@ DECIDES = "decides-when-quiet"
 """The ID of the liveness invariant, which is checked in quiescent states."""
 
 NO_ERROR = Invariant(
-    "no-error", "No node's code raises an error, or sends what is no message.", "", ""
+    "no-error", "No node's code raises an error, or sends an invalid message.", "", ""
 )
 """The model checks this itself."""
 
@@ -47,15 +47,15 @@ class Rulebook:
 
     def depends(self, new: AnyFact, old: AnyFact) -> bool:
         """Whether the verdict on a new fact may depend on this older one."""
-        return any(each.judges(new) and each.by(new, old) for each in INVARIANTS)
+        return any(invariant.judges(new) and invariant.by(new, old) for invariant in INVARIANTS)
 
     def judge(self, before: list[AnyFact], new: AnyFact) -> tuple[dict[str, str], set[str]]:
         """Return the invariants that a new fact violates, with messages, and those it exercises."""
         moment = Moment(self._quorums, [*self._given, *before], new)
-        judging = [each for each in INVARIANTS if each.judges(new)]
-        found = {each.id: each.broken_by(moment) for each in judging}
+        judging = [invariant for invariant in INVARIANTS if invariant.judges(new)]
+        found = {invariant.id: invariant.broken_by(moment) for invariant in judging}
         broken = {id: sentence for id, sentence in found.items() if sentence is not None}
-        return broken, {each.id for each in judging if each.reached_by(moment)}
+        return broken, {invariant.id for invariant in judging if invariant.reached_by(moment)}
 
     def too_early(self, sent: AnyFact) -> str | None:
         """Return what a message reports that is not on its sender's disk, or None."""
@@ -87,9 +87,9 @@ class StepJudge:
         """`only` is the ID of the only invariant to check, or None for all."""
         self.only = only
         self._rules = rules
-        invariants = [each for each in rules.invariants if only in (None, each.id)]
+        invariants = [invariant for invariant in rules.invariants if only in (None, invariant.id)]
         self._judging = Computed[Fact, list[str]](
-            lambda fact: [each.id for each in invariants if each.judges(fact)]
+            lambda fact: [invariant.id for invariant in invariants if invariant.judges(fact)]
         )
         """The IDs of the invariants that judge a new fact."""
 
