@@ -258,7 +258,7 @@ def test_axe_finds_no_accessibility_violations(page: Page, scheme: str) -> None:
         lambda: page.get_by_role("button", name="Stories", exact=True).click(),
         lambda: page.get_by_role("button", name="Close").click(),
         lambda: page.get_by_role("button", name="Break a rule", exact=True).click(),
-        lambda: page.get_by_role("button", name="A node that hears of votes").click(),
+        lambda: page.get_by_role("button", name="If promises report votes").click(),
         lambda: page.get_by_role("button", name="Watch what goes wrong").click(),
         lambda: page.get_by_role("button", name="Compare with the rule").click(),
         lambda: write_a_log(page),
