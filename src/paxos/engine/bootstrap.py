@@ -281,7 +281,7 @@ class Bootstrapper:
         known = dict(voter.members).get(record.node_id)
         own = None if plan is None else record.incarnation(plan.round)
         if known is None or known != own:
-            raise MisuseError(_why_too_late(record.node_id, voter.node_id, known))
+            raise MisuseError(why_too_late(record.node_id, voter.node_id, known))
         if record.joined is None:
             raise MisuseError(
                 f"{record.node_id} abandoned the bootstrap that {voter.node_id} completed. If "
@@ -291,7 +291,7 @@ class Bootstrapper:
             )
 
 
-def _why_too_late(node_id: str, other: str, known: str | None) -> str:
+def why_too_late(node_id: str, other: str, known: str | None) -> str:
     """Explain that the cluster started without this disk. `known` is the expected incarnation."""
     if known is None:
         return (

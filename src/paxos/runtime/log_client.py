@@ -602,10 +602,8 @@ def _check_call(kind: str, call: object) -> None:
         name = getattr(call, "name", "put")
         raise MisuseError(f"expected a Call, got {call}; use {name}.call(...)")
     if call.kind != kind:
-        way = "use client.ask(...)"
-        if kind == "query":
-            way = "use client.call(...)"
-        raise MisuseError(f"{call.name} is a {call.kind}: {way}")
+        method = "ask" if call.kind == "query" else "call"
+        raise MisuseError(f"{call.name} is a {call.kind}: use client.{method}(...)")
 
 
 def _outcome(reply: rpc.LogReply) -> Outcome:

@@ -23,6 +23,7 @@ from msgspec.msgpack import Decoder, Encoder
 from paxos import durable
 from paxos.durable.disk import Directory, real_disk
 from paxos.durable.segments import SECRET_BYTES
+from paxos.engine import bootstrap
 from paxos.engine.bootstrap import Answer, Bootstrapper, BootstrapPlan, BootstrapRecord, Voter
 from paxos.errors import MisuseError, PaxosError
 from paxos.log.entries import Configurations, Member
@@ -82,10 +83,7 @@ def prepare(
     """
     owner = durable.Owner(cluster.name, cluster.require(node_id), secrets.token_hex(8))
     record = BootstrapRecord(node_id, owner.incarnation, state=state, first_slot=first_slot)
-    if not is_unused(data_dir, disk):
-        raise MisuseError(
-            f"{data_dir} is in use: name an empty directory, or one that does not exist"
-        )
+    check_unused(data_dir, disk)
     if disk is None and not data_dir.absolute().parent.exists():
         raise MisuseError(f"there is no directory {data_dir.absolute().parent}: create it first")
     Directory.make(disk or real_disk(), data_dir)
@@ -104,6 +102,12 @@ def is_unused(data_dir: Path, disk: durable.Disk | None = None) -> bool:
     return not names - {BOOTSTRAP_DIR} and durable.STATE_FILE not in _names(
         data_dir / BOOTSTRAP_DIR, disk
     )
+
+
+def check_unused(data_dir: Path, disk: durable.Disk | None = None) -> None:
+    """Raise `MisuseError` if a directory holds a log or a bootstrap record."""
+    if not is_unused(data_dir, disk):
+        raise MisuseError(f"{data_dir} is in use: name an empty directory, or a new one")
 
 
 def _names(data_dir: Path, disk: durable.Disk | None) -> set[str]:
@@ -393,11 +397,8 @@ async def require_unknown(cluster: Cluster, node_id: str) -> bool:
         *(ask(cluster, peer, connecting) for peer in others), return_exceptions=True
     )
     for answer in answers:
-        if isinstance(answer, Voter) and dict(answer.members).get(node_id):
-            raise MisuseError(
-                f"{node_id} was already bootstrapped with another data directory (reported by "
-                f"{answer.node_id}). Bring that directory back, or replace the node"
-            )
+        if isinstance(answer, Voter) and (known := dict(answer.members).get(node_id)):
+            raise MisuseError(bootstrap.why_too_late(node_id, answer.node_id, known))
         if isinstance(answer, BootstrapRecord):
             _check_not_awaited(answer, cluster, node_id)
         if isinstance(answer, BaseException) and not isinstance(answer, SilentError):

@@ -14,7 +14,12 @@ from paxos.durable.disk import Directory, real_disk
 from paxos.engine.identity import SLOTS_A_SECOND
 from paxos.errors import MisuseError
 from paxos.runtime._backup.format import File, LogBackup, on_disk, read_backup
-from paxos.runtime._bootstrap.first_start import BOOTSTRAP_DIR, forget_unjoined, is_unused, prepare
+from paxos.runtime._bootstrap.first_start import (
+    BOOTSTRAP_DIR,
+    check_unused,
+    forget_unjoined,
+    prepare,
+)
 from paxos.runtime._bootstrap.from_backup import BACKUP
 from paxos.runtime.cluster_file import Cluster
 from paxos.state_machine.snapshots import CHUNK_BYTES
@@ -63,10 +68,7 @@ def _restore(
     about = read_backup(file)
     _check_new_cluster(about, cluster, node_id)
     forget_unjoined(data_dir)
-    if not is_unused(data_dir):
-        raise MisuseError(
-            f"{data_dir} is in use: name an empty directory, or one that does not exist"
-        )
+    check_unused(data_dir)
     bootstrap_dir = data_dir.absolute() / BOOTSTRAP_DIR
     missing = [
         directory for directory in (bootstrap_dir, *bootstrap_dir.parents) if not directory.exists()
