@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from engine.test_log_service import Ledger, Node, replace_number
 from paxos import Envelope, ProposalID
 from paxos.engine.events import Called, PeerConnected, PeerLost
 from paxos.engine.log_service import read_numbers
@@ -22,7 +23,6 @@ from paxos.engine.rpc import (
 )
 from paxos.messages import Heartbeat, Identity, Nack
 from paxos.state_machine.sessions import ActivateVersion, OpenSession, encode_request
-from state_machine.test_service import Ledger, Node, replace_number
 
 OPEN = Submit(0, encode_request(OpenSession(7)))
 ALONE = (("A", "of A", ""),)

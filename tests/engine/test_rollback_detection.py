@@ -58,7 +58,7 @@ class Run:
 
 
 @pytest.mark.parametrize("seed", range(100))
-def test_no_run_is_heard_that_lacks_a_batch_of_another(seed: int) -> None:
+def test_a_run_that_lacks_a_batch_of_another_is_refused(seed: int) -> None:
     """Copies are started at any time, from any older state, beside the original or after it."""
     random, disks, heard = Random(seed), PeerDisks(), (0,)
     runs, copies = [Run(1000, heard)], [heard]
@@ -260,7 +260,7 @@ def test_positions_are_saved_with_the_first_report_and_then_once_in_a_while() ->
     assert due == [KeepNote(disks.note()), None, KeepNote(disks.note()), None]
 
 
-def test_a_node_that_is_refused_for_an_older_copy_saves_that() -> None:
+def test_a_node_that_is_refused_as_stale_saves_that() -> None:
     others, own = PeerDisks(), ("C", "of C")
     assert is_sound(others, 1, 10, 100)
     disks = PeerDisks(own=own)

@@ -4,6 +4,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from engine.test_log_service import Ledger, Node
+from engine.test_snapshots_for_clients import asked
 from paxos.engine import catch_up
 from paxos.engine.catch_up import SnapshotTaking
 from paxos.engine.rpc import SnapshotPart
@@ -13,8 +15,6 @@ from paxos.state_machine._typed import chunking
 from paxos.state_machine.snapshots import differing
 from state_machine.machines import apply_next, plain, restarted
 from state_machine.test_digests import digests_of
-from state_machine.test_service import Ledger, Node
-from state_machine.test_snapshots_for_clients import asked
 
 
 @pytest.mark.parametrize(

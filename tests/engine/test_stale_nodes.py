@@ -1,5 +1,6 @@
 """A node with a stale data directory replies to clients, but neither votes nor leads."""
 
+from engine.test_log_service import Ledger, Node
 from paxos.engine.events import Called, RefusedByNode, Stop
 from paxos.engine.rollback_detection import ACCUSATION
 from paxos.engine.rpc import Answered, Ask, AskForMembers, AskLogStatus, NotLeader, Unclear
@@ -7,7 +8,6 @@ from paxos.heartbeat import NEVER
 from paxos.log.events import LogEvent
 from paxos.messages import Stopped
 from paxos.store.jobs import KeepNote
-from state_machine.test_service import Ledger, Node
 
 COUNT = Ledger.count.call("tea").payload
 OUTDATED = RefusedByNode("B", f"the folder of A {ACCUSATION}")

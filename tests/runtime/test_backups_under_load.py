@@ -21,7 +21,7 @@ from paxos.runtime._bootstrap.from_backup import begin_restored
 from runtime.event_loop import in_event_loop
 from runtime.log_loopback import Ledger, LogLoopback, log_loopback
 from runtime.test_backup import counts_in
-from runtime.test_restoring import FIRST_SLOT, restored
+from runtime.test_restore import FIRST_SLOT, restored
 
 NAMES = [str(number) * 100_000 for number in range(10)]
 """Long ones, so that the nodes begin new segments and drop old ones all the time."""

@@ -213,13 +213,13 @@ class PeerDisks:
 
     def _advanced(self, lineage: Lineage, known: _Known | None) -> _Known | None:
         """Return the newest batches of a run that has reported to this node."""
-        observed = self._heard_runs(lineage, known)
+        observed = self._observed_runs(lineage, known)
         for span in reversed(lineage):
             if span.run in observed and span.began < span.synced:
                 return _Known(span.run, span.began, span.synced)
         return known
 
-    def _heard_runs(self, lineage: Lineage, known: DiskPosition | None) -> set[int]:
+    def _observed_runs(self, lineage: Lineage, known: DiskPosition | None) -> set[int]:
         """Return the runs that are known to belong to this cluster."""
         return {lineage[-1].run, ANONYMOUS if known is None else known.run} - {ANONYMOUS}
 

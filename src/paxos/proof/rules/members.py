@@ -172,7 +172,7 @@ class ComparesLengths(PeerDisks):
 class RecordsInheritedBatches(PeerDisks):
     """Records all batches of a data directory, wherever they were written."""
 
-    def _heard_runs(self, lineage: Lineage, known: DiskPosition | None) -> set[int]:
+    def _observed_runs(self, lineage: Lineage, known: DiskPosition | None) -> set[int]:
         return {it.run for it in lineage}
 
 
