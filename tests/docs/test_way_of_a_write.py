@@ -32,7 +32,7 @@ ASIDE = {
         Peers._report_disk,
         Peers._end_lingering,
         LogServer._compare_disks,
-        LeaderReports.hear,
+        LeaderReports.record,
         WriteAheadLog._make_spare,
     )
 }
