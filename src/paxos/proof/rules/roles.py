@@ -147,14 +147,10 @@ class ChangesItsProposal(Proposer[str]):
     """Adopts a vote that is reported after it has proposed, in the same ballot."""
 
     def receive_promise(self, sender: str, promise: Promise[str]) -> Asking[Self]:
-        reported = promise.accepted
-        if (
-            self.phase is Phase.PREPARING
-            or promise.id != self.ballot
-            or reported is NOTHING_ACCEPTED
-        ):
+        vote = promise.accepted
+        if self.phase is Phase.PREPARING or promise.id != self.ballot or vote is NOTHING_ACCEPTED:
             return super().receive_promise(sender, promise)
-        second = Proposal(self.ballot, reported.value)
+        second = Proposal(self.ballot, vote.value)
         return replace(self, proposal=second), Accept(second)
 
 

@@ -235,14 +235,12 @@ class DecisionModel(NodeModel):
         node: AnyNode = snapshot.node
         if isinstance(node, HeartbeatNode):
             # Its value still matters after its last ballot, because it may forward it.
-            node = abstract_time.normalised(
-                replace(node, node=self._with_known_incarnations(node.node))
-            )
+            node = abstract_time.normalised(replace(node, node=self._with_peers(node.node)))
         else:
-            node = self._ended(self._with_known_incarnations(node))
+            node = self._ended(self._with_peers(node))
         return snapshot._replace(node=node, now=NOW, waiting=in_order(snapshot.waiting))
 
-    def _with_known_incarnations(self, node: Node[str]) -> Node[str]:
+    def _with_peers(self, node: Node[str]) -> Node[str]:
         if node.incarnations == self._incarnations:
             return node
         return replace(node, incarnations=self._incarnations)

@@ -82,9 +82,7 @@ class Explored(Generic[AnyBounds, AnyCounterexample]):
         """Summarize a search. `only`, `always` and `sometimes` have no effect."""
         table, violation = search.table, search.broken and search.broken.violation
         model, judged = table.model, table.judge.only
-        sentences = model.always | {
-            invariant.id: invariant.always for invariant in (NO_CONFLICT, NO_ERROR)
-        }
+        sentences = model.always | {it.id: it.always for it in (NO_CONFLICT, NO_ERROR)}
         return cls(
             model.bounds,
             search.progress,

@@ -67,9 +67,7 @@ class NodeState(NamedTuple):
         if plan is None or not self.votes:
             return self.record
         members = plan.configuration.members
-        return Voter(
-            self.record.node_id, tuple((member.node_id, member.incarnation) for member in members)
-        )
+        return Voter(self.record.node_id, tuple((m.node_id, m.incarnation) for m in members))
 
 
 Sent: TypeAlias = tuple[int, ...]
@@ -187,10 +185,7 @@ class BootstrapModel:
         with_old_file = [peer for peer in nodes if peer.record.founders == bounds.members]
         if bounds.edited and len(with_old_file) == len(bounds.members) and node in with_old_file:
             record = replace(node.record, founders=bounds.edited)
-            yield (
-                f"the file of {name} names {'+'.join(bounds.edited)}",
-                node._replace(record=record),
-            )
+            yield (f"{name}'s file lists {'+'.join(bounds.edited)}", node._replace(record=record))
 
 
 def explore_bootstrap(

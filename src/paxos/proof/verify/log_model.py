@@ -163,10 +163,8 @@ class LogModel(NodeModel):
         if next_free + bounds.window <= bounds.slots:
             present = log.configurations.newest
             wanted = [configuration(members) for members in bounds.changes]
-            new = [
-                change for change in wanted if change != present and change not in proposer.changes
-            ]
-            actions += [AskNode(node_id, ChangeMembers(change)) for change in new]
+            fresh = [new for new in wanted if new != present and new not in proposer.changes]
+            actions += [AskNode(node_id, ChangeMembers(change)) for change in fresh]
         return actions
 
     def duties(self, node_id: str, local: Running) -> list[Action]:
@@ -198,7 +196,7 @@ class LogModel(NodeModel):
         bounds, disk, facts = self.bounds, durable or LogDisk(), list[Any]()
         for slot, held in enumerate(disk.chosen):
             if held is NOTHING_ACCEPTED:
-                sentence = f"{node_id} starts, but slot {slot} is empty and marked as chosen"
+                sentence = f"{node_id} starts with slot {slot} marked as chosen, but empty"
                 return Effect(Down(disk), wrong=(Violation(IN_ORDER.id, sentence),))
             facts.append(LearnedIn(node_id, slot, held))
         state = disk.state(bounds.initial, bounds.window)
@@ -305,9 +303,7 @@ class LogModel(NodeModel):
                 case _:
                     pass
         if reported < log.chosen_below and not wrong:
-            sentence = (
-                f"{log.node_id} advances to slot {log.chosen_below}, but reported only {reported}"
-            )
+            sentence = f"{log.node_id} is at slot {log.chosen_below}, but reported {reported}"
             wrong.append(Violation(IN_ORDER.id, sentence))
         for envelope, held in sent:
             wrong += _unbelieved(log, held, envelope)
@@ -410,11 +406,7 @@ def _unbelieved(log: Log[str], disk: LogDisk, envelope: AnyEnvelope) -> list[Vio
         case Decisions(slot, proposals):
             known = dict(enumerate(disk.chosen)) | _known(log)
             if any(known.get(at) != proposal for at, proposal in enumerate(proposals, slot)):
-                return [
-                    Violation(
-                        BELIEVED.id, f"{log.node_id} reports entries it has not learned: {message}"
-                    )
-                ]
+                return [Violation(BELIEVED.id, f"{log.node_id} sends unlearned entries: {message}")]
         case _:
             pass
     return []

@@ -230,9 +230,7 @@ class NodeModel(ABC):
         except Exception as error:  # noqa: BLE001 - reported with the steps that led to it
             wrong = f"{self.node_of(action)} fails: {text_of_error(error)}"
         else:
-            messages = (
-                [] if effect is None else [sending.envelope.message for sending in effect.sent]
-            )
+            messages = [] if effect is None else [sent.envelope.message for sent in effect.sent]
             flaws = [flaw for message in messages if (flaw := flaw_in(message, (Encodable,)))]
             if not flaws:
                 return effect
@@ -396,6 +394,4 @@ def in_order(envelopes: tuple[AnyEnvelope, ...]) -> tuple[AnyEnvelope, ...]:
     """Sort messages that are sent together: votes before promises, as machines send them."""
     if len(envelopes) < 2:
         return envelopes
-    return tuple(
-        sorted(envelopes, key=lambda envelope: repr((envelope.message, envelope.recipient)))
-    )
+    return tuple(sorted(envelopes, key=lambda sent: repr((sent.message, sent.recipient))))

@@ -323,9 +323,7 @@ class Table:
     def _own_actions(self, of: tuple[int, int]) -> OwnActions:
         encoding, (node, local) = self.encoding, of
         events = self.model.events(encoding.node_ids[node], encoding.locals[node][local])
-        duties, choices, crashes = (
-            tuple(map(encoding.number_of_action, group)) for group in events
-        )
+        duties, choices, crashes = (tuple(map(encoding.number_of_action, kind)) for kind in events)
         timers = tuple(number for number in choices if isinstance(encoding.actions[number], Timer))
         asks = tuple(number for number in choices if number not in timers)
         return OwnActions(duties, asks, timers, crashes)
