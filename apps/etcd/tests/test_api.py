@@ -68,6 +68,18 @@ def etcdctl(cluster, *arguments, stdin=""):
             errors.DUPLICATE_KEY,
         ),
         ("kv/txn", {"success": [PUT] * 129}, 3, errors.TOO_MANY_OPS),
+        (
+            "kv/txn",
+            {
+                "success": [{"request_txn": {"success": [{"request_range": {"key": KEY}}] * 64}}]
+                * 64
+            },
+            3,
+            errors.TOO_MANY_OPS,
+        ),
+        ("kv/range", {"key": KEY, "sort_order": float("inf")}, 3, "malformed request"),
+        ("kv/range", {"key": KEY, "sort_order": "\ud800"}, 3, "malformed request"),
+        ("kv/range", {"key": KEY, "limit": "\ud800"}, 3, "malformed request"),
         ("kv/txn", {"compare": [{"key": KEY, "target": 9}]}, 3, "invalid comparison"),
         ("lease/grant", {"TTL": 10**10}, 11, errors.LEASE_TTL_TOO_LARGE),
         ("lease/revoke", {"ID": 404}, 5, errors.LEASE_NOT_FOUND),
@@ -87,6 +99,31 @@ def test_a_body_that_is_not_a_json_object_is_refused(follower, body):
     with closing(follower.connect()) as connection:
         connection.request("POST", "/v3/kv/put", body)
         assert connection.getresponse().status == 400
+
+
+def test_a_body_of_a_million_requests_is_refused(follower):
+    with closing(follower.connect()) as connection:
+        connection.request("POST", "/v3/watch", b"{}" * 1_000_000)
+        assert json.load(connection.getresponse())["message"] == errors.REQUEST_TOO_LARGE
+
+
+def test_a_malformed_request_gets_its_error_while_the_client_is_still_sending(follower):
+    with closing(follower.connect()) as connection:
+        connection.request("POST", "/v3/kv/put", bytes(8 << 20), {"Content-Length": "many"})
+        assert "malformed HTTP request" in json.load(connection.getresponse())["message"]
+
+
+def test_a_serializable_read_sees_the_writes_through_the_same_node(follower):
+    for value in "12345":
+        follower.put("own", value)
+        assert follower.get("own", serializable=True) == value
+
+
+def test_a_new_watch_starts_after_the_writes_through_the_same_node(follower):
+    for value in "12345":
+        revision = follower.put("own", value)
+        with closing(follower.watch(key=b64("own"))) as watch:
+            assert int(next(watch)["result"]["header"]["revision"]) >= revision
 
 
 def test_each_read_of_a_transaction_sees_the_writes_before_it(follower):

@@ -181,6 +181,14 @@ def test_time_without_a_leader_does_not_count_against_a_lease():
     assert expired == [False] * 5 + [True]
 
 
+def test_leases_count_toward_the_quota():
+    store = Store()
+    run(store, Grant(7, 2))
+    assert store.size > 0
+    run(store, Revoke(7))
+    assert store.size == 0
+
+
 def test_a_new_upload_invalidates_the_rest_of_the_old_one():
     store, command = Store(), encode(put(b"a", b"1"))
     run(store, Piece("A", 1, command[:3], True, False))

@@ -18,7 +18,7 @@ from paxos_etcd.tasks import race
 DEFAULT_CLUSTER = Path("paxos-etcd.toml")
 
 LIMIT_HELP = {
-    "quota_bytes": "refuse puts while keys and history exceed this",
+    "quota_bytes": "refuse puts while keys, history and leases exceed this",
     "keep_revisions": "compact all but this many revisions; 0 leaves compaction to clients",
     "max_request_bytes": "the largest request",
     "max_connections": "client connections to this node",
@@ -48,7 +48,7 @@ def parser() -> argparse.ArgumentParser:
         "--trusted-ca-file",
         type=Path,
         metavar="FILE",
-        help="require client certificates of this CA",
+        help="require client certificates signed by this CA",
     )
     add = command.add_argument_group("limits").add_argument
     for field in fields(Limits):
@@ -97,7 +97,7 @@ async def _run(options: argparse.Namespace) -> None:
     if options.node is None and len(cluster.addresses) > 1:
         raise MisuseError(f"pass --node with one of {', '.join(cluster.addresses)}")
     node_id = cluster.require(options.node or next(iter(cluster.addresses)))
-    async with serve_store(
+    await serve_store(
         cluster,
         node_id,
         options.data_dir or file.parent / f"{cluster.name}-{node_id}",
@@ -105,9 +105,7 @@ async def _run(options: argparse.Namespace) -> None:
         url=(options.advertise or f"{'https' if tls else 'http'}://{listen}").rstrip("/"),
         tls=tls,
         limits=Limits(**{field.name: getattr(options, field.name) for field in fields(Limits)}),
-    ) as node:
-        await node.server.removed()
-        log.info("%s is no longer a member, exiting", node_id)
+    )
 
 
 def _default_cluster_file(listen: Address) -> Path:

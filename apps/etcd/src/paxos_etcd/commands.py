@@ -120,7 +120,7 @@ class Advertise(Message, tag="advertise", frozen=True):
 
 
 class Piece(Message, tag="piece", frozen=True):
-    """A part of a command that is too large for one entry. Each node sends one such at a time."""
+    """A part of a command that is too large for an entry. A node uploads one command at a time."""
 
     node_id: str
     upload: int
@@ -137,7 +137,7 @@ class Step(Message, frozen=True):
 
 
 class Result(Message, frozen=True):
-    """The result of a command. It never holds keys or values, so it is always small."""
+    """The result of a command. It holds no keys or values, so that it fits into the session."""
 
     revision: int
     changed: bool = False

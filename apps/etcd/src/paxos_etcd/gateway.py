@@ -4,6 +4,7 @@ import asyncio
 import json
 import re
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from http import HTTPStatus
 from typing import Any, cast
 
@@ -24,9 +25,16 @@ HTTP_STATUS = {
 }
 """All other errors are 400 Bad Request."""
 
-LARGE_RESPONSE_BYTES = 32 << 10
+LARGE_BYTES = 32 << 10
+"""Protobuf's JSON mapping is slow, so larger messages are converted in a thread."""
+
+MAX_REQUESTS = 10_000
+"""How many requests the body of a stream may hold."""
+
+LINGER_TIMEOUT = 2.0
 READ_BYTES = 256 << 10
 JSON = ("Content-Type", "application/json")
+NON_SPACE = re.compile(r"\S")
 
 
 class GatewayConnection:
@@ -52,11 +60,21 @@ class GatewayConnection:
                 await self._route(request, await self._read_body())
             except h11.RemoteProtocolError as error:
                 await self._fail(EtcdError(f"malformed HTTP request: {error}"))
+                await self._linger()
             except EtcdError as error:
                 await self._fail(error)
             if self._http.states != {h11.CLIENT: h11.DONE, h11.SERVER: h11.DONE}:
                 return
             self._http.start_next_cycle()
+
+    async def _linger(self) -> None:
+        """Discard input for a while. Closing with unread data is a reset, which loses the reply."""
+        if self._writer.can_write_eof():
+            self._writer.write_eof()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(LINGER_TIMEOUT):
+                while await self._reader.read(READ_BYTES):
+                    pass
 
     async def _next_event(self) -> object:
         while (event := self._http.next_event()) is h11.NEED_DATA:
@@ -93,26 +111,14 @@ class GatewayConnection:
         elif method.is_stream:
             await self._stream(method, body, dict(request.headers))
         else:
-            response = await method.handler(self._parse(method, body)[0])
+            response = await method.handler((await self._parse(method, body))[0])
             await self._respond(await _to_json(response))
 
-    def _parse(self, method: Method, body: bytes) -> list[Any]:
-        """Parse the requests in a body. A stream may have several, one after the other."""
-        requests: list[Any] = []
-        try:
-            text, end = body.decode().strip() or "{}", 0
-            while end < len(text):
-                start = end + len(text[end:]) - len(text[end:].lstrip())
-                document, end = json.JSONDecoder().raw_decode(text, start)
-                if not isinstance(document, dict):
-                    raise EtcdError("malformed request: expected a JSON object")
-                fields = cast("dict[str, Any]", document)
-                request = json_format.ParseDict(
-                    fields, method.request(), ignore_unknown_fields=True
-                )
-                requests.append(request)
-        except (ValueError, TypeError, RecursionError, json_format.Error) as error:
-            raise EtcdError(f"malformed request: {error!s:.200}") from error
+    async def _parse(self, method: Method, body: bytes) -> list[Any]:
+        if len(body) < LARGE_BYTES:
+            requests = _from_json(method.request, body)
+        else:
+            requests = await asyncio.to_thread(_from_json, method.request, body)
         limit = self._service.node.limits.max_request_bytes
         if any(request.ByteSize() > limit for request in requests):
             raise EtcdError(errors.REQUEST_TOO_LARGE)
@@ -120,7 +126,7 @@ class GatewayConnection:
 
     async def _stream(self, method: Method, body: bytes, headers: dict[bytes, bytes]) -> None:
         """Send each response as a chunk. An error before the first one sets the HTTP status."""
-        parsed = self._parse(method, body)
+        parsed = await self._parse(method, body)
 
         async def requests() -> AsyncIterator[Any]:
             for request in parsed:
@@ -167,9 +173,28 @@ class GatewayConnection:
         await self._writer.drain()
 
 
+def _from_json(kind: Any, body: bytes) -> list[Any]:
+    """Parse the requests in a body. A stream may have several, one after the other."""
+    requests: list[Any] = []
+    try:
+        text, end = body.decode().strip() or "{}", 0
+        while found := NON_SPACE.search(text, end):
+            if len(requests) == MAX_REQUESTS:
+                raise EtcdError(errors.REQUEST_TOO_LARGE)
+            document, end = json.JSONDecoder().raw_decode(text, found.start())
+            if not isinstance(document, dict):
+                raise EtcdError("malformed request: expected a JSON object")
+            fields = cast("dict[str, Any]", document)
+            requests.append(json_format.ParseDict(fields, kind(), ignore_unknown_fields=True))
+    except EtcdError:
+        raise
+    except Exception as error:  # protobuf raises many kinds of errors for bad input
+        raise EtcdError(f"malformed request: {str(error)!a:.200}") from error
+    return requests
+
+
 async def _to_json(message: Any) -> dict[str, Any]:
-    """Apply protobuf's JSON mapping. It is slow, so a large message must not block the node."""
-    if message.ByteSize() < LARGE_RESPONSE_BYTES:
+    if message.ByteSize() < LARGE_BYTES:
         return json_format.MessageToDict(message, preserving_proto_field_name=True)
     convert = json_format.MessageToDict
     return await asyncio.to_thread(convert, message, preserving_proto_field_name=True)

@@ -17,7 +17,7 @@ from google.protobuf.message import DecodeError
 from h2 import events
 from h2.config import H2Configuration
 from h2.connection import H2Connection
-from h2.exceptions import ProtocolError, StreamClosedError
+from h2.exceptions import ProtocolError
 from h2.settings import SettingCodes
 
 from paxos_etcd import errors
@@ -71,9 +71,10 @@ class Call:
         end = PREFIX.size + length
         if not await self._has(end):
             raise EtcdError("malformed request: it is truncated")
-        body, self._buffer = self._buffer[PREFIX.size : end], self._buffer[end:]
+        body = bytes(self._buffer[PREFIX.size : end])
+        del self._buffer[:end]
         try:
-            return kind.FromString(bytes(body))
+            return kind.FromString(body)
         except DecodeError as error:
             raise EtcdError(f"malformed request: {error}") from error
 
@@ -120,11 +121,11 @@ class GrpcConnection:
     async def serve(self, received: bytes) -> None:
         """Serve calls until the connection ends. `received` has been read already."""
         self._h2.initiate_connection()
+        # Advertise more than our limit, so that excess streams fail instead of waiting forever.
+        streams = 2 * self._service.node.limits.max_streams + 100
         self._h2.update_settings(
             {
-                # Streams over our own limit get an error, instead of waiting in the client forever.
-                SettingCodes.MAX_CONCURRENT_STREAMS: 2 * self._service.node.limits.max_streams
-                + 100,
+                SettingCodes.MAX_CONCURRENT_STREAMS: streams,
                 SettingCodes.INITIAL_WINDOW_SIZE: WINDOW_BYTES,
             }
         )
@@ -222,7 +223,7 @@ class GrpcConnection:
         trailers = [(b"grpc-status", b"%d" % code)]
         if text:
             trailers.append((b"grpc-message", quote(text, safe=" :/,'").encode()))
-        with suppress(StreamClosedError, ProtocolError):
+        with suppress(ProtocolError):
             headers = trailers if call.has_responded else RESPONSE_HEADERS + trailers
             self._h2.send_headers(call.stream_id, headers, end_stream=True)
             if code:  # the client may still be sending

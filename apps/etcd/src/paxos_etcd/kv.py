@@ -28,6 +28,10 @@ from paxos_etcd.mvcc import KeyRange, KeySpace, Position, Record, after
 from paxos_etcd.schema import key_value, messages
 
 MAX_OPERATIONS = 128
+"""Along one path of nested transactions, as in etcd."""
+
+MAX_TOTAL_OPERATIONS = 2048
+"""In a whole request. It bounds the work of validation, and the size of the `Result`."""
 
 SCAN_STEP = 1000
 """How many keys a read visits before it yields to the event loop."""
@@ -37,8 +41,20 @@ COMPARED_FIELDS = ("version", "create_revision", "mod_revision", "version", "lea
 DESCEND = 2
 
 
-def to_command(request: Any, budget: int = MAX_OPERATIONS) -> Txn:
+def to_command(request: Any) -> Txn:
     """Validate a `TxnRequest`, and return its command."""
+    pending, total = [request], 0
+    while pending:
+        txn = pending.pop()
+        total += len(txn.compare) + len(txn.success) + len(txn.failure)
+        if total > MAX_TOTAL_OPERATIONS:
+            raise EtcdError(errors.TOO_MANY_OPS)
+        operations = *txn.success, *txn.failure
+        pending += (op.request_txn for op in operations if op.HasField("request_txn"))
+    return _to_txn(request, MAX_OPERATIONS)
+
+
+def _to_txn(request: Any, budget: int) -> Txn:
     budget -= max(len(request.compare), len(request.success), len(request.failure))
     if budget < 0:
         raise EtcdError(errors.TOO_MANY_OPS)
@@ -93,7 +109,7 @@ def _to_compare(compare: Any) -> Compare:
 
 def _to_operation(request: Any, budget: int) -> Operation:
     if isinstance(request, messages.TxnRequest):
-        return to_command(request, budget)
+        return _to_txn(request, budget)
     if not request.key:
         raise EtcdError(errors.EMPTY_KEY)
     if isinstance(request, messages.DeleteRangeRequest):

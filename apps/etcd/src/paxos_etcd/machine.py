@@ -34,7 +34,7 @@ from paxos_etcd.commands import (
     decode_command,
     encode,
 )
-from paxos_etcd.mvcc import KeyRange, KeySpace, Record
+from paxos_etcd.mvcc import RECORD_OVERHEAD, KeyRange, KeySpace, Record
 
 SWEEP_LIMIT = 2000
 """How many changes one `Sweep` frees. Replicas must agree on it, so it is part of the format."""
@@ -47,7 +47,7 @@ ABSENT = Record(0, 0, b"")
 
 
 class Lease(Struct, array_like=True, frozen=True):
-    """A lease. The log knows no clock: see `leases` for how it expires."""
+    """A lease. The log has no clock: see `leases` for how it expires."""
 
     ttl: int
     serial: int
@@ -80,6 +80,11 @@ class Store(StateMachine):
         self.keys = KeySpace()
         self.attached: dict[int, set[bytes]] = {}
         """The keys of each lease. Derived from `keys`, so it is not in snapshots."""
+
+    @property
+    def size(self) -> int:
+        """What the store counts toward the quota, in bytes."""
+        return self.keys.size + RECORD_OVERHEAD * len(self.state.leases)
 
     def apply(self, command: bytes) -> bytes:
         """Apply an encoded `Command`, and return its encoded `Result`."""

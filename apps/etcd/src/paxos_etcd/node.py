@@ -1,17 +1,15 @@
 """The store on one node of the log: writes, linearizable reads, and the leader's chores.
 
-This is the only module that talks to the running node, through three calls of `LogServer`:
-`client`, `read_barrier` and `on_applied`.
+It builds on three calls of `LogServer`: `client`, `read_barrier` and `on_applied`.
 """
 
 import asyncio
 import secrets
-from collections.abc import Coroutine
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, NoReturn, TypeVar, cast
+from typing import NoReturn, cast
 
-from paxos import FaultError
+from paxos import PaxosError
 from paxos.runtime import LogClient, LogServer, OverloadedError
 from paxos.state_machine import CommandError
 from paxos_etcd import errors
@@ -40,8 +38,6 @@ MAX_REVOKES = 500
 
 PIECE_OVERHEAD = 512
 
-T = TypeVar("T")
-
 
 @dataclass(frozen=True)
 class Limits:
@@ -67,7 +63,10 @@ class StoreNode:
         self._client = client
         self._advertisement = Advertise(server.identity.node_id, url)
         self._uploading = asyncio.Lock()
-        self._next_barrier: asyncio.Task[None] | None = None
+        self._next_barrier: asyncio.Task[bool] | None = None
+        self._acknowledged = 0
+        """The latest revision that a write through this node has returned."""
+
         self._sweep_below = 0
         self._leader_seen_at = asyncio.get_running_loop().time()
         server.on_applied(lambda _: self.hub.notify())
@@ -105,45 +104,64 @@ class StoreNode:
         """
         if self._next_barrier is None:
             self._next_barrier = asyncio.create_task(self._barrier())
-        await asyncio.shield(self._next_barrier)
+        if not await asyncio.shield(self._next_barrier):
+            raise EtcdError(errors.TIMED_OUT)
 
-    async def _barrier(self) -> None:
+    async def catch_up(self) -> None:
+        """Wait until the local replica has the writes that were made through this node.
+
+        The leader replies before a follower has applied a write, but etcd's clients expect to see
+        their own writes. Without a quorum this gives up, because local reads must stay available.
+        """
+        if self.store.state.revision < self._acknowledged:
+            try:
+                await self.linearize()
+            except EtcdError:
+                self._acknowledged = 0
+
+    async def _barrier(self) -> bool:
+        """Return whether a barrier succeeded. It never raises: all its waiters may be gone."""
         self._next_barrier = None  # a barrier that has started does not cover later requests
-        await self._translated(self.server.read_barrier(timeout=REQUEST_TIMEOUT))
+        try:
+            await self.server.read_barrier(timeout=REQUEST_TIMEOUT)
+        except PaxosError:
+            return False
+        return True
 
     async def _submit(self, payload: bytes) -> Result:
-        submitting = self._client.command(payload, timeout=REQUEST_TIMEOUT)
-        return decode_result(await self._translated(submitting))
-
-    async def _translated(self, call: Coroutine[Any, Any, T]) -> T:
-        """Await a call of the library, and raise its errors as etcd's."""
         try:
-            return await call
+            result = decode_result(await self._client.command(payload, timeout=REQUEST_TIMEOUT))
         except CommandError as error:
             raise EtcdError(str(error)) from error
         except OverloadedError as error:
             raise EtcdError(errors.TOO_MANY_REQUESTS) from error
-        except FaultError as error:
+        except PaxosError as error:  # this is how etcd reports an unknown outcome
             raise EtcdError(errors.TIMED_OUT) from error
+        self._acknowledged = max(self._acknowledged, result.revision)
+        return result
 
     # Background work.
 
     async def run(self) -> NoReturn:
-        """Count down the leases, and do the chores, until canceled."""
+        """Count down the leases and do the chores, until canceled or until either fails."""
         loop = asyncio.get_running_loop()
-        async with asyncio.TaskGroup() as tasks:
-            working: asyncio.Task[None] | None = None
+        writing: asyncio.Future[None] = loop.create_future()
+        writing.set_result(None)
+        try:
             while True:
                 status = self.server.status()
                 if status.leader:
                     self._leader_seen_at = loop.time()
                 leases = self.store.state.leases
                 expired = self.lease_clock.tick(leases, loop.time(), has_leader=bool(status.leader))
-                if working is None or working.done():
+                if writing.done():
+                    writing.result()
                     chores: list[Command] = [*expired[:MAX_REVOKES]] if status.leads else []
                     chores += self._chores(status.promised if status.leads else None)
-                    working = tasks.create_task(self._attempt(chores)) if chores else None
+                    writing = asyncio.create_task(self._attempt(chores))
                 await asyncio.sleep(TICK)
+        finally:
+            writing.cancel()
 
     def _chores(self, ballot: str | None) -> list[Command]:
         """Return the commands that are due. `ballot` is None unless this node leads."""

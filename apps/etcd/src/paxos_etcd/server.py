@@ -4,8 +4,7 @@ import asyncio
 import logging
 import socket
 import ssl
-from collections.abc import AsyncGenerator
-from contextlib import asynccontextmanager, suppress
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -16,6 +15,7 @@ from paxos_etcd.grpc import GrpcConnection
 from paxos_etcd.machine import Store
 from paxos_etcd.node import Limits, StoreNode
 from paxos_etcd.service import Service
+from paxos_etcd.tasks import race
 
 COMMAND_BYTES = 256 << 10
 """The largest command of the log. Larger requests travel in pieces."""
@@ -26,7 +26,6 @@ HTTP2_PREFACE = b"PRI "
 log = logging.getLogger("paxos_etcd")
 
 
-@asynccontextmanager
 async def serve_store(
     cluster: Cluster,
     node_id: str,
@@ -36,8 +35,8 @@ async def serve_store(
     url: str,
     tls: ssl.SSLContext | None = None,
     limits: Limits = Limits(),  # noqa: B008 - it is frozen
-) -> AsyncGenerator[StoreNode]:
-    """Run a node for the duration of the block. `url` is where clients can reach `listen`."""
+) -> None:
+    """Run a node until it is removed from the cluster. `url` is where clients reach `listen`."""
     cluster = replace(cluster, value_bytes=COMMAND_BYTES)
     async with (
         serve_log(cluster, data_dir, Store, node_id=node_id) as server,
@@ -52,16 +51,15 @@ async def serve_store(
                 f"cannot listen on {listen}: {error.strerror}. Choose another address with --listen"
             ) from error
         log.info("%s serves etcd clients at %s", node_id, url)
-        chores = asyncio.create_task(node.run())
-        chores.add_done_callback(_log_failure)
         try:
-            yield node
+            # If the chores fail, the node stops: a leader without them would never expire a lease.
+            await race(server.removed(), node.run())
+            log.info("%s is no longer a member, exiting", node_id)
         finally:
             listener.close()
-            tasks = [chores, *port.connections]
-            for task in tasks:
+            for task in port.connections:
                 task.cancel()
-            await asyncio.wait(tasks)
+            await asyncio.gather(*port.connections, return_exceptions=True)
 
 
 class ClientPort:

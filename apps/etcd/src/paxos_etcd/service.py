@@ -13,6 +13,7 @@ from paxos_etcd.commands import Compact, Grant, Put, Renew, Revoke
 from paxos_etcd.errors import Code, EtcdError
 from paxos_etcd.node import StoreNode
 from paxos_etcd.schema import messages
+from paxos_etcd.tasks import race
 from paxos_etcd.watches import WatchStream
 
 ETCD_VERSION = "3.5.13"
@@ -89,7 +90,7 @@ class Service:
 
     @property
     def _is_full(self) -> bool:
-        return self.node.store.keys.size > self.node.limits.quota_bytes
+        return self.node.store.size > self.node.limits.quota_bytes
 
     # Keys and values.
 
@@ -121,8 +122,8 @@ class Service:
             if reads and node.store.state.revision < result.revision:
                 await node.linearize()
         else:
-            if not reads or not all(read.serializable for read in reads):
-                await node.linearize()
+            is_serializable = reads and all(read.serializable for read in reads)
+            await (node.catch_up() if is_serializable else node.linearize())
             try:
                 result = node.store.transact(command)
             except CommandError as error:
@@ -138,7 +139,7 @@ class Service:
 
     # Watches.
 
-    async def watch(self, requests: AsyncIterator[Any], send: Send) -> NoReturn:
+    async def watch(self, requests: AsyncIterator[Any], send: Send) -> None:
         """Serve a stream of watches until the client disconnects."""
         has_work, sending = asyncio.Event(), asyncio.Lock()
         stream = WatchStream(self.node.hub, has_work.set)
@@ -150,8 +151,18 @@ class Service:
 
         async def receive() -> None:
             async for request in requests:
+                if request.HasField("create_request") and not request.create_request.start_revision:
+                    await self.node.catch_up()  # or it would start with the client's earlier writes
                 await emit(stream.handle, request)
                 has_work.set()
+                await asyncio.sleep(0)  # a burst of requests must not block the node
+            await asyncio.Future[None]()  # the watches outlive the requests
+
+        async def deliver() -> NoReturn:
+            while True:
+                await (asyncio.sleep(0) if stream.has_work else has_work.wait())
+                has_work.clear()
+                await emit(stream.pull)
 
         async def report_progress() -> NoReturn:
             while True:
@@ -159,15 +170,7 @@ class Service:
                 await emit(stream.progress)
 
         try:
-            async with asyncio.TaskGroup() as tasks:
-                tasks.create_task(receive())
-                tasks.create_task(report_progress())
-                while True:
-                    await (asyncio.sleep(0) if stream.has_work else has_work.wait())
-                    has_work.clear()
-                    await emit(stream.pull)
-        except ExceptionGroup as group:
-            raise group.exceptions[0] from None
+            await race(receive(), deliver(), report_progress())
         finally:
             stream.close()
 
@@ -236,8 +239,8 @@ class Service:
         status, store = self.node.server.status(), self.node.store
         response = messages.StatusResponse(
             version=ETCD_VERSION,
-            dbSize=store.keys.size,
-            dbSizeInUse=store.keys.size,
+            dbSize=store.size,
+            dbSizeInUse=store.size,
             leader=_numeric_id(status.leader) if status.leader else 0,
             raftIndex=status.chosen_below,
             raftTerm=store.state.term,

@@ -7,9 +7,9 @@ can take more. So a slow client costs no memory, and an installed snapshot is no
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Callable
 from dataclasses import dataclass
-from itertools import chain
 from typing import Any
 
 from paxos_etcd.machine import Store
@@ -40,7 +40,7 @@ class Watcher:
 
 
 class WatchHub:
-    """Finds the watchers that a change concerns."""
+    """Finds the watchers that a change affects."""
 
     def __init__(self, store: Callable[[], Store], max_watchers: int) -> None:
         """`store` returns the replica, which is another object after a snapshot was installed."""
@@ -79,10 +79,14 @@ class WatchHub:
             for watcher in self.watchers:
                 watcher.stream.mark(watcher, first)
             return
-        for record in changes:
-            for watcher in chain(self._by_key.get(record.key, ()), self._ranges):
-                if watcher.keys.covers(record.key):
-                    watcher.stream.mark(watcher, record.mod_revision)
+        keys = sorted({record.key for record in changes})
+        for key in keys:
+            for watcher in self._by_key.get(key, ()):
+                watcher.stream.mark(watcher, first)
+        for watcher in self._ranges:
+            index = bisect_left(keys, watcher.keys.start)
+            if index < len(keys) and watcher.keys.covers(keys[index]):
+                watcher.stream.mark(watcher, first)
 
 
 class WatchStream:
@@ -123,8 +127,9 @@ class WatchStream:
             del self._behind[watcher]
             return self._catch_up(watcher)
         wants_progress, self._wants_progress = self._wants_progress, False
-        is_current = all(map(self._is_current, self._watchers.values()))
-        return [self._response(ALL_WATCHERS)] if wants_progress and is_current else []
+        if wants_progress and all(map(self._is_current, self._watchers.values())):
+            return [self._response(ALL_WATCHERS)]
+        return []
 
     def progress(self) -> list[Any]:
         """Return an empty response for each up-to-date watcher that asked for periodic ones."""
@@ -136,7 +141,7 @@ class WatchStream:
         ]
 
     def mark(self, watcher: Watcher, revision: int) -> None:
-        """Note that this revision may concern the watcher, and no unread one before it does."""
+        """Schedule the watcher to read the history. It has missed nothing before this revision."""
         if watcher not in self._behind:
             watcher.next_revision = max(watcher.next_revision, revision)
             self._behind[watcher] = None

@@ -1,0 +1,80 @@
+"""How a node in this process handles failures of its own work."""
+
+import asyncio
+import gc
+
+import pytest
+
+from paxos.runtime import LogClient, read_cluster_file, serve_log
+from paxos.state_machine import RequestError
+from paxos_etcd import errors
+from paxos_etcd.commands import Renew
+from paxos_etcd.errors import EtcdError
+from paxos_etcd.machine import Store
+from paxos_etcd.node import Limits, StoreNode
+from paxos_etcd.server import serve_store
+from runtime.loopback import free_addresses
+
+
+@pytest.fixture
+def addresses():
+    with free_addresses(2) as addresses:
+        yield addresses
+
+
+@pytest.fixture
+def cluster(tmp_path, addresses):
+    file = tmp_path / "cluster.toml"
+    file.write_text(f'cluster = "etcd"\nmode = "log"\n[nodes.A]\naddress = "{addresses[0]}"\n')
+    return read_cluster_file(file)
+
+
+def failing(error):
+    async def fail(*_, **__):
+        raise error
+
+    return fail
+
+
+def test_a_node_stops_if_its_chores_fail(cluster, addresses, tmp_path, monkeypatch):
+    monkeypatch.setattr(StoreNode, "write", failing(ZeroDivisionError))
+    serving = serve_store(cluster, "A", tmp_path / "A", addresses[1], url="http://A")
+    with pytest.raises(ZeroDivisionError):
+        asyncio.run(asyncio.wait_for(serving, 60))
+
+
+def test_a_lost_result_is_reported_as_an_unknown_outcome(cluster, tmp_path, monkeypatch):
+    async def write():
+        async with (
+            serve_log(cluster, tmp_path / "A", Store, node_id="A") as server,
+            server.client() as client,
+        ):
+            monkeypatch.setattr(LogClient, "command", failing(RequestError("too large")))
+            await StoreNode(server, client, "", Limits()).write(Renew(1))
+
+    with pytest.raises(EtcdError, match=errors.TIMED_OUT):
+        asyncio.run(write())
+
+
+def test_a_barrier_that_fails_after_its_reader_left_logs_nothing(cluster, tmp_path, caplog):
+    async def read():
+        async with (
+            serve_log(cluster, tmp_path / "A", Store, node_id="A") as server,
+            server.client() as client,
+        ):
+            store = StoreNode(server, client, "", Limits())
+        failed, barrier = asyncio.Event(), server.read_barrier
+
+        async def barrier_of_a_stopped_node(timeout):
+            reading.cancel()
+            await asyncio.wait([reading])
+            failed.set()
+            await barrier(timeout=timeout)
+
+        server.read_barrier = barrier_of_a_stopped_node
+        reading = asyncio.create_task(store.linearize())
+        await failed.wait()
+
+    asyncio.run(read())
+    gc.collect()
+    assert [record for record in caplog.records if record.name == "asyncio"] == []
