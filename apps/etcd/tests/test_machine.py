@@ -167,18 +167,25 @@ def test_progress_is_reported_only_after_all_earlier_events():
 def test_a_renewal_wins_against_a_late_expiry():
     store, clock = Store(), LeaseClock()
     run(store, Grant(7, 2))
-    clock.tick(store.state.leases, 0.0, has_leader=True)
-    (expiry,) = clock.tick(store.state.leases, 2.0, has_leader=True)
+    clock.tick(store.state.leases, 0.0, "A")
+    (expiry,) = clock.tick(store.state.leases, 2.0, "A")
     run(store, Renew(7))
     run(store, expiry)
     assert 7 in store.state.leases
 
 
 def test_time_without_a_leader_does_not_count_against_a_lease():
-    clock, leases = LeaseClock(), {7: Lease(2, 1)}
-    ticks = [(0, True), (1, True), (2, False), (50, True), (50.9, True), (51, True)]
-    expired = [bool(clock.tick(leases, now, has_leader=leader)) for now, leader in ticks]
+    clock, leases = LeaseClock(), {7: Lease(5, 1)}
+    ticks = [(0, "A"), (1, "A"), (2, ""), (50, "A"), (53.9, "A"), (54, "A")]
+    expired = [bool(clock.tick(leases, now, leader)) for now, leader in ticks]
     assert expired == [False] * 5 + [True]
+
+
+def test_a_holder_has_time_to_renew_under_a_new_leader():
+    clock, leases = LeaseClock(), {7: Lease(3, 1)}
+    ticks = [(0, "A"), (2.9, "A"), (3, "B"), (4.9, "B"), (5, "B")]
+    expired = [bool(clock.tick(leases, now, leader)) for now, leader in ticks]
+    assert expired == [False] * 4 + [True]
 
 
 def test_leases_count_toward_the_quota():

@@ -3,7 +3,8 @@
 A node starts a lease's countdown when it first sees the lease's current serial number. That is
 after the holder sent the renewal, so no lease expires early unless the node's clock runs fast.
 Followers count too, so a leader change does not restart the countdown. It pauses while there is no
-leader, because holders cannot renew then.
+leader, because holders cannot renew then. A node notices that only after a delay, so every lease
+also gets a short grace period under a new leader.
 """
 
 from collections.abc import Mapping
@@ -11,22 +12,32 @@ from collections.abc import Mapping
 from paxos_etcd.commands import Revoke
 from paxos_etcd.machine import Lease
 
+GRACE = 2.0
+"""After a leader change, every lease has at least this many seconds left."""
+
 
 class LeaseClock:
     """One node's countdowns. Times are seconds on its monotonic clock."""
 
     def __init__(self) -> None:
         self._elapsed = 0.0
-        self._counted_until: float | None = None
+        self._last_tick = 0.0
+        self._leader = ""
         self._deadlines: dict[int, float] = {}
         """By serial number, in elapsed time."""
 
-    def tick(self, leases: Mapping[int, Lease], now: float, *, has_leader: bool) -> list[Revoke]:
-        """Advance the clock, and return the commands that end the expired leases."""
-        if has_leader and self._counted_until is not None:
-            self._elapsed += now - self._counted_until
-        self._counted_until = now if has_leader else None
-        self._deadlines = {lease.serial: self._deadline(lease) for lease in leases.values()}
+    def tick(self, leases: Mapping[int, Lease], now: float, leader: str) -> list[Revoke]:
+        """Advance the clock, and return the commands that end the expired leases.
+
+        `leader` is the ID of the leader, or empty if there is none.
+        """
+        if leader and self._leader:
+            self._elapsed += now - self._last_tick
+        earliest = self._elapsed + GRACE if leader != self._leader else 0.0
+        self._last_tick, self._leader = now, leader
+        self._deadlines = {
+            lease.serial: max(self._deadline(lease), earliest) for lease in leases.values()
+        }
         return [Revoke(id, lease.serial) for id, lease in leases.items() if self.left(lease) <= 0]
 
     def left(self, lease: Lease) -> float:

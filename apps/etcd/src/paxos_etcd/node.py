@@ -153,7 +153,7 @@ class StoreNode:
                 if status.leader:
                     self._leader_seen_at = loop.time()
                 leases = self.store.state.leases
-                expired = self.lease_clock.tick(leases, loop.time(), has_leader=bool(status.leader))
+                expired = self.lease_clock.tick(leases, loop.time(), status.leader)
                 if writing.done():
                     writing.result()
                     chores: list[Command] = [*expired[:MAX_REVOKES]] if status.leads else []
