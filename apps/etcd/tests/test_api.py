@@ -32,6 +32,13 @@ def follower(cluster):
     return cluster[min({*"ABC"} - {cluster.leader()})]
 
 
+@pytest.fixture(scope="module")
+def plain_follower(tmp_path_factory):
+    """Without TLS, whose handshake and shutdown would hide races."""
+    with closing(RealCluster(tmp_path_factory.mktemp("plain"))) as cluster:
+        yield cluster[min({*"ABC"} - {cluster.start_all().leader()})]
+
+
 def etcdctl_command(cluster, *arguments):
     files = "--cacert=ca.pem", "--cert=client.pem", "--key=client.key"
     endpoints = ",".join(cluster[name].url for name in cluster.members)
@@ -107,22 +114,22 @@ def test_a_body_of_a_million_requests_is_refused(follower):
         assert json.load(connection.getresponse())["message"] == errors.REQUEST_TOO_LARGE
 
 
-def test_a_malformed_request_gets_its_error_while_the_client_is_still_sending(follower):
-    with closing(follower.connect()) as connection:
+def test_a_malformed_request_gets_its_error_while_the_client_is_still_sending(plain_follower):
+    with closing(plain_follower.connect()) as connection:
         connection.request("POST", "/v3/kv/put", bytes(8 << 20), {"Content-Length": "many"})
         assert "malformed HTTP request" in json.load(connection.getresponse())["message"]
 
 
-def test_a_serializable_read_sees_the_writes_through_the_same_node(follower):
+def test_a_serializable_read_sees_the_writes_through_the_same_node(plain_follower):
     for value in "12345":
-        follower.put("own", value)
-        assert follower.get("own", serializable=True) == value
+        plain_follower.put("own", value)
+        assert plain_follower.get("own", serializable=True) == value
 
 
-def test_a_new_watch_starts_after_the_writes_through_the_same_node(follower):
+def test_a_new_watch_starts_after_the_writes_through_the_same_node(plain_follower):
     for value in "12345":
-        revision = follower.put("own", value)
-        with closing(follower.watch(key=b64("own"))) as watch:
+        revision = plain_follower.put("own", value)
+        with closing(plain_follower.watch(key=b64("own"))) as watch:
             assert int(next(watch)["result"]["header"]["revision"]) >= revision
 
 
@@ -192,6 +199,11 @@ def test_etcdctl_sends_and_receives_more_than_a_flow_control_window(cluster):
     value = os.urandom(700_000).hex()
     assert etcdctl(cluster, "put", "ctl-large", stdin=value) == "OK\n"
     assert etcdctl(cluster, "get", "ctl-large", "--print-value-only") == value + "\n"
+
+
+@ETCDCTL
+def test_etcdctl_gets_the_error_for_an_oversized_request(cluster):
+    assert errors.REQUEST_TOO_LARGE in etcdctl(cluster, "put", "ctl-large", stdin="x" * 1_900_000)
 
 
 @ETCDCTL
