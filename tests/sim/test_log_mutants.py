@@ -23,7 +23,7 @@ SHOWN_BY = {
     "clients-learn-the-members": 45,
     "ephemeral-keys-end": 10,
     "ephemeral-keys-return": 10,
-    "holder-watches-its-own-clock": 187,
+    "holder-watches-its-own-clock": 1207,
     "hung-disk-is-silence": 143,
     "outdated-nodes-never-vote": 335,
     "read-asks-a-quorum": 175,
