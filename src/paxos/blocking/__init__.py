@@ -118,7 +118,7 @@ class Calling(Blocking):
         return self._wait(self._inner.ask(call, stale=stale, timeout=timeout))
 
     def watch(self, call: Call[R]) -> Generator[R, None, None]:
-        """Yield the result of a query of your own state machine, and again whenever it changes."""
+        """Yield the result of a query on your state machine, and then each new result."""
         return self._iterate(self._inner.watch(call))
 
 
@@ -242,7 +242,7 @@ class Election(Blocking):
         return self._wait(self._inner.leader())
 
     def watch(self) -> Generator[str | None, None, None]:
-        """Yield the note of the current leader, and again whenever the leader changes."""
+        """Yield the current leader's note, and then the new note whenever the leader changes."""
         return self._iterate(self._inner.watch())
 
 

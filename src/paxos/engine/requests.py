@@ -19,7 +19,7 @@ from paxos.state_machine.application import MachineError
 from paxos.state_machine.replica import Replica, SlowCommandError
 
 MAX_BATCH_DELAY = 0.004
-"""The longest that a request waits for its batch to fill, in seconds. A lone client never waits."""
+"""The maximum seconds that a request waits for its batch to fill. A lone client never waits."""
 
 T = TypeVar("T")
 
@@ -62,7 +62,7 @@ class Batcher(Generic[T]):
         """The expected batch size: the clients answered last time, plus those waiting."""
 
     def answered(self, clients: int, now: float) -> None:
-        """Record how many clients were answered together. As many requests may follow."""
+        """Record how many clients were answered together, which predicts the next batch size."""
         self._expected, self._took = clients + len(self.waiting), now - self._started
 
     def next_batch(self, now: float, *, in_flight: bool) -> list[T]:
@@ -127,9 +127,9 @@ class PendingRequests:
         self.give_up([request for request in self._commands if request not in kept], reply)
 
     def chosen(self, slot: int, entry: Entry[bytes]) -> None:
-        """Apply this entry, now or after `release`. Raises the errors of `Replica.apply`.
+        """Apply an entry, now or after `release`. Raises the errors of `Replica.apply`.
 
-        A slot that the replica's snapshot contains already is skipped.
+        A slot is skipped if the replica's snapshot already contains it.
         """
         if self._is_held:
             self._held_back.append((slot, entry))
@@ -148,7 +148,7 @@ class PendingRequests:
         self._answer_queries()
 
     def answer_at(self, slot: int, query: Query) -> None:
-        """Answer this query once all slots below this one are applied."""
+        """Answer a query once all slots below `slot` are applied."""
         if not self._is_held and self.replica.applied_below >= slot:
             self.answer(query)
         else:

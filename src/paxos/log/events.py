@@ -134,7 +134,7 @@ class Removed(Immutable):
 
 
 class ReadReady(Immutable):
-    """Apply all slots below this one, then serve the read with this number."""
+    """Apply all slots below `slot`, then serve the read identified by `number`."""
 
     number: int
     slot: int

@@ -523,7 +523,7 @@ class Log(Immutable, Generic[C]):
     # Membership changes (PMS 3).
 
     def _having_changed(self, slot: int, change: Change) -> tuple[Self, MembersChanged]:
-        """Make the new members decide, starting `window` slots after this one."""
+        """Put the new members in charge, starting `window` slots after `slot`."""
         configurations = self.configurations.having_chosen(slot, change, self.slots.limits.window)
         start, _ = configurations.steps[-1]
         log = replace(self, slots=replace(self.slots, configurations=configurations))

@@ -63,7 +63,7 @@ class PrepareFrom(Binding, tag="prepare from"):
     id: ProposalID
     slot: Number
     handed_over_by: IDOrNone = NO_PROPOSAL
-    """The ballot of the leader that requested this one. Its followers may then abandon it."""
+    """The ballot of the leader that requested this handover. Its followers may then abandon it."""
 
     def __str__(self) -> str:
         return f"prepare {self.id} from slot {self.slot} on"

@@ -361,7 +361,7 @@ class LogProposer(Immutable, Generic[C]):
         return None
 
     def _has_caught_up(self, newcomer: Member, chosen_below: int) -> bool:
-        """Whether this node has reported that it knows all slots below this one."""
+        """Whether `newcomer` has reported that it knows all slots below `chosen_below`."""
         return any(
             learner.node_id == newcomer.node_id
             and newcomer.incarnation in ("", learner.incarnation)

@@ -223,7 +223,7 @@ class Slots(Immutable, Generic[C]):
         return replace(self, nodes=(*nodes, *between, node))
 
     def forget(self, below: int) -> Self:
-        """Forget the slots below this one."""
+        """Forget all slots below the given slot."""
         if below <= self.first:
             return self
         return replace(self, first=below, nodes=self.nodes[below - self.first :])
@@ -343,10 +343,10 @@ class Slots(Immutable, Generic[C]):
     # Membership changes.
 
     def with_new_members(self, from_slot: int) -> Self:
-        """Assign the new members to the slots in memory, from this one on.
+        """Assign the new members to the slots in memory, starting at `from_slot`.
 
         Earlier promises do not count there, because these slots were beyond the window when they
-        arrived (see `LogProposer.receive_promise`). `promises` has all that count.
+        arrived (see `LogProposer.receive_promise`). `promises` holds all the promises that count.
         """
 
         def renewed(slot: int, node: Node[Entry[C]]) -> Node[Entry[C]]:

@@ -120,7 +120,7 @@ class Calling:
         return await self.client.ask(call, stale=stale, timeout=timeout)
 
     def watch(self, call: Call[R]) -> AsyncGenerator[R]:
-        """Yield the result of a query of your own state machine, and again whenever it changes.
+        """Yield the result of a query on your state machine, and then each new result.
 
         Short-lived results may be skipped. During an outage, this logs warnings and retries.
 

@@ -90,7 +90,7 @@ def fields_of(value: Any) -> dict[Any, Any] | None:
 
 
 def canonical(value: object) -> object:
-    """Return one representative of all scalars that equal this one: 1 for 1.0, True and 1.00."""
+    """Return one representative of all scalars that equal `value`: 1 for 1.0, True and 1.00."""
     if isinstance(value, Enum):
         return value
     if isinstance(value, time) and value.utcoffset():

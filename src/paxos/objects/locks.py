@@ -27,16 +27,17 @@ if TYPE_CHECKING:
     from paxos.objects.client import Calling
 
 LEASE_DURATION: Final = 10.0
-"""Seconds after its last successful renewal at which a client loses its locks."""
+"""How many seconds after its last successful renewal a client loses its locks."""
 
 MAX_LOCKS: Final = 500
 """How many locks one client may hold or wait for. Every renewal lists them all."""
 
 CONFIRM_TIMEOUT: Final = 1.0
-"""Seconds after its timeout that a waiter gives the cluster to confirm that a lock is busy."""
+"""How many seconds past its timeout a waiter waits for confirmation that the lock is busy."""
 
 RELEASE_TIMEOUT: Final = 1.0
-"""Seconds that the exit of a block waits for the release, which then goes on in the background."""
+"""How many seconds a block waits on exit for the release, which then continues in the background.
+"""
 
 CANCEL_TIMEOUT: Final = 4.0
 """Seconds that `close` waits for a task that holds a lock, after each of two cancellations."""
@@ -68,7 +69,7 @@ class _Block:
 
 
 class Locks:
-    """The locks of one client. Sends the calls that a `Holder` orders."""
+    """The locks of one client. Sends the calls that its `Holder` requests."""
 
     def __init__(self, cluster: Calling, duration: float = LEASE_DURATION) -> None:
         """Start without locks. The lease lasts `duration` seconds."""
@@ -216,7 +217,7 @@ class Locks:
                 await asyncio.wait(releasing, timeout=RELEASE_TIMEOUT)
 
     async def _wait_for_grant(self, request: LockRequest, timeout: float | None, what: str) -> None:
-        """Wait for a lock or an item. Only the log's reply can make this a plain `TimeoutError`."""
+        """Wait for a lock or an item. A plain `TimeoutError` means the log confirmed it is busy."""
         loop = asyncio.get_running_loop()
         granted = self._waiting[request] = loop.create_future()
         request.deadline = NEVER if timeout is None else loop.time() + timeout
@@ -323,7 +324,7 @@ class Locks:
                 await client.call(self._cluster.marked(end), timeout=RELEASE_TIMEOUT)
 
     def _step(self) -> list[asyncio.Task[None]]:
-        """Send the holder's orders, wake the waiters, and cancel the blocks that lost a lock."""
+        """Send the holder's calls, wake the waiters, and cancel the blocks that lost a lock."""
         self._is_step_scheduled = False
         if self._is_closed:
             self._fail_waiters(MisuseError(CLOSED))
@@ -449,7 +450,7 @@ class Election:
         return line[0].note if line else None
 
     async def watch(self) -> AsyncGenerator[str | None]:
-        """Yield the note of the current leader, and again whenever the leader changes.
+        """Yield the current leader's note, and then the new note whenever the leader changes.
 
         None means that there is no leader. Short-lived leaders may be skipped. During an outage,
         this logs warnings and retries.

@@ -12,7 +12,7 @@ from paxos.store.jobs import Chunks, Entries, Job, JobRefusedError, JobResult, S
 from paxos.store.log_store import IncomingSnapshot, LogStore, SnapshotRefusedError
 
 KEPT_ENTRIES = 1000
-"""How many entries that the snapshot covers stay in the log, for nodes that lag only slightly."""
+"""How many entries to keep in the log after a snapshot covers them, for slightly lagging nodes."""
 
 PAGE_BYTES = 1 << 20
 """How many bytes of entries are sent at a time to a lagging node."""
@@ -43,8 +43,8 @@ class Archive:
     ) -> None:
         """Take ownership of an open store.
 
-        `kept` entries that the snapshot covers stay in the log, or fewer if they are large.
-        `page_bytes` limits the entries that are read at a time.
+        The log retains up to `kept` entries after a snapshot covers them, and fewer if they are
+        large. `page_bytes` limits the total size of the entries in one read.
         """
         self.store = store
         self._kept = kept
@@ -54,7 +54,7 @@ class Archive:
         """The snapshot that this node is taking."""
 
         self.fetching: IncomingSnapshot | None = None
-        """The snapshot that it is fetching from another node."""
+        """The snapshot that this node is fetching from another node."""
 
     def stored_chunks(self, chunk_bytes: int) -> Chunks | None:
         """Open the newest snapshot, if there is one. The caller closes it."""
@@ -125,7 +125,7 @@ class Archive:
         return lent.info, lent.reader.read(offset, size)
 
     def lent_to(self, recipient: str, chosen_below: int, now: float) -> SnapshotReader | None:
-        """Return the snapshot that this node is fetching, if it is still lent."""
+        """Return the snapshot that `recipient` is fetching, if it is still lent."""
         lent = self._lent.get(recipient)
         if lent is None or lent.info.chosen_below != chosen_below:
             return None  # a newer one is offered when the node asks for entries again
@@ -143,7 +143,7 @@ class Archive:
         return lent
 
     def trim(self, now: float) -> None:
-        """Drop the entries that the snapshot covers, except a tail and those that others need."""
+        """Drop the entries that the snapshot covers, except a tail and any that peers need."""
         for recipient, lent in tuple(self._lent.items()):
             if _is_idle(lent, now):
                 self._release(recipient)

@@ -96,14 +96,14 @@ class SlotIndex:
         return self.end if self.end < end else None
 
     def forget_below(self, slot: int) -> None:
-        """Drop the slots below this one."""
+        """Drop the slots below `slot`."""
         dropped = min(max(0, slot - self.base), len(self._positions))
         del self._positions[:dropped]
         del self._lengths[:dropped]
         self.base = max(self.base, slot)
 
     def forget_segments_before(self, first: int) -> None:
-        """Forget the segments before this one."""
+        """Forget the segments before `first`."""
         self._highest = {n: slot for n, slot in self._highest.items() if n >= first}
 
     def first_needed(self, segments: range, keep_from: int) -> int:
@@ -114,7 +114,7 @@ class SlotIndex:
         return segments[-1] if segments else segments.start
 
     def highest_before(self, first: int) -> int:
-        """Return the highest slot with a vote in a segment before this one, or -1."""
+        """Return the highest slot with a vote in a segment before `first`, or -1."""
         return max((slot for n, slot in self._highest.items() if n < first), default=-1)
 
 

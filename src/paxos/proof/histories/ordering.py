@@ -10,21 +10,22 @@ Eight rules prune the search. None discards a valid order, and each is tested ag
 all permutations. They rely on the model's hints: the state that an operation *needs*, and the one
 that it *makes*. A model without hints gets the plain search.
 
-A. A read-only operation is taken as soon as it is possible. In any order that has it later, it can
-   be moved here.
-B. The search does not leave a state that a completed operation still needs and no remaining one
-   makes: that operation could never be taken.
+A. A read-only operation is taken as soon as it is possible. Any valid order that takes it later
+   stays valid if it is moved to this point.
+B. The search does not leave a state if a completed operation still needs it and no remaining
+   operation makes it. Otherwise, the completed operation could never be taken.
 C. An unknown operation is taken only if a possible next operation needs it. In an order with the
    fewest unknown operations, each is followed by one that needs it.
 D. Steps are not undone if no remaining operation needs a state between the first and the last of
    them, and none has varying needs or makes. Together with the operations that rule A took after
    them, they can be moved here in any order, because their old neighbors need none of these states.
-E. A needed state must be reachable from the current state, or from one that an earlier invoked
-   operation makes. If the model says that it is not, the search backtracks.
+E. A needed state must be reachable from the current state, or from a state made by an operation
+   that was invoked earlier. If the model says that it is not, the search backtracks.
 F. If only one operation makes a state, it took effect before the first operation that needs this
    state returned. So it counts as having returned by then, even without a response.
-G. States that no operation can distinguish are merged, such as the orders of appends that are
-   overwritten unread. Only a refusal (see below) can need an unknown operation for such a state.
+G. States are merged if no operation can distinguish them. For example, the order of appends does
+   not matter if their result is overwritten before anyone reads it. Only a refusal (see below) can
+   need an unknown operation for such a state.
 H. A path is dropped if an earlier one reached the same point with fewer unknown operations.
 """
 
@@ -62,7 +63,7 @@ class Ordering(Immutable):
     states: int = 0
     """How many configurations were seen."""
     blocked: int = 0
-    """If not possible: the furthest return that the search could not include."""
+    """If not possible: the latest return event that the search could not get past."""
     stopped: str | None = None
 
 
@@ -154,7 +155,7 @@ class _Search:
         self.first_used: dict[tuple[int, int, State], int] = {}
         """The unknown operations on the first path to each configuration of known ones (rule H)."""
         self.furthest = 0
-        """The last return that the search could not include so far."""
+        """The latest return event that the search has failed to get past so far."""
         self.least = self.remaining
         """How many known operations remained at the furthest point."""
         self.stack = [_Frame(-1, Hint.IMPOSSIBLE, model.initial, self._linearized())]
@@ -264,7 +265,7 @@ class _Search:
     # The possible next operations.
 
     def _expand(self, frame: _Frame) -> None:
-        """Take the read-only operations (rule A), and find the possible next ones.
+        """Take the read-only operations (rule A), and find the candidates for the next operation.
 
         An operation may come next if it was invoked before any unordered operation returned (Wing
         and Gong 1993, section 3).
@@ -375,7 +376,7 @@ class _Search:
             stack[at - 1].close()
 
     def _cannot_reach(self, state: State) -> bool:
-        """Apply rule E to the first return of an operation that needs one state."""
+        """Apply rule E to the first returning operation that needs a specific state."""
         if not self.needs_one or not self.all_makes[Hint.VARIES]:
             return False
         at, sources = self.after[0], [state]

@@ -60,7 +60,7 @@ def actions_to(search: Search, broken: BrokenStep) -> tuple[list[Action], Violat
 
 
 def _steps_to(search: Search, state: int) -> tuple[list[TakenStep], int]:
-    """Return the steps to a state, and the state reached, which may differ in node names."""
+    """Return the steps to `state`, and the state they reach, which may differ in node names."""
     table, here = search.table, search.table.start()
     steps: list[TakenStep] = []
     for wanted in path_to(search, state)[1:]:
@@ -110,7 +110,7 @@ def _without_idle_replies(steps: list[TakenStep]) -> list[Action]:
 
 
 def _same_move(search: Search, state: int, broken: BrokenStep) -> Move:
-    """Return the violating move from the reached state, with that state's node names."""
+    """Return the move that causes the same violation from `state`, whose node names may differ."""
     if state == broken.state and broken.move is not None:
         return broken.move
     return next(

@@ -154,5 +154,5 @@ class Search:
         return self.named(self.table.with_replies(state))
 
     def named(self, state: int) -> int:
-        """Return the canonical state among those that differ from this one only in node names."""
+        """Return the canonical form of `state`, which is the same under any renaming of nodes."""
         return state if self.symmetry is None else self.symmetry.canonical(state)

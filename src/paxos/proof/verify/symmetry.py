@@ -158,7 +158,7 @@ class Symmetry:
     # The canonical state.
 
     def canonical(self, state: int) -> int:
-        """Return the canonical state among those that differ from this one only in node names."""
+        """Return the canonical form of `state`, which is the same under any renaming of nodes."""
         fixed, pieces = state & self._fixed_mask, [state & mask for mask in self._piece_masks]
         alike = [known[piece] for known, piece in zip(self._as_first, pieces)]  # noqa: B905 - the hot path
         ordered = sorted(alike)

@@ -169,5 +169,5 @@ _REMEMBERED = (Promise, Accept, Accepted, PromiseFrom, AcceptIn, AcceptedIn)
 
 
 def is_remembered(fact: AnyFact) -> bool:
-    """Whether the verdict on a later fact may depend on this one. Only then do states hold it."""
+    """Whether a later verdict may depend on `fact`. Only such facts are stored in states."""
     return isinstance(fact, Sent) and isinstance(fact.message, _REMEMBERED)

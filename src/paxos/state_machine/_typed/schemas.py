@@ -273,7 +273,7 @@ def _skips_fields(found: Any) -> bool:
 
 
 def _children(found: Any) -> Iterator[inspect.Type]:
-    """Yield the types directly inside this one."""
+    """Yield the types that are nested directly in `found`."""
     for place in ("type", "item_type", "key_type", "value_type"):
         if hasattr(found, place):
             yield getattr(found, place)
