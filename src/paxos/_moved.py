@@ -1,4 +1,4 @@
-"""Old module paths and the old fields of a leader, for programs of earlier releases."""
+"""Old module paths and old leader fields, for programs written against earlier releases."""
 
 from __future__ import annotations
 
@@ -140,7 +140,10 @@ MOVED: dict[str, str] = {
 
 
 class LeaderID(ProposalID):
-    """The ballot of a leader: one release returned this ID, another one an object with it."""
+    """A leader's ballot ID that also has the attributes `ballot`, `since` and `until`.
+
+    One release returned a plain ID, and another returned an object. This class works as both.
+    """
 
     ballot: ProposalID
     since: float
@@ -160,10 +163,10 @@ def keep_old_paths() -> None:
 
 
 class _OldPaths(InspectLoader):
-    """Finds modules by their old paths. Both paths give the same module, with the same classes."""
+    """Finds modules by their old paths. The old and new paths yield the same module object."""
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
-        """Find the longest old path that `name` is or lies in."""
+        """Find the longest old path that equals `name` or is a parent package of it."""
         old = max((old for old in MOVED if f"{name}.".startswith(f"{old}.")), key=len, default=None)
         return None if old is None else ModuleSpec(name, self, origin=MOVED[old] + name[len(old) :])
 

@@ -1,4 +1,4 @@
-"""An asynchronous context manager that one task enters and another one exits."""
+"""An asynchronous context manager that is entered and exited by different tasks."""
 
 from __future__ import annotations
 

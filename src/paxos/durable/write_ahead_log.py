@@ -139,9 +139,7 @@ class WriteAheadLog:
         """The number of syncs since the log was opened."""
 
         self.full: FullError | None = None
-        """The error that prevents creating a spare segment. While it is set, only the reserve is
-        left.
-        """
+        """The error that prevents creating a spare segment. If set, only the reserve is left."""
 
         self._store = store
         self._directory = directory
@@ -155,8 +153,7 @@ class WriteAheadLog:
         self._spare: File | None = None
         self._spare_steps: SpareSteps | None = None
         self._spare_bytes_due = 0
-        """How many bytes of the spare should be written now. Negative if it is ahead of schedule.
-        """
+        """How many bytes of the spare are due to be written. Negative if ahead of schedule."""
 
         self._readers: dict[int, File] = {}
         self._snapshots = manifest.snapshot.number
@@ -329,11 +326,12 @@ class WriteAheadLog:
         self.close()
 
     def _settle(self, content: Content) -> None:
-        """Rewrite the tail of the log, because what was read may have come from the page cache.
+        """Rewrite the tail of the log, because it may have been read from the page cache.
 
         Each batch was synced before the next one started. So it is enough to rewrite the last
-        batch, and to write free sectors wherever a torn one could be. They are written even if they
-        look free: if the sync of an earlier `open` failed, the disk may still hold what it wiped.
+        batch, and to write free sectors wherever a torn batch could be. These sectors are written
+        even if they already look free: an earlier `open` may have wiped them and then failed to
+        sync, which leaves the old data on disk.
         """
         if self._manifest.last:
             self._file = open_segment(
@@ -373,10 +371,10 @@ class WriteAheadLog:
         return make(self._directory, manifest.secret, manifest.last + 1, manifest.segment_bytes)
 
     def _make_spare(self, steps: SpareSteps, appended: int = MAX_SEGMENT_BYTES) -> None:
-        """Write two more bytes of the spare for each byte appended, or by default all of it.
+        """Write two more bytes of the spare for each byte appended. By default, write all of it.
 
-        So the spare is ready before the current segment is half full, and most small batches need
-        no second sync.
+        At this rate, the spare is ready before the current segment is half full, and most small
+        batches need no second sync.
         """
         self._spare_steps = steps
         self._spare_bytes_due += 2 * appended

@@ -178,7 +178,7 @@ class Symmetry:
         )
 
     def _moved(self, place: int, to: int, piece: int) -> int:
-        """Return the piece of one interchangeable node as it would be for another one."""
+        """Return the piece of one interchangeable node, renamed to belong to another node."""
         order = _exchange(range(len(self._free)), place, to)
         return self._image_of(piece, [self._free[place]], order)
 
