@@ -73,6 +73,8 @@ MOVED: dict[str, str] = {
     "paxos.objects.repeatable": "paxos.objects.contexts",
     "paxos.objects.shared": "paxos.objects.base",
     "paxos.objects.terminating": "paxos.objects.signals",
+    "paxos.proof.rules.founding": "paxos.proof.rules.bootstrap",
+    "paxos.proof.verify.founding": "paxos.proof.verify.bootstrap",
     "paxos.proposal_id": "paxos.messages",
     "paxos.replica": "paxos.state_machine.replica",
     "paxos.runtime.backup": "paxos.runtime._backup.create",

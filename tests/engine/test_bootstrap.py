@@ -1,4 +1,4 @@
-"""The bootstrap protocol. `tests/verify/test_founding.py` explores every order of events."""
+"""The bootstrap protocol. `tests/verify/test_bootstrap.py` explores every order of events."""
 
 from __future__ import annotations
 

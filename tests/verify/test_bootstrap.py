@@ -9,8 +9,8 @@ import pytest
 from paxos.engine.bootstrap import Bootstrapper
 from paxos.errors import MisuseError
 from paxos.immutable import replace
-from paxos.proof.rules.founding import VotesUnjoined
-from paxos.proof.verify.founding import (
+from paxos.proof.rules.bootstrap import VotesUnjoined
+from paxos.proof.verify.bootstrap import (
     BootstrapBounds,
     BootstrapModel,
     NodeState,
