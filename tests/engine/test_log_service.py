@@ -39,7 +39,7 @@ from paxos.state_machine.sessions import (
     encode_request,
 )
 from paxos.state_machine.snapshots import Description, digest_of, encode_description
-from paxos.store import create_log_store, jobs, open_log_store
+from paxos.store import create_log_store, open_log_store, snapshot_info
 from paxos.store.archive import Archive
 from paxos.store.jobs import (
     AddChunk,
@@ -344,7 +344,7 @@ def test_a_snapshot_that_had_no_room_is_tried_again_only_when_the_next_is_due():
 
 
 def test_a_snapshot_is_due_when_the_log_takes_more_room_than_it(monkeypatch):
-    monkeypatch.setattr(jobs, "MIN_LOG_BYTES", 2000)
+    monkeypatch.setattr(snapshot_info, "MIN_LOG_BYTES", 2000)
     node = Node()
     for size in (0, 3000):
         store = node.archive.store

@@ -24,7 +24,7 @@ from paxos.errors import MisuseError
 from paxos.log.entries import NO_CONFIGURATIONS, Change, Commands, Configurations
 from paxos.log.slots import LogState, records_since
 from paxos.proof.sim.simulated_disk import SimulatedDisk
-from paxos.store import SnapshotRefusedError, create_log_store, jobs, open_log_store
+from paxos.store import SnapshotRefusedError, create_log_store, open_log_store, snapshot_info
 from paxos.store.anchor import Anchor, SnapshotInfo, encode_anchor
 from store.stores import (
     FOLDER,
@@ -454,7 +454,7 @@ def test_trimming_drops_exactly_what_the_snapshot_has_beyond_the_tail(keep: int)
 def test_a_tail_larger_than_the_snapshot_is_not_kept(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(jobs, "MIN_LOG_BYTES", 9000)
+    monkeypatch.setattr(snapshot_info, "MIN_LOG_BYTES", 9000)
     disk = filled(10, size=4000)
     snapshot_of(disk, 6)
     store = opened(disk)

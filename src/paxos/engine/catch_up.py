@@ -58,9 +58,8 @@ from paxos.store.jobs import (
     ReadEntries,
     ReadPiece,
     ReadSnapshot,
-    SnapshotInfo,
-    max_log_bytes,
 )
+from paxos.store.snapshot_info import SnapshotInfo, max_log_bytes
 
 if TYPE_CHECKING:
     from paxos.store.log_store import LogStore

@@ -14,7 +14,8 @@ from paxos.messages import Envelope
 from paxos.state_machine.application import StateMachine
 from paxos.state_machine.replica import Replica, Restored
 from paxos.state_machine.snapshots import Description
-from paxos.store.jobs import Chunks, Job, SnapshotInfo
+from paxos.store.jobs import Chunks, Job
+from paxos.store.snapshot_info import SnapshotInfo
 
 M = TypeVar("M", bound=StateMachine)
 C = TypeVar("C")

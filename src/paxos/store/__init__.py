@@ -1,6 +1,5 @@
 """A node's persistent state: votes and promises in a write-ahead log, plus snapshots."""
 
-from paxos.store.jobs import SnapshotInfo
 from paxos.store.log_store import (
     MANIFEST_BYTES,
     IncomingSnapshot,
@@ -9,6 +8,7 @@ from paxos.store.log_store import (
     create_log_store,
 )
 from paxos.store.recovery import open_log_store
+from paxos.store.snapshot_info import SnapshotInfo
 
 __all__ = [
     "MANIFEST_BYTES",

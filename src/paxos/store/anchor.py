@@ -18,7 +18,7 @@ from paxos.durable.snapshot_files import DIGEST_BYTES
 from paxos.errors import MisuseError
 from paxos.immutable import Immutable
 from paxos.log.entries import Configuration, Configurations
-from paxos.store.jobs import SnapshotInfo
+from paxos.store.snapshot_info import SnapshotInfo
 
 ANCHOR_VERSION: Final = 1
 """The version of the anchor, and of the records in its log."""

@@ -8,8 +8,9 @@ from paxos.durable.errors import FullError
 from paxos.durable.snapshot_files import SnapshotReader
 from paxos.errors import FaultError
 from paxos.log.slots import LogState
-from paxos.store.jobs import Chunks, Entries, Job, JobRefusedError, JobResult, SnapshotInfo
+from paxos.store.jobs import Chunks, Entries, Job, JobRefusedError, JobResult
 from paxos.store.log_store import IncomingSnapshot, LogStore, SnapshotRefusedError
+from paxos.store.snapshot_info import SnapshotInfo
 
 KEPT_ENTRIES = 1000
 """How many entries to keep in the log after a snapshot covers them, for slightly lagging nodes."""

@@ -11,41 +11,15 @@ from typing import TYPE_CHECKING, TypeAlias
 
 from paxos.errors import FaultError
 from paxos.immutable import Immutable
-from paxos.log.entries import Configurations, Entry
+from paxos.log.entries import Entry
 from paxos.log.slots import LogState
 from paxos.messages import Proposal
+from paxos.store.snapshot_info import SnapshotInfo
 
 if TYPE_CHECKING:  # a service creates jobs without importing any disk code
     from paxos.durable.snapshot_files import SnapshotReader
     from paxos.store.archive import Archive
     from paxos.store.log_store import IncomingSnapshot
-
-MIN_LOG_BYTES = 16 << 20
-"""The minimum of `max_log_bytes`, even if the state is tiny."""
-
-
-class SnapshotInfo(Immutable):
-    """A snapshot's metadata."""
-
-    chosen_below: int
-    """The snapshot contains the effects of all slots below this one."""
-
-    configurations: Configurations
-    """The membership from slot `chosen_below` on."""
-
-    size: int
-    """The length of its stream in bytes."""
-
-    digest: bytes
-    """The BLAKE2b digest of the stream, 32 bytes."""
-
-    description: bytes = b""
-    """Additional data from the code that took the snapshot."""
-
-
-def max_log_bytes(snapshot: SnapshotInfo | None) -> int:
-    """Return how many bytes of log to keep. Beyond that, sending the snapshot is cheaper."""
-    return max(MIN_LOG_BYTES, 0 if snapshot is None else snapshot.size)
 
 
 class JobRefusedError(FaultError):

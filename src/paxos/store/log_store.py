@@ -31,7 +31,7 @@ from paxos.log.entries import NO_CONFIGURATIONS, Configurations, Entry
 from paxos.log.slots import ChosenRecord, LogState, PromiseRecord, Record, VoteRecord, records_since
 from paxos.messages import Proposal
 from paxos.store.anchor import Anchor, encode_anchor
-from paxos.store.jobs import SnapshotInfo, max_log_bytes
+from paxos.store.snapshot_info import SnapshotInfo, max_log_bytes
 
 _UNDESCRIBED = SnapshotInfo(0, NO_CONFIGURATIONS, 1 << 62, b"")
 """Placeholder for our own snapshot, until all its chunks are written."""
