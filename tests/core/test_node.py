@@ -181,7 +181,7 @@ def test_a_refusal_of_a_ballot_that_has_ended_is_news_and_no_more() -> None:
     assert ended.receive_nack("B", Nack(A1, C2)) == ended.observe(C2)
 
 
-def test_a_refusal_of_an_older_ballot_is_news_and_no_more() -> None:
+def test_a_refusal_of_an_older_ballot_is_only_a_hint() -> None:
     proposer, _ = new_proposer("A").prepare()
     proposer, _ = proposer.prepare()
     for member in "BC":

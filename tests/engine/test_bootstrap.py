@@ -31,18 +31,18 @@ B_JOINED, C_JOINED = (having_heard(record, LISTED).record for record in (B, C))
 
 
 def test_the_first_member_proposes_a_plan_with_all_disks() -> None:
-    founding = LISTED.founding
+    founding = LISTED.plan
     assert founding is not None
     disks = [(each.node_id, each.incarnation) for each in founding.configuration.members]
     assert disks == [("A", "disk-A"), ("B", "disk-B"), ("C", "disk-C")]
 
 
 def test_no_plan_is_proposed_before_all_initial_members_reply() -> None:
-    assert having_heard(A, B).record.founding is None
+    assert having_heard(A, B).record.plan is None
 
 
 def test_other_members_join_the_plan_that_lists_their_disk() -> None:
-    assert B_JOINED.founding == LISTED.founding
+    assert B_JOINED.plan == LISTED.plan
 
 
 def test_a_disk_that_alone_has_joined_does_not_vote() -> None:
@@ -79,7 +79,7 @@ def test_a_single_initial_member_reports_no_missing_peers() -> None:
 
 def test_a_new_disk_does_not_bootstrap_again_with_one_that_has_joined() -> None:
     new = replace(A, disk="new")
-    assert having_heard(new, replace(B, disk="new"), C_JOINED).record.founding is None
+    assert having_heard(new, replace(B, disk="new"), C_JOINED).record.plan is None
 
 
 def test_with_one_new_disk_the_others_give_up_the_list_and_join_another() -> None:
@@ -104,13 +104,13 @@ def test_a_plan_that_omits_a_member_of_the_local_file_is_not_joined() -> None:
 
 
 def test_no_plan_is_proposed_while_the_cluster_files_differ() -> None:
-    assert having_heard(A, replace(B, founders=("B", "C")), C).record.founding is None
+    assert having_heard(A, replace(B, initial_members=("B", "C")), C).record.plan is None
 
 
 def test_the_highest_proposed_slot_is_the_first() -> None:
     founding = having_heard(
         replace(A, first_slot=5), replace(B, first_slot=9), replace(C, first_slot=7)
-    ).record.founding
+    ).record.plan
     assert founding is not None
     assert founding.first_slot == 9
 

@@ -85,7 +85,7 @@ def test_a_leader_names_no_disks_while_a_change_may_be_hidden_from_it() -> None:
     assert proposed(step) == {1: grown}
 
 
-def test_a_leader_writes_into_the_log_which_disks_the_founders_have() -> None:
+def test_a_leader_logs_the_incarnations_of_the_initial_members() -> None:
     founders = Configuration((Member("A", ""), Member("B", "", "b:1"), Member("C", "")), 1, 3)
     state = LogState[str](configurations=Configurations.fixed(founders))
     log = leading(new_log(state=state).admit(envelope("B", "A", Learn(0))).node)

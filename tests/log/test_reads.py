@@ -114,7 +114,7 @@ def test_a_question_that_was_lost_is_asked_again_with_the_next_round() -> None:
     assert node.said(Confirm) == [Confirm(A1, 1)] * 2
 
 
-def test_a_read_waits_until_the_leader_has_heard_of_all_that_was_accepted() -> None:
+def test_a_read_waits_until_the_leader_knows_all_that_was_accepted() -> None:
     """B tells its first page, and later the rest; the read begins without another input."""
     node = ByHand().candidate()
     tea = Proposal(ProposalID(0, "C"), commands("tea"))

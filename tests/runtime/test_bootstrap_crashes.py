@@ -32,15 +32,15 @@ def starts(cluster: Cluster, disk: SimulatedDisk) -> Iterator[str]:
     store = founding._open(cluster, "A", folder, disk)
     if store is not None:
         card = decoded(founding._records, store.state)
-        if card.founding is None:
+        if card.plan is None:
             disks = {"A": card.disk, "B": "1", "C": "2"}
             members = tuple(Member(name, disks[name]) for name in disks)
             configuration = replace(cluster.founding, members=members)
-            card = replace(card, founding=BootstrapPlan(0, configuration))
+            card = replace(card, plan=BootstrapPlan(0, configuration))
             store.save(founding._encode(card))
         yield card.disk
-        assert card.founding is not None
-        founding._create_log(cluster, card, card.founding, folder, Ledger, disk)
+        assert card.plan is not None
+        founding._create_log(cluster, card, card.plan, folder, Ledger, disk)
         store.close()
         founding._discard_record(folder, disk)
     with open_node_log(folder, cluster, disk) as log:

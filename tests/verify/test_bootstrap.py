@@ -82,7 +82,7 @@ def test_once_all_files_are_equal_a_log_begins_unless_a_late_message_has_divided
 
 def are_divided(nodes: list[NodeState]) -> bool:
     """Whether one votes in a list that another will never vote in."""
-    plans = [each.record.founding for each in nodes if each.votes]
+    plans = [each.record.plan for each in nodes if each.votes]
     return any(
         plan is not None and each.record.is_in(plan) and each.record.round > plan.round
         for each in nodes
@@ -91,7 +91,7 @@ def are_divided(nodes: list[NodeState]) -> bool:
 
 
 def _with_file(nodes: Iterable[NodeState], file: tuple[str, ...]) -> list[NodeState]:
-    return [node._replace(record=replace(node.record, founders=file)) for node in nodes]
+    return [node._replace(record=replace(node.record, initial_members=file)) for node in nodes]
 
 
 def settled(nodes: list[NodeState]) -> list[NodeState]:
@@ -107,7 +107,7 @@ def settled(nodes: list[NodeState]) -> list[NodeState]:
 
 
 def _next(node: NodeState, others: list[NodeState]) -> NodeState:
-    bootstrapper = Bootstrapper(node.record, file_of(node.record.founders))
+    bootstrapper = Bootstrapper(node.record, file_of(node.record.initial_members))
     try:
         for each in others:
             bootstrapper.receive(each.answer)
@@ -121,7 +121,7 @@ def _next(node: NodeState, others: list[NodeState]) -> NodeState:
 def has_begun(nodes: list[NodeState]) -> bool:
     """Whether a quorum votes in one log."""
     return any(
-        has_quorum(nodes, each.record.founding)
+        has_quorum(nodes, each.record.plan)
         for each in nodes
-        if each.votes and each.record.founding is not None
+        if each.votes and each.record.plan is not None
     )

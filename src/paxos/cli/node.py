@@ -251,8 +251,8 @@ def inspect(options: argparse.Namespace, out: Output) -> Answer:
 
 def _show_bootstrap(record: BootstrapRecord, out: Output) -> Answer:
     """Show the data directory of an initial member that is still bootstrapping."""
-    founding = record.founding
-    members = () if founding is None else founding.configuration.members
+    plan = record.plan
+    members = () if plan is None else plan.configuration.members
     names = [member.node_id for member in members]
     joined = (
         f"has joined the bootstrap of {', '.join(names)}" if names else "has not joined a bootstrap"

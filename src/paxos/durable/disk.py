@@ -138,17 +138,18 @@ class PosixDisk:
         """
         import fcntl  # noqa: PLC0415 - Windows has none, and must be able to import this module
 
+        directory = folder  # the parameter keeps its released name
         how = (fcntl.LOCK_SH if shared else fcntl.LOCK_EX) | fcntl.LOCK_NB
         flags = os.O_RDONLY if shared else os.O_RDWR | os.O_CREAT
         try:
-            fcntl.flock(folder, how)
-            if folder not in self._lock_files:
+            fcntl.flock(directory, how)
+            if directory not in self._lock_files:
                 # If the lock file cannot be opened, rely on the directory lock alone.
                 with suppress(FileNotFoundError, NotADirectoryError, PermissionError):
-                    file = _opened(os.open(LOCK_FILE, flags, 0o600, dir_fd=folder))
-                    self._lock_files[folder] = file
-            if folder in self._lock_files:
-                fcntl.flock(self._lock_files[folder], how)
+                    file = _opened(os.open(LOCK_FILE, flags, 0o600, dir_fd=directory))
+                    self._lock_files[directory] = file
+            if directory in self._lock_files:
+                fcntl.flock(self._lock_files[directory], how)
         except (BlockingIOError, PermissionError):  # the latter on SMB
             return False
         return True

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from typing import Annotated, Final, TypeAlias
 
-from msgspec import Meta
+from msgspec import Meta, field
 
 from paxos.errors import MisuseError
 from paxos.immutable import Encodable, Immutable, replace
@@ -56,13 +56,15 @@ class BootstrapRecord(Encodable):
     disk: Disk
     """The disk's random ID."""
 
-    founders: Annotated[tuple[Name, ...], Meta(max_length=MAX_MEMBERS)] = ()
+    initial_members: Annotated[tuple[Name, ...], Meta(max_length=MAX_MEMBERS)] = field(
+        default=(), name="founders"
+    )
     """The initial members in this node's cluster file, sorted."""
 
     round: Number = 0
     """The disk never joins, or votes in, a plan of an earlier round."""
 
-    founding: BootstrapPlan | None = None
+    plan: BootstrapPlan | None = field(default=None, name="founding")
     """The plan that the disk has joined. A plan of an earlier round has been abandoned."""
 
     state: Digest = ""
@@ -72,7 +74,7 @@ class BootstrapRecord(Encodable):
     @property
     def joined(self) -> BootstrapPlan | None:
         """The plan that this disk has joined and not abandoned, if any."""
-        plan = self.founding
+        plan = self.plan
         return plan if plan is not None and plan.round == self.round else None
 
     def incarnation(self, in_round: int) -> str:
@@ -104,7 +106,9 @@ class Bootstrapper:
 
     def __init__(self, record: BootstrapRecord, file: Configuration) -> None:
         """Resume from a saved record. `file` is the initial membership in the cluster file."""
-        self.record = replace(record, founders=tuple(member.node_id for member in file.members))
+        self.record = replace(
+            record, initial_members=tuple(member.node_id for member in file.members)
+        )
         """The record that is on disk, and may therefore be sent to others."""
 
         self.to_save: BootstrapRecord | None = None
@@ -122,21 +126,21 @@ class Bootstrapper:
     @property
     def others(self) -> tuple[Member, ...]:
         """The other initial members, with their addresses."""
-        plan = self.record.founding
+        plan = self.record.plan
         asked = self._file if plan is None else plan.configuration
         return tuple(member for member in asked.members if member.node_id != self.record.node_id)
 
     @property
     def not_ready_reason(self) -> str:
         """What this node is waiting for, and what the operator can do about it."""
-        own, joined = self.record, self.record.founding
+        own, joined = self.record, self.record.plan
         if not self.others:
             return f"{own.node_id} is bootstrapping a single-node cluster"
         records = [peer for peer in self.replies.values() if isinstance(peer, BootstrapRecord)]
         for record in records:
-            if joined is None and record.founders != own.founders:
+            if joined is None and record.initial_members != own.initial_members:
                 return _differing_files(own, record)
-            if record.founding is not None and not own.is_in(record.founding):
+            if record.plan is not None and not own.is_in(record.plan):
                 return _lost_disks(own.node_id, record.node_id, own.node_id)
         if joined is not None:
             lost = [peer.node_id for peer in records if not peer.is_in(joined)]
@@ -176,14 +180,14 @@ class Bootstrapper:
     def _decide(self) -> None:
         if self.to_save is not None or self.may_vote:
             return
-        record, plan = self.record, self.record.founding
+        record, plan = self.record, self.record.plan
         if plan is None:
             self.to_save = self._next_record()
         elif self._is_agreed(plan):
             self.may_vote = True
         elif record.joined is None:
             if self._is_void(plan, self._refusing(plan)):
-                self.to_save = replace(record, founding=None)
+                self.to_save = replace(record, plan=None)
         elif self._is_hopeless(plan):
             self.to_save = replace(record, round=record.round + 1)
 
@@ -198,9 +202,9 @@ class Bootstrapper:
         for record in records:
             plan = record.joined
             if plan is not None and plan.round == newest and self._may_join(plan):
-                return replace(self.record, round=newest, founding=plan)
+                return replace(self.record, round=newest, plan=plan)
         if self._may_propose(records):
-            return replace(self.record, round=newest, founding=self._new_plan(records, newest))
+            return replace(self.record, round=newest, plan=self._new_plan(records, newest))
         return replace(self.record, round=newest) if newest > self.record.round else None
 
     def _may_join(self, plan: BootstrapPlan) -> bool:
@@ -209,15 +213,18 @@ class Bootstrapper:
         A member that was deleted from another node's file may hold the last copy of an older
         cluster.
         """
-        return self.record.is_in(plan) and None not in map(plan.disk_of, self.record.founders)
+        return self.record.is_in(plan) and None not in map(
+            plan.disk_of, self.record.initial_members
+        )
 
     def _may_propose(self, records: list[BootstrapRecord]) -> bool:
         """Return whether this is the first member, none has a plan, and all files agree."""
         return (
-            self.record.node_id == self.record.founders[0]
+            self.record.node_id == self.record.initial_members[0]
             and {node.node_id for node in records} >= {node.node_id for node in self.others}
             and all(
-                node.founding is None and node.founders == self.record.founders for node in records
+                node.plan is None and node.initial_members == self.record.initial_members
+                for node in records
             )
         )
 
@@ -256,7 +263,7 @@ class Bootstrapper:
             return False  # a silent member may already be voting
         present = {peer.node_id for peer in records if peer.is_in(plan)} | {self.record.node_id}
         is_complete = len(present) > len(records) and not self._refusing(plan)
-        lacks_member = None in map(plan.disk_of, self.record.founders)
+        lacks_member = None in map(plan.disk_of, self.record.initial_members)
         return (not is_complete or lacks_member) and self._is_void(plan, present)
 
     def _refusing(self, plan: BootstrapPlan) -> set[str]:
@@ -277,7 +284,7 @@ class Bootstrapper:
 
     def _check_voter(self, voter: Voter) -> None:
         """Raise `MisuseError` if `voter` belongs to a cluster in which this disk cannot vote."""
-        record, plan = self.record, self.record.founding
+        record, plan = self.record, self.record.plan
         known = dict(voter.members).get(record.node_id)
         own = None if plan is None else record.incarnation(plan.round)
         if known is None or known != own:
@@ -315,8 +322,8 @@ _listing = " and ".join
 def _differing_files(own: BootstrapRecord, other: BootstrapRecord) -> str:
     return (
         f"{own.node_id} is waiting: its cluster.toml lists the initial members "
-        f"{_listing(own.founders)}, but that of {other.node_id} lists {_listing(other.founders)}. "
-        "Make the files equal"
+        f"{_listing(own.initial_members)}, but that of {other.node_id} lists "
+        f"{_listing(other.initial_members)}. Make the files equal"
     )
 
 

@@ -60,7 +60,7 @@ class VirtualDiskThread(DiskThread):
         self._free_at = max(self._clock.time(), self._free_at) + SYNC_SECONDS
         self._last = self._clock.call_at(self._free_at, perform)
 
-    async def close(self, patience: float) -> None:
+    async def close(self, timeout: float) -> None:
         """Wait for the scheduled jobs, then close the store."""
         await asyncio.sleep(max(0.0, self._free_at - self._clock.time()) + SYNC_SECONDS)
         self._finish()

@@ -63,7 +63,7 @@ class NodeState(NamedTuple):
     @property
     def answer(self) -> Answer:
         """Its reply to the other nodes."""
-        plan = self.record.founding
+        plan = self.record.plan
         if plan is None or not self.votes:
             return self.record
         members = plan.configuration.members
@@ -129,7 +129,7 @@ class BootstrapModel:
             changes = () if node.votes else self._changes(point[0].nodes[at], others)
             for what, after in (*changes, *self._faults(nodes, node)):
                 yield what, self._with(point, at, after)
-        for plan in {peer.record.founding for peer in nodes if peer.votes}:
+        for plan in {peer.record.plan for peer in nodes if peer.votes}:
             if plan is not None and plan not in decided and has_quorum(nodes, plan):
                 state = point[0]._replace(decided=(*decided, plan))
                 yield f"the log of {disks_in(plan)} decides something", (state, sent)
@@ -158,7 +158,7 @@ class BootstrapModel:
     def _after_answers(self, number: int, replies: tuple[int, ...]) -> tuple[str, NodeState] | None:
         """Return the step that a node takes after it receives these replies."""
         node = self._nodes[number]
-        bootstrapper = self._bootstrapper(node.record, file_of(node.record.founders))
+        bootstrapper = self._bootstrapper(node.record, file_of(node.record.initial_members))
         answers = [self._nodes[reply].answer for reply in replies]
         bootstrapper.replies |= {answer.node_id: answer for answer in answers[1:]}
         try:
@@ -180,11 +180,13 @@ class BootstrapModel:
             lost = node.lost + 1
             yield (
                 f"{name} loses its disk",
-                NodeState(BootstrapRecord(name, f"{name}{lost}", node.record.founders), lost=lost),
+                NodeState(
+                    BootstrapRecord(name, f"{name}{lost}", node.record.initial_members), lost=lost
+                ),
             )
-        with_old_file = [peer for peer in nodes if peer.record.founders == bounds.members]
+        with_old_file = [peer for peer in nodes if peer.record.initial_members == bounds.members]
         if bounds.edited and len(with_old_file) == len(bounds.members) and node in with_old_file:
-            record = replace(node.record, founders=bounds.edited)
+            record = replace(node.record, initial_members=bounds.edited)
             yield (f"{name}'s file lists {'+'.join(bounds.edited)}", node._replace(record=record))
 
 
@@ -251,7 +253,7 @@ def forgotten(nodes: list[NodeState], decided: tuple[BootstrapPlan, ...]) -> str
 
 def has_quorum(nodes: list[NodeState], plan: BootstrapPlan) -> bool:
     """Whether enough nodes vote in this log."""
-    voters = {peer.record.node_id for peer in nodes if peer.votes and peer.record.founding == plan}
+    voters = {peer.record.node_id for peer in nodes if peer.votes and peer.record.plan == plan}
     quorums = plan.configuration.quorums
     return quorums.has_phase1(voters) and quorums.has_phase2(voters)
 
@@ -269,11 +271,11 @@ def disks_in(plan: BootstrapPlan) -> str:
 
 def change_in(record: BootstrapRecord) -> str:
     """Describe the record that a node has just saved."""
-    if record.founding is None:
+    if record.plan is None:
         return f"goes on to round {record.round}"
     if record.joined is None:
-        return f"gives up {disks_in(record.founding)}"
-    return f"joins {disks_in(record.founding)}"
+        return f"gives up {disks_in(record.plan)}"
+    return f"joins {disks_in(record.plan)}"
 
 
 def bits_of(mask: int) -> Iterator[int]:

@@ -185,7 +185,7 @@ def forget_unjoined(data_dir: Path, disk: durable.Disk | None = None) -> None:
 
 def _is_free(record: BootstrapRecord) -> bool:
     """Return whether this disk has neither joined a plan nor been given a backup."""
-    return record.founding is None and not record.state
+    return record.plan is None and not record.state
 
 
 def _remove_record(data_dir: Path, disk: durable.Disk | None) -> None:
@@ -295,7 +295,7 @@ async def bootstrap_log(
     try:
         bootstrapper = Bootstrapper(decoded(_records, store.state), cluster.founding)
         await _agree(bootstrapper, cluster, tls, partial(_save, store, worker))
-        plan = bootstrapper.record.founding
+        plan = bootstrapper.record.plan
         assert plan is not None  # noqa: S101 - it votes in one
         members = ", ".join(member.node_id for member in plan.configuration.members)
         log.warning("%s: bootstrapping a new cluster with the initial members %s", node_id, members)
@@ -426,8 +426,10 @@ def _check_not_awaited(record: BootstrapRecord, cluster: Cluster, node_id: str) 
             f"{record.node_id} is bootstrapping without `paxos init`. Start this node in the same "
             f"way: paxos node --node {node_id}"
         )
-    plan = record.founding
-    if node_id in record.founders or (plan is not None and plan.disk_of(node_id) is not None):
+    plan = record.plan
+    if node_id in record.initial_members or (
+        plan is not None and plan.disk_of(node_id) is not None
+    ):
         raise MisuseError(
             f"{record.node_id} expects {node_id} to be an initial member: remove joins = true from "
             f"[nodes.{node_id}] in the cluster.toml of {node_id}, or add it to all other files"
