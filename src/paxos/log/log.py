@@ -1,14 +1,14 @@
-"""Multi-Paxos: one decision after the other (*Paxos Made Simple*, section 3).
+"""Multi-Paxos: a sequence of decisions (*Paxos Made Simple*, section 3).
 
 Read `paxos.node` first. A log runs its three roles once for each numbered slot, and every rule of
-one decision holds in each. A log adds:
+single-decree Paxos holds in each slot. A log adds:
 
 1. **One Prepare for all slots.** A new leader prepares every slot from the first one that it does
-   not know to be chosen. From then on, a command takes phase 2 alone.
+   not know to be chosen. From then on, a command needs only phase 2.
 2. **No gaps.** Where the leader finds a hole below what others have accepted, it proposes a no-op.
 3. **A window.** It proposes in at most `window` slots beyond those that it knows to be chosen.
 4. **In order.** A slot is reported to the application once all earlier ones are chosen.
-5. **Members change by entries of the log,** which take effect `window` slots later.
+5. **Membership changes are log entries,** which take effect `window` slots later.
 
 `Slots` is the state that all roles share, and handles messages about all slots. `LogProposer` has
 the leader's part. `Log` has the acceptor and the learner, and routes messages:
@@ -275,7 +275,7 @@ class Log(Immutable, Generic[C]):
         return LogStep(log, answer)
 
     def _promise(self, promised: ProposalID) -> Self:
-        """Raise the promise in every slot."""
+        """Increase the promised ballot in every slot."""
         slots = self.slots.promise(promised)
         return self if slots is self.slots else replace(self, slots=slots)
 
@@ -323,7 +323,7 @@ class Log(Immutable, Generic[C]):
         return self.proposer.open_changes(self.slots)
 
     def take_over_from(self, leader: ProposalID) -> Self:
-        """Record the ballot of the leader that transfers to this node, for the next Prepare."""
+        """Record the ballot of the leader that hands over to this node, for the next Prepare."""
         return replace(self, proposer=replace(self.proposer, handed_over_by=leader))
 
     def without_learners(self, node_ids: list[str]) -> Self:
@@ -389,7 +389,7 @@ class Log(Immutable, Generic[C]):
         return self.ask_to_learn(teacher)
 
     def _receive_accepted(self, sender: str, vote: AcceptedIn) -> LogStep[Self, C]:
-        """Count a vote for this node's proposal in that slot under that ID."""
+        """Count a vote for this node's proposal with the given slot and ballot ID."""
         node = self.slots.get(vote.slot)
         proposal = None if node is None else node.proposer.proposal
         if node is None or not isinstance(proposal, Proposal) or proposal.id != vote.id:
@@ -402,7 +402,7 @@ class Log(Immutable, Generic[C]):
         return log._promise(vote.id)._advance() if step.events else LogStep(log)
 
     def _receive_chosen_below(self, sender: str, message: ChosenBelow) -> LogStep[Self, C]:
-        """Treat our votes of the leader's ballot as chosen. Ask for the other entries."""
+        """Treat this node's votes in the leader's ballot as chosen. Request the other entries."""
         slots = self.slots
         for slot, node in slots.between(self.chosen_below, message.slot):
             vote = node.acceptor.accepted

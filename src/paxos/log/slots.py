@@ -283,7 +283,7 @@ class Slots(Immutable, Generic[C]):
     # One message for all slots (PMS 3).
 
     def promise(self, promised: ProposalID) -> Self:
-        """Raise the promise in every slot."""
+        """Increase the promised ballot in every slot."""
         if promised <= self.promised:
             return self
 
