@@ -4,7 +4,7 @@ The methods of `ObjectReader` are generators. Their driver handles what they yie
 
 - A `Call` is a query. Send back its result, or `UNSUPPORTED` if the node does not know it.
 - A `Watched` is a long poll. Send back the next changes, or None if some have been dropped.
-- A list has `Update`s for the user.
+- A list contains `Update`s to deliver to the user.
 - A float is a pause in seconds. 0 lets other tasks run.
 """
 
@@ -23,7 +23,7 @@ RETRY_DELAY: Final = 0.1
 """Seconds until a watcher retries after an error."""
 
 MAX_TRIES: Final = 10
-"""How many attempts a copy makes."""
+"""The maximum number of attempts to copy an object."""
 
 MAX_BACKLOG: Final = 100_000
 """How many changes a watcher buffers while it reads the initial entries."""
@@ -90,7 +90,7 @@ class ObjectReader:
                 self._number = changes[-1].number if changes else self._number
 
     def _read(self, attempt: int, *, follows: bool) -> Steps[Entries | None]:
-        """Read from a view on the node. If `follows`, also collect the changes after it."""
+        """Read from a view on the node. If `follows` is true, also collect later changes."""
         if attempt >= MAX_TRIES // 2:  # the node keeps evicting the view
             return (yield from self._read_live())
         entries, page = Entries(), Page(0, 0, [])
@@ -151,7 +151,10 @@ class ObjectReader:
 
 
 def batches(items: Iterable[T]) -> Iterator[list[T] | None]:
-    """Yield the items in lists of at most `BATCH`. None follows each full list, for a pause."""
+    """Yield the items in lists of at most `BATCH`.
+
+    After each full list, yield None so that the caller can let other tasks run.
+    """
     rest = iter(items)
     while batch := [*islice(rest, BATCH)]:
         yield batch
