@@ -88,6 +88,11 @@ def test_a_lesson_about_a_crash_fails_if_the_leader_finishes_first(number: int) 
     assert "so this attempt failed" in reader.hint
 
 
+def test_the_second_lesson_is_not_solved_by_another_proposer() -> None:
+    reader = Reader().do("lesson 1").do("act propose B coffee").do("play").do("go", "9999")
+    assert "so this attempt failed" in reader.hint
+
+
 def test_the_first_lesson_explains_its_first_step() -> None:
     reader = Reader().do("lesson 0")
     assert reader.headline.startswith("A wants tea.")

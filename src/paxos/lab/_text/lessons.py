@@ -103,6 +103,14 @@ def _c_finishes_both(run: Recording) -> bool:
     }
 
 
+def _c_knows_both(run: Recording) -> bool:
+    return bool(run.beats[-1].nodes["C"].below > 1)
+
+
+def _c_proposes_and_learns(run: Recording) -> bool:
+    return _knows("C")(run) and any(c.id.node_id == "C" for c in run.tally.proposed)
+
+
 def _b_leads(run: Recording) -> bool:
     return bool(run.beats[-1].nodes["B"].leads)
 
@@ -281,7 +289,7 @@ LESSONS = (
         "Can they change their minds?",
         f"{CHOSEN}crash A\n",
         "Tea was chosen, then A crashed. Propose cocoa at C, and get C to learn the result.",
-        _knows("C"),
+        _c_proposes_and_learns,
         "C wanted cocoa, but had to propose tea. A crash undoes nothing.",
         "Click Propose on C's card. Then deliver the messages between C and B.",
         "propose C cocoa; play",
@@ -442,7 +450,7 @@ LESSONS = (
         "Crash A, let time pass, and count C's questions to B.",
         "crash A; play",
         ("M13",),
-        lambda run: run.beats[-1].nodes["C"].below > 1,
+        _c_knows_both,
     ),
     Exercise(
         "The old member",
