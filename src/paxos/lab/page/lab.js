@@ -71,7 +71,7 @@ function show(answer, action) {
   updateChildren(document.body, fresh.content);
   if (/^(start|lesson|solve|lecture|playlist|cluster|without|demo)/.test(action)) scrollTo(0, 0);
   const { style } = document.documentElement;
-  style.setProperty("--caption", `${document.querySelector(".told").offsetHeight}px`); // on a phone, the picture sticks below it
+  style.setProperty("--caption", `${document.querySelector(".told")?.offsetHeight ?? 0}px`); // on a phone, the picture sticks below it
   style.zoom = zoom();
   style.setProperty("--zoom", style.zoom); // lengths like 88vh grow with it, but the window does not
   document.querySelectorAll("dialog:not([open])").forEach((dialog) => dialog.showModal());
