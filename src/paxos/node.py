@@ -123,7 +123,7 @@ class Proposer(Immutable, Generic[V]):
     """Members that promised this ballot, each once, sorted. Empty outside phase 1."""
 
     adopted: Proposal[V] | NothingAccepted = NOTHING_ACCEPTED
-    """The highest proposal that those members had accepted. Nothing outside phase 1."""
+    """The highest proposal that those members had accepted. Only set during phase 1."""
 
     proposal: Proposal[V] | NoValue = NO_VALUE
     """The proposal of this ballot. Invariant: once set, it stays until the ballot ends."""
@@ -132,7 +132,7 @@ class Proposer(Immutable, Generic[V]):
     """Members that refused this ballot, each once, sorted."""
 
     highest_seen: ProposalID = NO_PROPOSAL
-    """The highest ID seen. It only avoids doomed ballots, so it need not survive a crash."""
+    """The highest ID seen. It only helps avoid doomed ballots, so it need not be durable."""
 
     def propose(self, value: V) -> tuple[Self, Accept[V] | None]:
         """Set the value, unless there is one. A leader without a proposal proposes it now."""
@@ -283,7 +283,7 @@ class DurableState(Immutable, Generic[V]):
     """
 
     ballot: int = 0
-    """The highest number that this node ever prepared: the next is above it (PMS 2.5)."""
+    """The highest ballot number this node has prepared. Its next ballot is higher (PMS 2.5)."""
 
     promised: ProposalID = NO_PROPOSAL
     accepted: Proposal[V] | NothingAccepted = NOTHING_ACCEPTED
@@ -317,10 +317,10 @@ class Node(Immutable, Generic[V]):
         quorums: Quorums,
         durable: DurableState[V] | None = None,
     ) -> Self:
-        """Start a node: its durable state is restored, and its earlier ballots have ended.
+        """Start a node from its durable state. Its earlier ballots are not resumed.
 
-        Without `durable`, it is a node that has never run. A node that has run must get the state
-        that it last persisted; otherwise it breaks its promises.
+        Without `durable`, the node starts as if it had never run. A node that has run must get the
+        state that it last persisted; otherwise it breaks its promises.
         """
         durable = DurableState() if durable is None else durable
         promised, accepted = durable.promised, durable.accepted
@@ -567,7 +567,7 @@ def _check_same_value(one: Proposal[V], other: Proposal[V]) -> None:
 
 
 def _check_no_conflict(chosen: Proposal[V], accepted: Proposal[V]) -> None:
-    """P2a: everything accepted at or above a chosen ID has its value."""
+    """P2a: every proposal accepted at or above a chosen ID must have the chosen value."""
     if accepted.id >= chosen.id:
         _check_same_value(chosen, accepted)
 
@@ -584,7 +584,7 @@ def _higher(
 
 
 def _with_member(members: tuple[str, ...], member: str) -> tuple[str, ...]:
-    """A set of members as a sorted tuple: the same under any hash seed."""
+    """Add a member to a set stored as a sorted tuple, so its order does not depend on hashing."""
     return members if member in members else tuple(sorted((*members, member)))
 
 

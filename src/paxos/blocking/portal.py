@@ -26,12 +26,12 @@ T = TypeVar("T")
 
 
 class Portal:
-    """One open cluster, as threads use it."""
+    """Gives threads access to one open cluster."""
 
     def __init__(
         self, inner: AbstractAsyncContextManager[ObjectCluster], host: LoopThread | Portal
     ) -> None:
-        """Prepare to enter `connect` or `join`, on a new thread or on that of another portal."""
+        """Prepare to enter `connect` or `join`, on a new thread or on another portal's thread."""
         self.root = TaskBlock(inner)
         self.is_closing = False
         self._owns_thread = isinstance(host, LoopThread)
@@ -92,7 +92,7 @@ class Portal:
                 error.__traceback__ = traceback  # omit the frames of the loop's thread
 
     def discard(self, block: TaskBlock[Any]) -> None:
-        """Abort a block that is still open. If it was the last to delay `close`, finish closing."""
+        """Abort a block if it is still open. If `close` was waiting only for it, finish closing."""
         if block.task is None or block in self._blocks:
             self.soon(self._abort(block))
         if self.is_closing:
@@ -105,7 +105,7 @@ class Portal:
     # Shutdown.
 
     def close(self, error: BaseException | None) -> None:
-        """Close the cluster. If other threads are inside blocks, the last one to leave does it."""
+        """Close the cluster. If other threads are inside blocks, the last one to exit closes it."""
         closer = threading.current_thread()
         close = partial(self._close, error, lambda it: it is not closer and _is_alive(it))
         try:
@@ -139,7 +139,10 @@ class Portal:
         self._finish()
 
     async def _drain(self, is_running: Callable[[threading.Thread], bool]) -> bool:
-        """End all calls, and all blocks except those of running threads. True if none remains."""
+        """End all calls, and all blocks except those of running threads.
+
+        Return True if no block remains.
+        """
         await self._thread.cancel_calls(self)
         if self._cluster is not None:
             self._cluster.locks.begin_closing()
