@@ -53,7 +53,7 @@ from paxos.messages import NO_PROPOSAL, ProposalID
 from paxos.quorum import Quorums
 
 WINDOWS_TO_READ = 4
-"""After how many election timeouts a follower fails a read that its leader has not confirmed. A
+"""How many election timeouts a follower waits for the leader to confirm a read before failing it. A
 leader replies within one, unless it has to catch up first.
 """
 
@@ -112,7 +112,7 @@ class Reads(Immutable):
         return type(self)(self.last_round, waiting=self.asked + self.waiting)
 
     def confirm(self, member: str, number: int) -> tuple[Self, tuple[Reader, ...]]:
-        """Count a reply, and return the reads that it confirms: none until there are quorums."""
+        """Count a reply. Return the confirmed reads once all required quorums have replied."""
         if not self.is_open or number != self.last_round:
             return self, ()
         confirmed_by = tuple(sorted({*self.confirmed_by, member}))
@@ -174,10 +174,10 @@ class Lease:
 
 
 class Leases(Immutable):
-    """The leases that a node has granted and holds. Times are on its own clock."""
+    """The leases that a node has granted, and those that it holds. Times use its own clock."""
 
     terms: Lease | None = None
-    """None without leases. Then nothing below ever changes."""
+    """None if leases are disabled, in which case the other fields never change."""
 
     silent_until: float = -NEVER
     """The node promises nothing until this time, since it may have granted a lease before
@@ -200,7 +200,7 @@ class Leases(Immutable):
     """The members that granted this leader a lease (sorted), and when each lease ends for it."""
 
     given_up: ProposalID = NO_PROPOSAL
-    """The ballot in which it transferred its leadership. It can hold no lease in that ballot."""
+    """The ballot in which this node transferred its leadership, and can no longer hold a lease."""
 
     @classmethod
     def begin(cls, terms: Lease | None, now: float) -> Self:

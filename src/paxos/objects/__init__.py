@@ -11,7 +11,7 @@ Reads are linearizable: they reflect every write that was acknowledged before th
 with `stale=True` returns what one node has applied so far. It needs no quorum, and no network if
 this process runs a node.
 
-Besides the errors that a method lists, any call of an object can raise these:
+Besides the errors that a method lists, any call on an object can raise these:
 
 - `UnreachableError` or `OverloadedError`: the call timed out and had no effect.
 - `UnknownOutcomeError`: a write timed out and may have taken effect.

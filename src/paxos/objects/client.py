@@ -58,7 +58,7 @@ class Calling:
     ) -> None:
         """Send all calls through `client`, and serve stale reads from `server`, if given.
 
-        Each call of an object may take `timeout` seconds. The default is 10 seconds, counted only
+        Each call on an object may take `timeout` seconds. The default is 10 seconds, counted only
         once `server` has seen a leader.
         """
         self.client = client

@@ -203,7 +203,7 @@ async def connect(
 
     Args:
         cluster: The path of a cluster file, or the result of `read_cluster_file`.
-        timeout: How many seconds each call of an object may take.
+        timeout: How many seconds each call on an object may take.
         rng: The source of session IDs, lease IDs and retry delays. Set it only in tests.
 
     Raises:
@@ -244,7 +244,7 @@ async def join(
             must run the same one.
         data_dir: The node's data directory. The default is next to the cluster file, and is named
             after the cluster and the node, such as `shop-A`.
-        timeout: How many seconds each call of an object may take. By default, calls wait without a
+        timeout: How many seconds each call on an object may take. By default, calls wait without a
             limit for the first leader after this node starts, and may then take 10 seconds.
 
     Raises:

@@ -176,7 +176,7 @@ class Holder:
         return ephemeral
 
     def forget(self, name: str, key: bytes | None = None) -> list[Ephemeral]:
-        """Stop maintaining one key, or all of an object, and return them. They are not removed."""
+        """Stop maintaining one key, or all keys of an object. Return them without removing them."""
         keys = self._keys.get(name, {})
         if key is not None and key not in keys:
             return []

@@ -160,10 +160,10 @@ class Locks:
                 self.remember(earlier)
 
     async def forget(self, name: str, key: bytes | None = None) -> list[Ephemeral]:
-        """Stop maintaining one ephemeral key, or all of an object, before a write to them.
+        """Stop maintaining one ephemeral key, or all keys of an object, before they are written.
 
-        This first waits for writes of these keys that are in flight, which could otherwise bring
-        them back. If the caller's write fails, it must pass the result to `remember`.
+        This first waits for any in-flight writes of these keys, which could otherwise bring them
+        back. If the caller's write fails, it must pass the result to `remember`.
         """
         self._cluster.client.check_loop()
         while in_flight := [
