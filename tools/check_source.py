@@ -94,7 +94,7 @@ def main(directories: list[str]) -> int:
     """Check every Python file in these directories, and return the exit status."""
     files = [path for directory in directories for path in sorted(Path(directory).rglob("*.py"))]
     found = [complaint for path in files for complaint in complaints(path)]
-    found += shared_names(path for path in files if "src" in path.parts)
+    found += shared_names(path for path in files if path.parts[:2] == ("src", "paxos"))
     for complaint in found:
         print(complaint)
     return 1 if found else 0
