@@ -245,7 +245,7 @@ class Machine(Generic[N, D, V]):
             if not self._now <= now < float("inf"):
                 raise MisuseError(f"time went from {self._now} to {now}: use a monotonic clock")
             if len(self._send) + len(self._events) >= MAX_QUEUED:
-                raise MisuseError("outputs pile up: take them with ready() after each receive()")
+                raise MisuseError("too many pending outputs: call ready() after each receive()")
             if isinstance(input, Propose):
                 check_possible(input.value)
             self._now = now

@@ -403,10 +403,10 @@ class CompactIDs:
         self._node_ids = tuple(sorted(node_ids))
         self._index_of = {node_id: index for index, node_id in enumerate(self._node_ids)}
         if not self._node_ids or len(self._index_of) != len(self._node_ids):
-            raise MisuseError("give each node ID once, and at least one of them")
+            raise MisuseError("node IDs must be unique, and at least one is required")
         self._index_bits = (len(self._node_ids) - 1).bit_length()
         if bits <= self._index_bits:
-            raise MisuseError(f"{bits} bits have no room for a number: give more")
+            raise MisuseError(f"{bits} bits leave no room for the ballot number: increase `bits`")
         self.max_number = (1 << (bits - self._index_bits)) - 1
 
     def pack(self, proposal_id: ProposalID) -> int:
@@ -415,7 +415,7 @@ class CompactIDs:
             return 0
         number, node_id = proposal_id
         if node_id not in self._index_of:
-            raise MisuseError(f"{node_id!r} is none of {self._node_ids}")
+            raise MisuseError(f"{node_id!r} is not one of {self._node_ids}")
         if not 1 <= number <= self.max_number:
             raise MisuseError(f"number {number} is not within 1..{self.max_number}: use more bits")
         return number << self._index_bits | self._index_of[node_id]
@@ -427,5 +427,5 @@ class CompactIDs:
         number = packed >> self._index_bits
         index = packed & ((1 << self._index_bits) - 1)
         if not 1 <= number <= self.max_number or index >= len(self._node_ids):
-            raise MisuseError(f"{packed} stands for no proposal ID of {self._node_ids}")
+            raise MisuseError(f"{packed} is not a valid proposal ID for {self._node_ids}")
         return ProposalID(number, self._node_ids[index])

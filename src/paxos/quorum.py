@@ -44,16 +44,16 @@ class Quorums:
         object.__setattr__(self, "_weight_of", weight_of)
         object.__setattr__(self, "members", tuple(weight_of))
         if self.weights != tuple(sorted(weight_of.items())):
-            raise MisuseError("give each member once, sorted")
+            raise MisuseError("members must be unique and sorted")
         if "" in weight_of or any(weight < 1 for weight in weight_of.values()):
             raise MisuseError("a member needs a name and a weight of 1 or more")
         total = sum(weight_of.values())
         if not (1 <= self.phase1 <= total and 1 <= self.phase2 <= total):
-            raise MisuseError(f"a quorum must weigh 1 to {total}, which is all members together")
+            raise MisuseError(f"a quorum's weight must be between 1 and the total weight, {total}")
         if self.phase1 + self.phase2 <= total:
             raise MisuseError(
-                f"phase-1 quorums of {self.phase1} and phase-2 quorums of {self.phase2} can miss "
-                f"each other among {total}: their sum must be above {total}"
+                f"phase-1 quorums of {self.phase1} and phase-2 quorums of {self.phase2} may not "
+                f"intersect when the total weight is {total}: their sum must be above {total}"
             )
 
     @classmethod

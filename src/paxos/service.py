@@ -124,7 +124,7 @@ class World(Protocol[D]):
 
     def work(self, job: Any) -> None:
         """Start a disk job, after all earlier ones."""
-        raise MisuseError(f"this world does no jobs: write work() for {job!r}")
+        raise MisuseError(f"this world cannot run jobs: implement work() to handle {job!r}")
 
     def answer(self, client: Any, reply: Any) -> None:
         """Send a reply to a client."""

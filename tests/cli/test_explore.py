@@ -179,7 +179,7 @@ def test_a_mutant_that_no_invariant_shows_is_found_by_the_count(capsys: Capture)
 
 def test_a_rule_that_cannot_be_explored_names_the_alternative(capsys: Capture) -> None:
     assert main(["explore", "--break", "failed-sync-is-final"]) == 1
-    assert "no exploration shows failed-sync-is-final" in capsys.readouterr().err
+    assert "cannot detect a violation of failed-sync-is-final" in capsys.readouterr().err
 
 
 def test_an_unknown_rule_is_refused(capsys: Capture) -> None:

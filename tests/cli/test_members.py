@@ -74,8 +74,8 @@ def test_several_changes_go_in_one_step() -> None:
     [
         ({"remove": ("D",)}, "D is not a member"),
         ({"move": ("D",)}, "D is not a member"),
-        ({"add": ("A",)}, "give a new disk a new node ID"),
-        ({"add": ("A",), "remove": ("A",)}, "give a new disk a new node ID"),
+        ({"add": ("A",)}, "a new disk needs a new node ID"),
+        ({"add": ("A",), "remove": ("A",)}, "a new disk needs a new node ID"),
         ({"add": ("E",)}, "no address for E"),
         ({"move": ("A=nowhere",)}, "is not an address"),
         ({"remove": ("A", "B", "C")}, "the last member"),
@@ -210,5 +210,5 @@ async def test_a_completed_change_is_idempotent(tmp_path: Path) -> None:
 @in_event_loop
 async def test_a_member_with_another_disk_has_not_joined() -> None:
     async with node_that(lambda _: None, Address("h", 2)) as address:
-        with pytest.raises(MisuseError, match="give a new disk a new node ID"):
+        with pytest.raises(MisuseError, match="a new disk needs a new node ID"):
             await change_members(cluster_at(address), 1, add=["new 0=h:2"], remove=[])

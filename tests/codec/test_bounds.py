@@ -250,7 +250,7 @@ def test_an_envelope_of_another_version_is_decoded_for_the_node_to_refuse() -> N
 def test_a_state_of_another_version_says_which_versions(version: int) -> None:
     parts = msgspec.msgpack.decode(encode_state(STATES["state, all of it"]))
     parts[0] = version
-    with pytest.raises(MalformedError, match=f"version {version}; this library reads"):
+    with pytest.raises(MalformedError, match=f"version {version}: this library reads"):
         decode_state(msgspec.msgpack.encode(parts))
 
 

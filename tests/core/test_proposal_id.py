@@ -63,7 +63,7 @@ def all_ids(compact: CompactIDs, node_ids: tuple[str, ...]) -> list[ProposalID]:
 def test_every_id_that_fits_comes_back_and_keeps_its_place(members: int, bits: int) -> None:
     node_ids = NODE_IDS[:members]
     if bits <= (members - 1).bit_length():
-        with pytest.raises(MisuseError, match="no room for a number"):
+        with pytest.raises(MisuseError, match="no room for the ballot number"):
             CompactIDs(node_ids, bits)
         return
     compact = CompactIDs(node_ids, bits)
@@ -82,7 +82,7 @@ def test_every_other_integer_is_refused(members: int, bits: int) -> None:
     compact = CompactIDs(NODE_IDS[:members], bits)
     packed = {compact.pack(id) for id in all_ids(compact, NODE_IDS[:members])}
     for integer in set(range(-3, (1 << bits) + 3)) - packed:
-        with pytest.raises(MisuseError, match="stands for no proposal ID"):
+        with pytest.raises(MisuseError, match="is not a valid proposal ID"):
             compact.unpack(integer)
 
 
@@ -112,11 +112,11 @@ def test_a_number_that_does_not_fit_is_refused() -> None:
 
 
 def test_an_unknown_node_is_refused() -> None:
-    with pytest.raises(MisuseError, match="'C' is none of"):
+    with pytest.raises(MisuseError, match="'C' is not one of"):
         CompactIDs(["A", "B"]).pack(ProposalID(1, "C"))
 
 
 @pytest.mark.parametrize("node_ids", [[], ["A", "A"], ["A", "B", "A"]])
 def test_each_node_is_given_once_and_there_is_at_least_one(node_ids: list[str]) -> None:
-    with pytest.raises(MisuseError, match="give each node ID once"):
+    with pytest.raises(MisuseError, match="node IDs must be unique"):
         CompactIDs(node_ids)

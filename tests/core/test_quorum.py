@@ -50,7 +50,9 @@ def test_flexible_quorums_are_built_exactly_when_the_phases_must_meet(
         if timeout and phase1 + phase2 > len(members):
             assert_phases_meet(Quorums.flexible(members, phase1=phase1, phase2=phase2))
         else:
-            with pytest.raises(MisuseError, match="miss each other" if timeout else "must weigh"):
+            with pytest.raises(
+                MisuseError, match="may not intersect" if timeout else "weight must"
+            ):
                 Quorums.flexible(members, phase1=phase1, phase2=phase2)
 
 
@@ -140,7 +142,7 @@ def test_a_member_listed_twice_is_refused(members: str) -> None:
     "weights", [(("A", 1), ("A", 2)), (("B", 1), ("A", 1)), (("A", 1), ("A", 1))]
 )
 def test_weights_must_be_sorted_and_without_repetition(weights: tuple[tuple[str, int]]) -> None:
-    with pytest.raises(MisuseError, match="give each member once, sorted"):
+    with pytest.raises(MisuseError, match="members must be unique and sorted"):
         Quorums(weights, phase1=2, phase2=2)
 
 

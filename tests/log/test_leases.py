@@ -336,13 +336,13 @@ def test_clocks_may_be_said_to_be_perfect() -> None:
 @pytest.mark.parametrize(
     ("duration", "drift", "message"),
     [
-        (0.0, 0.1, "a number of seconds"),
-        (-1.0, 0.1, "a number of seconds"),
-        (float("inf"), 0.1, "a number of seconds"),
-        (float("nan"), 0.1, "a number of seconds"),
-        (0.2, -0.1, "the drift of a lease"),
-        (0.2, 1.0, "the drift of a lease"),
-        (0.2, float("nan"), "the drift of a lease"),
+        (0.0, 0.1, "duration must be positive"),
+        (-1.0, 0.1, "duration must be positive"),
+        (float("inf"), 0.1, "duration must be positive"),
+        (float("nan"), 0.1, "duration must be positive"),
+        (0.2, -0.1, "the lease drift"),
+        (0.2, 1.0, "the lease drift"),
+        (0.2, float("nan"), "the lease drift"),
     ],
 )
 def test_a_lease_that_makes_no_sense_is_refused(
@@ -359,7 +359,7 @@ def test_a_lease_that_outlasts_the_liveness_window_is_refused() -> None:
 
 
 def test_a_lease_of_which_the_drift_leaves_nothing_is_refused() -> None:
-    with pytest.raises(MisuseError, match="leaves nothing of the lease"):
+    with pytest.raises(MisuseError, match="leaves no usable lease time"):
         new_machine(lease=Lease(5e-324, 0.9))
 
 

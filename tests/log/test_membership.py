@@ -316,7 +316,7 @@ def test_a_replaced_disk_is_known_by_the_incarnation_in_the_configuration() -> N
 
 
 def test_members_are_given_once_and_sorted() -> None:
-    with pytest.raises(MisuseError, match=r"^give each member once, sorted by node ID"):
+    with pytest.raises(MisuseError, match=r"^members must be unique and sorted by node ID"):
         Configuration((Member("B", "first"), Member("A", "first")))
 
 

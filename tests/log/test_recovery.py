@@ -142,7 +142,7 @@ def test_members_are_those_of_the_slots_that_are_still_open() -> None:
 
 
 def test_a_log_without_members_is_misuse() -> None:
-    with pytest.raises(MisuseError, match=r"^this log state does not say who decides"):
+    with pytest.raises(MisuseError, match=r"^this log state has no members"):
         new_log(state=LogState())
     assert Configurations() == LogState().configurations
 

@@ -88,7 +88,7 @@ async def test_a_counter_takes_whole_numbers_only() -> None:
 @on_local_nodes
 async def test_a_lock_that_was_not_entered_guards_nothing(local: AsyncLocalCluster) -> None:
     lock: Any = "invoices"
-    with pytest.raises(MisuseError, match="`holding` takes"):
+    with pytest.raises(MisuseError, match="`holding` must be the handle"):
         await local.counter("hits").add(holding=lock)
 
 
@@ -146,7 +146,10 @@ async def test_an_invalid_timeout_is_refused_and_leaves_no_claim(
 
 
 def test_code_that_waits_for_its_own_lock_is_warned(caplog: pytest.LogCaptureFixture) -> None:
-    warning = "the lock 'invoices' is held by the code that waits for it: use one block"
+    warning = (
+        "the lock 'invoices' is not reentrant, and the caller already holds it: "
+        "remove the nested block"
+    )
 
     async def main() -> None:
         async with AsyncLocalCluster() as local, local.lock("invoices"):

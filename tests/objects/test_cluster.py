@@ -200,7 +200,7 @@ def test_programs_that_start_slowly_after_an_outage_wait_for_each_other(
         assert await cluster.program("C").dict[str, int]("stock").get("A") == 4
 
     start_slowly()
-    (warning,) = [each for each in caplog.messages if "no node leads yet" in each]
+    (warning,) = [each for each in caplog.messages if "no leader yet" in each]
     assert warning.endswith("Missing: B, C")
 
 

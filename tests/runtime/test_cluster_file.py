@@ -226,12 +226,15 @@ NOT_IN_ORDER: dict[str, tuple[str, str]] = {
     "one quorum without the other": (SMALLEST + "[quorums]\nphase1 = 1", "phase2"),
     "quorums that can miss each other": (
         SMALLEST + '[nodes.B]\naddress = "h:1"\n[quorums]\nphase1 = 1\nphase2 = 1',
-        "can miss each other",
+        "may not intersect",
     ),
-    "a quorum of nobody": (SMALLEST + "[quorums]\nphase1 = 0\nphase2 = 1", "a quorum must weigh"),
+    "a quorum of nobody": (
+        SMALLEST + "[quorums]\nphase1 = 0\nphase2 = 1",
+        "a quorum's weight must",
+    ),
     "a quorum beyond all reason": (
         SMALLEST + f"[quorums]\nphase1 = {10**30}\nphase2 = 1",
-        "a quorum must weigh",
+        "a quorum's weight must",
     ),
     "an interval longer than the window": (SMALLEST + "[timing]\ninterval = 9", "interval"),
     "an interval that is no number": (SMALLEST + "[timing]\ninterval = nan", "interval"),
@@ -350,7 +353,7 @@ def test_without_asking_there_are_none(path: Path) -> None:
     [
         (LEASED, "a single decision has no leases"),
         ('mode = "log"' + LEASED.replace("0.25", "0.31"), "outlasts the liveness window"),
-        ('mode = "log"' + LEASED.replace("0.01", "1.0"), "the drift of a lease"),
+        ('mode = "log"' + LEASED.replace("0.01", "1.0"), "the lease drift"),
         ('mode = "log"' + LEASED.replace("drift = 0.01", ""), "drift"),
     ],
 )

@@ -123,7 +123,7 @@ def test_certificates_fit_an_existing_ca(kind, key_id, tmp_path) -> None:
         assert certified(one, tmp_path).load("A").of_node("A", HOST).certificates()
 
 
-@pytest.mark.parametrize("reason", ["is not the key of", "may not sign certificates"])
+@pytest.mark.parametrize("reason", ["is not the key of", "is not a CA certificate"])
 def test_a_ca_that_cannot_sign_is_refused(reason, tmp_path, capsys) -> None:
     write_ca(tmp_path, "P-384", is_ca=False)
     if "key" in reason:

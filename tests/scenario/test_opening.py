@@ -51,7 +51,7 @@ def test_options_may_come_in_any_order_and_the_usual_ones_be_left_out() -> None:
         ("cluster node A>B", "is not a node ID"),
         ("cluster node A proposers=", "is not a node ID"),
         ("cluster node A B C phase1=two", "phase1=two: 'two' is not a whole number"),
-        ("cluster node A B C phase1=1 phase2=1", "can miss each other"),
+        ("cluster node A B C phase1=1 phase2=1", "may not intersect"),
         ("cluster node A seed=-1", "seed=-1: '-1' is not a whole number"),
         ("cluster node A seed=1 seed=2", "'seed' is given twice"),
         ("cluster node A colour=red", "'colour' is not an option of a cluster"),

@@ -98,7 +98,7 @@ def call(self, name: str) -> None:
     ],
 )
 def test_a_command_that_changes_what_is_not_annotated_is_refused(function, changed):
-    with pytest.raises(MisuseError, match=f"{changed}, and no snapshot holds that"):
+    with pytest.raises(MisuseError, match=f"{changed}, which is not included in snapshots"):
         type("Machine", (Visits,), {function.__name__: command(function)})
 
 
@@ -126,7 +126,10 @@ class Careless(TypedStateMachine):
 
 def test_state_in_variables_of_the_module_is_warned_of():
     adding, answering = warnings_of(Careless)
-    assert "add changes the variable TOTALS of its module, and no snapshot holds that" in adding
+    assert (
+        "add changes the variable TOTALS of its module, which is not included in snapshots"
+        in adding
+    )
     assert "answer changes the variable answers" in answering
 
 

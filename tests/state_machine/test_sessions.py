@@ -242,5 +242,5 @@ def test_arguments_that_do_not_fit_are_an_answer_and_are_kept_like_one() -> None
 
 @pytest.mark.parametrize("part", [b"", b"\x91\x01", b"\x91\x95\x92\x00\x00\xff\x00\x80\x00"])
 def test_bytes_that_hold_no_sessions_are_malformed(part: bytes) -> None:
-    with pytest.raises(MalformedError, match="not sessions"):
+    with pytest.raises(MalformedError, match="invalid session data"):
         Sessions.of_parts([part], SMALL)

@@ -56,12 +56,12 @@ def test_a_command_is_no_query_and_a_query_is_no_command() -> None:
 def test_arguments_that_do_not_fit_are_refused_where_they_are_given(
     args: tuple[object, ...], kwargs: dict[str, object]
 ) -> None:
-    with pytest.raises(MisuseError, match=r"call it as put\(item: .*str.*, count: .*int.*\)"):
+    with pytest.raises(MisuseError, match=r"signature is put\(item: .*str.*, count: .*int.*\)"):
         Inventory.put.call(*args, **kwargs)  # type: ignore[arg-type]  # that is the point
 
 
 def test_a_number_too_large_for_the_format_is_refused_where_it_is_given() -> None:
-    with pytest.raises(MisuseError, match="call it as put"):
+    with pytest.raises(MisuseError, match="signature is put"):
         Inventory.put.call("bolt", 1 << 64)
 
 

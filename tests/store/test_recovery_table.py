@@ -149,7 +149,7 @@ def test_a_vote_far_beyond_everything_is_damage_and_takes_no_memory() -> None:
     records, encoder = Records(Path("/log")), Encoder()
     for segment, slot in ((1, 0), (7, MAX_SLOTS + 1)):
         records.replay(segment << 32, encoder.record(VoteRecord(slot, proposal(1))))
-    with pytest.raises(CorruptError, match="a vote in slot") as caught:
+    with pytest.raises(CorruptError, match="impossibly high slot number") as caught:
         recovered(records, anchor_of(None, 0), lambda _at, _length: b"")
     assert caught.value.path.name == "segment-00000007"
 
@@ -176,5 +176,5 @@ def test_a_change_that_is_none_is_damage() -> None:
     batch[0] = 3  # says that it is a change
     records.replay(1 << 32, bytes(batch) + encoder.record(ChosenRecord(1)))
     anchor = replace(anchor_of(None, 0))
-    with pytest.raises(CorruptError, match="a change without members"):
+    with pytest.raises(CorruptError, match="a membership change is missing"):
         recovered(records, anchor, lambda at, n: bytes(batch)[at & 0xFFFF :][:n])

@@ -95,7 +95,7 @@ def test_the_classes_of_the_library_do_not_tell_names_apart(bounds: Bounds) -> N
 
 def test_a_mutant_that_tells_names_apart_is_noticed() -> None:
     _, symmetry = searched(without("each-promiser-once", separate_roles(4, 1, 1)), by_symmetry=True)
-    with pytest.raises(NamesMatterError, match="does something else under other names"):
+    with pytest.raises(NamesMatterError, match="behaves differently when nodes are renamed"):
         symmetry.check_no_flaw()
 
 

@@ -113,7 +113,7 @@ def _ca_identity(
     key_id = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
     for extension in found.extensions:
         if isinstance(extension.value, x509.BasicConstraints) and not extension.value.ca:
-            raise MisuseError(f"{path} may not sign certificates: name a CA in [tls]")
+            raise MisuseError(f"{path} is not a CA certificate: specify one in [tls]")
         if isinstance(extension.value, x509.SubjectKeyIdentifier):
             key_id = extension.value  # a CA may choose any ID
     return found.subject, key_id

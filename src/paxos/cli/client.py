@@ -336,7 +336,9 @@ def wanted_members(
     for argument in add:
         node_id, address = _parse_member(argument, cluster)
         if node_id in members or node_id in remove:
-            raise MisuseError(f"{node_id} is already a member: give a new disk a new node ID")
+            raise MisuseError(
+                f"{node_id} is already a member: a node with a new disk needs a new node ID"
+            )
         members[node_id] = Member(node_id, "", address)
     if not members:
         raise MisuseError("this would remove the last member: keep one")

@@ -48,7 +48,7 @@ def begin_log(form: str) -> None:
     if form == "json":
         handler.setFormatter(JSONLines())
         sys.excepthook = lambda _, error, __: log.critical(
-            "a bug has ended this node", exc_info=error
+            "this node stopped because of an internal error", exc_info=error
         )
     else:
         handler.setFormatter(PrintableFormatter("%(asctime)s %(levelname)s %(message)s"))

@@ -189,7 +189,8 @@ def decode_state(data: bytes) -> DurableState[bytes]:
     wire = decoded(_to_state, data)
     if wire.version != STATE_VERSION:
         raise MalformedError(
-            f"a durable state of version {wire.version}; this library reads {STATE_VERSION}"
+            f"unsupported durable state version {wire.version}: "
+            f"this library reads version {STATE_VERSION}"
         )
     require_real(wire.promised, may_be_none=True)
     if wire.accepted is not None:

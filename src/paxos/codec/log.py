@@ -115,7 +115,7 @@ def _check_proposal(proposal: Proposal[Entry[bytes]]) -> None:
     require_real(proposal.id)
     entry = proposal.value
     if isinstance(entry, Commands) and sum(map(len, entry.commands)) > MAX_ENTRY_BYTES:
-        raise MalformedError(f"commands of more than {MAX_ENTRY_BYTES} bytes in one entry")
+        raise MalformedError(f"the commands in one entry exceed {MAX_ENTRY_BYTES} bytes")
 
 
 # Records
@@ -145,7 +145,9 @@ def record_headers(batch: bytes) -> Iterator[RecordHeader]:
         kind, length, number = _HEADER.unpack_from(batch, at)
         at += RECORD_HEADER_BYTES
         if not PROMISE <= kind <= CHOSEN or length > end - at or number > MAX_NUMBER:
-            raise MalformedError(f"a record of kind {kind}, {length} bytes and number {number}")
+            raise MalformedError(
+                f"invalid record header: kind {kind}, length {length}, number {number}"
+            )
         yield kind, number, at, length
         at += length
 

@@ -92,7 +92,9 @@ class Log(Immutable, Generic[C]):
     def recover(cls, identity: Identity, state: LogState[C], limits: Limits[C]) -> Self:
         """Return the log after a restart, which ends every ballot (see `Node.recover`)."""
         if not state.configurations.steps:
-            raise MisuseError("this log state does not say who decides: give a new log its members")
+            raise MisuseError(
+                "this log state has no members: pass the members when you create a log"
+            )
         start, configurations = state.chosen_below, state.configurations
         votes = state.votes[max(start - state.first, 0) :]
         highest = max((v.id for v in votes if v is not NOTHING_ACCEPTED), default=NO_PROPOSAL)

@@ -151,9 +151,13 @@ class Lease:
 
     def __post_init__(self) -> None:
         if not 0.0 < self.duration < NEVER:
-            raise MisuseError(f"a lease lasts a number of seconds above 0, not {self.duration}")
+            raise MisuseError(
+                f"the lease duration must be positive and finite, got {self.duration}"
+            )
         if not 0.0 <= self.drift < 1.0:
-            raise MisuseError(f"the drift of a lease is 0 or more and below 1, not {self.drift}")
+            raise MisuseError(
+                f"the lease drift must be at least 0 and less than 1, got {self.drift}"
+            )
 
     def check_within(self, timing: Timing) -> None:
         """Raise `MisuseError` if the lease exceeds the election timeout, or drift consumes it."""
@@ -162,7 +166,7 @@ class Lease:
                 f"a lease of {self.duration} s outlasts the liveness window: {timing.window} s"
             )
         if self.held_of(self.duration) <= 0.0:
-            raise MisuseError(f"a drift of {self.drift} leaves nothing of the lease")
+            raise MisuseError(f"a drift of {self.drift} leaves no usable lease time")
 
     def held_of(self, granted: float) -> float:
         """Return how long a leader may rely on a lease of `granted` seconds, by its own clock.

@@ -225,7 +225,8 @@ class Calling:
                     connected = server.world.peers.connected
                     missing = [name for name, is_up in connected.items() if not is_up]
                     log.warning(
-                        "%s: no node leads yet, and calls wait until most nodes run. Missing: %s",
+                        "%s: there is no leader yet: calls wait until a majority of nodes are "
+                        "running. Missing: %s",
                         server.identity.node_id,
                         ", ".join(missing) or "none, so a leader should come soon",
                     )
@@ -272,6 +273,6 @@ def _guarded(call: Call[Any], holding: HeldLock | None) -> Call[Any]:
         return Objects.guarded.call(holding.lock, holding.fencing_token, call.payload)
     except AttributeError:
         raise MisuseError(
-            "`holding` takes the `held` of `async with cluster.lock(name) as held`, not "
+            "`holding` must be the handle from `async with cluster.lock(name) as held`, got "
             f"{holding!r:.100}"
         ) from None

@@ -108,7 +108,11 @@ class Locks:
             request.lock == lock and block.what == LOCK and (block.thread or block.task) is caller
             for request, block in self._blocks.items()
         ):
-            log.warning("the lock %r is held by the code that waits for it: use one block", lock)
+            log.warning(
+                "the lock %r is not reentrant, and the caller already holds it: "
+                "remove the nested block",
+                lock,
+            )
         async with self._holding(partial(self._holder.want, lock, note), timeout) as (_, held):
             yield held
 

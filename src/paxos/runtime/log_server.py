@@ -428,7 +428,7 @@ class LogServer:
                 else:
                     inputs.append(PartReceived(peer.node_id, part))
             else:
-                raise MalformedError("a frame that is neither an envelope nor part of a snapshot")
+                raise MalformedError("unexpected frame: not an envelope or a snapshot part")
         if inputs:
             self.world.feed(*inputs)
 

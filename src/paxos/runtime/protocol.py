@@ -121,7 +121,7 @@ def decoded(decoder: Decoder[T], body: bytes) -> T:
     try:
         return decoder.decode(body)
     except UNREADABLE as error:
-        raise MalformedError(f"{len(body)} bytes that do not fit the protocol: {error}") from error
+        raise MalformedError(f"cannot decode a {len(body)}-byte frame: {error}") from error
 
 
 # Each decodes the body of a frame, and raises only `MalformedError`.

@@ -257,7 +257,7 @@ class MachineMethod(Generic[S, P, R]):
             payload = self._arguments.encode_for_all(self.arguments(*args, **kwargs))
             self._arguments.decode(payload)
         except (TypeError, OverflowError, *UNREADABLE) as error:
-            raise MisuseError(f"call it as {self}: {error}") from error
+            raise MisuseError(f"invalid arguments ({error}): the signature is {self}") from error
         return Call(self.name, self.kind, payload, self._answers.decoder)
 
     def is_known(self, payload: bytes, version: int) -> bool:

@@ -586,8 +586,8 @@ class Replica(Generic[M]):
             )
         if not knows(self.machine.version, description.active_version):
             raise SnapshotError(
-                f"its commands are of version {version_text(description.active_version)}, and this "
-                f"node's code knows {version_text(self.machine.version)}: install newer code"
+                f"it requires command version {version_text(description.active_version)}, but "
+                f"this node supports only {version_text(self.machine.version)}: install newer code"
             )
         if description.limits != self.limits:
             raise SnapshotError(f"it has {description.limits}: give this replica the same limits")

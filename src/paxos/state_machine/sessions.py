@@ -156,7 +156,9 @@ def decode_request(data: bytes) -> Request:
     if len(data) > MAX_VALUE_BYTES:
         raise MalformedError(f"{len(data)} bytes: a request has at most {MAX_VALUE_BYTES}")
     if data[:1] != REQUEST_VERSION:
-        raise MalformedError(f"a request of version {data[:1].hex()}, not {REQUEST_VERSION.hex()}")
+        raise MalformedError(
+            f"unsupported request version {data[:1].hex()}, expected {REQUEST_VERSION.hex()}"
+        )
     try:
         request = _decoder.decode(memoryview(data)[1:])
     except UNREADABLE as error:
@@ -359,7 +361,7 @@ class Sessions:
                     continue
                 found = _parts.decode(part)
             except UNREADABLE as error:
-                raise MalformedError(f"these are not sessions: {error}") from error
+                raise MalformedError(f"invalid session data: {error}") from error
             for session in found:
                 sessions._sessions[session.id] = session
                 sessions._opened_by[session.number] = session.id

@@ -185,7 +185,7 @@ def _kind(number: int) -> PartKind:
     try:
         return PartKind(number)
     except ValueError:
-        raise MalformedError(f"a part of kind {number}") from None
+        raise MalformedError(f"unknown snapshot part kind {number}") from None
 
 
 def _checksum(content: bytes) -> bytes:

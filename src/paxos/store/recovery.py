@@ -124,7 +124,7 @@ def _index_of(records: Records, first_kept: int) -> SlotIndex:
     highest = max(records.slots, default=0)
     if highest - first_kept > MAX_SLOTS:
         position = records.positions[records.slots.index(highest)]
-        raise records.corrupt(position, f"a vote in slot {highest}")
+        raise records.corrupt(position, f"a vote has an impossibly high slot number, {highest}")
     index = SlotIndex(first_kept)
     for slot, position, length in zip(
         records.slots, records.positions, records.lengths, strict=True
@@ -154,7 +154,9 @@ def _configurations(
         if anchor.snapshot_below <= slot < chosen_below:
             vote = _vote(records, index, slot, read)
             if vote is NOTHING_ACCEPTED or not isinstance(vote.value, Change):
-                raise records.corrupt(index.place(slot)[0], "a change without members")
+                raise records.corrupt(
+                    index.place(slot)[0], "a membership change is missing from its slot"
+                )
             configurations = configurations.having_chosen(slot, vote.value, anchor.window)
     return configurations.from_slot(chosen_below)
 

@@ -68,7 +68,7 @@ PAPER = {
 
 
 def in_paper_terms(text: str) -> str:
-    """Rewrite a caption or a label with Prepare, Promise, Accept and Accepted."""
+    """Rewrite a caption or label in the paper's terms: Prepare, Promise, Accept and Accepted."""
     for pattern, replacement in PAPER.items():
         text = re.sub(pattern, replacement, text)
     return text

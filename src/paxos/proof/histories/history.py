@@ -295,7 +295,9 @@ class _Pairing:
 
     def _invoke(self, number: int, event: Event) -> None:
         if event.f is None:
-            raise HistoryError(number, 'an invoke must name its operation: give "f"')
+            raise HistoryError(
+                number, 'an invoke event needs an "f" field that names its operation'
+            )
         if event.process in self._in_flight:
             index = self._in_flight[event.process]
             opened = None if index is None else self._operations[index]

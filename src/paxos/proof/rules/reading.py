@@ -113,10 +113,10 @@ def _facts(items: str, place: str) -> dict[str, str]:
     for fact, text in facts.items():
         pattern = FACTS.get(re.sub(r"^Contradicts M\d+$", "Contradicts M1", fact))
         if pattern is None:
-            raise MisuseError(f"{place}: no fact is called {fact!r}. There are {', '.join(FACTS)}")
+            raise MisuseError(f"{place}: unknown fact {fact!r}: expected one of {', '.join(FACTS)}")
         if not re.fullmatch(pattern, text):
             right = "`rule.py` lists the outcomes" if fact == "Breaks" else f"Write it as {pattern}"
-            raise MisuseError(f"{place}: {fact} is {text!r}. {right}")
+            raise MisuseError(f"{place}: invalid value {text!r} for {fact}. {right}")
     missing = {"Breaks", "Found by", "Test"} - facts.keys()
     if missing or not facts.keys() & {"Mutant", "Mutant of a log"}:
         raise MisuseError(f"{place}: name the fact {min(missing, default='Mutant')}")

@@ -173,7 +173,8 @@ def bounds_of(rule: Rule, *, broken: bool = True) -> Bounds:
     """
     if rule.found_by is not FoundBy.EXPLORER:
         raise MisuseError(
-            f"no exploration shows {rule.id}: it is found by {rule.found_by.value} ({rule.test})"
+            f"the explorer cannot detect a violation of {rule.id}: "
+            f"it is found by {rule.found_by.value} ({rule.test})"
         )
     named: dict[str, Any] = {
         "members": ("A", "B", "C"),

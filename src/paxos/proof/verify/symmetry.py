@@ -225,7 +225,7 @@ class Symmetry:
                 image = self._renamed_question(order, asked)
                 if self._answer(asked, order) != self._answer(image):
                     node_id = self._encoding.node_ids[asked[0]]
-                    raise NamesMatterError(f"{node_id} does something else under other names")
+                    raise NamesMatterError(f"{node_id} behaves differently when nodes are renamed")
                 if image not in seen:
                     seen.add(image)
                     todo.append(image)

@@ -250,7 +250,8 @@ def _copied(data_dir: Path, beside: Path | None) -> Generator[LogStore]:
                 scratch = stack.enter_context(scratch_dir(parent))
             except OSError as error:
                 raise BackupError(
-                    f"cannot copy {data_dir} beside {beside or 'TMPDIR'}: {error.strerror}"
+                    f"cannot create a temporary copy of {data_dir} in "
+                    f"{beside.parent if beside else 'TMPDIR'}: {error.strerror}"
                 ) from error
             try:
                 _copy(data_dir, scratch)

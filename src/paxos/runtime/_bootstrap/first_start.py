@@ -146,8 +146,8 @@ def _open(
         if cluster.joining:
             raise MisuseError(
                 f"{node_id} has no data directory at {data_dir}, but the cluster is already "
-                "bootstrapped: its cluster.toml has a node with joins = true. Bring the "
-                f"directory back. If it is lost, replace {node_id}"
+                "bootstrapped: its cluster.toml has a node with joins = true. Restore the "
+                f"directory. If it is lost, replace {node_id}"
             )
         prepare(cluster, node_id, data_dir, disk=disk)
     return durable.open(data_dir / BOOTSTRAP_DIR, cluster=cluster.name, node_id=node_id, disk=disk)

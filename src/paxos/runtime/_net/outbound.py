@@ -156,7 +156,9 @@ class Peers:
         if node_id not in self._links and node_id not in self._members:
             non_members = self._links.keys() - self._members.keys()
             if len(non_members) >= MAX_NON_MEMBERS:
-                raise MalformedError("too many nodes that are not members: add or remove some")
+                raise MalformedError(
+                    "too many non-member nodes are connected: add them as members or stop them"
+                )
         try:
             if address:
                 self._add_address(node_id, address)

@@ -48,9 +48,9 @@ def check_class_attributes(
         for name in _changed_by(function, cls) if values else ():  # avoid parsing most functions
             if name in values:
                 raise MisuseError(
-                    f"{function.__qualname__} changes {name}, and no snapshot holds that: annotate "
-                    f"it in the class, as in `{name}: dict[str, int]`. Only a cache may be a "
-                    "ClassVar"
+                    f"{function.__qualname__} changes {name}, which is not included in snapshots: "
+                    f"annotate it in the class, as in `{name}: dict[str, int]`. Only a cache may "
+                    "be a ClassVar"
                 )
 
 
@@ -71,8 +71,8 @@ def warnings_of(machine: Any) -> Iterator[str]:
     for function in filter(isfunction, [unwrap(item.function) for item in commands]):
         for name in sorted(_module_variables(function)):
             yield (
-                f"{function.__qualname__} changes the variable {name} of its module, and no "
-                "snapshot holds that. Unless it is a cache, make it an annotated attribute"
+                f"{function.__qualname__} changes the variable {name} of its module, which is not "
+                "included in snapshots. Unless it is a cache, make it an annotated attribute"
             )
         for name in sorted(_missing_modules(function)):
             yield (
