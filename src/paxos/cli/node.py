@@ -93,7 +93,8 @@ def run_node(options: argparse.Namespace, out: Output) -> Answer:
             raise MisuseError("name the node, as in: paxos node --node A")
         if not options.cluster.is_file() or options.cluster.parent in DESCRIPTOR_DIRS:
             raise MisuseError(
-                f"the cluster file is a stream, so name the data directory, as in: paxos node "
+                "there is no default data directory when the cluster file is a stream: "
+                "name the data directory, as in: paxos node "
                 f"--node {node_id} --cluster {options.cluster} ./{cluster.name}-{node_id}"
             )
         data_dir = data_dir_of(cluster, node_id, options.cluster.parent)

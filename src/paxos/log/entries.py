@@ -96,8 +96,9 @@ class Configuration(Encodable):
         if not (phase1 or phase2) and self.quorums != Quorums.majority(self.quorums.members):
             if len(changed.members) != len(self.members):
                 raise MisuseError(
-                    f"quorums are {self.phase1} and {self.phase2} of {len(self.members)} members, "
-                    f"not majorities: give phase1 and phase2 for {len(changed.members)} members"
+                    f"the cluster uses custom quorum sizes ({self.phase1} and {self.phase2} of "
+                    f"{len(self.members)} members): "
+                    f"give phase1 and phase2 for {len(changed.members)} members"
                 )
             phase1, phase2 = self.phase1, self.phase2
         return Configuration(changed.members, phase1, phase2)

@@ -292,7 +292,7 @@ class StoreSuite(StoreBench):
 
     @pytest.mark.parametrize("bits", [0xFF, 0x01], ids=["all-bits", "one-bit"])
     def test_no_damaged_byte_goes_unnoticed(self, bits: int) -> None:
-        """This holds at any offset in any file of the store."""
+        """Corrupting any byte of any file must raise an error or leave the state intact."""
         state, expected = self.saved()
         for path, offset in self._offsets(state):
             how = f"Bit rot changed byte {offset} of {path}."

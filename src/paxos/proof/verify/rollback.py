@@ -155,7 +155,7 @@ class RollbackModel:
         return detector
 
     def _after_start(self, directory: DataDir, run: int, saved: Knowledge) -> int:
-        """Start a run from the saved records."""
+        """Return the state of a data directory after its node starts from the saved records."""
         began = len(directory.batches)
         saved = saved._replace(note=self._load(directory, saved).start(run, began).note)
         return self._number(directory._replace(run=run, began=began, memory=saved, saved=saved))

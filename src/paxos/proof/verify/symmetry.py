@@ -151,7 +151,7 @@ class Symmetry:
         self._meanings[bit] = of
         named = [at for at, without in enumerate(self._removals) if without(of) is not of]
         if len(named) > 1:
-            raise NamesMatterError("a message names two nodes that differ by their names alone")
+            raise NamesMatterError("a message refers to more than one interchangeable node")
         for place in named:
             self._piece_masks[place] |= bit
 

@@ -169,7 +169,7 @@ def pending_bootstrap(data_dir: Path, disk: durable.Disk | None = None) -> Boots
 
 
 def forget_unjoined(data_dir: Path, disk: durable.Disk | None = None) -> None:
-    """Remove a bootstrap record that has joined no plan, and has therefore promised nothing.
+    """Remove the bootstrap record if the node has not yet committed to a bootstrap plan.
 
     A first start that was refused or interrupted leaves such a record. Raises `LockedError` if a
     node is running in this directory.

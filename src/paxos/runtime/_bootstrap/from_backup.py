@@ -1,8 +1,8 @@
 """Creating an initial member's log from a backup.
 
-A restored cluster is a new cluster. It has another name, and its first slot is higher than any slot
-that the old one can have reached. So clients and nodes of the lost cluster cannot mistake it for
-theirs, and no session, fencing token or position is ever reused.
+A restored cluster is a new cluster. It has a different name, and its first slot is higher than any
+slot that the old cluster could have reached. So clients and nodes of the lost cluster cannot
+mistake it for theirs, and no session, fencing token or position is ever reused.
 """
 
 from __future__ import annotations

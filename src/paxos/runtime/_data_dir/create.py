@@ -158,8 +158,8 @@ def _check_capacity(store: durable.Store, data_dir: Path, cluster: Cluster) -> N
     """Reject a store that cannot hold the largest value, before such a value stops the node."""
     if store.capacity < cluster.value_bytes + STATE_OVERHEAD:
         raise MisuseError(
-            f"{data_dir} has no room for values of {cluster.value_bytes} bytes: do not raise "
-            "value_bytes"
+            f"{data_dir} has no room for values of {cluster.value_bytes} bytes: restore the "
+            "previous value_bytes in the cluster file"
         )
     with suppress(MalformedError):  # the caller reads the state, and reports this error
         accepted = decode_state(store.state).accepted

@@ -130,7 +130,7 @@ class Administrator:
             self._ask(node_id, calls.AskForTransfer(0, self._rng.choice(node.log.voters)))
 
     def _activate(self, node_id: str) -> None:
-        """Request an unsupported version, both properly and as a forbidden client command."""
+        """Try to activate an unsupported version, by an admin request and by a client command."""
         version = KeyValueMachine.version + 1
         self._ask(node_id, calls.AskToActivate(0, version))
         self._ask(node_id, calls.Submit(0, encode_request(ActivateVersion(version, 0))))
