@@ -128,7 +128,9 @@ class World(Protocol[D]):
 
     def answer(self, client: Any, reply: Any) -> None:
         """Send a reply to a client."""
-        raise MisuseError(f"this world has no clients: write answer() for {client!r}: {reply!r}")
+        raise MisuseError(
+            f"this world has no clients: implement answer() for {client!r}: {reply!r}"
+        )
 
     def catch_up(self, recipient: str, part: Any) -> None:
         """Send catch-up data to another node when its connection is idle. It may be lost."""

@@ -161,7 +161,7 @@ def test_its_own_messages_do_not_drown_a_node_in_its_outputs() -> None:
 
 def test_a_bare_machine_needs_no_clients_and_no_jobs() -> None:
     for call in (lambda: Alone().answer("a client", "yes"), lambda: Alone().work("a job")):
-        with pytest.raises(MisuseError, match=r"write (answer|work)\(\)"):
+        with pytest.raises(MisuseError, match=r"implement (answer|work)\(\)"):
             call()
     Alone().catch_up("B", "a part")
     Alone().note("a line")

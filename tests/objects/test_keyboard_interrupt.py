@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import atexit
+import gc
 import sys
 import threading
 from collections.abc import Callable, Generator, Iterator
@@ -71,6 +72,13 @@ def at_every_line(program: Callable[[Interrupt], None]) -> Iterator[Interrupt]:
             assert line > 20
             print(f"{line} lines")  # noqa: T201 - the size of the sweep
             return
+
+
+@pytest.fixture(autouse=True)
+def collect_garbage():
+    """Finalize interrupted coroutines here, so that their warnings do not fail a later test."""
+    yield
+    gc.collect()
 
 
 @pytest.fixture
