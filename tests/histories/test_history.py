@@ -133,7 +133,7 @@ def test_notes_on_injected_faults_are_no_operations() -> None:
         ([{"process": 1}], 1, "type"),
         ([CALL | {"value": 1.5}], 1, "whole"),
         ([CALL | {"value": {"a": 1}}], 1, "whole"),
-        ([event(1, "invoke")], 1, 'give "f"'),
+        ([event(1, "invoke")], 1, 'needs an "f" field'),
         ([event(1, "ok")], 1, "no pending operation"),
         ([event(2, "info")], 1, "leave out other lines"),
         ([CALL, CALL], 2, "is still waiting for the response to line 1"),
