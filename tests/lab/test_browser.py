@@ -88,9 +88,20 @@ def show(page: Page, link: str) -> None:
     page.evaluate(
         """async (link) => {
             const { style } = document.documentElement;
-            style.removeProperty("--pace"); // every answer sets it again
-            location.hash = link;
-            while (!style.getPropertyValue("--pace")) await new Promise((r) => setTimeout(r, 2));
+            const pause = () => new Promise((r) => setTimeout(r, 2));
+            await new Promise(requestAnimationFrame); // so that a pending resize event comes first
+            // Requests are sent one at a time, so all earlier ones are shown when this one is sent.
+            const original = window.fetch;
+            window.fetch = (url, options) => {
+                if (JSON.parse(options.body).do === "link") {
+                    window.fetch = original;
+                    style.removeProperty("--pace"); // every answer sets it again
+                }
+                return original(url, options);
+            };
+            history.pushState(null, "", `#${link}`);
+            dispatchEvent(new PopStateEvent("popstate"));
+            while (window.fetch !== original || !style.getPropertyValue("--pace")) await pause();
         }""",
         link,
     )
