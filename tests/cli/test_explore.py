@@ -88,7 +88,7 @@ def test_symmetric_states_are_visited_once_by_default(
     assert once["states"] < each["states"] <= once["renamings"] * once["states"]
     assert (each["renamings"], once["exhausted"]) == (1, True)
     assert main(three) == 0
-    assert "that differ only in names" in capsys.readouterr().out
+    assert "each represents up to 6 symmetric states" in capsys.readouterr().out
 
 
 def test_lamports_specification_has_as_many_states_as_tlc_counts(capsys: Capture) -> None:

@@ -180,10 +180,12 @@ async def test_a_crashed_client_loses_its_lock_under_paxos_node(one: LogLoopback
     try:
         async with connect(one.cluster) as a, connect(one.cluster) as b:
             a.locks = locks.Locks(a, 1.0)
+            async with b.lock("invoices") as first:
+                pass
             with pytest.raises(LockLostError):
                 await hold_and_fall_silent(a)
             async with b.lock("invoices", timeout=60) as held:
-                assert held.fencing_token == 2
+                assert held.fencing_token == first.fencing_token + 2
     finally:
         await node.end(signal.SIGTERM)
 
