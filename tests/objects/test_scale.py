@@ -120,7 +120,7 @@ async def steps_of_operations(size: int) -> dict[str, list[int]]:
         runs, found = operations(cluster, size), {}
         runs["a program ends"] = lambda: end_program(program, local.dict[int, int]("online"))
         for name, run in runs.items():
-            periodic = () if name in {"idle", "a program ends"} else (Objects.tick, Objects.renew)
+            periodic = () if name in {"idle", "a program ends"} else (Objects.elapse, Objects.renew)
             with counting(*periodic) as found[name]:
                 await asyncio.ensure_future(run())
         return found

@@ -9,7 +9,8 @@ from typing import Any, ClassVar
 from msgspec.msgpack import decode
 
 from paxos.engine.long_poll import Topic, Topics
-from paxos.objects._machine.leases import LONGEST_TICK, QUEUE, LeaseStore, line_of
+from paxos.objects._machine.expiry import ExpiryStore
+from paxos.objects._machine.leases import LONGEST_TICK, QUEUE, line_of
 from paxos.objects._machine.store import (
     ITEM_BYTES,
     LARGEST,
@@ -37,7 +38,7 @@ __all__ = [
 ]
 
 
-class Objects(LeaseStore, Topics):
+class Objects(ExpiryStore, Topics):
     """Dicts, counters, sets, queues and locks, by name.
 
     A command with `since` requires that version on all nodes. Its first use activates the version.

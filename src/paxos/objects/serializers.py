@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from copy import copy
+from datetime import timedelta
 from functools import cached_property
+from math import ceil
 from typing import Any, Final, Generic, TypeVar
 
 import msgspec
@@ -17,6 +19,9 @@ from paxos.objects.equality import are_equal, canonical, fields_of, is_preserved
 from paxos.state_machine.errors import shown
 
 T = TypeVar("T")
+
+LONGEST_DELAY: Final = 100 * 365 * 86_400
+"""The most seconds that a timer may run, so that log time fits into 64 bits."""
 
 _SETS: Final = (inspect.SetType, inspect.FrozenSetType)
 _EXACT: Final = (
@@ -131,6 +136,18 @@ def check_seconds(timeout: float | None) -> None:
         _ = timeout is None or 0.0 + timeout
     except TypeError:
         raise MisuseError(f"`timeout` is a number of seconds, not {timeout!r:.100}") from None
+
+
+def milliseconds(name: str, duration: object, *, may_be_zero: bool = False) -> int:
+    """Convert an argument from seconds or a `timedelta`. Raises `MisuseError` if invalid."""
+    seconds = duration.total_seconds() if isinstance(duration, timedelta) else duration
+    is_allowed = not isinstance(seconds, bool) and (may_be_zero or seconds != 0)
+    if isinstance(seconds, int | float) and is_allowed and 0 <= seconds <= LONGEST_DELAY:
+        return ceil(seconds * 1000)
+    raise MisuseError(
+        f"`{name}` must be a {'non-negative' if may_be_zero else 'positive'} number of seconds or "
+        f"a timedelta, of at most 100 years, not {duration!r:.100}"
+    )
 
 
 def _encode(value: Any) -> bytes:

@@ -1,7 +1,8 @@
 """The log's clock: the leader measures elapsed time, and records it with `tick` commands.
 
-The leader ticks only while a lease exists. Without a leader, log time stops. The leader also
-activates the newest version of objects once all nodes support it.
+The leader ticks only while a timer is set, and rarely while the next deadline is far away. Without
+a leader, log time stops. The leader also activates the newest version of objects once all nodes
+support it.
 """
 
 from __future__ import annotations
@@ -9,12 +10,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager, suppress
-from typing import TYPE_CHECKING, Final
+from math import floor
+from typing import TYPE_CHECKING, Any, Final
 
 from paxos.engine.events import Called
 from paxos.engine.rpc import AskToActivate, LogReply, Submit
 from paxos.errors import MisuseError, PaxosError
 from paxos.heartbeat import NEVER
+from paxos.objects._machine.leases import BOUNDED, LONGEST_TICK
 from paxos.objects.combined import MARK, Combined
 from paxos.objects.machine import Objects
 from paxos.state_machine._typed.schemas import version_of
@@ -25,10 +28,13 @@ if TYPE_CHECKING:
     from paxos.runtime.log_server import LogServer
 
 TICK: Final = 0.5
-"""Seconds between two ticks."""
+"""Seconds between two ticks while a timer is about to start or to fire."""
+
+RARE_TICK: Final = 10.0
+"""Seconds between two ticks while the next deadline is far away. A restart can lose this much."""
 
 BUSY_TICK: Final = 0.01
-"""Seconds between two ticks while keys of ended leases remain to be removed."""
+"""Seconds between two ticks while the last one has left work to do."""
 
 TIMEOUT: Final = 5.0
 """Seconds until a tick without a reply is retried."""
@@ -39,33 +45,54 @@ class Ticker:
 
     def __init__(self) -> None:
         self._seen = -1
-        self._since = 0.0
+        self._since = 0
+        """The time of this node, in milliseconds, that corresponds to the log time `_seen`."""
 
-    def due(self, objects: Objects, now: float) -> Call[None] | None:
-        """Return the next tick, or None if it is too early. `now` is in monotonic seconds.
+        self._sent: dict[tuple[int, int, int] | None, int] = {}
+        """The latest tick that this node has submitted, and when it was measured."""
 
-        Time counts only from when this node saw the last tick. So log time never runs faster than
-        the fastest node clock, no matter how many nodes tick.
+    def due(self, objects: Objects, now: float, *, may_tick: bool = True) -> Call[Any] | None:
+        """Return a tick to submit, or None if it is too early. `now` is in monotonic seconds.
+
+        Time counts from when this node measured the last tick, so that none is lost while a tick is
+        committed. After another node's tick, it counts from when this node saw it. So log time
+        never runs faster than the fastest node clock, no matter how many nodes tick.
         """
+        clock = floor(now * 1000)
         if objects.now != self._seen:
-            self._seen, self._since = objects.now, now
-        elapsed = now - self._since
-        if elapsed < interval(objects) or not (objects.leases or objects.ended):
+            self._seen, self._since = objects.now, self._sent.get(objects.last_tick, clock + 1)
+        if not may_tick or clock - self._since < interval(objects) * 1000:
             return None
-        return Objects.tick.call(self._seen, int(elapsed * 1000))
+        # A leader that was paused must not expire the leases that nobody could renew meanwhile.
+        passed = min(clock - self._since, int((_lull(objects) - TICK) * 1000) + LONGEST_TICK)
+        if objects.active_version < BOUNDED:
+            return Objects.tick.call(self._seen, passed)
+        self._sent = {(self._seen, passed, objects.timers_set): clock}
+        return Objects.elapse.call(self._seen, passed, objects.timers_set)
 
 
 def interval(objects: Objects) -> float:
     """Return the seconds between two ticks."""
-    return BUSY_TICK if objects.ended else TICK
+    is_due = bool(objects.schedule) and objects.schedule[0] <= objects.now
+    if is_due or objects.ended or len(objects.starting) > objects.max_removed:
+        return BUSY_TICK
+    if objects.starting or (objects.leases and objects.last_tick is None):
+        return TICK
+    return _lull(objects) if objects.schedule else NEVER
+
+
+def _lull(objects: Objects) -> float:
+    """Return how long the running countdowns can do without a tick: a tenth of the shortest."""
+    left = (objects.schedule[0] - objects.now) / 1000 if objects.schedule else 0.0
+    return min(max(TICK, left / 10), RARE_TICK)
 
 
 @asynccontextmanager
 async def ticking(server: LogServer) -> AsyncGenerator[None]:
-    """Advance the clock that expires leases, whenever this node is the leader.
+    """Advance the clock that expires leases and keys, whenever this node is the leader.
 
     `join` does this for you. If you serve objects from `serve_log`, run every node inside this
-    context manager. Otherwise, a crashed client keeps its locks forever.
+    context manager. Otherwise, a crashed client keeps its locks forever, and no key expires.
 
     Args:
         server: A node whose state machine comes from `with_objects`.
@@ -98,22 +125,22 @@ class _Clock:
 
     async def run(self) -> None:
         while True:
-            await asyncio.sleep(interval(self._machine.objects) / 2)
+            await asyncio.sleep(min(interval(self._machine.objects), TICK / 2))
             now = asyncio.get_running_loop().time()
             with suppress(PaxosError):  # the node reports its own failure
                 if self._server.leads and self._is_outdated:
                     version = version_of(Objects.version, 1)
                     self._server.world.feed_soon(Called(self, AskToActivate(0, version)))
-                call = self._due()
-                if call is not None and now >= self._next_at and self._server.leads:
+                may_tick = now >= self._next_at and self._server.leads
+                if call := self._ticker.due(self._machine.objects, now, may_tick=may_tick):
                     self._next_at = now + TIMEOUT
                     request = encode_request(ClientRequest(None, 0, 0, MARK + call.payload))
                     self._server.world.feed_soon(Called(self, Submit(0, request)))
 
     def reply(self, _: LogReply) -> None:
-        """Restart the measurement, because the tick has been applied."""
+        """Allow the next tick. Before version 3, its time counts from now."""
         self._next_at = -NEVER
-        self._due()
+        self._ticker.due(self._machine.objects, asyncio.get_running_loop().time(), may_tick=False)
 
     @property
     def _machine(self) -> Combined:
@@ -126,6 +153,3 @@ class _Clock:
         """Whether the log runs an earlier version of objects."""
         machine = self._machine
         return machine.has_objects and machine.objects.active_version < Objects.version
-
-    def _due(self) -> Call[None] | None:
-        return self._ticker.due(self._machine.objects, asyncio.get_running_loop().time())

@@ -134,6 +134,7 @@ class LeaseStore(ObjectStore):
     def open_lease(self, lease: int, length: int) -> None:
         """Create a lease with an ID that the client has chosen at random."""
         self.leases[lease] = LockLease(length)
+        self._prolong(lease)
         self.ended.pop(lease, None)  # a client with a fixed seed chooses the same ID again
         self._touched.add(lease)
 
@@ -153,7 +154,7 @@ class LeaseStore(ObjectStore):
         found = self.leases.get(lease)
         if found is None:
             return None
-        found.ends = None
+        self._prolong(lease)
         kept = {*wanted}
         self._drop({lease: [it for it in found.claims if it < next_claim and it not in kept]})
         return [self.token_of(lease, number) for number in wanted]
@@ -223,6 +224,10 @@ class LeaseStore(ObjectStore):
         return None if taken is None else taken.item
 
     # Helpers.
+
+    def _prolong(self, lease: int) -> None:
+        """Restart the countdown of a lease at the next tick."""
+        self.leases[lease].ends = None
 
     def _end(self, *leases: int) -> None:
         """End leases, with all claims and keys that depend on them."""

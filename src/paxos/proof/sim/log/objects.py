@@ -8,7 +8,6 @@ from typing import Any
 from paxos.engine.rpc import LogReply, Submit
 from paxos.heartbeat import NEVER
 from paxos.objects.combined import MARK
-from paxos.objects.machine import Objects
 from paxos.objects.ticking import TICK, TIMEOUT, Ticker
 from paxos.proof.sim.log.calls import Calls
 from paxos.proof.sim.log.nodes import service_of
@@ -52,22 +51,17 @@ class Tickers:
         process = self._processes.get(node_id)
         if process is None or process.number != number:
             process = self._processes[node_id] = _Process(number, self._kind())
-        now, objects = run.stage.servers[node_id].now(), self._objects(node_id)
-        call = None if objects is None else process.ticker.due(objects, now)
-        if call is None or now < process.next_at or not service.leads:
+        machine: Any = service.replica.machine
+        now, objects = run.stage.servers[node_id].now(), machine.objects
+        may_tick = now >= process.next_at and service.leads
+        call = process.ticker.due(objects, now, may_tick=may_tick)
+        if call is None:
             return
         process.next_at = now + TIMEOUT
 
         def answered(_: LogReply) -> None:
-            """Read the clock again, because the next interval is measured from now."""
-            process.next_at, objects = -NEVER, self._objects(node_id)
-            if objects is not None:
-                process.ticker.due(objects, run.stage.servers[node_id].now())
+            process.next_at = -NEVER
+            process.ticker.due(machine.objects, run.stage.servers[node_id].now(), may_tick=False)
 
         request = encode_request(ClientRequest(None, 0, 0, MARK + call.payload))
         self._calls.ask(node_id, Submit(0, request), answered)
-
-    def _objects(self, node_id: str) -> Objects | None:
-        service = service_of(self._run.stage.servers[node_id])
-        machine: Any = service and service.replica.machine
-        return None if machine is None else machine.objects

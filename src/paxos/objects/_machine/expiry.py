@@ -1,0 +1,76 @@
+"""Keys with a time to live (TTL), which is in milliseconds here."""
+
+from typing import Final  # no future annotations: evaluating strings slows the import
+
+from paxos.objects._machine.store import ONLY
+from paxos.objects._machine.timers import Timer, TimerStore
+from paxos.objects.records import Stored
+from paxos.state_machine.application import command, query
+
+KEY: Final = "key"
+
+THERE: Final = b""
+"""The value that is stored for each item of a set. No value of a dict is empty."""
+
+
+class ExpiryStore(TimerStore):
+    """Adds TTLs to the keys of dicts and sets, and to counters.
+
+    Every write of a key clears its TTL, except an addition to an existing counter. Deleting an
+    object leaves its timers behind, so that it takes constant time. They find no key to remove,
+    because creating the key again cancels them.
+    """
+
+    @command(since=3)
+    def put_for(self, name: str, kind: str, key: bytes, value: bytes, ttl: int) -> bool:
+        """Set a key that expires. Return whether it is new."""
+        is_new = self.get(name, kind, key) is None
+        if is_new or value != THERE:
+            self.put(name, kind, key, value)
+        self._expire_after(name, key, ttl)
+        return is_new
+
+    @command(since=3)
+    def add_for(self, name: str, kind: str, amount: int, ttl: int) -> int:
+        """Like `add`, but a counter that this creates expires."""
+        is_new, total = name not in self.objects, self.add(name, kind, amount)
+        if is_new:
+            self._expire_after(name, ONLY, ttl)
+        return total
+
+    @command
+    def replace(
+        self, name: str, kind: str, key: bytes, old: bytes | None, new: bytes | None
+    ) -> bool:
+        """Also clear the TTL if the write succeeds without changing the value."""
+        is_replaced = super().replace(name, kind, key, old, new)
+        if is_replaced or new == THERE:
+            self._expire_after(name, key, None)
+        return is_replaced
+
+    @query
+    def time_left(self, name: str, kind: str, key: bytes) -> int | None:
+        """Return the rest of a key's TTL, or None if the key is permanent or missing."""
+        return None if self.get(name, kind, key) is None else self._time_left((KEY, name, key))
+
+    def _expire_after(self, name: str, key: bytes, ttl: int | None) -> None:
+        """Set or clear the TTL of a key. Call this after `_set`. A counter's key is `ONLY`."""
+        if ttl is None:
+            self._cancel_timer((KEY, name, key))
+        else:
+            self._set_timer((KEY, name, key), ttl)
+
+    def _set(self, stored: Stored, name: str, key: bytes, value: bytes | None) -> None:
+        if key != ONLY or key not in stored.entries:
+            self._cancel_timer((KEY, name, key))
+        super()._set(stored, name, key, value)
+
+    def _fire(self, timers: list[Timer]) -> None:
+        for kind, name, key in timers:
+            stored = self.objects.get(name) if kind == KEY else None
+            if stored is not None and key in stored.entries:
+                if key == ONLY:
+                    self._delete(stored, name)
+                else:
+                    self._set(stored, name, key, None)
+        super()._fire(timers)

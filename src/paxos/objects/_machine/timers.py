@@ -1,0 +1,126 @@
+"""The timer index: everything that happens after a delay in log time, such as a lease's expiry.
+
+A timer never fires early. Log time stands still between ticks, so a countdown cannot start from the
+log time of the command that sets the timer. It starts at the first tick that was *measured* after
+that command was applied.
+"""
+
+from bisect import bisect_left, insort  # no future annotations: strings slow the import
+from itertools import islice, takewhile
+from typing import Annotated, Final, TypeAlias
+
+from paxos.objects._machine.leases import BOUNDED, LONGEST_TICK, LeaseStore
+from paxos.state_machine.application import Since, command
+
+Timer: TypeAlias = tuple[str, str, bytes]
+"""The kind of a timer, which tells the layers apart, and a name and a key within that kind."""
+
+RESOLUTION: Final = 100
+"""The milliseconds that one bucket of the index spans."""
+
+LEASE: Final = "lease"
+
+
+class TimerStore(LeaseStore):
+    """Adds timers, and uses them to expire leases without visiting the others.
+
+    A layer calls `_set_timer` and `_cancel_timer`, and extends `_fire`.
+    """
+
+    starting: Annotated[dict[Timer, tuple[int, int]], Since(BOUNDED)]
+    """The number and the delay of each timer whose countdown has not started, oldest first."""
+
+    deadlines: Annotated[dict[Timer, int], Since(BOUNDED)]
+    """The deadline of each other timer, in log time."""
+
+    buckets: Annotated[dict[int, dict[Timer, None]], Since(BOUNDED)]
+    """The timers in `deadlines`, by the log time at which they fire."""
+
+    schedule: Annotated[list[int], Since(BOUNDED)]
+    """The keys of `buckets`, in order."""
+
+    timers_set: Annotated[int, Since(BOUNDED)] = 0
+    """The number of the latest timer."""
+
+    last_tick: Annotated[tuple[int, int, int] | None, Since(BOUNDED)] = None
+    """The arguments of the latest `elapse`, by which a ticker recognizes its own."""
+
+    @command
+    def tick(self, seen: int, passed: int) -> None:
+        """The tick of versions 1 and 2. One may still be in flight when version 3 is activated."""
+        if self.active_version < BOUNDED:
+            super().tick(seen, passed)
+        else:
+            self.elapse(seen, min(passed, LONGEST_TICK), self.timers_set)
+
+    @command(since=3)
+    def elapse(self, seen: int, passed: int, timers_set: int) -> bool:
+        """Advance the log time, unless it has advanced since the caller saw it. Return if it did.
+
+        This starts the countdowns of the timers up to the number `timers_set`, and fires those that
+        are due. It handles at most `max_removed` of each, and leaves the rest to later ticks.
+        """
+        if seen != self.now or passed <= 0:
+            return False
+        for number, lease in () if self.last_tick else self.leases.items():
+            if self._time_left(timer := _timer_of(number)) is None:  # it is from version 2
+                self._set_timer(timer, lease.ends - seen if lease.ends else lease.length)
+        self.now, self.last_tick = seen + passed, (seen, passed, timers_set)
+        known = takewhile(lambda it: it[1][0] <= timers_set, self.starting.items())
+        for timer, (_, delay) in [*islice(known, self.max_removed)]:
+            del self.starting[timer]
+            self.deadlines[timer] = self.now + delay
+            if (at := _bucket_of(self.now + delay)) not in self.buckets:
+                insort(self.schedule, at)
+            self.buckets.setdefault(at, {})[timer] = None
+        passed_by = takewhile(lambda at: at <= self.now, self.schedule)
+        due = [*islice((it for at in passed_by for it in self.buckets[at]), self.max_removed)]
+        for timer in due:
+            self._cancel_timer(timer)
+        self._fire(due)
+        return True
+
+    def _set_timer(self, timer: Timer, delay: int) -> None:
+        """Fire a timer after at least this many milliseconds, instead of when it was due."""
+        self._cancel_timer(timer)
+        self.timers_set += 1
+        self.starting[timer] = self.timers_set, delay
+
+    def _cancel_timer(self, timer: Timer) -> None:
+        """Cancel a timer, if it is set."""
+        if timer in self.starting:
+            del self.starting[timer]
+        elif timer in self.deadlines:
+            at = _bucket_of(self.deadlines.pop(timer))
+            del self.buckets[at][timer]
+            if not self.buckets[at]:
+                del self.buckets[at], self.schedule[bisect_left(self.schedule, at)]
+
+    def _time_left(self, timer: Timer) -> int | None:
+        """Return the milliseconds from the latest tick to a deadline, or None if there is none."""
+        if timer in self.deadlines:
+            return max(0, self.deadlines[timer] - self.now)
+        return self.starting[timer][1] if timer in self.starting else None
+
+    def _fire(self, timers: list[Timer]) -> None:
+        """Act on the timers that are due, earliest first. Each layer picks those of its kind."""
+        self._end(*(int(name) for kind, name, _ in timers if kind == LEASE))
+
+    def _prolong(self, lease: int) -> None:
+        super()._prolong(lease)
+        if self.active_version >= BOUNDED:
+            self._set_timer(_timer_of(lease), self.leases[lease].length)
+
+    def _end(self, *leases: int) -> None:
+        for lease in leases:
+            self._cancel_timer(_timer_of(lease))
+        super()._end(*leases)
+
+
+def _timer_of(lease: int) -> Timer:
+    return LEASE, str(lease), b""
+
+
+def _bucket_of(deadline: int) -> int:
+    """Round up, by at least the millisecond that a ticker's own rounding can gain."""
+    return deadline - deadline % RESOLUTION + RESOLUTION
