@@ -69,7 +69,7 @@ def test_two_concurrent_holders_are_detected() -> None:
 @pytest.mark.parametrize("ahead", [None, 5.0])
 def test_a_holder_whose_clock_is_slower_than_a_nodes_has_no_guarantee(ahead: float | None) -> None:
     court = Court()
-    court.checker.handlers[Commanded](Commanded(SetClock("A", 1.5, ahead)))
+    court.checker.on_commanded(Commanded(SetClock("A", 1.5, ahead)))
     court.checker.enters(Held(1, rate=1.4))
     court.checker.enters(Held(2, rate=1.5))
     assert court.broken == []

@@ -191,11 +191,11 @@ def test_a_ledger_notices_commands_applied_too_often_refused_ones_and_nodes_that
 ) -> None:
     broken: list[str] = []
     ledger = Ledger(Verdicts(lambda broke: broken.append(broke.invariant)))
-    ledger.asked(b"tea")
+    ledger.asked[b"tea"] += 1
     for _ in range(refused):
         ledger.refused(b"tea")
     for node_id, slot, digest in applied:
-        ledger.applied(Applied(node_id, slot, slot, TEA, [], digest))
+        ledger.on_applied(Applied(node_id, slot, slot, TEA, [], digest))
     assert broken == [wrong]
     ledger.read("B", slot=0, needed=ledger.applied_below)
     assert broken == [wrong, "reads-are-fresh"]

@@ -9,8 +9,8 @@ from paxos.proof.scenario.commands import parse
 from paxos.proof.scenario.happenings import TraceEvent
 from paxos.proof.scenario.opening import parse_opening
 from paxos.proof.scenario.words import parse_envelope, split_words
+from paxos.proof.sim.judge import nodes_of
 from paxos.proof.sim.stage import Stage
-from paxos.proof.sim.subject import subject_of
 
 H = TypeVar("H", bound=TraceEvent)
 
@@ -20,7 +20,7 @@ class Theatre:
 
     def __init__(self, opening: str) -> None:
         self.seen: list[TraceEvent] = []
-        self.stage = Stage(subject_of(parse_opening(opening)).nodes, self.seen.append)
+        self.stage = Stage(nodes_of(parse_opening(opening)), self.seen.append)
 
     def play(self, *lines: str) -> None:
         for line in lines:

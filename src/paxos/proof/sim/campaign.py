@@ -30,7 +30,6 @@ import msgspec
 
 from paxos.errors import FaultError, MisuseError, PaxosError
 from paxos.proof.rules.own_code import PARTS, WITH_HEARTBEATS, adopt
-from paxos.proof.scenario.invariants import INVARIANTS
 from paxos.proof.sim.claims import OF_A_LOG, OF_ONE_DECISION
 from paxos.proof.sim.faults import ALL_FAULTS, LOG_FAULTS, Fault, format_faults, parse_faults
 from paxos.proof.sim.log.plan import LogSimOptions
@@ -56,7 +55,7 @@ MAX_SENTENCE = 500
 
 def sometimes_of(options: SimOptions) -> tuple[tuple[str, str], ...]:
     """Return the ID and the coverage condition ("sometimes") of each invariant."""
-    claims = OF_A_LOG if isinstance(options, LogSimOptions) else (*INVARIANTS, *OF_ONE_DECISION)
+    claims = OF_A_LOG if isinstance(options, LogSimOptions) else OF_ONE_DECISION
     return tuple((claim.id, claim.sometimes) for claim in claims)
 
 

@@ -27,7 +27,6 @@ from paxos.proof.sim.log.cluster import LogCluster
 from paxos.proof.sim.log.plan import LogPlan, LogSimOptions, draw_log_plan
 from paxos.proof.sim.outcome import simulate
 from paxos.proof.sim.player import play
-from paxos.proof.sim.subject import subject_of
 from paxos.proof.sim.swarm import SimOptions
 
 MAX_REPLAYS = 6000
@@ -142,7 +141,7 @@ def replay(cluster: AnyCluster, commands: Sequence[Instruction], invariant: str)
     Return a case with only the commands that were played, or None if the invariant holds.
     """
     verdicts = Verdicts()
-    stage = CheckedStage(subject_of(cluster), verdicts)
+    stage = CheckedStage(cluster, verdicts)
     played: list[Instruction] = []
     for command in commands:
         try:

@@ -2,19 +2,36 @@
 
 The checkers use only the stage's events, not the simulator's plan. So they still work when a run is
 replayed with fewer commands.
+
+Checkers and workloads are *observers*: each of their methods named `on_...` receives the events of
+the types that its parameter is annotated with.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable
+from functools import cache
+from types import UnionType
+from typing import get_args, get_origin, get_type_hints
 
+from paxos.proof.scenario.cluster import ClusterModel
 from paxos.proof.scenario.commands import Instruction
 from paxos.proof.scenario.happenings import TraceEvent
 from paxos.proof.sim.claims import Verdicts
+from paxos.proof.sim.decision.judge import DecisionChecker
+from paxos.proof.sim.decision.nodes import DecisionNodes
+from paxos.proof.sim.log.cluster import LogCluster
+from paxos.proof.sim.log.judge import LogChecker
+from paxos.proof.sim.log.nodes import LogNodes
+from paxos.proof.sim.server import Nodes
 from paxos.proof.sim.stage import Stage
-from paxos.proof.sim.subject import Subject
-from paxos.proof.sim.watchers import Disks, Handlers, Leaders
+from paxos.proof.sim.watchers import Leaders
+
+
+def nodes_of(cluster: ClusterModel | LogCluster) -> Nodes:
+    """Return the node factory and the network for this kind of cluster."""
+    return LogNodes(cluster) if isinstance(cluster, LogCluster) else DecisionNodes(cluster)
 
 
 class CheckedStage(Stage):
@@ -22,33 +39,29 @@ class CheckedStage(Stage):
 
     def __init__(
         self,
-        subject: Subject,
+        cluster: ClusterModel | LogCluster,
         verdicts: Verdicts,
-        *others: Handlers,
+        *observers: object,
         listen: Callable[[TraceEvent], object] | None = None,
     ) -> None:
-        """`listen` receives each event before the checkers and the other handlers do."""
-        self._verdicts = verdicts
-        self.leaders = Leaders(self, subject.nodes.cluster.timing.window, verdicts)
-        self.checker = subject.checker(self, self.leaders, verdicts)
-        disks = Disks(self, self.checker, verdicts)
+        """Each event goes to `listen` first, then to the checkers, and then to the `observers`."""
+        self.nodes = nodes_of(cluster)
+        self.leaders = Leaders(self, cluster.timing.window, verdicts)
+        checker = LogChecker if isinstance(cluster, LogCluster) else DecisionChecker
+        self.checker = checker(self, self.leaders, verdicts)
         self._listen = listen
-        self._watchers = defaultdict[type, list[Callable[..., object]]](list)
-        for handlers in (self.leaders.handlers, disks.handlers, self.checker.handlers, *others):
-            for kind, handler in handlers.items():
-                self._watchers[kind].append(handler)
-        super().__init__(subject.nodes, self._report)
+        self._observers = defaultdict[type, list[Callable[..., object]]](list)
+        for observer in (self.leaders, *self.checker.observers, *observers):
+            observer_class: type = type(observer)
+            for kind, name in _subscriptions(observer_class):
+                self._observers[kind].append(getattr(observer, name))
+        super().__init__(self.nodes, self._report)
 
     def _report(self, event: TraceEvent) -> None:
         if self._listen is not None:
             self._listen(event)
-        for watcher in self._watchers[type(event)]:
-            watcher(event)
-
-    @property
-    def reached(self) -> frozenset[str]:
-        """The IDs of the invariants that were exercised."""
-        return frozenset(self._verdicts.reached | self.checker.reached)
+        for observer in self._observers[type(event)]:
+            observer(event)
 
     def perform(self, command: Instruction) -> None:
         """Perform a command, and then check the node that acted."""
@@ -57,3 +70,15 @@ class CheckedStage(Stage):
             node_id = command.about[-1]
             if not self.servers[node_id].is_performing:  # otherwise, more events will follow
                 self.checker.check(node_id)
+
+
+@cache
+def _subscriptions(observer: type) -> list[tuple[type, str]]:
+    """Return each event type that a class observes, with the method's name. Base classes first."""
+    names = [name for cls in observer.__mro__[::-1] for name in vars(cls) if name.startswith("on_")]
+    found: list[tuple[type, str]] = []
+    for name in dict.fromkeys(names):
+        hint, _ = get_type_hints(getattr(observer, name)).values()
+        kinds = get_args(hint) if isinstance(hint, UnionType) else (hint,)
+        found += [(get_origin(kind) or kind, name) for kind in kinds]
+    return found

@@ -11,7 +11,7 @@ from paxos.proof.histories.history import Event
 from paxos.proof.rules.breakage import UNBROKEN, Breakage
 from paxos.proof.scenario.commands import Instruction
 from paxos.proof.scenario.happenings import Broke, TraceEvent
-from paxos.proof.sim.claims import TALK_ENDS, surprise
+from paxos.proof.sim.claims import surprise
 from paxos.proof.sim.decision.application import Application
 from paxos.proof.sim.faults import Fault
 from paxos.proof.sim.log.life import LogWorkload
@@ -86,7 +86,7 @@ def simulate(
     except Exception as error:  # noqa: BLE001 - any exception is a violation
         broken.append(surprise(error))
     if run.stage.effects > 1000:
-        run.verdicts.reach(TALK_ENDS)
+        run.verdicts.reach("talk-ends")
     log = driver if isinstance(driver, LogWorkload) else None
     histories = log.histories.events if log else dict[str, list[Event]]()
     return RunOutcome(
@@ -94,7 +94,7 @@ def simulate(
         commands=tuple(run.commands),
         effects=run.stage.effects,
         broken=broken[0] if broken else None,
-        reached=run.stage.reached,
+        reached=run.stage.checker.reached,
         happened=run.time.happened,
         took=run.took,
         events=tuple(histories.get("kv", ())),

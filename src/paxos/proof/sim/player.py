@@ -30,16 +30,18 @@ from paxos.proof.scenario.happenings import (
     Heard,
     Left,
     Lost,
+    Narrator,
     TraceEvent,
 )
 from paxos.proof.scenario.opening import parse_opening
 from paxos.proof.scenario.transcript import NO_EFFECT, Block, Line, numbered, parse, render, rewrite
 from paxos.proof.sim.claims import Verdicts, surprise
+from paxos.proof.sim.decision.nodes import text_of_server
 from paxos.proof.sim.judge import CheckedStage
 from paxos.proof.sim.log import commands as of_a_log
 from paxos.proof.sim.log.cluster import LogCluster
+from paxos.proof.sim.log.sentences import LogNarrator, text_of_log_server
 from paxos.proof.sim.server import Server
-from paxos.proof.sim.subject import subject_of
 from paxos.quorum import Quorums
 
 MAX_STEPS = 10_000
@@ -133,9 +135,10 @@ class Player:
         """The number of messages that nodes have sent, plus the calls that they have received."""
 
         self._cut: set[Link] = set()
-        self._subject = subject_of(cluster)
-        self._narrator = self._subject.narrator()
-        self._stage = CheckedStage(self._subject, Verdicts(self._break), listen=self._watch)
+        is_log = isinstance(cluster, LogCluster)
+        self._forms = of_a_log.FORMS if is_log else commands.FORMS
+        self._narrator = LogNarrator() if is_log else Narrator()
+        self._stage = CheckedStage(cluster, Verdicts(self._break), listen=self._watch)
         self._macros: dict[type, Callable[[Any], list[str]]] = {
             commands.RunUntilQuiet: self._run,
             commands.DeliverAll: self._deliver_all_to,
@@ -165,7 +168,7 @@ class Player:
     @property
     def reached(self) -> frozenset[str]:
         """The IDs of the invariants that were exercised."""
-        return self._stage.reached
+        return self._stage.checker.reached
 
     @property
     def now(self) -> float:
@@ -197,7 +200,7 @@ class Player:
         Raises:
             MisuseError: The line is invalid, or the command is impossible in the current state.
         """
-        command = commands.parse(line, self._subject.forms)
+        command = commands.parse(line, self._forms)
         return self._macros.get(command.__class__, self._step)(command)
 
     def perform_or_fail(self, line: str) -> list[str]:
@@ -391,9 +394,9 @@ class Player:
     # Read-only macros.
 
     def _show(self, show: commands.Show) -> list[str]:
-        if show.node_id is None:
-            return [self._subject.describe(server) for server in self._stage.servers.values()]
-        return [self._subject.describe(self._stage.known(show.node_id))]
+        describe = text_of_log_server if isinstance(self.cluster, LogCluster) else text_of_server
+        names = self.servers if show.node_id is None else [show.node_id]
+        return [describe(self._stage.known(node_id)) for node_id in names]
 
 
 class _Journal:

@@ -20,24 +20,25 @@ from paxos.errors import MisuseError
 from paxos.proof.scenario import commands, happenings
 from paxos.proof.scenario.commands import Instruction
 from paxos.proof.scenario.happenings import AnyEnvelope, TraceEvent
-from paxos.proof.sim.claims import TALK_ENDS, Verdicts
+from paxos.proof.sim.claims import Verdicts
 from paxos.proof.sim.faults import CRASHES, FAILURES, Fault
 from paxos.proof.sim.judge import CheckedStage
 from paxos.proof.sim.log.commands import SetHandles, StopNode
 from paxos.proof.sim.log.plan import LogPlan
 from paxos.proof.sim.process import Process
 from paxos.proof.sim.server import Server
-from paxos.proof.sim.subject import subject_of
 from paxos.proof.sim.swarm import Injection, Outage, Plan, between, rng_for
 from paxos.proof.sim.timeline import Action, Timeline
-from paxos.proof.sim.watchers import Handlers
 from paxos.store.jobs import FinishSnapshot, InstallFetched
 
 
 class Driver(Protocol):
     """The actors that drive the nodes of a run: clients and, for a log, an administrator."""
 
-    handlers: Handlers
+    @property
+    def observers(self) -> Sequence[object]:
+        """The objects that receive the run's events: see `paxos.proof.sim.judge`."""
+        ...
 
     def begin(self) -> tuple[Action, ...]:
         """Schedule the first actions. Return the actions to cancel when the faults end."""
@@ -104,16 +105,7 @@ class Run:
         `listen` receives every event.
         """
         self._driver, cluster = driver, self.plan.cluster
-        own: Handlers = {
-            happenings.Left: self._left,
-            happenings.SaveBegan: lambda began: self.time.begin_work(began.node_id),
-            happenings.JobBegan: self._job_began,
-            happenings.Restarted: self._restarted,
-            happenings.StayedDown: self._stayed_down,
-            happenings.Ended: self._stayed_down,
-        }
-        subject = subject_of(cluster)
-        self.stage = CheckedStage(subject, self.verdicts, driver.handlers, own, listen=listen)
+        self.stage = CheckedStage(cluster, self.verdicts, *driver.observers, self, listen=listen)
         for period in self.plan.periods:
             self.time.put(period.at, self.time.begin_period, period)
         self._fault_actions = (
@@ -133,7 +125,7 @@ class Run:
 
     def _is_over(self) -> bool:
         if self.stage.effects > MAX_EFFECTS:
-            self.verdicts.report(TALK_ENDS, f"the run exceeds {MAX_EFFECTS} effects")
+            self.verdicts.report("talk-ends", f"the run exceeds {MAX_EFFECTS} effects")
         return bool(self.verdicts.broken)
 
     def heal(self, down: Sequence[str] = ()) -> None:
@@ -201,7 +193,7 @@ class Run:
 
     # Events.
 
-    def _left(self, left: happenings.Left) -> None:
+    def on_left(self, left: happenings.Left) -> None:
         envelope = left.envelope
         self.messages += 1
         if envelope.sender.node_id != envelope.recipient:
@@ -209,17 +201,17 @@ class Run:
         elif self.stage.nodes.carries_own:  # lost only if the process crashes
             self.put_for(envelope.recipient, 0.0, self.deliver, envelope)
 
-    def _job_began(self, began: happenings.JobBegan) -> None:
-        if isinstance(began.job, Restore):
+    def on_work_began(self, began: happenings.SaveBegan | happenings.JobBegan) -> None:
+        if isinstance(began, happenings.JobBegan) and isinstance(began.job, Restore):
             self.put_for(began.node_id, self.time.draw_sync(), self._report_work, began.node_id)
         else:
             self.time.begin_work(began.node_id)
 
-    def _restarted(self, restarted: happenings.Restarted) -> None:
+    def on_restarted(self, restarted: happenings.Restarted) -> None:
         self.time.schedules[restarted.node_id].invalidate()
         self._stopping.discard(restarted.node_id)
 
-    def _stayed_down(self, stayed: happenings.StayedDown | happenings.Ended) -> None:
+    def on_stayed_down(self, stayed: happenings.StayedDown | happenings.Ended) -> None:
         if stayed.node_id in self.rotten:
             self.time.happened[Fault.ROT] += 1
             if isinstance(stayed.error, CorruptError):

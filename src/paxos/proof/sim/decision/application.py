@@ -27,12 +27,10 @@ from paxos.proof.rules.breakage import AnyNode
 from paxos.proof.scenario.cluster import Kind
 from paxos.proof.scenario.commands import Deliver, ProposeValue
 from paxos.proof.scenario.happenings import Restarted, Told
-from paxos.proof.sim.claims import LEADER_EXISTS, PROGRESS, SILENCE
 from paxos.proof.sim.faults import Fault
 from paxos.proof.sim.run import Run
 from paxos.proof.sim.swarm import Outage, Plan, ValueRequest
 from paxos.proof.sim.timeline import Action
-from paxos.proof.sim.watchers import Handlers
 
 WINDOWS_ONCE_ASKED = 20.0
 """With heartbeats: the limit from a proposal request to the decision.
@@ -66,17 +64,11 @@ class Application:
     """The `Driver` of a single-decree run, which asks nodes to propose values."""
 
     def __init__(self, run: Run, plan: Plan) -> None:
-        self.plan = plan
-        self._run = run
+        self.plan, self._run, self.observers = plan, run, [self]
         self._window = plan.cluster.timing.window
         self._healed = plan.healed
         self._resending: set[str] = set()
         """The nodes whose application is retransmitting."""
-
-        self.handlers: Handlers = {
-            Told: self._told,
-            Restarted: lambda restarted: self._resending.discard(restarted.node_id),
-        }
 
     def knows(self, node_id: str) -> bool:
         """Whether this node is up and knows the decision."""
@@ -108,7 +100,10 @@ class Application:
         """Return True: the plan never damages more disks than the quorums can spare."""
         return True
 
-    def _told(self, told: Told) -> None:
+    def on_restarted(self, restarted: Restarted) -> None:
+        self._resending.discard(restarted.node_id)
+
+    def on_told(self, told: Told) -> None:
         event: Event[str] = told.event
         if isinstance(event, ValueChosen | LeaderChanged | BallotLost):
             self._run.time.changes += 1
@@ -161,7 +156,7 @@ class Application:
         else:
             self._check_by_asking()
         if not run.verdicts.broken and not knew:
-            run.verdicts.reach(PROGRESS)
+            run.verdicts.reach("progress")
         if not run.verdicts.broken and not plan.unhealthy:
             self._check_silence()
 
@@ -170,15 +165,15 @@ class Application:
         if not self.plan.afterwards:
             if not run.within("leader", WINDOWS_TO_SETTLE, self._is_settled):
                 sentence = f"no leader has a quorum after {WINDOWS_TO_SETTLE:.0f} election timeouts"
-                run.verdicts.report(LEADER_EXISTS, sentence)
+                run.verdicts.report("leader-exists", sentence)
                 return
             if not self._all_know():
-                run.verdicts.reach(LEADER_EXISTS)
+                run.verdicts.reach("leader-exists")
                 self.propose(run.time.rng.choice(self._healed), "last")
         if not run.within("decision", WINDOWS_ONCE_ASKED, self._all_know):
             undecided = ", ".join(n for n in self._healed if not self.knows(n))
             sentence = f"{undecided}: undecided for {WINDOWS_ONCE_ASKED:.0f} election timeouts"
-            run.verdicts.report(PROGRESS, sentence)
+            run.verdicts.report("progress", sentence)
 
     def _check_by_asking(self) -> None:
         """Let the proposers start ballots one at a time, so that they do not duel.
@@ -192,7 +187,7 @@ class Application:
             while not run.verdicts.broken and not knows():
                 if run.time.now >= began + WINDOWS_FOR_ONE * self._window:
                     sentence = f"{node_id} is undecided for {WINDOWS_FOR_ONE:.0f} election timeouts"
-                    run.verdicts.report(PROGRESS, sentence)
+                    run.verdicts.report("progress", sentence)
                     return
                 self._ask(node_id)
                 run.time.run_until(run.time.now + self._window / 10, knows)
@@ -225,8 +220,8 @@ class Application:
         run.time.run_until(run.time.now + WINDOWS_OF_SILENCE * self._window)
         if not (run.messages == before and self._is_quiet()):
             sentence = f"{run.messages - before} messages were sent after all nodes had decided"
-            run.verdicts.report(SILENCE, sentence)
-        run.verdicts.reach(SILENCE)
+            run.verdicts.report("silence", sentence)
+        run.verdicts.reach("silence")
 
     def _is_quiet(self) -> bool:
         """Whether no node has a timer set."""

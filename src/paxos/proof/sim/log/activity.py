@@ -1,7 +1,7 @@
 """The base class for a workload on shared objects, together with its checker.
 
-To add one, subclass `Activity` and list the class in `sharing.ACTIVITIES`. The class name seeds its
-random generator, so renaming it changes existing runs.
+To add one, subclass `Activity`, list the class in `sharing.ACTIVITIES`, and describe its invariant
+in `claims.md`. The class name seeds its random generator, so renaming it changes existing runs.
 """
 
 from __future__ import annotations
@@ -10,7 +10,6 @@ from random import Random
 from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple
 
 from paxos.objects.machine import Objects
-from paxos.proof.scenario.invariants import Invariant
 from paxos.proof.sim.claims import Verdicts
 from paxos.proof.sim.timeline import Timeline
 from paxos.state_machine.sessions import Outcome
@@ -30,11 +29,15 @@ class AppliedCall(NamedTuple):
 class Activity:
     """A workload and its checker. Each activity is enabled in half of the runs with objects."""
 
-    claim: ClassVar[Invariant]
-    """The invariant that is violated if `unmet` never returns None."""
+    claim: ClassVar[str]
+    """The ID of the invariant that is violated if `unmet` never returns None."""
 
     def __init__(self, time: Timeline, verdicts: Verdicts, rng: Random) -> None:
         self.time, self.verdicts, self.rng = time, verdicts, rng
+        self.set_up()
+
+    def set_up(self) -> None:
+        """Create the activity's own attributes."""
 
     def act(self, program: Program) -> None:
         """Act for a client process. Called about ten times a second, unless it is paused."""

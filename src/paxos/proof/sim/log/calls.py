@@ -1,16 +1,30 @@
-"""Delivers client calls to the nodes of a run, and routes each reply back to its caller."""
+"""The connections between simulated clients and nodes.
+
+`Calls` delivers client calls to the nodes, and routes each reply back to its caller.
+`ClientTransport` runs a real `Caller` on top of it. Its connections break at random, losing all
+messages in flight. Some replies are also lost.
+"""
 
 from __future__ import annotations
 
+import math
+import random
 from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Any
 
 from msgspec.structs import replace
 
-from paxos.engine.rpc import LogCall, LogReply, LogStatus, NotLeader
-from paxos.proof.scenario.happenings import Heard, Question, Replied
+from paxos.engine.client import Caller, PendingOperation
+from paxos.engine.rpc import Answered, LogCall, LogReply, LogStatus, NotLeader, Unclear
+from paxos.proof.scenario.happenings import Crashed, Ended, Heard, Question, Replied
 from paxos.proof.sim.log.commands import CallNode
+from paxos.proof.sim.log.plan import LogPlan
 from paxos.proof.sim.run import Run
-from paxos.proof.sim.watchers import Handlers
+from paxos.proof.sim.timeline import Action
+
+LATENCY = 0.002
+"""The maximum one-way latency between a client and a node, in seconds."""
 
 
 def ignore(_: LogReply) -> None:
@@ -20,19 +34,14 @@ def ignore(_: LogReply) -> None:
 class Calls:
     """The client calls of one run."""
 
-    def __init__(self, run: Run, turn: float) -> None:
-        """A node batches the calls that arrive within `turn` seconds."""
-        self.time = run.time
-        self._run = run
-        self._turn = turn
+    def __init__(self, run: Run, plan: LogPlan) -> None:
+        self._run, self.plan, self.time = run, plan, run.time
         self._callbacks: dict[Question[LogCall], Callable[[LogReply], None]] = {}
         """The reply callback of each pending call."""
 
         self._next_callback: Callable[[LogReply], None] = ignore
         self._batching: set[str] = set()
         """The nodes that are currently batching calls."""
-
-        self.handlers: Handlers = {Heard: self._heard, Replied: self._replied}
 
     def run_of(self, node_id: str) -> int | None:
         """Return the generation number of the node's process, or None if it is down."""
@@ -43,29 +52,27 @@ class Calls:
         self, node_id: str, call: LogCall, callback: Callable[[LogReply], None] = ignore
     ) -> None:
         """Send a call to a node. `callback` receives the reply, if there is one."""
-        if self._run.process(node_id) is None or self.time.waits(
-            node_id, self.ask, node_id, call, callback
-        ):
+        is_down = self._run.process(node_id) is None
+        if is_down or self.time.waits(node_id, self.ask, node_id, call, callback):
             return
         number = call.number
         self._next_callback = lambda reply: callback(replace(reply, number=number))
         if node_id not in self._batching:
             self._batching.add(node_id)
-            self._run.put_for(node_id, self._turn, self._end_turn, node_id)
+            self._run.put_for(node_id, self.plan.turn, self._end_turn, node_id)
         self._run.do(node_id, CallNode(node_id, replace(call, number=0)))
 
-    def node_ended(self, node_id: str) -> None:
-        """Discard the batching state of a node whose process has exited."""
-        self._batching.discard(node_id)
+    def on_exit(self, exited: Crashed | Ended) -> None:
+        self._batching.discard(exited.node_id)
 
     def _end_turn(self, node_id: str) -> None:
         self._batching.discard(node_id)
         self._run.tick(node_id)
 
-    def _heard(self, heard: Heard[LogCall]) -> None:
+    def on_heard(self, heard: Heard[LogCall]) -> None:
         self._callbacks[heard.question], self._next_callback = self._next_callback, ignore
 
-    def _replied(self, replied: Replied[LogCall, LogReply]) -> None:
+    def on_replied(self, replied: Replied[LogCall, LogReply]) -> None:
         reply = replied.reply
         if isinstance(reply, NotLeader):  # in the simulator, a node's ID is its address
             reply = replace(reply, address=reply.node_id)
@@ -73,3 +80,138 @@ class Calls:
             members = tuple((node_id, disk, node_id) for node_id, disk, _ in reply.members)
             reply = replace(reply, members=members)
         self._callbacks.pop(replied.question, ignore)(reply)
+
+
+@dataclass(slots=True, eq=False)
+class ClientConnection:
+    """An ordered connection to one process of a node."""
+
+    node_id: str
+    process: int | None
+    latest: list[float] = field(default_factory=lambda: [0.0, 0.0])
+    """The arrival times of the latest call and of the latest reply."""
+
+
+class ClientTransport:
+    """Sends the operations of one client, and reports their completion."""
+
+    def __init__(self, calls: Calls, rng: random.Random) -> None:
+        members = calls.plan.cluster.members
+        self.known = {*members}
+        """The members that this client has learned about."""
+
+        self._calls, self._time, self._rng = calls, calls.time, rng
+        self._profile = calls.plan.profile
+        addresses = {node_id: node_id for node_id in members}
+        self._caller = calls.plan.cluster.breakage.part(Caller)(
+            addresses, rng.choice(members), pinned=False, silence=self._profile.silence, rng=rng
+        )
+        self._callbacks: dict[PendingOperation, Action] = {}
+        self._connection: ClientConnection | None = None
+        self._wakes_at = math.inf
+        self._is_closed = False
+
+    def begin(self, operation: PendingOperation, ended: Action | None = None) -> None:
+        """Start an operation. With `ended`, call that when the operation completes or times out."""
+        if ended is not None:
+            self._callbacks[operation] = ended
+            self._time.put_in(self._profile.timeout, self._give_up, operation)
+        self._caller.begin(operation)
+        self._perform()
+
+    def _give_up(self, operation: PendingOperation) -> None:
+        """Abandon an operation. Its `problem` then says whether it may have taken effect."""
+        if operation in self._callbacks and not self._is_closed:
+            self._caller.give_up(operation)
+            self._perform()
+            self._end(operation)
+
+    def _end(self, operation: PendingOperation) -> None:
+        if operation in self._callbacks:
+            self._callbacks.pop(operation)()
+
+    def close(self) -> None:
+        """Close the connection without notice, as when the client process dies."""
+        self._is_closed, self._connection = True, None
+
+    def node_ended(self, node_id: str) -> None:
+        """Handle a node's exit. Sometimes the client does not notice, as after a power cut."""
+        connection = self._connection
+        if connection is not None and connection.node_id == node_id and self._rng.random() < 0.8:
+            self._put_soon(self._lost, connection)
+
+    # Effects that the `Caller` requests.
+
+    def _perform(self) -> None:
+        if self._is_closed:
+            return
+        now, caller = self._time.now, self._caller
+        ready = caller.ready(now)
+        if ready.hang_up:
+            self._connection = None
+        if ready.connect is not None:
+            self._put_soon(self._connect, ready.connect)
+        for call in ready.send:
+            self._send(call)
+        for operation in ready.ended:
+            self._end(operation)
+        if now < caller.deadline < self._wakes_at:
+            self._wakes_at = caller.deadline
+            at = math.floor(caller.deadline * 1e6 + 1) / 1e6  # never before the deadline
+            self._time.put(at, self._wake)
+
+    def _wake(self) -> None:
+        self._wakes_at = math.inf
+        self._perform()
+
+    def _connect(self, node_id: str) -> None:
+        process = self._calls.run_of(node_id)
+        if process is None:
+            self._caller.lost(self._time.now)
+        else:
+            self._connection = ClientConnection(node_id, process)
+            self._caller.connected()
+        self._perform()
+
+    def _send(self, call: LogCall) -> None:
+        connection = self._connection
+        if connection is None:
+            return
+        if self._rng.random() < self._profile.loss:
+            self._put_soon(self._lost, connection)
+            return
+
+        def reply(reply: LogReply) -> None:
+            if isinstance(reply, Answered) and self._rng.random() < self._profile.unread:
+                reply = Unclear(reply.number)
+            self._travel(connection, 1, self._on_reply, connection, reply)
+
+        def arrive() -> None:
+            if self._calls.run_of(connection.node_id) == connection.process:
+                self._calls.ask(connection.node_id, call, reply)
+
+        self._travel(connection, 0, arrive)
+
+    def _on_reply(self, connection: ClientConnection, reply: LogReply) -> None:
+        if connection is self._connection:
+            if isinstance(reply, LogStatus):
+                self.known.update(node_id for node_id, _, _ in reply.members)
+            self._caller.heard(reply, self._time.now)
+            self._perform()
+
+    def _lost(self, connection: ClientConnection) -> None:
+        if connection is self._connection:
+            self._connection = None
+            self._caller.lost(self._time.now)
+            self._perform()
+
+    # Time.
+
+    def _travel(self, connection: ClientConnection, way: int, action: Action, *args: Any) -> None:
+        """Schedule an arrival on a connection, preserving the order of its messages."""
+        at = round(self._time.now + self._rng.uniform(0.0, LATENCY), 6)
+        connection.latest[way] = max(connection.latest[way], at)
+        self._time.put(connection.latest[way], action, *args)
+
+    def _put_soon(self, action: Action, *args: Any) -> None:
+        self._time.put_in(self._rng.uniform(0.0, LATENCY), action, *args)

@@ -3,17 +3,14 @@
 from __future__ import annotations
 
 from functools import partial
-from random import Random
 
 from msgspec import msgpack
 
 from paxos.objects.lease_client import Holder
 from paxos.objects.machine import Objects
-from paxos.proof.sim.claims import EPHEMERAL_KEYS, Verdicts
 from paxos.proof.sim.log.activity import Activity, AppliedCall, entries_of
 from paxos.proof.sim.log.programs import Program
 from paxos.proof.sim.log.workloads import DICT, operation_of
-from paxos.proof.sim.timeline import Timeline
 
 KEYS = [msgpack.encode(f"member {number}") for number in range(4)]
 """The key of each client process."""
@@ -22,10 +19,9 @@ KEYS = [msgpack.encode(f"member {number}") for number in range(4)]
 class EphemeralKeys(Activity):
     """Checks that a key expires with its last writer's lease, and that a live owner restores it."""
 
-    claim = EPHEMERAL_KEYS
+    claim = "ephemeral-keys"
 
-    def __init__(self, time: Timeline, verdicts: Verdicts, rng: Random) -> None:
-        super().__init__(time, verdicts, rng)
+    def set_up(self) -> None:
         self._values: dict[Holder, bytes] = {}
         """The value that each process maintains, or maintained until it died."""
 

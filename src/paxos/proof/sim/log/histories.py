@@ -15,7 +15,7 @@ from paxos.engine.client import PendingOperation
 from paxos.engine.rpc import Answered
 from paxos.proof.histories.history import Event, Operation, history_of
 from paxos.proof.histories.sequential import MODELS, Hint, Model, State
-from paxos.proof.sim.claims import LINEARIZABLE, Verdicts
+from paxos.proof.sim.claims import Verdicts
 from paxos.state_machine.sessions import SessionID
 
 Position = tuple[int, int]
@@ -39,7 +39,7 @@ class Histories:
         """Check all histories, given where the log applied each request of each session."""
         for model, events in self.events.items():
             if any(event.type == "info" for event in events):
-                verdicts.reach(LINEARIZABLE)
+                verdicts.reach("linearizable")
             positions = {
                 line: position
                 for line, request in self._requests[model].items()
@@ -47,7 +47,7 @@ class Histories:
             }
             flaw = flaw_in_order(MODELS[model](), history_of(events).operations, positions)
             if flaw is not None:
-                verdicts.report(LINEARIZABLE, flaw)
+                verdicts.report("linearizable", flaw)
 
 
 def flaw_in_order(

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
-from typing import cast
+from typing import Any, cast
 
 from paxos.durable.errors import StorageError
 from paxos.engine import rpc as calls
@@ -20,39 +20,54 @@ from paxos.log.slots import LogState
 from paxos.messages import NOTHING_ACCEPTED, Identity, LeadershipAcquired, Stopped
 from paxos.proof.scenario import happenings
 from paxos.proof.scenario.happenings import AnyEnvelope
-from paxos.proof.scenario.invariants import DURABLE_FIRST, IN_ORDER
 from paxos.proof.scenario.witness import Witness, too_early
-from paxos.proof.sim import claims
+from paxos.proof.sim.claims import Verdicts
 from paxos.proof.sim.log import commands
 from paxos.proof.sim.log.cluster import LogCluster
 from paxos.proof.sim.log.nodes import service_of, store_of
 from paxos.proof.sim.process import Work
 from paxos.proof.sim.stage import Stage
-from paxos.proof.sim.watchers import Handlers, Leaders
+from paxos.proof.sim.watchers import Checker, Leaders
 from paxos.service import Save
 from paxos.state_machine.sessions import Outcome, SessionID, Verdict
 from paxos.store.jobs import CloseStore, FinishSnapshot, InstallFetched, Job
 
+WITNESSED = {
+    "agreement": "one-value-a-slot",
+    "promises-allow-it": "one-value-an-id",
+    "promise-kept": "promises-are-kept",
+    "promise-tells-all": "promises-are-kept",
+    "learns-what-is-chosen": "chosen-is-chosen",
+    "chosen-below-is-chosen": "chosen-is-chosen",
+}
+"""The invariant that corresponds to each rule of `Witness`, if its ID is different."""
 
-class LogChecker:
-    """The `Checker` for one run of a log."""
+TESTED_BY = {
+    "agreement": "one-value-a-slot",
+    "promises-allow-it": "one-value-an-id",
+    "durable-first": "durable-first",
+    "page-split": "promises-are-kept",
+    "changed": "within-the-window",
+    "taught": "chosen-is-chosen",
+    "validity": "in-order",
+}
+"""The invariant that each of the witness's coverage conditions exercises."""
 
-    needs_every_byte = False
 
-    def __init__(
-        self, cluster: LogCluster, stage: Stage, leaders: Leaders, verdicts: claims.Verdicts
-    ) -> None:
-        self.witness = Witness(cluster.initial, cluster.window, self._witnessed)
+class LogChecker(Checker):
+    """The checker for one run of a log."""
+
+    def __init__(self, stage: Stage, leaders: Leaders, verdicts: Verdicts) -> None:
+        super().__init__(stage, leaders, verdicts)
+        self._cluster = cast("LogCluster", stage.nodes.cluster)
+        self.witness = Witness(self._cluster.initial, self._cluster.window, self._witnessed)
         self.ledger = Ledger(verdicts)
-        self._stage = stage
-        self._leaders = leaders
+        self.observers = [self, self.ledger]
         self.waiting: dict[happenings.Question[calls.LogCall], tuple[float, int, int]] = {}
         """The calls awaiting a reply. Each has its arrival time, `Ledger.applied_below` at that
         time, and the node's count of read rounds, which a read under a lease does not increase.
         """
 
-        self._has_leases = cluster.terms is not None
-        self._verdicts = verdicts
         self.accepted_stale: set[str] = set()
         """The nodes with a stale data directory whose messages a member has accepted."""
 
@@ -68,32 +83,17 @@ class LogChecker:
         self._handed_to: set[str] = set()
         """The nodes that were asked to take over leadership."""
 
-        self.handlers: Handlers = {
-            happenings.Left: self._left_its_sender,
-            happenings.Arrived: self._arrived,
-            happenings.Told: self._told,
-            happenings.Crashed: self._crashed,
-            happenings.Damaged: self._damaged,
-            happenings.Restarted: self._restarted,
-            happenings.Ended: self._crashed,
-            happenings.JobEnded: self._job_ended,
-            happenings.Heard: self._heard,
-            happenings.Replied: self._replied,
-            commands.Applied: self.ledger.applied,
-            commands.TookOn: self.ledger.restored,
-            commands.CopyRefused: self._copy_refused,
-        }
-
     def _witnessed(self, rule: str, sentence: str) -> None:
-        self._verdicts.report(claims.WITNESSED[rule], sentence)
+        self._verdicts.report(WITNESSED.get(rule, rule), sentence)
 
-    def _copy_refused(self, _: commands.CopyRefused) -> None:
-        self._verdicts.reach(claims.OLDER_IS_REFUSED)
+    def on_copy_refused(self, _: commands.CopyRefused) -> None:
+        self._verdicts.reach("older-is-refused")
 
     @property
-    def reached(self) -> set[str]:
-        known = claims.TESTED_BY
-        return {known[name].id for name in self.witness.reached if name in known}
+    def reached(self) -> frozenset[str]:
+        return super().reached | {
+            TESTED_BY[name] for name in TESTED_BY.keys() & self.witness.reached
+        }
 
     def check(self, node_id: str) -> None:
         process = self._stage.servers[node_id].process
@@ -102,13 +102,9 @@ class LogChecker:
             if node.heartbeats.leads:
                 self._leaders.check(node_id, node.heartbeats.quorums, node.deadline)
 
-    def lost(
-        self, found: LogState[bytes], acknowledged: LogState[bytes], cut_off: Sequence[Work]
-    ) -> Iterator[str]:
-        saved = [
-            work.state for work in cut_off if isinstance(work, Save | FinishSnapshot | CloseStore)
-        ]
-        allowed = [acknowledged, *cast("list[LogState[bytes]]", saved)]
+    def lost(self, found: Any, acknowledged: Any, cut_off: Sequence[Work]) -> Iterator[str]:
+        saves = [work for work in cut_off if isinstance(work, Save | FinishSnapshot | CloseStore)]
+        allowed: list[Any] = [acknowledged, *(work.state for work in saves)]
         if (found.ballot, found.promised) not in [(one.ballot, one.promised) for one in allowed]:
             yield f"{acknowledged.ballot}, {acknowledged.promised}, and finds {found}"
         for slot, vote in enumerate(acknowledged.votes, acknowledged.first):
@@ -118,127 +114,120 @@ class LogChecker:
 
     # Messages and events.
 
-    def _left_its_sender(self, left: happenings.Left) -> None:
+    def on_left(self, left: happenings.Left) -> None:
         """Check a sent message. One from a stale node counts only once a member accepts it."""
         envelope, sender = left.envelope, left.envelope.sender
         disk, node_id = cast("LogState[bytes]", left.disk), sender.node_id
         self._saved_below[node_id] = max(disk.chosen_below, self._saved_below[node_id])
         sentence = too_early(node_id, envelope.message, disk)
         if sentence is not None:
-            self._verdicts.report(DURABLE_FIRST, sentence)
+            self._verdicts.report("durable-first", sentence)
         if sender in self._stale:
             self._from_stale[id(envelope)] = envelope
         else:
             self.witness.check_message(sender, envelope.message)
 
-    def _accepted_from_stale(self, envelope: AnyEnvelope) -> None:
-        sender, recipient = envelope.sender, envelope.recipient
-        members = [member.node_id for member in self.witness.configurations.members]
-        is_stale = self._stage.servers[recipient].identity in self._stale
-        if recipient in members and recipient != sender.node_id and not is_stale:
-            self.accepted_stale.add(sender.node_id)
-            self.witness.check_message(sender, envelope.message)
-
-    def _arrived(self, arrived: happenings.Arrived) -> None:
-        envelope = arrived.envelope
-        if id(envelope) in self._from_stale:
-            self._accepted_from_stale(self._from_stale.pop(id(envelope)))
+    def on_arrived(self, arrived: happenings.Arrived) -> None:
+        envelope, sender = arrived.envelope, arrived.envelope.sender
+        recipient = envelope.recipient
+        if self._from_stale.pop(id(envelope), None) is not None:
+            members = [member.node_id for member in self.witness.configurations.members]
+            is_stale = self._stage.servers[recipient].identity in self._stale
+            if recipient in members and recipient != sender.node_id and not is_stale:
+                self.accepted_stale.add(sender.node_id)
+                self.witness.check_message(sender, envelope.message)
         if isinstance(envelope.message, TakeOver):
-            self._handed_to.add(envelope.recipient)
+            self._handed_to.add(recipient)
 
-    def _told(self, told: happenings.Told) -> None:
+    def on_told(self, told: happenings.Told) -> None:
         node_id = told.node_id
         match cast("LogEvent[bytes]", told.event):
             case EntryChosen(slot, proposal):
                 self.witness.check_chosen(node_id, slot, proposal)
             case LeadershipAcquired() if node_id in self._handed_to:
                 self._handed_to.discard(node_id)
-                self._verdicts.reach(claims.HANDED_OVER)
+                self._verdicts.reach("handed-over")
             case Removed():
                 self._removed(node_id)
             case Stopped(error) if not isinstance(error, StorageError):
-                self._verdicts.report(claims.NO_SURPRISE, f"{node_id} stops: {error}")
+                self._verdicts.report("no-surprise", f"{node_id} stops: {error}")
             case _:
                 pass
 
     def _removed(self, node_id: str) -> None:
         """Check that a configuration without this node exists, and no longer needs the node."""
-        self._verdicts.reach(claims.REMOVED_IS_FREE)
+        self._verdicts.reach("removed-is-free")
         for start, configuration in self.witness.configurations.steps:
             quorums = configuration.quorums
             saved = [name for name, below in self._saved_below.items() if below >= start]
             if not quorums.is_member(node_id) and quorums.blocks_phase1(saved):
                 return
         sentence = f"{node_id} says that it is free, and the present members may still need it"
-        self._verdicts.report(claims.REMOVED_IS_FREE, sentence)
+        self._verdicts.report("removed-is-free", sentence)
 
     # Disks.
 
-    def _job_ended(self, ended: happenings.JobEnded) -> None:
+    def on_job_ended(self, ended: happenings.JobEnded) -> None:
         job, failed = ended.done.job, ended.done.error is not None
         if isinstance(job, FinishSnapshot) and not failed:
             self.ledger.whole_state(ended.node_id, job.info.chosen_below, job.info.digest)
         elif isinstance(job, InstallFetched) and not failed:
-            self._verdicts.reach(claims.INSTALLED)
+            self._verdicts.reach("installed")
 
-    def _crashed(self, crashed: happenings.Crashed | happenings.Ended) -> None:
+    def on_crashed(self, crashed: happenings.Crashed | happenings.Ended) -> None:
         node_id = crashed.node_id
         if any(isinstance(work, Job) for work in self._stage.servers[node_id].cut_off):
-            self._verdicts.reach(claims.CRASH_IN_A_CHORE)
-        for question in [call for call in self.waiting if call.node_id == node_id]:
-            del self.waiting[question]
+            self._verdicts.reach("crash-in-a-chore")
+        self.waiting = {call: at for call, at in self.waiting.items() if call.node_id != node_id}
 
-    def _damaged(self, damaged: happenings.Damaged) -> None:
+    def on_damaged(self, damaged: happenings.Damaged) -> None:
         identity = self._stage.servers[damaged.node_id].identity
         if damaged.how == "older copy":
             self._stale.add(identity)
         elif damaged.how == "own folder":
             self._stale.discard(identity)
 
-    def _restarted(self, restarted: happenings.Restarted) -> None:
+    def on_restarted(self, restarted: happenings.Restarted) -> None:
         """Check that every entry the store reports as chosen really is chosen."""
         store = store_of(self._stage.servers[restarted.node_id]).archive.store
         if store.first_kept > 0:
-            self._verdicts.reach(claims.ACKNOWLEDGED_STAYS)
+            self._verdicts.reach("acknowledged-stays")
         for slot in range(store.first_kept, store.chosen_below):
             (proposal,) = store.entries(slot, 1, at_most=1)
             self.witness.check_chosen(restarted.node_id, slot, proposal)
 
     # Clients.
 
-    def _heard(self, heard: happenings.Heard[calls.LogCall]) -> None:
+    def on_heard(self, heard: happenings.Heard[calls.LogCall]) -> None:
         question = heard.question
         if isinstance(question.call, calls.Submit):
-            self.ledger.asked(question.call.request)
+            self.ledger.asked[question.call.request] += 1
         service = service_of(self._stage.servers[question.node_id])
         rounds = 0 if service is None else service.node.reads.last_round
         self.waiting[question] = self._stage.now, self.ledger.applied_below, rounds
 
-    def _replied(self, replied: happenings.Replied[calls.LogCall, calls.LogReply]) -> None:
+    def on_replied(self, replied: happenings.Replied[calls.LogCall, calls.LogReply]) -> None:
         """Check a node's reply to a client call."""
         question, reply = replied.question, replied.reply
         node_id = question.node_id
         if question not in self.waiting:
-            self._verdicts.report(claims.CALLS_ARE_ANSWERED, f"{node_id} answers again: {reply}")
+            self._verdicts.report("calls-are-answered", f"{node_id} answers again: {reply}")
             return
         _, needed, rounds = self.waiting.pop(question)
         match question.call, reply:
-            case (
-                calls.Submit(_, request),
-                calls.NotLeader() | calls.Overloaded() | calls.Declined(),
-            ):
-                self.ledger.refused(request)
+            case calls.Submit(_, data), calls.NotLeader() | calls.Overloaded() | calls.Declined():
+                self.ledger.refused(data)
             case calls.Ask(_, query, False), calls.Answered() if query.startswith(WATCHED):
                 pass  # a long poll's reply does not say which slots it reflects
             case calls.Ask(_, _, False), calls.Answered(_, outcome):
                 self.ledger.read(node_id, outcome.sequence, needed)
                 service = service_of(self._stage.servers[node_id])
                 if service is None or not service.leads:
-                    self._verdicts.reach(claims.READS_ARE_FRESH)
-                elif self._has_leases and service.node.reads.last_round == rounds:
-                    self._verdicts.reach(claims.LEASES_HOLD)
+                    self._verdicts.reach("reads-are-fresh")
+                elif self._cluster.lease and service.node.reads.last_round == rounds:
+                    self._verdicts.reach("leases-hold")
             case _, calls.Unclear():
-                self._verdicts.reach(claims.CALLS_ARE_ANSWERED)
+                self._verdicts.reach("calls-are-answered")
             case _:
                 pass
 
@@ -246,12 +235,14 @@ class LogChecker:
 class Ledger:
     """Tracks the commands that were submitted, chosen and applied, and checks reads."""
 
-    def __init__(self, verdicts: claims.Verdicts) -> None:
+    def __init__(self, verdicts: Verdicts) -> None:
         self.applied_below = 0
         """Some node has applied all slots below this one."""
 
         self._verdicts = verdicts
-        self._asked: Counter[bytes] = Counter()
+        self.asked: Counter[bytes] = Counter()
+        """How often each command was submitted to a node."""
+
         self._refused: Counter[bytes] = Counter()
         self._chosen: Counter[bytes] = Counter()
         self._digests = happenings.Values[int, bytes]()
@@ -261,49 +252,41 @@ class Ledger:
         self.positions = happenings.Values[tuple[SessionID, int], tuple[int, int]]()
         """The slot and index at which each command of each session was applied."""
 
-    def asked(self, data: bytes) -> None:
-        """Record that a command was submitted to a node."""
-        self._asked[data] += 1
-
     def refused(self, data: bytes) -> None:
         """Record that a node has definitely rejected a command."""
         self._refused[data] += 1
-        self._verdicts.reach(claims.REFUSED_IS_REFUSED)
+        self._verdicts.reach("refused-is-refused")
         self._check_count(data)
 
-    def applied(self, applied: commands.Applied) -> None:
+    def on_applied(self, applied: commands.Applied) -> None:
         """Check a slot that a node has applied."""
         node_id, slot, entry = applied.node_id, applied.slot, applied.entry
         if slot != applied.expected:
             sentence = f"{node_id} applies slot {slot}, and {applied.expected} is next"
-            self._verdicts.report(IN_ORDER, sentence)
+            self._verdicts.report("in-order", sentence)
         if slot == self.applied_below:
             self.applied_below = slot + 1
             if isinstance(entry, Commands):
                 self._applied_first(slot, entry, applied.outcomes)
         if self._digests.setdefault(slot + 1, applied.digest) != applied.digest:
-            self._verdicts.report(
-                claims.SAME_STATE,
-                f"{node_id} has applied slot {slot}, {entry}, with another outcome than the first"
-                f" node that did: {applied.outcomes}",
-            )
+            other = f"with another outcome than the first node that did: {applied.outcomes}"
+            sentence = f"{node_id} has applied slot {slot}, {entry}, {other}"
+            self._verdicts.report("same-state", sentence)
 
-    def restored(self, on: commands.TookOn) -> None:
+    def on_restored(self, on: commands.TookOn) -> None:
         """Check the state that a node has restored from a snapshot."""
         if self._digests.get(on.applied_below, on.digest) != on.digest:
             sentence = f"{on.node_id} takes on another state at slot {on.applied_below}"
-            self._verdicts.report(claims.SAME_STATE, sentence)
+            self._verdicts.report("same-state", sentence)
 
     def whole_state(self, node_id: str, applied_below: int, digest: bytes) -> None:
         """Check the digest of a node's whole state at this slot."""
         known = self._state_digests.setdefault(applied_below, digest)
         if known is not digest:
-            self._verdicts.reach(claims.SAME_STATE)
+            self._verdicts.reach("same-state")
         if known != digest:
-            self._verdicts.report(
-                claims.SAME_STATE,
-                f"the state of {node_id} below slot {applied_below} is not that of another node",
-            )
+            state = f"the state of {node_id} below slot {applied_below}"
+            self._verdicts.report("same-state", f"{state} is not that of another node")
 
     def read(self, node_id: str, slot: int, needed: int) -> None:
         """Check that a read which reflects all slots below `slot` is not stale.
@@ -311,38 +294,31 @@ class Ledger:
         `needed` is the value that `applied_below` had when the read was requested.
         """
         if slot < needed:
-            self._verdicts.report(
-                claims.READS_ARE_FRESH,
-                f"{node_id} answers a read from slot {slot}, and all below {needed} was applied"
-                " somewhere when it was asked",
-            )
+            before = f"all below {needed} was applied somewhere when it was asked"
+            sentence = f"{node_id} answers a read from slot {slot}, and {before}"
+            self._verdicts.report("reads-are-fresh", sentence)
 
-    def _applied_first(
-        self, slot: int, entry: Commands[bytes], outcomes: Sequence[Outcome]
-    ) -> None:
+    def _applied_first(self, slot: int, entry: Commands[bytes], outcomes: list[Outcome]) -> None:
         for data in entry.commands:
             self._chosen[data] += 1
             self._check_count(data)
         for index, outcome in enumerate(outcomes):
             if outcome.repeated:
-                self._verdicts.reach(claims.EXACTLY_ONCE)
+                self._verdicts.reach("exactly-once")
             elif outcome.verdict is Verdict.ANSWERED and outcome.session is not None:
                 request = outcome.session, outcome.sequence
                 before, _ = self.positions.setdefault(request, (slot, index))
                 if before != slot:
-                    self._verdicts.report(
-                        claims.EXACTLY_ONCE,
-                        f"request {outcome.sequence} of session {outcome.session} is applied in"
-                        f" slot {before} and in slot {slot}",
-                    )
+                    what = f"request {outcome.sequence} of session {outcome.session}"
+                    sentence = f"{what} is applied in slot {before} and in slot {slot}"
+                    self._verdicts.report("exactly-once", sentence)
 
     def _check_count(self, data: bytes) -> None:
         """Check that a command is chosen no more often than it was submitted and not rejected."""
-        asked, refused, chosen = self._asked[data], self._refused[data], self._chosen[data]
+        asked, refused, chosen = self.asked[data], self._refused[data], self._chosen[data]
         if chosen <= asked - refused:
             return
         sentence = f"{data!r} was asked for {asked} times, and is chosen {chosen} times"
         if refused:
             sentence += f", and was refused {refused} times"
-        claim = claims.REFUSED_IS_REFUSED if refused else claims.EXACTLY_ONCE
-        self._verdicts.report(claim, sentence)
+        self._verdicts.report("refused-is-refused" if refused else "exactly-once", sentence)

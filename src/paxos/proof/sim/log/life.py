@@ -18,21 +18,18 @@ from paxos.messages import LeaderChanged, LeadershipAcquired, LeadershipLost
 from paxos.proof.scenario.cluster import has_quorums
 from paxos.proof.scenario.commands import Instruction
 from paxos.proof.scenario.happenings import AnyEnvelope, Crashed, Ended, JobEnded, Told
-from paxos.proof.sim.claims import CALLS_ARE_ANSWERED, CLIENTS_GO_ON, OLDER_IS_REFUSED, PROGRESS
 from paxos.proof.sim.log import commands
 from paxos.proof.sim.log.calls import Calls
-from paxos.proof.sim.log.clients import SimulatedClient
 from paxos.proof.sim.log.histories import Histories
 from paxos.proof.sim.log.key_value import KeyValueAsk, encode_ask
 from paxos.proof.sim.log.members import Administrator
 from paxos.proof.sim.log.nodes import service_of
 from paxos.proof.sim.log.plan import LogPlan
 from paxos.proof.sim.log.sharing import SharedObjectsWorkload
-from paxos.proof.sim.log.workloads import KeyValueWorkload
+from paxos.proof.sim.log.workloads import KeyValueClient, SimulatedClient
 from paxos.proof.sim.run import Run
 from paxos.proof.sim.swarm import CALM, Outage, rng_for
 from paxos.proof.sim.timeline import Action
-from paxos.proof.sim.watchers import Handlers
 from paxos.state_machine.sessions import ClientRequest, encode_request
 
 WINDOWS_TO_WRITE = 40.0
@@ -56,35 +53,18 @@ class LogWorkload:
     """The `Driver` of a log's run, which keeps the nodes busy."""
 
     def __init__(self, run: Run, plan: LogPlan) -> None:
-        self.plan = plan
-        self.run = run
-        self.time = run.time
+        self.run, self.plan, self.time = run, plan, run.time
         self.histories = Histories()
         self.hang_ups = plan.hang_ups
-        self.calls = Calls(run, plan.turn)
+        self.calls = Calls(run, plan)
         self.members = Administrator(run, plan, self.calls)
         self.may_lose = self.members.may_lose
-        rng, profile, happened = rng_for(plan.seed, "clients"), plan.profile, run.time.happened
-        self.clients = [
-            SimulatedClient(
-                f"{number}",
-                plan,
-                rng,
-                self.calls,
-                KeyValueWorkload(number, profile, rng, happened),
-                self.histories,
-            )
-            for number in range(profile.clients)
+        self.observers: list[object] = [self, self.calls, self.members]
+        rng = rng_for(plan.seed, "clients")
+        self.clients: list[SimulatedClient] = [
+            KeyValueClient(n, rng, self.calls, self.histories) for n in range(plan.profile.clients)
         ]
         self.sharing = None if plan.sharing is None else SharedObjectsWorkload(self, plan.sharing)
-        self.handlers: Handlers = {
-            **self.calls.handlers,
-            Told: self._told,
-            Crashed: self._crashed,
-            Ended: self._crashed,
-            JobEnded: self._job_ended,
-            **({} if self.sharing is None else self.sharing.handlers),
-        }
 
     # The `Driver` interface.
 
@@ -117,7 +97,7 @@ class LogWorkload:
 
     # Events.
 
-    def _told(self, told: Told) -> None:
+    def on_told(self, told: Told) -> None:
         event: Any = told.event
         match event:
             case EntryChosen(proposal=proposal):
@@ -143,11 +123,10 @@ class LogWorkload:
             self.run.lost.add(node_id)
             self.time.changes += 1
 
-    def _crashed(self, crashed: Crashed | Ended) -> None:
+    def on_crashed(self, crashed: Crashed | Ended) -> None:
         """Break the node's connections to its clients and peers."""
         node_id, run = crashed.node_id, self.run
         run.time.schedules[node_id].invalidate()
-        self.calls.node_ended(node_id)
         users = [*self.clients, *(() if self.sharing is None else self.sharing.programs)]
         for user in users:
             user.line.node_ended(node_id)
@@ -161,9 +140,8 @@ class LogWorkload:
         if process is not None and command.link[0] in process.connected:
             self.run.do(command.link[1], command)
 
-    def _job_ended(self, ended: JobEnded) -> None:
+    def on_job_ended(self, _: JobEnded) -> None:
         self.time.changes += 1
-        self.members.job_ended(ended)
 
     def _probe(self, node_id: str) -> None:
         """Query a leader that is new, or does not know yet that it is deposed.
@@ -202,7 +180,7 @@ class LogHealing:
             return
         if not self._run.within("client", WINDOWS_TO_REPLY, self._clients_get_replies()):
             sentence = f"a client gets no reply within {WINDOWS_TO_REPLY:.0f} election timeouts"
-            self._run.verdicts.report(CLIENTS_GO_ON, sentence)
+            self._run.verdicts.report("clients-go-on", sentence)
             return
         for client in self._driver.clients:
             client.is_stopped = True
@@ -214,12 +192,12 @@ class LogHealing:
             who = f"some members have not applied {self._written} slots: {behind}"
             self._miss(f"{who}, {WINDOWS_TO_APPLY:.0f} election timeouts after the write")
             return
-        self._run.verdicts.reach(PROGRESS)
+        self._run.verdicts.reach("progress")
         self._check_answers()
         self._compare()
         for node_id in self._checker.accepted_stale:
             sentence = f"{node_id} restarted from a stale data directory, and was not rejected"
-            self._run.verdicts.report(OLDER_IS_REFUSED, sentence)
+            self._run.verdicts.report("older-is-refused", sentence)
 
     def _draw_unhealthy(self) -> None:
         """Inject permanent faults that leave healthy quorums."""
@@ -274,7 +252,7 @@ class LogHealing:
         members = {*self._healthy_members()}
         clients = [(c, c.answers) for c in self._driver.clients if c.line.known & members]
         if clients and members.isdisjoint(self._driver.plan.cluster.members):
-            self._run.verdicts.reach(CLIENTS_GO_ON)
+            self._run.verdicts.reach("clients-go-on")
         return lambda: all(
             client.answers > before
             or client.line.known.isdisjoint({*self.healthy} - self._run.lost)
@@ -301,7 +279,7 @@ class LogHealing:
         for question, (since, _, _) in self._checker.waiting.items():
             if question.node_id in self.healthy and since < began:
                 sentence = f"{question.node_id} never replies to {question.call}"
-                run.verdicts.report(CALLS_ARE_ANSWERED, sentence)
+                run.verdicts.report("calls-are-answered", sentence)
 
     def _compare(self) -> None:
         """Compare the full states of all healthy nodes that have applied the same slots."""
@@ -314,4 +292,4 @@ class LogHealing:
                 self._checker.ledger.whole_state(node_id, service.replica.applied_below, digest)
 
     def _miss(self, what: str) -> None:
-        self._run.verdicts.report(PROGRESS, f"{what} (healthy: {', '.join(self.healthy)})")
+        self._run.verdicts.report("progress", f"{what} (healthy: {', '.join(self.healthy)})")

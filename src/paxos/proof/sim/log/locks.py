@@ -13,10 +13,9 @@ from typing import Protocol
 from paxos.objects.machine import Objects
 from paxos.proof.scenario.commands import SetClock
 from paxos.proof.scenario.happenings import Commanded
-from paxos.proof.sim.claims import LOCKS_EXCLUDE, OLD_TOKENS_FAIL, TOKENS_RISE, Verdicts
+from paxos.proof.sim.claims import Verdicts
 from paxos.proof.sim.log.activity import AppliedCall
 from paxos.proof.sim.timeline import Timeline
-from paxos.proof.sim.watchers import Handlers
 from paxos.state_machine.sessions import Verdict
 
 
@@ -37,8 +36,7 @@ class LockChecker:
     """Checks all locks of one run."""
 
     def __init__(self, time: Timeline, verdicts: Verdicts) -> None:
-        self._time = time
-        self._verdicts = verdicts
+        self._time, self._verdicts = time, verdicts
         self._fastest = 1.0
         """The highest rate that any node's clock has had. A jump counts as infinite."""
 
@@ -52,9 +50,7 @@ class LockChecker:
         self._chosen = defaultdict[str, int](int)
         """For each lock, the highest fencing token with which the log has accepted a write."""
 
-        self.handlers: Handlers = {Commanded: self._commanded}
-
-    def _commanded(self, commanded: Commanded) -> None:
+    def on_commanded(self, commanded: Commanded) -> None:
         command = commanded.command
         if isinstance(command, SetClock):
             speed = command.rate if command.ahead is None else math.inf
@@ -67,14 +63,14 @@ class LockChecker:
         first = self._tokens.setdefault(token, holding)
         if first is not holding:
             sentence = f"token {token} was granted twice, for {first.lock!r} and {lock!r}"
-            self._verdicts.report(TOKENS_RISE, sentence)
+            self._verdicts.report("tokens-rise", sentence)
         others = [other for other in self._inside[lock] if other.is_held()]
         for other in others:
             if self._may_rely_on(other):
                 sentence = f"{lock!r} is held with both token {token} and token {other.token}"
-                self._verdicts.report(LOCKS_EXCLUDE, sentence)
+                self._verdicts.report("locks-exclude", sentence)
         if len(self._tokens) > 1 and not others:
-            self._verdicts.reach(LOCKS_EXCLUDE)
+            self._verdicts.reach("locks-exclude")
         self._inside[lock] = [*others, holding]
 
     def writes(self, holding: Holding) -> None:
@@ -83,10 +79,10 @@ class LockChecker:
         if token >= self._accepted[lock]:
             self._accepted[lock] = token
             return
-        self._verdicts.reach(TOKENS_RISE)
+        self._verdicts.reach("tokens-rise")
         if holding.is_held() and self._may_rely_on(holding):
             sentence = f"a resource rejects token {token} as stale, although it holds {lock!r}"
-            self._verdicts.report(TOKENS_RISE, sentence)
+            self._verdicts.report("tokens-rise", sentence)
 
     def _may_rely_on(self, holding: Holding) -> bool:
         return holding.rate >= self._fastest
@@ -98,9 +94,9 @@ class LockChecker:
                 continue
             lock, token, _ = arguments
             if outcome.verdict is not Verdict.ANSWERED:
-                self._verdicts.reach(OLD_TOKENS_FAIL)
+                self._verdicts.reach("old-tokens-fail")
             elif token < self._chosen[lock]:
                 sentence = f"a write with token {token} of {lock!r} succeeds after a higher one"
-                self._verdicts.report(OLD_TOKENS_FAIL, sentence)
+                self._verdicts.report("old-tokens-fail", sentence)
             else:
                 self._chosen[lock] = token

@@ -195,7 +195,7 @@ class Administrator:
         """Whether any node is running from a stale data directory."""
         return any(self._run.process(node_id) is not None for node_id in self._run.lost)
 
-    def job_ended(self, ended: JobEnded) -> None:
+    def on_job_ended(self, ended: JobEnded) -> None:
         """Record the disk positions that a node has saved, unless it runs from a stale copy."""
         if self._run.stage.servers[ended.node_id].copy:
             return

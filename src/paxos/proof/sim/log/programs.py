@@ -7,8 +7,8 @@ without warning.
 
 from __future__ import annotations
 
-import random
 from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import Any
 
 from msgspec import msgpack
@@ -22,12 +22,13 @@ from paxos.objects.lease_client import RETRY_DELAY, Holder, LockRequest, Order
 from paxos.objects.machine import Objects
 from paxos.proof.sim.clock import Clock
 from paxos.proof.sim.log.activity import Activity
-from paxos.proof.sim.log.calls import Calls
-from paxos.proof.sim.log.line import ClientTransport
+from paxos.proof.sim.log.calls import Calls, ClientTransport
 from paxos.proof.sim.log.locks import LockChecker
-from paxos.proof.sim.log.plan import LogPlan, Sharing
+from paxos.proof.sim.log.plan import Sharing
 from paxos.proof.sim.log.tasks import TASKS, TaskChecker
 from paxos.proof.sim.log.workloads import DICT, operation_of
+from paxos.proof.sim.swarm import rng_for
+from paxos.proof.sim.timeline import Timeline
 from paxos.state_machine.sessions import Verdict
 
 MAX_PAUSE = 4.0
@@ -36,65 +37,57 @@ MAX_PAUSE = 4.0
 KEY, VALUE = map(msgpack.encode, ("owner", "me"))
 
 
+@dataclass(eq=False)
 class LockedBlock:
     """The critical section of a process that holds a lock or a queue item."""
 
-    def __init__(
-        self, lock: str, wanted: LockRequest, clock: Clock, calls: Calls, leave_at: float
-    ) -> None:
-        """Wait for the lock, and release it by `leave_at`. For a queue item, `lock` is empty."""
-        self.lock = lock
-        self.wanted = wanted
-        self.item: str | None = None
-        self.fails = False
-        """Whether the block will return its item to the queue unfinished."""
+    lock: str
+    """The name of the lock. It is empty while the process waits for a queue item."""
 
-        self.is_asking = False
-        """Whether a request to fetch or finish the item is in flight."""
+    wanted: LockRequest
+    clock: Clock
+    rate: float
+    time: Timeline
+    leave_at: float
+    """When the process releases the lock, or stops waiting for it."""
 
-        self.token = 0
-        self.rate = clock.rate
-        self.leave_at = leave_at
-        self.good_until = -NEVER
-        """When the lease expires, on the process's clock."""
+    item: str | None = None
+    fails: bool = False
+    """Whether the block will return its item to the queue unfinished."""
 
-        self._clock = clock
-        self._time = calls.time
+    is_asking: bool = False
+    """Whether a request to fetch or finish the item is in flight."""
+
+    token: int = 0
+    good_until: float = -NEVER
+    """When the lease expires, on the process's clock."""
 
     def is_held(self) -> bool:
         """Whether the process still believes that it holds the lock, even if it is paused."""
-        return self._clock.reading(self._time.now) < self.good_until
+        return self.clock.reading(self.time.now) < self.good_until
 
     def stop_asking(self, _: float) -> None:
         """Record that the request failed, so that the process retries it."""
         self.is_asking = False
 
 
+@dataclass(eq=False)
 class Program:
     """One client process, which is replaced by a new one whenever it dies."""
 
-    def __init__(
-        self,
-        number: int,
-        plan: LogPlan,
-        sharing: Sharing,
-        calls: Calls,
-        checker: LockChecker,
-        tasks: TaskChecker,
-        activities: Sequence[Activity],
-    ) -> None:
-        self.number = number
-        self._plan = plan
-        self._sharing = sharing
-        self._calls = calls
-        self._time = calls.time
-        self._checker = checker
-        self._tasks = tasks
-        self._activities = activities
+    number: int
+    _sharing: Sharing
+    _calls: Calls
+    _checker: LockChecker
+    _tasks: TaskChecker
+    _activities: Sequence[Activity]
+
+    def __post_init__(self) -> None:
+        self._plan, self._time = self._calls.plan, self._calls.time
         self._items = 0
-        self._rng = random.Random(f"{plan.seed}/program {number}")  # noqa: S311 - it must be reproducible
+        self._rng = rng_for(self._plan.seed, f"program {self.number}")
         self._clock = Clock()
-        rate = sharing.rates[number % len(sharing.rates)]
+        rate = self._sharing.rates[self.number]
         self._clock.set(0.0, rate=rate, reading=self._rng.uniform(0.0, 1e4))
         self._paused_until = 0.0
         self.is_stopped = False
@@ -105,9 +98,8 @@ class Program:
     def _start(self) -> None:
         """Start a process that holds no locks. Each process has its own `holder`."""
         self.holder = self._plan.cluster.breakage.part(Holder)(self._sharing.length, self._rng)
-        self.line = ClientTransport(self._plan, self._rng, self._calls, self._ended)
+        self.line = ClientTransport(self._calls, self._rng)
         self._blocks: list[LockedBlock] = []
-        self._orders: dict[PendingOperation, tuple[Order, bytes | None]] = {}
         self._tokens = b""
         """The last result of the holder's `tokens` query."""
 
@@ -121,21 +113,21 @@ class Program:
         time.put(max(round(time.now + RETRY_DELAY, 6), self._paused_until), self.act)
         if time.now < self._paused_until:
             return
-        if len(self._blocks) < 2 and not self.is_stopped and rng.random() < 0.3:
-            is_for_an_item = rng.random() < 0.5
-            lock = "" if is_for_an_item else f"lock {rng.randrange(sharing.locks)}"
-            self.want(lock, rng.uniform(0.0, 2.0))
-        if not self.is_stopped and rng.random() < 0.1:
-            self._put_an_item()
-        for activity in () if self.is_stopped else self._activities:
-            activity.act(self)
+        if not self.is_stopped:
+            if len(self._blocks) < 2 and rng.random() < 0.3:
+                lock = "" if rng.random() < 0.5 else f"lock {rng.randrange(sharing.locks)}"
+                self.want(lock, rng.uniform(0.0, 2.0))
+            if rng.random() < 0.1:
+                self._put_an_item()
+            for activity in self._activities:
+                activity.act(self)
         self._turn()
 
     def want(self, lock: str, lengths: float) -> LockedBlock:
         """Request a lock, and release it within `lengths` lease TTLs. "" requests a queue item."""
         leave_at = self._time.now + lengths * self._sharing.length
         wanted = self.holder.want(lock) if lock else self.holder.take(*TASKS)
-        block = LockedBlock(lock, wanted, self._clock, self._calls, leave_at)
+        block = LockedBlock(lock, wanted, self._clock, self._clock.rate, self._time, leave_at)
         self._blocks.append(block)
         return block
 
@@ -162,13 +154,17 @@ class Program:
 
     def send(self, order: Order, unless: bytes | None = None) -> None:
         """Send a call. With `unless`, send a long poll that waits for a different result."""
-        operation = operation_of(order.call)
+        holder, operation = self.holder, operation_of(order.call)
         if unless is not None:
             query = when_changed(MARK + order.call.payload, unless or None)
             operation = PendingOperation(Ask(0, query, False), changes=False)
-        self._orders[operation] = order, unless
-        self._time.put_in(self._plan.profile.timeout, self._give_up, operation)
-        self.line.begin(operation)
+
+        def ended() -> None:
+            """Deliver the result, once the process is no longer paused."""
+            at = max(self._time.now, self._paused_until)
+            self._time.put(at, self._on_reply, holder, order, unless, operation.reply)
+
+        self.line.begin(operation, ended)
 
     def _update(self, block: LockedBlock, now: float) -> None:
         """Enter a block once it has its lock. Leave it when it is done or has lost the lock."""
@@ -176,9 +172,8 @@ class Program:
         has_entered = block.token > 0
         is_lost = wanted.is_lost or now >= (block.good_until if has_entered else good_until)
         has_work = has_entered and block.item is not None and not block.fails
-        if (is_lost and (has_entered or wanted.token)) or (
-            self._time.now >= block.leave_at and not has_work
-        ):
+        is_done = self._time.now >= block.leave_at and not has_work
+        if is_done or (is_lost and (has_entered or wanted.token)):
             self._leave(block)
         elif has_entered:
             block.good_until = good_until
@@ -252,19 +247,6 @@ class Program:
         self.send(Order(call, answered, block.stop_asking))
 
     # Replies.
-
-    def _give_up(self, operation: PendingOperation) -> None:
-        if operation in self._orders:
-            self.line.give_up(operation)
-            self._ended(operation)
-
-    def _ended(self, operation: PendingOperation) -> None:
-        """Deliver the result of a call, once the process is no longer paused."""
-        if operation in self._orders:
-            at = max(self._time.now, self._paused_until)
-            self._time.put(
-                at, self._on_reply, self.holder, *self._orders.pop(operation), operation.reply
-            )
 
     def _on_reply(self, holder: Holder, order: Order, unless: bytes | None, reply: Any) -> None:
         if holder is not self.holder:

@@ -9,9 +9,7 @@ from msgspec import msgpack
 from paxos.log.entries import Commands
 from paxos.objects.combined import MARK
 from paxos.objects.machine import Objects
-from paxos.proof.sim.claims import LOCKS_COME_FREE
 from paxos.proof.sim.log.activity import Activity, AppliedCall
-from paxos.proof.sim.log.clients import SimulatedClient
 from paxos.proof.sim.log.commands import Applied
 from paxos.proof.sim.log.ephemeral import EphemeralKeys
 from paxos.proof.sim.log.locks import LockChecker
@@ -21,9 +19,8 @@ from paxos.proof.sim.log.plan import Sharing
 from paxos.proof.sim.log.programs import Program
 from paxos.proof.sim.log.tasks import TaskChecker
 from paxos.proof.sim.log.watches import Watches
-from paxos.proof.sim.log.workloads import ObjectWorkload
+from paxos.proof.sim.log.workloads import ObjectClient
 from paxos.proof.sim.swarm import rng_for
-from paxos.proof.sim.watchers import Handlers
 from paxos.state_machine.sessions import ClientRequest, Verdict, decode_request
 
 if TYPE_CHECKING:
@@ -42,8 +39,7 @@ class SharedObjectsWorkload:
 
     def __init__(self, driver: LogWorkload, sharing: Sharing) -> None:
         run, plan, calls = driver.run, driver.plan, driver.calls
-        self._run = run
-        self._sharing = sharing
+        self._run, self._sharing = run, sharing
         self._time = Tickers(run, calls)
         self._checker = LockChecker(run.time, run.verdicts)
         self._tasks = TaskChecker(run.verdicts)
@@ -55,19 +51,13 @@ class SharedObjectsWorkload:
         self._objects = Objects()
         """The objects of the node that has applied the most slots."""
 
-        self.handlers: Handlers = {**self._checker.handlers, Applied: self._applied}
         self.programs = [
-            Program(number, plan, sharing, calls, self._checker, self._tasks, self.activities)
+            Program(number, sharing, calls, self._checker, self._tasks, self.activities)
             for number in range(sharing.programs)
         ]
         rng = rng_for(plan.seed, "users")
-        users = [
-            SimulatedClient(
-                f"user{number}", plan, rng, calls, ObjectWorkload(number, rng), driver.histories
-            )
-            for number in range(2)
-        ]
-        driver.clients += users
+        driver.clients += [ObjectClient(n, rng, calls, driver.histories) for n in range(2)]
+        driver.observers += [self, self._checker, *self.activities]
 
     def begin(self) -> None:
         """Start the tickers and the client processes."""
@@ -89,9 +79,9 @@ class SharedObjectsWorkload:
         if not self._run.within("lock", WINDOWS_TO_LOCK, lambda: all(b.token for b in blocks)):
             taken = ", ".join(repr(block.lock) for block in blocks if not block.token)
             sentence = f"cannot acquire {taken} within {WINDOWS_TO_LOCK:.0f} election timeouts"
-            self._run.verdicts.report(LOCKS_COME_FREE, sentence)
+            self._run.verdicts.report("locks-come-free", sentence)
             return False
-        self._run.verdicts.reach(LOCKS_COME_FREE)
+        self._run.verdicts.reach("locks-come-free")
         self._tasks.check_none_lost(self._objects)
         return all(self._settles(activity, able[0]) for activity in self.activities)
 
@@ -99,13 +89,13 @@ class SharedObjectsWorkload:
         def unmet() -> str | None:
             return activity.unmet(program, self._objects)
 
-        is_met = self._run.within(activity.claim.id, WINDOWS_TO_LOCK, lambda: unmet() is None)
+        is_met = self._run.within(activity.claim, WINDOWS_TO_LOCK, lambda: unmet() is None)
         if not is_met:
             sentence = f"{unmet()}, {WINDOWS_TO_LOCK:.0f} election timeouts after the last fault"
             self._run.verdicts.report(activity.claim, sentence)
         return is_met
 
-    def _applied(self, applied: Applied) -> None:
+    def on_applied(self, applied: Applied) -> None:
         """Pass a slot to the checkers when the first node applies it."""
         if applied.slot < self._applied_below:
             return
@@ -115,10 +105,9 @@ class SharedObjectsWorkload:
         self._objects, calls = machine.objects, list[AppliedCall]()
         commands = applied.entry.commands if isinstance(applied.entry, Commands) else ()
         for request, outcome in zip(map(decode_request, commands), applied.outcomes, strict=False):
-            is_run = (
-                outcome.verdict in (Verdict.ANSWERED, Verdict.REJECTED) and not outcome.repeated
-            )
-            if is_run and isinstance(request, ClientRequest) and request.command[:1] == MARK:
+            if outcome.repeated or outcome.verdict not in (Verdict.ANSWERED, Verdict.REJECTED):
+                continue
+            if isinstance(request, ClientRequest) and request.command[:1] == MARK:
                 name, *arguments = msgpack.decode(request.command[1:])
                 calls.append(AppliedCall(name, arguments, outcome))
         self._checker.applied(calls)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec import msgpack
 
 from paxos.objects.machine import Objects
-from paxos.proof.sim.claims import ITEMS_ARE_KEPT, Verdicts
+from paxos.proof.sim.claims import Verdicts
 
 TASKS = "tasks", "queue[str]"
 """The name and the type of the queue."""
@@ -30,9 +30,9 @@ class TaskChecker:
     def takes(self, item: str) -> None:
         """Check an item that a process starts to work on."""
         if item in self._taken:
-            self._verdicts.reach(ITEMS_ARE_KEPT)
+            self._verdicts.reach("items-are-kept")
         if item in self._finished:
-            self._verdicts.report(ITEMS_ARE_KEPT, f"item {item} was finished, and is taken again")
+            self._verdicts.report("items-are-kept", f"item {item} was finished, and is taken again")
         self._taken.add(item)
 
     def finishes(self, item: str) -> None:
@@ -42,7 +42,7 @@ class TaskChecker:
     def finished(self, item: str) -> None:
         """Check an item that the log has marked as finished."""
         if item in self._finished:
-            self._verdicts.report(ITEMS_ARE_KEPT, f"item {item} is finished twice")
+            self._verdicts.report("items-are-kept", f"item {item} is finished twice")
         self._finished.add(item)
 
     def check_none_lost(self, objects: Objects) -> None:
@@ -56,4 +56,4 @@ class TaskChecker:
         lost = self._put - there - self._perhaps_finished
         if lost:
             sentence = f"unfinished items are lost: {', '.join(sorted(lost))}"
-            self._verdicts.report(ITEMS_ARE_KEPT, sentence)
+            self._verdicts.report("items-are-kept", sentence)

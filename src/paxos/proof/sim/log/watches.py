@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from random import Random
 
 from msgspec import msgpack
 
@@ -11,11 +10,9 @@ from paxos.objects.lease_client import Holder, Order
 from paxos.objects.machine import Objects
 from paxos.objects.reader import RETRY_DELAY, Entries, ObjectReader, Step
 from paxos.objects.records import RawChange, Watched
-from paxos.proof.sim.claims import WATCHES_FOLLOW, Verdicts
 from paxos.proof.sim.log.activity import Activity, AppliedCall, entries_of
 from paxos.proof.sim.log.programs import Program
 from paxos.proof.sim.log.workloads import DICT
-from paxos.proof.sim.timeline import Timeline
 from paxos.state_machine.application import Call
 
 WATCHERS = 2
@@ -25,10 +22,9 @@ NO_CHANGES = msgpack.encode({})
 class Watches(Activity):
     """Checks that each watcher's copy follows the states of the dict, and eventually catches up."""
 
-    claim = WATCHES_FOLLOW
+    claim = "watches-follow"
 
-    def __init__(self, time: Timeline, verdicts: Verdicts, rng: Random) -> None:
-        super().__init__(time, verdicts, rng)
+    def set_up(self) -> None:
         self._copies: dict[Holder, Entries] = {}
         """Each process's copy of the dict, built from the updates so far."""
 
@@ -88,10 +84,8 @@ class Watches(Activity):
         numbers = [after, *(change.number for change in changes)]
         known = {number for number in self._states if after < number < numbers[-1]}
         if numbers != sorted({*numbers, *known}):
-            sentence = (
-                f"a watcher gets the changes {numbers[1:]} after {after}, not {sorted(known)}"
-            )
-            self.verdicts.report(self.claim, sentence)
+            got = f"the changes {numbers[1:]} after {after}"
+            self.verdicts.report(self.claim, f"a watcher gets {got}, not {sorted(known)}")
 
     def applied(self, calls: list[AppliedCall], objects: Objects) -> None:
         """Record the state of the dict."""

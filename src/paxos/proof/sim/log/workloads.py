@@ -1,110 +1,121 @@
-"""The operations of simulated clients, on the key-value store and on shared objects.
+"""Simulated clients of the key-value store and of shared objects.
 
-Each operation is recorded in the history of its model. The model names are those of `paxos check
---model`.
+A client keeps several operations in flight, and abandons each after a timeout. For the
+linearizability check, each operation is recorded in the history of its model. The model names are
+those of `paxos check --model`.
 """
 
 from __future__ import annotations
 
 import random
-from collections import Counter
 from collections.abc import Callable
-from dataclasses import dataclass
-from typing import Any, Literal, Protocol, TypeAlias
+from itertools import count
+from typing import Any, Literal, NamedTuple, TypeAlias
 
 from msgspec import UNSET, UnsetType, msgpack
 
-from paxos.engine.client import PendingOperation
-from paxos.engine.rpc import Ask, Submit
+from paxos.engine.client import PendingOperation, Problem
+from paxos.engine.rpc import Answered, Ask, Submit
 from paxos.objects.combined import MARK
 from paxos.objects.machine import ONLY, Objects
-from paxos.proof.histories.history import Json
+from paxos.proof.histories.history import Event, Json
 from paxos.proof.sim.faults import Fault
+from paxos.proof.sim.log.calls import Calls, ClientTransport
+from paxos.proof.sim.log.histories import Histories
 from paxos.proof.sim.log.key_value import KeyValueAsk, decode_answer, encode_ask
-from paxos.proof.sim.log.plan import ClientProfile
 from paxos.state_machine.application import Call
 from paxos.state_machine.sessions import Outcome, Verdict
 
 ASKS = ("put", "put", "get", "get", "get", "get", "append", "cas", "cas", "delete")
 
-FAILED = "fail", Verdict.REJECTED
-"""The buggy command, and the verdict that its client receives."""
-
-Seen: TypeAlias = tuple[Literal["ok", "fail"], Json | UnsetType]
+Seen: TypeAlias = tuple[Literal["ok", "fail", "info"], Json | UnsetType]
 """The type and the value of an operation's completion event."""
 
 
-@dataclass(frozen=True, eq=False)
-class Task:
-    """One client operation, and how to record it in a history."""
+class SimulatedClient:
+    """One client, for the duration of a run."""
 
-    model: str
-    f: str
-    key: str | None
-    value: Json | UnsetType
-    operation: PendingOperation
-    answered: Callable[[Outcome], Seen]
+    prefix = ""
+    """The start of the client's process names in the histories."""
 
+    def __init__(self, number: int, rng: random.Random, calls: Calls, histories: Histories) -> None:
+        self.is_stopped = False
+        """Whether the client has stopped issuing new operations."""
 
-class Workload(Protocol):
-    """Generates a client's operations."""
+        self.answers = 0
+        self.line = ClientTransport(calls, rng)
+        self._rng, self._time, self._profile = rng, calls.time, calls.plan.profile
+        self._histories = histories
+        self._lanes = [f"{self.prefix}{number}.{lane}.0" for lane in range(self._profile.pipeline)]
+        """The history's process names that have no operation in flight."""
 
-    def draw(self) -> Task:
-        """Generate the next operation."""
-        ...
+        self._values = (f"{'abcdefgh'[number]}{serial}" for serial in count(1))
+        """Values that no other client writes."""
 
-
-class KeyValueWorkload:
-    """Operations on the log's own key-value state machine."""
-
-    def __init__(
-        self, number: int, profile: ClientProfile, rng: random.Random, happened: Counter[Fault]
-    ) -> None:
-        self._letter = "abcdefgh"[number]
-        self._profile = profile
-        self._rng = rng
-        self._happened = happened
-        self._values = 0
         self._seen: dict[str, str | None] = {}
+        """The last value that this client saw for each key, so that a cas can succeed."""
 
-    def draw(self) -> Task:
-        ask = self._draw()
-        value = (ask.expected, ask.value) if ask.f == "cas" else ask.value
-        if ask.f == "get" and self._rng.random() < self._profile.reads:
-            operation = PendingOperation(Ask(0, encode_ask(ask), False), changes=False)
-        else:
-            operation = PendingOperation(Submit(0, b""), encode_ask(ask))
+    def act(self) -> None:
+        """Start an operation if the pipeline has room, and schedule the next attempt."""
+        if not self.is_stopped:
+            self._time.put_in(self._rng.uniform(0.2, 1.8) * self._profile.pace, self.act)
+            if self._lanes:
+                self._draw(self._lanes.pop(0))
 
-        def answered(outcome: Outcome) -> Seen:
-            if (ask.f, outcome.verdict) == FAILED:
-                self._happened[Fault.BAD_COMMAND] += 1
-                return "fail", UNSET  # its value must never become visible
-            answer = decode_answer(outcome.value())
-            self._remember(ask, answer)
-            return "ok", answer if ask.f == "get" or answer is False else UNSET
+    def _draw(self, process: str) -> None:
+        """Choose an operation, and pass it to `_invoke`."""
 
-        f = "put" if ask.f == "fail" else ask.f
-        return Task("kv", f, ask.key, UNSET if value is None else value, operation, answered)
+    def _invoke(
+        self, model: str, event: Event, operation: PendingOperation, read: Callable[[Outcome], Seen]
+    ) -> None:
+        """Start an operation, and record its invocation `event` and its completion."""
 
-    def _draw(self) -> KeyValueAsk:
+        def ended() -> None:
+            process = event.process
+            if isinstance(operation.reply, Answered):
+                how, value = read(operation.reply.outcome)
+                self.answers += how == "ok"
+                self._time.changes += how == "ok"
+            else:
+                how, value = "info" if operation.problem is Problem.UNKNOWN else "fail", UNSET
+            self._histories.events[model].append(Event(process, how, value=value))
+            # An operation with an unknown outcome may still take effect, so retire its name.
+            lane, _, generation = str(process).rpartition(".")
+            self._lanes.append(f"{lane}.{int(generation) + (how == 'info')}")
+
+        self._histories.invoke(model, event, operation)
+        self.line.begin(operation, ended)
+
+
+class KeyValueClient(SimulatedClient):
+    """A client of the log's own key-value state machine."""
+
+    def _draw(self, process: str) -> None:
         rng, profile = self._rng, self._profile
         key, f = f"k{rng.randrange(profile.keys)}", rng.choice(ASKS)
         if profile.bad_commands and rng.random() < profile.bad_commands:
             f = "fail"
-        if f in ("get", "delete"):
-            return KeyValueAsk(f, key)
-        self._values += 1
-        value = f"{self._letter}{self._values}"
-        if f != "append":
-            value += "." * profile.padding
-        return KeyValueAsk(f, key, value, self._seen.get(key) if f == "cas" else None)
+        padding = "" if f == "append" else "." * profile.padding
+        value = None if f in ("get", "delete") else next(self._values) + padding
+        expected = self._seen.get(key) if f == "cas" else None
+        ask = encode_ask(KeyValueAsk(f, key, value, expected))
 
-    def _remember(self, ask: KeyValueAsk, answer: str | bool | None) -> None:
-        """Record the last value that this client saw for a key, so that a cas can succeed."""
-        if ask.f == "get":
-            self._seen[ask.key] = answer if isinstance(answer, str) else None
-        elif ask.f in ("put", "cas", "delete") and answer is not False:
-            self._seen[ask.key] = ask.value
+        def read(outcome: Outcome) -> Seen:
+            if f == "fail" and outcome.verdict is Verdict.REJECTED:
+                self._time.happened[Fault.BAD_COMMAND] += 1
+                return "fail", UNSET  # its value must never become visible
+            answer = decode_answer(outcome.value())
+            if f == "get":
+                self._seen[key] = answer if isinstance(answer, str) else None
+            elif f in ("put", "cas", "delete") and answer is not False:
+                self._seen[key] = value
+            return "ok", answer if f == "get" or answer is False else UNSET
+
+        given = (expected, value) if f == "cas" else value or UNSET
+        event = Event(process, "invoke", "put" if f == "fail" else f, key, given)
+        self._invoke(
+            "kv", event, _operation(ask, f == "get" and rng.random() < profile.reads), read
+        )
 
 
 DICT, COUNTER, QUEUE = ("stock", "dict[str, str]"), ("hits", "counter"), ("jobs", "queue[str]")
@@ -113,22 +124,30 @@ DICT, COUNTER, QUEUE = ("stock", "dict[str, str]"), ("hits", "counter"), ("jobs"
 _encode = msgpack.Encoder().encode
 
 
-class ObjectWorkload:
-    """Operations on a shared dict, counter and queue from `paxos.objects`."""
+class Task(NamedTuple):
+    """A call on a shared object, and how to record it in a history."""
 
-    def __init__(self, number: int, rng: random.Random) -> None:
-        self._letter = "abcdefgh"[number]
-        self._rng = rng
-        self._items = 0
-        self._seen: dict[str, str | None] = {}
+    model: str
+    f: str
+    key: str
+    value: Json | UnsetType
+    call: Call[Any]
+    read: Callable[[Any], Json | UnsetType] = lambda _: UNSET
+    """Converts the call's result to the value of the completion event."""
 
-    def draw(self) -> Task:
+
+class ObjectClient(SimulatedClient):
+    """A client of a shared dict, counter and queue from `paxos.objects`."""
+
+    prefix = "user"
+
+    def _draw(self, process: str) -> None:
         draws = (self._of_the_dict, self._of_the_dict, self._of_the_counter, self._of_the_queue)
-        return self._rng.choice(draws)()
-
-    def _item(self) -> str:
-        self._items += 1
-        return f"{self._letter}{self._items}"
+        model, f, key, value, call, read = self._rng.choice(draws)()
+        event = Event(process, "invoke", f, key, value)
+        self._invoke(
+            model, event, operation_of(call), lambda it: ("ok", read(call.decode(it.value())))
+        )
 
     def _of_the_dict(self) -> Task:
         key = f"k{self._rng.randrange(2)}"
@@ -140,61 +159,45 @@ class ObjectWorkload:
                     self._seen[key] = found = _text(answer)
                     return found
 
-                return _task("kv", "get", place, UNSET, Objects.get.call(*DICT, raw), read)
+                return Task("kv", "get", place, UNSET, Objects.get.call(*DICT, raw), read)
             case "put":
-                item = self._item()
+                item = next(self._values)
                 call = Objects.put.call(*DICT, raw, _encode(item))
-                return _task("kv", "put", place, item, call)
+                return Task("kv", "put", place, item, call)
             case "cas":
-                item = self._item()
+                item = next(self._values)
                 old = None if before is None else _encode(before)
                 replaced = Objects.replace.call(*DICT, raw, old, _encode(item))
-                return _task("kv", "cas", place, (before, item), replaced, _only_false)
+                return Task("kv", "cas", place, (before, item), replaced, _only_false)
             case _:
-                return _task("kv", "delete", place, UNSET, Objects.remove.call(*DICT, raw))
+                return Task("kv", "delete", place, UNSET, Objects.remove.call(*DICT, raw))
 
     def _of_the_counter(self) -> Task:
         name, _ = COUNTER
         if self._rng.random() < 0.3:
             call = Objects.get.call(*COUNTER, ONLY)
-            return _task("counter", "read", name, UNSET, call, _number)
+            return Task("counter", "read", name, UNSET, call, _number)
         amount = self._rng.randint(-2, 5)
         call_to_add = Objects.add.call(*COUNTER, amount)
-        return _task("counter", "add", name, amount, call_to_add, lambda total: total)
+        return Task("counter", "add", name, amount, call_to_add, lambda total: total)
 
     def _of_the_queue(self) -> Task:
         name, _ = QUEUE
         if self._rng.random() < 0.5:
-            return _task("queue", "pop", name, UNSET, Objects.pop_first.call(*QUEUE), _text)
-        item = self._item()
-        return _task("queue", "put", name, item, Objects.append.call(*QUEUE, _encode(item)))
+            return Task("queue", "pop", name, UNSET, Objects.pop_first.call(*QUEUE), _text)
+        item = next(self._values)
+        return Task("queue", "put", name, item, Objects.append.call(*QUEUE, _encode(item)))
 
 
 def operation_of(call: Call[Any]) -> PendingOperation:
     """Return the client operation that performs a call on the shared objects."""
-    payload = MARK + call.payload
-    if call.kind == "query":
+    return _operation(MARK + call.payload, call.kind == "query")
+
+
+def _operation(payload: bytes, is_query: bool) -> PendingOperation:
+    if is_query:
         return PendingOperation(Ask(0, payload, False), changes=False)
     return PendingOperation(Submit(0, b""), payload)
-
-
-def _task(
-    model: str,
-    f: str,
-    key: str,
-    value: Json | UnsetType,
-    call: Call[Any],
-    read: Callable[[Any], Json | UnsetType] = lambda _: UNSET,
-) -> Task:
-    """Wrap a call in a task. `read` converts its result to the value of the completion event."""
-    return Task(
-        model,
-        f,
-        key,
-        value,
-        operation_of(call),
-        lambda outcome: ("ok", read(call.decode(outcome.value()))),
-    )
 
 
 def _text(answer: bytes | None) -> str | None:
