@@ -383,7 +383,7 @@ class Queue(Shared, Generic[V]):
 
 @compatible
 def connect(
-    cluster: Cluster | Path | str,
+    cluster: Cluster | Path | str | None = None,
     *,
     timeout: float = DEFAULT_TIMEOUT,
     rng: random.Random | None = None,

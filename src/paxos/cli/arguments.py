@@ -146,6 +146,10 @@ def file_name(argument: str) -> Path:
     return Path(argument)
 
 
+def _url_or_file(argument: str) -> str | Path:
+    return argument if "://" in argument else file_name(argument)
+
+
 def file_to_read(argument: str) -> Path | IO[bytes]:
     """Parse the name of an input file that is read once. `-` is standard input."""
     return _standard_stream("stdin") if argument == "-" else file_name(argument)
@@ -321,8 +325,7 @@ def _add_client_commands(commands: Any) -> None:
     _add(activate, "VERSION", "a version that every member's code supports", type=whole_number(1))
     for command in (decide, put, get, watch):
         command.takes_text = True
-    _add_cluster(status, decide, put, get, watch, members, activate)
-    _add_certificates(status, decide, put, get, watch, members, activate)
+    _add_connection(status, decide, put, get, watch, members, activate)
     text = "how long to wait for a reply (default: 10)"
     for command in (decide, put, get, members, activate):
         _add(command, "--timeout SECONDS", text, type=positive_number, default=10.0)
@@ -340,18 +343,21 @@ def _add_backup_commands(commands: Any) -> None:
     _add(backup, "--with FILE.py:CLASS", text, dest="own")
     text = "how long to wait for the node's snapshot (default: 300)"
     _add(backup, "--timeout SECONDS", text, type=positive_number, default=300.0)
-    _add_certificates(backup)
+    _add_connection(backup)
     text = "create a data directory from a backup, for a node of a new cluster"
     restore = _command(commands, "restore", "backup:restore_node", text, "shop.backup --node A ./a")
     text = "the backup, which must be the same for all nodes; - is standard input"
     _add(restore, "FILE", text, type=file_to_read)
     restore.add_argument("data_dir", type=file_name, metavar="DIR", help="the new data directory")
     _add(restore, "--node ID", "the node's ID in the new cluster", required=True)
-    _add_cluster(backup, restore)
+    _add_cluster(restore)
 
 
-def _add_certificates(*commands: argparse.ArgumentParser) -> None:
+def _add_connection(*commands: argparse.ArgumentParser) -> None:
+    """Add the options with which a client reaches its cluster. `cluster_of` reads them."""
+    text = "paxos://HOST:PORT/NAME, or a cluster file (default: $PAXOS_CLUSTER, or cluster.toml)"
     for command in commands:
+        _add(command, "--cluster URL|FILE", text, type=_url_or_file)
         files = command.add_argument_group("TLS options (override [tls] in the cluster file)")
         _add(files, "--cacert FILE", "the CA certificate", type=file_name)
         _add(files, "--cert FILE", "the client certificate", type=file_name)
@@ -359,9 +365,12 @@ def _add_certificates(*commands: argparse.ArgumentParser) -> None:
 
 
 def _add_cluster(*commands: argparse.ArgumentParser) -> None:
-    text = "the file that lists the nodes (default: cluster.toml)"
+    """Add the cluster file of a node. A URL in the environment is meant for clients."""
+    text = "the file that lists the nodes (default: a file in $PAXOS_CLUSTER, or cluster.toml)"
+    named = os.environ.get("PAXOS_CLUSTER", "")
+    default = Path(named if named and "://" not in named else "cluster.toml")
     for command in commands:
-        _add(command, "--cluster FILE", text, type=file_name, default=Path("cluster.toml"))
+        _add(command, "--cluster FILE", text, type=file_name, default=default)
 
 
 # Learning and verification.

@@ -11,7 +11,7 @@ from typing import Any
 
 from paxos.cli.key_values import KeyValues
 from paxos.cli.output import OK, Answer, Output, name_of_file
-from paxos.cli.status import cluster_of
+from paxos.cli.status import cluster_of, with_node_ids
 from paxos.errors import MisuseError
 from paxos.proof.rules.own_code import imported
 from paxos.runtime._backup.create import create_backup, create_backup_from_dir, machine_in
@@ -29,7 +29,7 @@ def backup(options: argparse.Namespace, out: Output) -> Answer:
     if data_dir is None:
         if options.own is not None:
             raise MisuseError("a running node already has its state machine class: omit --with")
-        cluster = cluster_of(options)
+        cluster = with_node_ids(cluster_of(options)) if options.node else cluster_of(options)
         info = asyncio.run(
             create_backup(cluster, file, node_id=options.node, timeout=options.timeout)
         )

@@ -22,7 +22,7 @@ from paxos.cli.output import (
     json_value,
     write_line,
 )
-from paxos.cli.status import cluster_of, newest_of, statuses_of, unreachable
+from paxos.cli.status import cluster_of, newest_of, statuses_of, unreachable, with_node_ids
 from paxos.errors import FaultError, MisuseError
 from paxos.log.entries import Member
 from paxos.messages import ProposalID
@@ -69,8 +69,8 @@ def _run(request: Coroutine[object, None, R]) -> R:
 def decide(options: argparse.Namespace, out: Output) -> Answer:
     """Propose a value, and print the chosen one."""
     cluster = cluster_of(options)
-    if cluster.is_log:
-        raise MisuseError(f"{options.cluster} describes a log: use `paxos put` and `paxos get`")
+    if cluster.is_log and cluster.source is not None:  # a URL does not name the mode
+        raise MisuseError(f"{cluster.source} describes a log: use `paxos put` and `paxos get`")
     nodes = [options.node] if options.node else sorted(cluster.addresses)
     value = os.fsencode(options.value)
     outcome = _run(_decide_at(cluster, nodes, value, options.timeout))
@@ -96,9 +96,10 @@ async def _decide_at(
                     problems.append(unreachable(cluster, node_id, error))
     except TimeoutError:
         quorums = cluster.quorums
+        votes = f"{max(quorums.phase1, quorums.phase2)} of {quorums.weight(quorums.members)} votes"
         raise InconclusiveError(
             f"no answer within {seconds:g} seconds: the outcome is unknown. A decision needs "
-            f"{max(quorums.phase1, quorums.phase2)} of {quorums.weight(quorums.members)} votes: "
+            f"{'a quorum' if cluster.source is None else votes}: "
             "are enough nodes running? It is safe to retry"
         ) from None
     except FaultError as fault:
@@ -199,7 +200,7 @@ def _read_log_cluster(options: argparse.Namespace) -> Cluster:
     cluster = cluster_of(options)
     if not cluster.is_log:
         raise MisuseError(
-            f"{options.cluster} describes a cluster for one decision, not a log: use `paxos decide`"
+            f"{cluster.source} describes a cluster for one decision, not a log: use `paxos decide`"
         )
     return cluster
 
@@ -209,13 +210,13 @@ def _read_log_cluster(options: argparse.Namespace) -> Cluster:
 
 def members(options: argparse.Namespace, out: Output) -> Answer:
     """Apply any requested membership change, then list the members."""
-    cluster = _read_log_cluster(options)
+    cluster = with_node_ids(_read_log_cluster(options))
     change = options.add, options.remove, options.move, options.phase1 or 0, options.phase2 or 0
     current = _run(change_members(cluster, options.timeout, *change))
     for member in current:
         out.print(f"{member.node_id}  {member.address}")
-        if member.address != str(cluster.addresses.get(member.node_id, "")):
-            out.print(f"   {options.cluster} does not have this address: update the file")
+        if cluster.source and member.address != str(cluster.addresses.get(member.node_id, "")):
+            out.print(f"   {cluster.source} does not have this address: update the file")
     described = [
         {"node": m.node_id, "address": m.address, "incarnation": m.incarnation} for m in current
     ]

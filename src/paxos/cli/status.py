@@ -21,9 +21,9 @@ from paxos.runtime import (
     TLSFiles,
     UnreachableError,
     client,
+    find_cluster,
     log_status,
     protocol,
-    read_cluster_file,
 )
 from paxos.runtime._net.dial import CONNECT_TIMEOUT
 from paxos.runtime._net.log_protocol import LogStatus
@@ -33,8 +33,8 @@ from paxos.state_machine.snapshots import STATE_DIGESTS, differing
 
 
 def cluster_of(options: argparse.Namespace) -> Cluster:
-    """Read the cluster file. Certificates on the command line replace those in the file."""
-    cluster = read_cluster_file(options.cluster)
+    """Read the cluster's URL or file. Certificates on the command line take precedence."""
+    cluster = find_cluster(options.cluster)
     given = {"authority": options.cacert, "certificate": options.cert, "key": options.private_key}
     in_file = {} if cluster.tls is None else asdict(cluster.tls)
     files = in_file | {name: path for name, path in given.items() if path is not None}
@@ -43,6 +43,20 @@ def cluster_of(options: argparse.Namespace) -> Cluster:
             "without [tls] in the cluster file, give all of --cacert, --cert and --private-key"
         )
     return replace(cluster, tls=TLSFiles(**files) if files else None)
+
+
+def with_node_ids(cluster: Cluster) -> Cluster:
+    """If these settings come from a URL, ask its nodes for their IDs and for the other members."""
+    if cluster.source is not None:
+        return cluster
+    statuses = asyncio.run(statuses_of(cluster, cluster.addresses))
+    if (newest := newest_of(statuses)) is None:  # a node refuses the handshake of the other mode
+        return replace(cluster, is_log="makes one decision" not in str(statuses))
+    addresses = {name: Address.parse(where) for name, _, where in newest.members}
+    for where, found in statuses.items():  # the members' own addresses may be unreachable from here
+        if isinstance(found, LogStatus):
+            addresses[found.node_id] = cluster.addresses[where]
+    return replace(cluster, addresses=addresses)
 
 
 Described: TypeAlias = protocol.Status | LogStatus | str
@@ -54,7 +68,7 @@ def status(options: argparse.Namespace, out: Output) -> Answer:
 
     Fails unless all members reply and have a leader, and no replicas have diverged.
     """
-    cluster = cluster_of(options)
+    cluster = with_node_ids(cluster_of(options))
     if options.watch:
         from paxos.cli.status_watch import watch  # noqa: PLC0415 - it imports this module
 

@@ -85,7 +85,7 @@ class Comparison:
 def watch(cluster: Cluster, options: argparse.Namespace, out: Output) -> Answer:
     """Show the status until Ctrl-C. The exit code reflects the last sample."""
     if not cluster.is_log:
-        raise MisuseError(f"{options.cluster} does not describe a log: omit --watch")
+        raise MisuseError(f"{cluster.source or 'the URL'} does not describe a log: omit --watch")
     nodes = [cluster.require(options.node)] if options.node else list(cluster.addresses)
     screen = Live(console=out, auto_refresh=False) if out.is_terminal and not out.quiet else None
     last: Sample | None = None

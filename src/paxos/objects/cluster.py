@@ -27,6 +27,7 @@ from paxos.objects.ticking import ticking
 from paxos.runtime._bootstrap.first_start import data_dir_of
 from paxos.runtime._driver.disk_thread import run_to_completion
 from paxos.runtime.cluster_file import Cluster, read_cluster_file
+from paxos.runtime.cluster_url import find_cluster
 from paxos.runtime.log_client import DEFAULT_TIMEOUT, LogClient
 from paxos.runtime.log_server import serve_log
 from paxos.state_machine.application import TypedStateMachine
@@ -192,7 +193,7 @@ class ObjectCluster(Calling):
 @compatible
 @block
 async def connect(
-    cluster: Cluster | Path | str,
+    cluster: Cluster | Path | str | None = None,
     *,
     timeout: float = DEFAULT_TIMEOUT,
     rng: random.Random | None = None,
@@ -202,15 +203,17 @@ async def connect(
     Use it as `async with connect("cluster.toml") as cluster:`. SIGTERM is handled as in `join`.
 
     Args:
-        cluster: The path of a cluster file, or the result of `read_cluster_file`.
+        cluster: A URL such as `paxos://10.0.0.1:7000,10.0.0.2:7000/shop`, the path of a cluster
+            file, or the result of `read_cluster_file`. The default is the URL or path in
+            `$PAXOS_CLUSTER`, or else `cluster.toml`.
         timeout: How many seconds each call on an object may take.
         rng: The source of session IDs, lease IDs and retry delays. Set it only in tests.
 
     Raises:
-        MisuseError: The cluster file is missing or invalid.
+        MisuseError: The URL is invalid, or the cluster file is missing or invalid.
     """
     check_seconds(timeout)
-    settings = _settings(cluster)
+    settings = find_cluster(cluster)
     with cancel_on_sigterm():
         async with (
             LogClient(settings, rng=rng) as client,
@@ -253,7 +256,7 @@ async def join(
         StorageError: The data directory is in use, damaged or not writable.
     """
     check_seconds(timeout)
-    settings = _settings(cluster)
+    settings = cluster if isinstance(cluster, Cluster) else read_cluster_file(Path(cluster))
     parent = Path() if isinstance(cluster, Cluster) else Path(cluster).parent
     directory = data_dir_of(settings, node, parent) if data_dir is None else Path(data_dir)
     with cancel_on_sigterm():
@@ -309,7 +312,3 @@ async def _close(cluster: ObjectCluster, *, cancel_holders: bool) -> None:
 
     cluster.locks.begin_closing()
     await run_to_completion(close())
-
-
-def _settings(cluster: Cluster | Path | str) -> Cluster:
-    return cluster if isinstance(cluster, Cluster) else read_cluster_file(Path(cluster))

@@ -17,6 +17,7 @@ from paxos.runtime._driver.disk_thread import SyncHungError
 from paxos.runtime._net.listen import AddressTakenError
 from paxos.runtime.client import RefusedError, UnreachableError, decide, status, watch
 from paxos.runtime.cluster_file import Address, Cluster, read_cluster_file, write_cluster_file
+from paxos.runtime.cluster_url import find_cluster
 from paxos.runtime.log_client import (
     ClusterMismatchError,
     LogClient,
@@ -56,6 +57,7 @@ __all__ = [
     "create_backup_from_dir",
     "create_store",
     "decide",
+    "find_cluster",
     "inspect_store",
     "log_status",
     "protocol",

@@ -357,6 +357,8 @@ def read_cluster_file(path: Path | str) -> Cluster:
     Raises:
         MisuseError: The file is unreadable or invalid. The message says how to correct it.
     """
+    if str(path).startswith("paxos:/"):  # `Path` drops the second slash
+        raise MisuseError("only clients can use a URL: a node needs the path of its cluster.toml")
     try:
         with Path(path).open("rb") as file:
             data = file.read(MAX_FILE_BYTES + 1)
@@ -445,12 +447,18 @@ def _explained(error: Exception, section: type[_Section]) -> str:
     return text
 
 
+def check_name(name: str) -> str:
+    """Return the name of a cluster or node, or raise `MisuseError` if it is invalid."""
+    if not _NAME.fullmatch(name):
+        raise MisuseError(
+            f"{name!r} is not a valid name: use 1 to 64 of the characters A-Z a-z 0-9 _ . -"
+        )
+    return name
+
+
 def _cluster(file: _File, directory: Path) -> Cluster:
     for name in (file.cluster, *file.nodes):
-        if not _NAME.fullmatch(name):
-            raise MisuseError(
-                f"{name!r} is not a valid name: use 1 to 64 of the characters A-Z a-z 0-9 _ . -"
-            )
+        check_name(name)
     if not file.nodes:
         raise MisuseError("there are no nodes: add [nodes.A] with an address")
     addresses, binds, weights = dict[str, Address](), dict[str, Address](), dict[str, int]()

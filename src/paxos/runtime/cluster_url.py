@@ -1,0 +1,79 @@
+"""How a client finds its cluster: by URL, by file, or through the environment.
+
+    paxos://10.0.0.1:7000,10.0.0.2:7000/shop?cacert=ca.pem&cert=client.pem&key=client.key
+
+A client needs only the cluster's name and one reachable address. It learns the members, the leader
+and the cluster ID from the nodes, and leaves the size limit of commands to them.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from pathlib import Path
+from urllib.parse import unquote
+
+from paxos.errors import MisuseError
+from paxos.quorum import Quorums
+from paxos.runtime.cluster_file import (
+    LARGEST_COMMAND_BYTES,
+    Address,
+    Cluster,
+    check_name,
+    read_cluster_file,
+)
+from paxos.runtime.tls import TLSFiles
+
+_SCHEME = re.compile(r"\s*[\w+-]+://")
+_URL = re.compile(r"paxos://([^/?#]+)/([^/?#]+)/?(?:\?([^#]*))?", re.IGNORECASE)
+"""`urlsplit` rejects a list of IPv6 addresses, so URLs are split here."""
+
+_TLS_PARAMETERS = "cacert", "cert", "key"
+
+
+def find_cluster(cluster: Cluster | Path | str | None = None) -> Cluster:
+    """Return the settings with which a client reaches a cluster.
+
+    A URL has no node IDs, so the result uses each address as the ID of its node.
+
+    Args:
+        cluster: A `paxos://` URL, the path of a cluster file, or settings to return unchanged. The
+            default is the URL or path in `$PAXOS_CLUSTER`, or else `cluster.toml`.
+
+    Raises:
+        MisuseError: The URL is invalid, or the file is missing or invalid.
+    """
+    match cluster:
+        case Cluster():
+            return cluster
+        case str() if _SCHEME.match(cluster):
+            return _parse(cluster)
+        case str() | os.PathLike():
+            return read_cluster_file(cluster)
+        case None:
+            named = os.environ.get("PAXOS_CLUSTER")
+            try:
+                return find_cluster(named or "cluster.toml")
+            except MisuseError as error:
+                raise MisuseError(f"{error} (PAXOS_CLUSTER is {named or 'not set'})") from error
+    raise MisuseError(f"a cluster is a paxos:// URL or the path of a file, not {cluster!r:.100}")
+
+
+def _parse(url: str) -> Cluster:
+    found = _URL.fullmatch(url.strip())
+    if found is None:
+        raise MisuseError(f"{url!r} is not a cluster URL: write paxos://HOST:PORT,HOST:PORT/NAME")
+    hosts, name, query = found.groups()
+    addresses = {str(it): it for it in map(Address.written, unquote(hosts).split(","))}
+    pairs = sorted(parameter.partition("=") for parameter in query.split("&")) if query else []
+    if pairs and tuple(path and key for key, _, path in pairs) != _TLS_PARAMETERS:
+        raise MisuseError(f"?{query} is not a valid query: write ?cacert=FILE&cert=FILE&key=FILE")
+    files = [Path(unquote(path)).absolute() for _, _, path in pairs]
+    return Cluster(
+        check_name(name),
+        dict(sorted(addresses.items())),
+        Quorums.majority(addresses),
+        value_bytes=LARGEST_COMMAND_BYTES,
+        is_log=True,
+        tls=TLSFiles(*files) if files else None,
+    )

@@ -1,0 +1,96 @@
+"""Every client command works with a URL instead of a cluster file."""
+
+import asyncio
+
+import pytest
+
+from cli.test_cli import told, told_error
+from paxos.cli import main
+from paxos.cli.key_values import KeyValues
+from paxos.runtime import read_cluster_file, serve, serve_log, write_cluster_file
+from runtime.event_loop import in_event_loop
+from runtime.log_loopback import log_loopback
+from runtime.loopback import loopback
+
+
+@pytest.fixture
+def paxos(capsys, tmp_path, monkeypatch):
+    """Runs a command that must succeed, and returns its JSON result."""
+    monkeypatch.chdir(tmp_path)
+
+    async def run(*words):
+        assert await asyncio.to_thread(main, [*words, "--json"]) == 0
+        return told(capsys)
+
+    return run
+
+
+@in_event_loop
+async def test_one_address_gives_access_to_all_members_by_id(paxos, tmp_path, monkeypatch):
+    with log_loopback(tmp_path, "AB") as shop:
+        monkeypatch.setenv("PAXOS_CLUSTER", f"paxos://{shop.cluster.addresses['A']}/shop")
+        async with (
+            serve_log(shop.cluster, shop.folder("A"), KeyValues),
+            serve_log(shop.cluster, shop.folder("B"), KeyValues),
+        ):
+            await paxos("put", "tea", "hot")
+            assert (await paxos("get", "tea"))["value"] == "hot"
+            assert (await paxos("activate", "1"))["version"] == 1
+            assert list((await paxos("status"))["nodes"]) == ["A", "B"]
+            assert list((await paxos("status", "--node", "B"))["nodes"]) == ["B"]
+            assert (await paxos("backup", "shop.backup", "--node", "B"))["node"] == "B"
+            members = (await paxos("members", "--remove", "B"))["members"]
+            assert [member["node"] for member in members] == ["A"]
+
+
+@in_event_loop
+async def test_a_url_can_name_tls_files(paxos, tmp_path):
+    with log_loopback(tmp_path, "A") as shop:
+        write_cluster_file("cluster.toml", shop.cluster)
+        with (tmp_path / "cluster.toml").open("a") as file:
+            file.write(
+                '[tls]\nauthority = "ca.pem"\ncertificate = "{node}.pem"\nkey = "{node}.key"'
+            )
+        await paxos("certs")
+        query = "cacert=ca.pem&cert=client.pem&key=client.key"
+        url = f"paxos://{shop.cluster.addresses['A']}/shop?{query}"
+        async with serve_log(read_cluster_file("cluster.toml"), shop.folder("A"), KeyValues):
+            assert (await paxos("put", "tea", "hot", "--cluster", url))["writes"] == 1
+
+
+@pytest.mark.long
+@in_event_loop
+async def test_a_url_can_name_a_cluster_for_one_decision(paxos, tmp_path):
+    with loopback(tmp_path, "A") as made:
+        address = str(made.cluster.addresses["A"])
+        url = f"paxos://{address}/{made.cluster.name}"
+        async with serve(made.cluster, tmp_path / "A"):
+            assert (await paxos("decide", "tea", "--cluster", url))["chosen"] == "tea"
+            assert (await paxos("status", "--cluster", url))["nodes"][address]["chosen"] == "tea"
+
+
+@in_event_loop
+async def test_a_wrong_name_is_reported_with_the_right_one(tmp_path, capsys):
+    with log_loopback(tmp_path, "A") as shop:
+        url = f"paxos://{shop.cluster.addresses['A']}/shoe"
+        async with shop.serving("A"):
+            words = ["get", "tea", "--cluster", url, "--timeout", "0.5", "--json"]
+            assert await asyncio.to_thread(main, words) == 1
+    assert "this is cluster shop, not shoe" in told_error(capsys)
+
+
+def test_a_node_needs_a_file(capsys):
+    assert main(["node", "--node", "A", "--cluster", "paxos://127.0.0.1:7000/shop", "--json"]) == 1
+    assert "only clients can use a URL" in told_error(capsys)
+
+
+@pytest.mark.parametrize(("variable", "name"), [("other.toml", "other"), ("paxos://a:1/x", "shop")])
+def test_a_node_takes_only_a_path_from_the_environment(
+    variable, name, tmp_path, monkeypatch, capsys
+):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("PAXOS_CLUSTER", variable)
+    for file, cluster in (("cluster.toml", "shop"), ("other.toml", "other")):
+        (tmp_path / file).write_text(f'cluster = "{cluster}"\nnodes.A.address = "127.0.0.1:7000"')
+    assert main(["init", "a", "--node", "A"]) == 0
+    assert f'"{name}"' in capsys.readouterr().out
