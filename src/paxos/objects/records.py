@@ -29,6 +29,12 @@ class Stored(Struct, forbid_unknown_fields=True):
     leased: Annotated[dict[bytes, int], Since(2)] = {}
     """The lease of each ephemeral key."""
 
+    attempts: Annotated[dict[bytes, int], Since(3)] = {}
+    """How often each item of a queue has been attempted, if at all."""
+
+    delayed: Annotated[dict[bytes, tuple[bytes, int]], Since(3)] = {}
+    """The items of a queue that are not ready, and their attempts, by the key of their timer."""
+
 
 class RawChange(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """One change of one object."""
@@ -48,6 +54,8 @@ class Watched(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     name: str
     kind: str
     number: int
+    prefix: Annotated[bytes, Since(3)] = b""
+    """Only changes of keys that start with this are of interest."""
 
 
 class Page(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -62,6 +70,30 @@ class Page(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     entries: list[tuple[bytes, bytes]]
 
 
+class Retry(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    """What happens to a queue item if an attempt fails. The consumer chooses this."""
+
+    delay: int = 0
+    """The milliseconds until the second attempt."""
+
+    max_attempts: int | None = None
+    dead_letters: str | None = None
+
+
+class QueueStats(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    """The number of items of a queue in each state, as `Queue.stats` returns it.
+
+    Attributes:
+        ready: The items that can be taken now.
+        delayed: The items that wait for their `delay`, or for their next attempt.
+        in_progress: The items that workers have taken.
+    """
+
+    ready: int
+    delayed: int
+    in_progress: int
+
+
 class Taken(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """An item that was taken from a queue. It returns there unless it is acknowledged."""
 
@@ -70,6 +102,11 @@ class Taken(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """None if the queue has been deleted since."""
 
     item: bytes
+    attempts: Annotated[int, Since(3)] = 0
+    """How often it has been attempted."""
+
+    retry: Annotated[Retry | None, Since(3)] = None
+    """The options of the attempt that is running. None if its worker has not committed one."""
 
 
 class LockLease(Struct, forbid_unknown_fields=True):
