@@ -24,7 +24,7 @@ from paxos.runtime.cluster_file import Cluster
 from paxos.runtime.log_client import DEFAULT_TIMEOUT, LogClient
 from paxos.runtime.log_server import LogServer
 from paxos.state_machine._typed.schemas import version_of, version_text
-from paxos.state_machine.application import Call, UnknownCommandError
+from paxos.state_machine.application import Call, MalformedCommandError, UnknownCommandError
 
 R = TypeVar("R")
 
@@ -158,8 +158,19 @@ class Calling:
     async def read(self, call: Call[R], *, stale: bool = False) -> R:
         """Run a query of `Objects`. A stale one uses this process's node, if there is one.
 
+        A query that needs version 3 activates it.
+
         :meta private:
         """
+        try:
+            return await self._read(call, stale=stale)
+        except (UnknownCommandError, MalformedCommandError, OlderNodeError):
+            if getattr(Objects, call.name).is_known(call.payload, 2):
+                raise
+        await self._activate_objects(3)
+        return await self._read(call, stale=False)
+
+    async def _read(self, call: Call[R], *, stale: bool) -> R:
         marked = self.marked(call)
         if stale and self.server is not None:
             return call.decode(self.server.replica.query(marked.payload).value())

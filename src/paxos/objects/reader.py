@@ -49,8 +49,8 @@ class MissedError(FaultError):
 class ObjectReader:
     """Reads one object, for one copy or one watch."""
 
-    def __init__(self, name: str, kind: str) -> None:
-        self._name, self._kind = name, kind
+    def __init__(self, name: str, kind: str, prefix: bytes = b"") -> None:
+        self._name, self._kind, self._prefix = name, kind, prefix
         self._number: int = 0
         """The number of the latest change received."""
 
@@ -86,17 +86,19 @@ class ObjectReader:
                     update for change in changes for update in applied(change, known)
                 ):
                     yield 0.0 if batch is None else batch
-                changes = yield Watched(self._name, self._kind, self._number)
+                changes = yield Watched(self._name, self._kind, self._number, self._prefix)
                 self._number = changes[-1].number if changes else self._number
 
     def _read(self, attempt: int, *, follows: bool) -> Steps[Entries | None]:
         """Read from a view on the node. If `follows` is true, also collect later changes."""
-        if attempt >= MAX_TRIES // 2:  # the node keeps evicting the view
+        if attempt >= MAX_TRIES // 2 and not self._prefix:  # the node keeps evicting the view
             return (yield from self._read_live())
         entries, page = Entries(), Page(0, 0, [])
         while True:
             is_first = not page.start
-            result = yield Objects.view.call(self._name, self._kind, page.number, page.start)
+            result = yield Objects.view.call(
+                self._name, self._kind, page.number, page.start, self._prefix
+            )
             if result is UNSUPPORTED:
                 return (yield from self._read_live())
             if result is None:
@@ -143,7 +145,7 @@ class ObjectReader:
             yield 0.0
             return None
         changes: list[RawChange] | None
-        changes = yield Objects.since.call(self._name, self._kind, self._number)
+        changes = yield Objects.since.call(self._name, self._kind, self._number, self._prefix)
         if changes:
             self._backlog += changes
             self._number = changes[-1].number
@@ -168,10 +170,10 @@ def applied(change: RawChange, entries: Entries) -> Iterable[Update]:
         keys = [*entries]
         entries.clear()
         return ((key, None) for key in keys)
-    if change.value is None:
-        entries.pop(change.key, None)
-    else:
+    if change.value is not None:
         entries[change.key] = change.value
+    elif entries.pop(change.key, None) is None:
+        return ()  # it only advances a watcher of a prefix
     return [(change.key, change.value)]
 
 

@@ -1,16 +1,17 @@
 """Named objects of keys and values, and the history of their changes."""
 
-from collections.abc import Iterable  # no future annotations: strings slow the import
+from collections.abc import Callable, Iterable  # no future annotations: they slow the import
 from hashlib import blake2b
 from itertools import islice
-from typing import TYPE_CHECKING, ClassVar, Final, Self, TypeVar
+from typing import TYPE_CHECKING, Annotated, ClassVar, Concatenate, Final, ParamSpec, Self, TypeVar
 
 from msgspec.msgpack import decode, encode
 
 from paxos.engine.long_poll import Touched
 from paxos.objects._machine.views import Views
 from paxos.objects.records import Page, RawChange, Stored, Watched
-from paxos.state_machine.application import CommandError, TypedStateMachine, command, query
+from paxos.state_machine import application
+from paxos.state_machine.application import CommandError, Since, TypedStateMachine, command, query
 
 MAX_CHANGES: Final = 4096
 """How many changes are kept for watchers. A watcher that is further behind rereads the object."""
@@ -29,15 +30,26 @@ ITEM_BYTES: Final = 64
 """The approximate size of an item without its key and value."""
 
 MAX_SEARCHED: Final = 256
-"""How far a watcher of a missing object may lag before it is advanced to the latest change."""
+"""How far a watcher of a missing object or a prefix may lag before it is advanced."""
 
 LARGEST: Final = (1 << 63) - 1
 
 ONLY: Final = b""
 """The key under which a counter stores its value."""
 
+HEADER_BYTES: Final = {0xC4: 2, 0xC5: 3, 0xC6: 5, 0xD9: 2, 0xDA: 3, 0xDB: 5}
+"""The length of the msgpack header of `bytes` and `str`, by its first byte. For a short str: 1."""
 
+S = TypeVar("S")
+P = ParamSpec("P")
 T = TypeVar("T")
+Entry = tuple[bytes, bytes]
+Prefix = Annotated[bytes, Since(3)]
+
+
+def new_query(function: Callable[Concatenate[S, P], T]) -> application.MachineMethod[S, P, T]:
+    """Like `query`, but unknown until version 3 is active, so that all nodes answer alike."""
+    return application.MachineMethod(function, "query", 3)
 
 
 class ObjectStore(TypedStateMachine):
@@ -140,17 +152,20 @@ class ObjectStore(TypedStateMachine):
         return 0 if found is None else len(found.entries)
 
     @query
-    def view(self, name: str, kind: str, number: int, start: int) -> Page | None:
+    def view(
+        self, name: str, kind: str, number: int, start: int, prefix: Prefix = b""
+    ) -> Page | None:
         """Return the entries from position `start` on, as they were after the change `number`.
 
         A `start` of 0 selects the latest change. Return None if this node no longer has the view.
+        Entries without the prefix count toward `page_items`, so a page may be empty.
         """
         found = self.objects.get(name) if start else self._lookup(name, kind)
         if not start:
             if found is None:
                 return Page(self.last, 0, [])
-            number, page = found.changed, self._entries(found.entries.items())
-            if len(page) == len(found.entries):
+            number, (seen, page) = found.changed, self._scan(found.entries.items(), prefix)
+            if seen == len(found.entries):
                 return Page(number, 0, page)
         is_current = found is not None and found.changed == number
         view = self._views.use(name, number, found.entries if found and is_current else None)
@@ -158,9 +173,9 @@ class ObjectStore(TypedStateMachine):
             return None
         view.readers += not start
         part = slice(start, start + self.page_items)
-        page = self._entries(zip(view.keys[part], view.values[part], strict=True))
-        if start + len(page) < len(view.keys):
-            return Page(number, start + len(page), page)
+        seen, page = self._scan(zip(view.keys[part], view.values[part], strict=True), prefix)
+        if start + seen < len(view.keys):
+            return Page(number, start + seen, page)
         self._views.leave(name, number)
         return Page(number, 0, page)
 
@@ -184,10 +199,14 @@ class ObjectStore(TypedStateMachine):
         return Page(self.last, end - len(page), page)
 
     @query
-    def since(self, name: str, kind: str, number: int) -> list[RawChange] | None:
+    def since(
+        self, name: str, kind: str, number: int, prefix: Prefix = b""
+    ) -> list[RawChange] | None:
         """Return the changes of an object after the change `number`.
 
         Return None if some have been dropped, or if this node has not applied that change yet.
+        If only keys without the prefix have changed for a while, return the removal of the empty
+        key, which no dict or set has. That advances the watcher before its position is dropped.
         """
         found = self._lookup(name, kind)
         dropped = self._dropped if found is None else found.dropped
@@ -197,7 +216,12 @@ class ObjectStore(TypedStateMachine):
             return []
         first = max(number, self._dropped) + 1
         later = (self.changes[at] for at in range(first, self.last + 1))
-        return self._page((_change_size(change), change) for change in later if change.name == name)
+        wanted = (it for it in later if it.name == name and has_prefix(it.key, prefix))
+        changes = self._page((_change_size(change), change) for change in wanted)
+        lag = min(MAX_SEARCHED, len(self.changes) // 2)
+        if prefix and not changes and number < self.last - lag:
+            return [RawChange(self.last, name, b"", None)]
+        return changes
 
     @query
     def news(self, watched: list[Watched]) -> dict[int, list[RawChange] | None]:
@@ -226,14 +250,19 @@ class ObjectStore(TypedStateMachine):
         name, kind, number = watched.name, watched.kind, watched.number
         found = self.objects.get(name)
         if found is not None:
-            return self.since(name, kind, number) if found.kind == kind else None
-        changes = self.since(name, kind, number)
+            return self.since(name, kind, number, watched.prefix) if found.kind == kind else None
+        changes = self.since(name, kind, number, watched.prefix)
         if changes == [] and number < self.last - MAX_SEARCHED:
             return [RawChange(self.last, name, None, None)]  # the object is still missing
         return changes
 
-    def _entries(self, entries: Iterable[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
-        return self._page((size_of("", *it), it) for it in islice(entries, self.page_items))
+    def _scan(self, entries: Iterable[Entry], prefix: bytes) -> tuple[int, list[Entry]]:
+        """Return how many entries one page covers, and those of them that have the prefix."""
+        page = self._page(
+            (size_of("", *it), it) if has_prefix(it[0], prefix) else (0, None)
+            for it in islice(entries, self.page_items)
+        )
+        return len(page), [*filter(None, page)]
 
     def _page(self, items: Iterable[tuple[int, T]]) -> list[T]:
         """Take as many (size, item) pairs as fit into one result, but at least one."""
@@ -302,6 +331,11 @@ class ObjectStore(TypedStateMachine):
 def digest_of(value: bytes) -> bytes:
     """Return the hash that `swap` compares instead of the value."""
     return blake2b(value, digest_size=16).digest()
+
+
+def has_prefix(key: bytes | None, prefix: bytes) -> bool:
+    """Whether an encoded `str` or `bytes` starts with these bytes. None stands for all keys."""
+    return not (prefix and key) or key.startswith(prefix, HEADER_BYTES.get(key[0], 1))
 
 
 def size_of(name: str, key: bytes | None, value: bytes | None) -> int:

@@ -121,10 +121,10 @@ class HidesGaps(Objects):
     """Sends a watcher the retained changes without reporting that earlier ones are gone."""
 
     @query
-    def since(self: ObjectStore, name: str, kind: str, number: int) -> list[RawChange] | None:
-        return ObjectStore.since.function(
-            self, name, kind, max(number, self.last - len(self.changes))
-        )
+    def since(
+        self: ObjectStore, name: str, kind: str, number: int, prefix: bytes = b""
+    ) -> list[RawChange] | None:
+        return ObjectStore.since.function(self, name, kind, max(number, self._dropped), prefix)
 
 
 class LosesTakenItems(Objects):
