@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Generator, Iterator
+from datetime import timedelta
 from functools import cached_property
 from pathlib import Path
 from typing import Generic, TypeVar, overload
@@ -52,7 +53,7 @@ from paxos.objects.errors import (
     UnreachableError,
 )
 from paxos.objects.lock_handle import HeldLock
-from paxos.objects.records import Claim
+from paxos.objects.records import Claim, ObjectInfo
 from paxos.runtime.cluster_file import Cluster
 from paxos.runtime.log_client import DEFAULT_TIMEOUT
 from paxos.state_machine.application import Call, TypedStateMachine
@@ -75,6 +76,7 @@ __all__ = [
     "MachineError",
     "MisuseError",
     "ObjectCluster",
+    "ObjectInfo",
     "OlderNodeError",
     "OverloadedError",
     "PaxosError",
@@ -161,6 +163,10 @@ class ObjectCluster(Calling, Connected):
         """Return the election with this name. Its leader holds the lock of the same name."""
         return Election.around(self._inner.election(name), self._thread)
 
+    def list_objects(self) -> list[ObjectInfo]:
+        """Return the name, type and size of each dict, set, counter and queue, sorted by name."""
+        return self._wait(self._inner.list_objects())
+
     def contenders(self, lock: str) -> list[Claim]:
         """Return the holder of a lock, followed by the waiters in order."""
         return self._wait(self._inner.contenders(lock))
@@ -203,9 +209,19 @@ class Counter(Shared):
 
     _async_class = containers.Counter
 
-    def add(self, amount: int = 1, *, holding: HeldLock | None = None) -> int:
+    def add(
+        self,
+        amount: int = 1,
+        *,
+        ttl: float | timedelta | None = None,
+        holding: HeldLock | None = None,
+    ) -> int:
         """Atomically add to the counter, and return its new value."""
-        return self._wait(self._inner.add(amount, holding=holding))
+        return self._wait(self._inner.add(amount, ttl=ttl, holding=holding))
+
+    def ttl(self) -> float | None:
+        """Return the seconds until the counter expires, or None if it has no TTL."""
+        return self._wait(self._inner.ttl())
 
     def get(self, *, stale: bool = False) -> int:
         """Return the current value."""
@@ -273,16 +289,37 @@ class Dict(Shared, Generic[K, V]):
         return self._wait(self._inner.get(key, default, stale=stale))
 
     def set(
-        self, key: K, value: V, *, holding: HeldLock | None = None, ephemeral: bool = False
+        self,
+        key: K,
+        value: V,
+        *,
+        ttl: float | timedelta | None = None,
+        holding: HeldLock | None = None,
+        ephemeral: bool = False,
     ) -> None:
         """Set a key to a value."""
-        self._wait(self._inner.set(key, value, holding=holding, ephemeral=ephemeral))
+        self._wait(self._inner.set(key, value, ttl=ttl, holding=holding, ephemeral=ephemeral))
 
     def compare_and_set(
-        self, key: K, old: V | None, new: V | None, *, holding: HeldLock | None = None
+        self,
+        key: K,
+        old: V | None,
+        new: V | None,
+        *,
+        ttl: float | timedelta | None = None,
+        holding: HeldLock | None = None,
+        ephemeral: bool = False,
     ) -> bool:
         """Atomically change a key if its value equals `old`."""
-        return self._wait(self._inner.compare_and_set(key, old, new, holding=holding))
+        return self._wait(
+            self._inner.compare_and_set(
+                key, old, new, ttl=ttl, holding=holding, ephemeral=ephemeral
+            )
+        )
+
+    def ttl(self, key: K) -> float | None:
+        """Return the seconds until a key expires, or None if it is permanent or missing."""
+        return self._wait(self._inner.ttl(key))
 
     @overload
     def pop(self, key: K, default: None = None, *, holding: HeldLock | None = None) -> V | None: ...
@@ -324,9 +361,15 @@ class Set(Shared, Generic[V]):
 
     _async_class = containers.Set
 
-    def add(self, item: V, *, holding: HeldLock | None = None) -> bool:
+    def add(
+        self, item: V, *, ttl: float | timedelta | None = None, holding: HeldLock | None = None
+    ) -> bool:
         """Add an item."""
-        return self._wait(self._inner.add(item, holding=holding))
+        return self._wait(self._inner.add(item, ttl=ttl, holding=holding))
+
+    def ttl(self, item: V) -> float | None:
+        """Return the seconds until an item expires, or None if it is permanent or missing."""
+        return self._wait(self._inner.ttl(item))
 
     def discard(self, item: V, *, holding: HeldLock | None = None) -> bool:
         """Remove an item, if it is present."""

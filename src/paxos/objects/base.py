@@ -133,6 +133,10 @@ class Shared:
             return given
         return canonical
 
+    async def _time_left(self, key: bytes) -> float | None:
+        left = await self._cluster.read(Objects.time_left.call(self.name, self.kind, key))
+        return None if left is None else left / 1000
+
     async def _get(self, key: bytes, *, stale: bool = False) -> bytes | None:
         return await self._cluster.read(Objects.get.call(self.name, self.kind, key), stale=stale)
 

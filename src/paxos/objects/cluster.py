@@ -20,7 +20,7 @@ from paxos.objects.contexts import ReusableContext, block
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.locks import Election
 from paxos.objects.machine import Objects
-from paxos.objects.records import Claim
+from paxos.objects.records import Claim, ObjectInfo
 from paxos.objects.serializers import check_seconds
 from paxos.objects.signals import cancel_on_sigterm
 from paxos.objects.ticking import ticking
@@ -149,6 +149,18 @@ class ObjectCluster(Calling):
     def election(self, name: str) -> Election:
         """Return the election with this name. Its leader holds the lock of the same name."""
         return Election(self, name)
+
+    async def list_objects(self) -> list[ObjectInfo]:
+        """Return the name, type and size of each dict, set, counter and queue, sorted by name.
+
+        A long list is read in pages, so it is not a snapshot. It includes every object that exists
+        during the whole call.
+        """
+        end, found = await self.read(Objects.catalog.call(None))
+        while end:
+            end, page = await self.read(Objects.catalog.call(end))
+            found += page
+        return sorted({info.name: info for info in found}.values(), key=lambda info: info.name)
 
     async def contenders(self, lock: str) -> list[Claim]:
         """Return the holder of a lock, followed by the waiters in order.

@@ -4,28 +4,28 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncGenerator, AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass
+from datetime import timedelta
 from functools import cached_property, partial
-from typing import ClassVar, Final, Generic, TypeVar, overload
+from typing import Any, ClassVar, Final, Generic, TypeVar, overload
 
 from paxos._compat import compatible
 from paxos.errors import MisuseError
 from paxos.heartbeat import NEVER
+from paxos.objects._machine.expiry import THERE
 from paxos.objects.base import Shared, paced
 from paxos.objects.contexts import ReusableContext
 from paxos.objects.equality import are_equal
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.machine import LARGEST, ONLY, Objects, digest_of
-from paxos.objects.serializers import Coder, check_seconds
+from paxos.objects.serializers import Coder, check_seconds, milliseconds
+from paxos.state_machine.application import Call
 
 K = TypeVar("K")
 V = TypeVar("V")
 D = TypeVar("D")
-
-THERE: Final = b""
-"""The value that is stored for each item of a set."""
 
 UNREADABLE_DELAY: Final = 1.0
 """Seconds that `take` waits after it has failed to decode every item of a queue."""
@@ -73,34 +73,61 @@ class Dict(Shared, Generic[K, V]):
         return default if found is None else self._value.decode(found)
 
     async def set(
-        self, key: K, value: V, *, holding: HeldLock | None = None, ephemeral: bool = False
+        self,
+        key: K,
+        value: V,
+        *,
+        ttl: float | timedelta | None = None,
+        holding: HeldLock | None = None,
+        ephemeral: bool = False,
     ) -> None:
         """Set a key to a value.
 
         Args:
             key: The key to set.
             value: Its new value.
-            holding: Write only if this lock is still held. Cannot be combined with `ephemeral`.
+            ttl: Remove the key after this many seconds. Without it, any earlier TTL is cleared.
+            holding: Write only if this lock is still held.
             ephemeral: Remove the key when this client closes, or 12 to 14 seconds after it loses
                 contact. A client that reconnects sets the key again, unless another client has set
-                it in the meantime.
+                it in the meantime. Cannot be combined with `ttl` or `holding`.
 
         Raises:
             MisuseError: The key or the value is too large, or would not be read back intact.
         """
+        lifetime = _lifetime(ttl, holding, ephemeral=ephemeral)
         data, stored_key = self._value.encode(value), await self._stored_key(key, to_store=True)
-        if not ephemeral:
-            call = Objects.put.call(self.name, self.kind, stored_key, data)
-            await self._write(call, holding, stored_key)
+        entry = self.name, self.kind, stored_key, data
+        if lifetime is None:
+            await self._keep(stored_key, data)
             return
-        if holding is not None:
-            raise MisuseError("pass `ephemeral` or `holding`, but not both")
-        put = partial(Objects.put_under.call, self.name, self.kind, stored_key, data)
-        self._cluster.marked(put(LARGEST, [LARGEST]))  # check the size
-        await self._cluster.locks.keep(self.name, stored_key, put)
+        put = Objects.put.call(*entry)
+        call: Call[Any] = Objects.put_for.call(*entry, lifetime) if lifetime else put
+        await self._write(call, holding, stored_key, sized_as=put)
+
+    async def _keep(
+        self, key: bytes, data: bytes, first: Callable[[int], Call[bool | None]] | None = None
+    ) -> bool:
+        """Set an ephemeral key, with the command `first` until that has succeeded once."""
+
+        def put(lease: int, earlier: list[int]) -> Call[bool | None]:
+            if first and not earlier:
+                return first(lease)
+            return Objects.put_under.call(self.name, self.kind, key, data, lease, earlier)
+
+        for earlier in ([], [LARGEST]):
+            self._cluster.marked(put(LARGEST, earlier))  # check the size
+        return await self._cluster.locks.keep(self.name, key, put)
 
     async def compare_and_set(
-        self, key: K, old: V | None, new: V | None, *, holding: HeldLock | None = None
+        self,
+        key: K,
+        old: V | None,
+        new: V | None,
+        *,
+        ttl: float | timedelta | None = None,
+        holding: HeldLock | None = None,
+        ephemeral: bool = False,
     ) -> bool:
         """Atomically change a key if its value equals `old`.
 
@@ -108,15 +135,20 @@ class Dict(Shared, Generic[K, V]):
             key: The key to change.
             old: The expected value, or None if the key must be missing.
             new: The new value, or None to remove the key.
+            ttl: If the key is changed, remove it after this many seconds, as in `set`.
             holding: Write only if this lock is still held.
+            ephemeral: If the key is changed, make it ephemeral, as in `set`.
 
         Returns:
             Whether the key had the expected value, and so was changed.
         """
+        lifetime = _lifetime(ttl, holding, ephemeral=ephemeral)
+        if new is None and lifetime != 0:
+            raise MisuseError("`new` is None, which removes the key: omit `ttl` and `ephemeral`")
         before = None if old is None else self._value.encode(old, to_store=False)
         after = None if new is None else self._value.encode(new)
         stored_key = await self._stored_key(key, to_store=new is not None)
-        while not await self._replace(stored_key, before, after, holding):
+        while not await self._replace(stored_key, before, after, holding, lifetime):
             if before is None or self._value.is_exact:
                 return False
             found = await self._get(stored_key)  # an equal value may have a different encoding
@@ -125,6 +157,13 @@ class Dict(Shared, Generic[K, V]):
             before = found
         return True
 
+    async def ttl(self, key: K) -> float | None:
+        """Return the seconds until a key expires, or None if it is permanent or missing.
+
+        The result is as of the log's latest tick, so it can be up to 10 seconds too high.
+        """
+        return await self._time_left(await self._stored_key(key))
+
     def _equals(self, data: bytes, value: V | None) -> bool:
         try:
             return are_equal(self._value.decode(data), value)
@@ -132,12 +171,23 @@ class Dict(Shared, Generic[K, V]):
             return False
 
     async def _replace(
-        self, stored_key: bytes, before: bytes | None, after: bytes | None, holding: HeldLock | None
+        self,
+        stored_key: bytes,
+        before: bytes | None,
+        after: bytes | None,
+        holding: HeldLock | None,
+        lifetime: int | None,
     ) -> bool:
+        put = Objects.put.call(self.name, self.kind, stored_key, after or b"")  # the limit of `set`
+        if after is not None and lifetime != 0:
+            swap = self.name, self.kind, stored_key, before and digest_of(before), after
+            if lifetime is None:
+                return await self._keep(stored_key, after, partial(Objects.swap_under.call, *swap))
+            call = Objects.swap_for.call(*swap, lifetime)
+            return await self._write(call, holding, stored_key, sized_as=put)
         call = Objects.replace.call(self.name, self.kind, stored_key, before, after)
         if before is not None and not self._cluster.fits(call, holding):  # older nodes lack `swap`
             call = Objects.swap.call(self.name, self.kind, stored_key, digest_of(before), after)
-        put = Objects.put.call(self.name, self.kind, stored_key, after or b"")  # the limit of `set`
         if before == after:
             return await self._cluster.change(call, holding, sized_as=put)
         return await self._write(call, holding, stored_key, removes=after is None, sized_as=put)
@@ -218,19 +268,32 @@ class Set(Shared, Generic[V]):
 
     word: ClassVar[str] = "set"
 
-    async def add(self, item: V, *, holding: HeldLock | None = None) -> bool:
+    async def add(
+        self, item: V, *, ttl: float | timedelta | None = None, holding: HeldLock | None = None
+    ) -> bool:
         """Add an item.
 
         Args:
             item: The item to add.
+            ttl: Remove the item after this many seconds. Adding an item that is already in the set
+                replaces its TTL, or clears it if this is None.
             holding: Write only if this lock is still held.
 
         Returns:
             Whether the item is new. If several clients add the same item, only one gets True.
         """
-        key = await self._stored_key(item, to_store=True)
+        lifetime, key = _lifetime(ttl), await self._stored_key(item, to_store=True)
         call = Objects.replace.call(self.name, self.kind, key, None, THERE)
+        if lifetime:
+            call = Objects.put_for.call(self.name, self.kind, key, THERE, lifetime)
         return await self._cluster.change(call, holding)
+
+    async def ttl(self, item: V) -> float | None:
+        """Return the seconds until an item expires, or None if it is permanent or missing.
+
+        The result is as of the log's latest tick, so it can be up to 10 seconds too high.
+        """
+        return await self._time_left(await self._stored_key(item))
 
     async def discard(self, item: V, *, holding: HeldLock | None = None) -> bool:
         """Remove an item, if it is present.
@@ -287,20 +350,38 @@ class Counter(Shared):
     word: ClassVar[str] = "counter"
     _number: ClassVar = Coder[int](int)
 
-    async def add(self, amount: int = 1, *, holding: HeldLock | None = None) -> int:
+    async def add(
+        self,
+        amount: int = 1,
+        *,
+        ttl: float | timedelta | None = None,
+        holding: HeldLock | None = None,
+    ) -> int:
         """Atomically add to the counter, and return its new value.
 
         This is not idempotent: a retry after `UnknownOutcomeError` may count twice.
 
         Args:
             amount: What to add. It may be negative.
+            ttl: If this call creates the counter, delete it after this many seconds. Later calls do
+                not change the TTL, so the counter covers a fixed window.
             holding: Write only if this lock is still held.
 
         Raises:
             CommandError: The new value would not fit into 64 bits.
         """
         self._number.encode(amount)  # check the type
-        return await self._cluster.change(Objects.add.call(self.name, self.kind, amount), holding)
+        call = Objects.add.call(self.name, self.kind, amount)
+        if lifetime := _lifetime(ttl):
+            call = Objects.add_for.call(self.name, self.kind, amount, lifetime)
+        return await self._cluster.change(call, holding)
+
+    async def ttl(self) -> float | None:
+        """Return the seconds until the counter expires, or None if it has no TTL.
+
+        The result is as of the log's latest tick, so it can be up to 10 seconds too high.
+        """
+        return await self._time_left(ONLY)
 
     async def get(self, *, stale: bool = False) -> int:
         """Return the current value.
@@ -428,3 +509,10 @@ class Queue(Shared, Generic[V]):
     @cached_property
     def _item(self) -> Coder[V]:
         return self._coders[0]
+
+
+def _lifetime(ttl: object, holding: object = None, *, ephemeral: bool = False) -> int | None:
+    """Return the TTL in milliseconds, 0 for a permanent key, or None for an ephemeral one."""
+    if ephemeral and (ttl is not None or holding is not None):
+        raise MisuseError(f"pass `ephemeral` or `{'holding' if holding else 'ttl'}`, but not both")
+    return None if ephemeral else 0 if ttl is None else milliseconds("ttl", ttl)

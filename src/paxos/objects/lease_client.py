@@ -85,6 +85,9 @@ class Ephemeral:
     is_there: bool = False
     """Whether the key has been set."""
 
+    is_busy: bool = False
+    """Whether the log has refused to set it, because it has another value."""
+
     leases: list[int] = field(default_factory=list[int])
     """The leases under which the key was set, or may have been."""
 
@@ -381,6 +384,7 @@ class Holder:
             elif is_there is None and lease == self._lease:
                 self._end_lease()
             elif is_there is False:  # another client has set it in the meantime
+                ephemeral.is_busy = True
                 self.drop(ephemeral)
 
         def failed(now: float) -> None:

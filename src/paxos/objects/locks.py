@@ -148,8 +148,11 @@ class Locks:
 
     async def keep(
         self, name: str, key: bytes, put: Callable[[int, list[int]], Call[bool | None]]
-    ) -> None:
-        """Set an ephemeral key. If this fails, an earlier ephemeral value is still maintained."""
+    ) -> bool:
+        """Set an ephemeral key, and return whether the log accepted it.
+
+        If it did not, or if this fails, an earlier ephemeral value is still maintained.
+        """
         self._check_usable()
         earlier = await self.forget(name, key)
         ephemeral = self._holder.keep(name, key, put)
@@ -162,6 +165,7 @@ class Locks:
             if not ephemeral.is_there:
                 self._holder.drop(ephemeral)
                 self.remember(earlier)
+        return ephemeral.is_there
 
     async def forget(self, name: str, key: bytes | None = None) -> list[Ephemeral]:
         """Stop maintaining one ephemeral key, or all keys of an object, before they are written.
@@ -336,8 +340,7 @@ class Locks:
         now = asyncio.get_running_loop().time()
         started = list(filter(None, map(self._send, self._holder.orders(now))))
         for request, granted in self._waiting.items():
-            is_busy = isinstance(request, LockRequest) and request.is_busy
-            if (request.is_there or is_busy) and not granted.done():
+            if (request.is_there or request.is_busy) and not granted.done():
                 granted.set_result(None)
         for request, block in self._blocks.items():
             if request.is_lost:

@@ -94,6 +94,20 @@ class QueueStats(Struct, frozen=True, array_like=True, forbid_unknown_fields=Tru
     in_progress: int
 
 
+class ObjectInfo(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    """An object, as `ObjectCluster.list_objects` returns it.
+
+    Attributes:
+        name: The name of the object.
+        type: Its declared type, such as `dict[str, int]` or `counter`.
+        size: The number of its keys or items, as `size` returns it. A counter has size 1.
+    """
+
+    name: str
+    type: str
+    size: int
+
+
 class Taken(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """An item that was taken from a queue. It returns there unless it is acknowledged."""
 

@@ -2,10 +2,10 @@
 
 from typing import Final  # no future annotations: evaluating strings slows the import
 
-from paxos.objects._machine.store import ONLY
+from paxos.objects._machine.store import ONLY, digest_of, new_query
 from paxos.objects._machine.timers import Timer, TimerStore
 from paxos.objects.records import Stored
-from paxos.state_machine.application import command, query
+from paxos.state_machine.application import command
 
 KEY: Final = "key"
 
@@ -23,12 +23,27 @@ class ExpiryStore(TimerStore):
 
     @command(since=3)
     def put_for(self, name: str, kind: str, key: bytes, value: bytes, ttl: int) -> bool:
-        """Set a key that expires. Return whether it is new."""
-        is_new = self.get(name, kind, key) is None
-        if is_new or value != THERE:
+        """Set a key that expires. Return False for an item that is already in its set."""
+        is_change = value != THERE or self.get(name, kind, key) is None
+        if is_change:
             self.put(name, kind, key, value)
         self._expire_after(name, key, ttl)
-        return is_new
+        return is_change
+
+    @command(since=3)
+    def swap_for(
+        self, name: str, kind: str, key: bytes, old: bytes | None, new: bytes, ttl: int
+    ) -> bool:
+        """Like `put_for`, but only if `old` is the `digest_of` the value, or None for no value."""
+        return self._digest(name, kind, key) == old and self.put_for(name, kind, key, new, ttl)
+
+    @command(since=3)
+    def swap_under(
+        self, name: str, kind: str, key: bytes, old: bytes | None, new: bytes, lease: int
+    ) -> bool | None:
+        """Like `put_under`, but with the condition of `swap_for`."""
+        is_equal = self._digest(name, kind, key) == old
+        return is_equal and self.put_under(name, kind, key, new, lease, [])
 
     @command(since=3)
     def add_for(self, name: str, kind: str, amount: int, ttl: int) -> int:
@@ -48,10 +63,14 @@ class ExpiryStore(TimerStore):
             self._expire_after(name, key, None)
         return is_replaced
 
-    @query
+    @new_query
     def time_left(self, name: str, kind: str, key: bytes) -> int | None:
         """Return the rest of a key's TTL, or None if the key is permanent or missing."""
         return None if self.get(name, kind, key) is None else self._time_left((KEY, name, key))
+
+    def _digest(self, name: str, kind: str, key: bytes) -> bytes | None:
+        value = self.get(name, kind, key)
+        return None if value is None else digest_of(value)
 
     def _expire_after(self, name: str, key: bytes, ttl: int | None) -> None:
         """Set or clear the TTL of a key. Call this after `_set`. A counter's key is `ONLY`."""

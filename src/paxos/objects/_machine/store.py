@@ -9,7 +9,7 @@ from msgspec.msgpack import decode, encode
 
 from paxos.engine.long_poll import Touched
 from paxos.objects._machine.views import Views
-from paxos.objects.records import Page, RawChange, Stored, Watched
+from paxos.objects.records import ObjectInfo, Page, RawChange, Stored, Watched
 from paxos.state_machine import application
 from paxos.state_machine.application import CommandError, Since, TypedStateMachine, command, query
 
@@ -150,6 +150,16 @@ class ObjectStore(TypedStateMachine):
         """Return the number of keys or items."""
         found = self._lookup(name, kind)
         return 0 if found is None else len(found.entries)
+
+    @new_query
+    def catalog(self, end: int | None) -> tuple[int, list[ObjectInfo]]:
+        """Return the next `end`, and a page of the first `end` objects. See `page`."""
+        end = len(self.objects) if end is None else min(end, len(self.objects))
+        names = islice(reversed(self.objects), len(self.objects) - end, None)
+        found = ((name, self.objects[name]) for name in islice(names, self.page_items))
+        infos = (ObjectInfo(name, it.kind, len(it.entries)) for name, it in found)
+        page = self._page((size_of(it.name + it.type, None, None), it) for it in infos)
+        return end - len(page), page
 
     @query
     def view(
