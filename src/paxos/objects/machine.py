@@ -11,6 +11,7 @@ from msgspec.msgpack import decode
 from paxos.engine.long_poll import Topic, Topics
 from paxos.objects._machine.expiry import ExpiryStore
 from paxos.objects._machine.leases import LONGEST_TICK, QUEUE, line_of
+from paxos.objects._machine.processes import ProcessStore
 from paxos.objects._machine.store import (
     ITEM_BYTES,
     LARGEST,
@@ -38,7 +39,7 @@ __all__ = [
 ]
 
 
-class Objects(ExpiryStore, Topics):
+class Objects(ExpiryStore, ProcessStore, Topics):
     """Dicts, counters, sets, queues and locks, by name.
 
     A command with `since` requires that version on all nodes. Its first use activates the version.

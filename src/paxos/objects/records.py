@@ -143,6 +143,12 @@ class LockLease(Struct, forbid_unknown_fields=True):
     objects: Annotated[dict[str, None], Since(2)] = {}
     """The objects in which the client set keys under version 2. See `LeaseStore.owned`."""
 
+    tickets: Annotated[dict[int, int], Since(3)] = {}
+    """The `QueuedClaim.ticket` of each claim, by claim number."""
+
+    process: Annotated[tuple[str, int] | None, Since(3)] = None
+    """The host name and process ID of the client, if it has reported them."""
+
 
 class Claim(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """A client's request for a lock, held or waiting, as `ObjectCluster.contenders` returns it.
@@ -158,3 +164,48 @@ class Claim(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     number: int
     note: str
     token: int
+
+
+class QueuedClaim(Claim, frozen=True):
+    """A claim as the log stores it."""
+
+    ticket: Annotated[int, Since(3)] = 0
+    """Increases along the wait queue, so that a binary search finds the claim. 0 for a claim that
+    was made before version 3.
+    """
+
+    kind: Annotated[str, Since(3)] = "lock"
+    """The declared kind of the lock. All its claims must agree on it."""
+
+    limit: Annotated[int, Since(3)] = 1
+    """The most holders that the claim tolerates, itself included."""
+
+
+class Contender(Claim, frozen=True):
+    """A `Claim` with the process that made it, as `ObjectCluster.list_locks` returns it.
+
+    Attributes:
+        exclusive: Whether it excludes all other holders, as a writer does.
+        host: The client's host name. None if the client runs an earlier release.
+        pid: The client's process ID, or None like `host`.
+    """
+
+    exclusive: bool
+    host: str | None
+    pid: int | None
+
+
+class LockInfo(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    """A lock that is held, as `ObjectCluster.list_locks` returns it.
+
+    Attributes:
+        name: The name of the lock.
+        kind: `"lock"` (also for an election), `"rwlock"`, or a text like `"semaphore(limit=5)"`.
+        holders: The claims that hold it, oldest first.
+        waiters: The claims that wait for it, in order.
+    """
+
+    name: str
+    kind: str
+    holders: list[Contender]
+    waiters: list[Contender]

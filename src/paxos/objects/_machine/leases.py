@@ -1,12 +1,14 @@
 """Leases and everything that depends on them: locks, taken queue items and ephemeral keys."""
 
-from itertools import islice  # no future annotations: evaluating strings slows the import
+from bisect import bisect, bisect_left  # no future annotations: evaluating strings slows the import
+from itertools import islice
+from operator import attrgetter
 from typing import Annotated, ClassVar, Final
 
 from msgspec.structs import replace
 
-from paxos.objects._machine.store import ObjectStore, size_of
-from paxos.objects.records import Claim, LockLease, Stored, Taken
+from paxos.objects._machine.store import LARGEST, ObjectStore, size_of
+from paxos.objects.records import Claim, LockLease, QueuedClaim, Stored, Taken
 from paxos.state_machine.application import CommandError, Since, command, query
 
 LONGEST_TICK: Final = 2000
@@ -17,6 +19,8 @@ BOUNDED: Final = 3
 
 QUEUE: Final = "\0queue "
 """The prefix of the pseudo-lock on which clients wait for the items of a queue."""
+
+_TICKET: Final = attrgetter("ticket")
 
 
 class LeaseStore(ObjectStore):
@@ -29,8 +33,8 @@ class LeaseStore(ObjectStore):
     max_removed: ClassVar[int] = 500
     """How many keys of ended leases one command removes. Later ticks remove the rest."""
 
-    locks: dict[str, list[Claim]]
-    """The claims to each lock, in order. The first one holds it."""
+    locks: dict[str, list[QueuedClaim]]
+    """The claims to each lock in order of arrival: first its holders, and then its waiters."""
 
     leases: dict[int, LockLease]
     now: int = 0
@@ -165,13 +169,26 @@ class LeaseStore(ObjectStore):
 
         Return None if the lease has ended. This is idempotent.
         """
+        return self.claim_as("lock", 1, lock, lease, number, note)
+
+    @command(since=3)
+    def claim_as(
+        self, kind: str, limit: int, lock: str, lease: int, number: int, note: str
+    ) -> int | None:
+        """Like `claim`, for a kind of lock that up to `limit` claims may hold together."""
         found = self.leases.get(lease)
         if found is None:
             return None
         if number not in found.claims:
+            line, ticket = self.locks.get(lock), 0
+            if line and line[0].kind != kind:
+                raise CommandError(f"{lock!r} is in use as a {line[0].kind}, not as a {kind}")
+            if self.active_version >= BOUNDED:
+                ticket = found.tickets[number] = line[-1].ticket + 1 if line else 1
             found.claims[number] = lock
             self._touched.add(lease)
-            self.locks.setdefault(lock, []).append(Claim(lease, number, note, 0))
+            claim = QueuedClaim(lease, number, note, 0, ticket, kind, limit)
+            self.locks.setdefault(lock, []).append(claim)
             self._grant(lock)
         return self.token_of(lease, number)
 
@@ -186,8 +203,9 @@ class LeaseStore(ObjectStore):
     @command
     def guarded(self, lock: str, token: int, call: bytes) -> bytes:
         """Apply another command if the lock is still held with this token."""
-        line = self.locks.get(lock)
-        if not line or line[0].token != token:
+        line = self.locks.get(lock, [])
+        place = _holders_below(line, token)
+        if place == len(line) or line[place].token != token:
             raise CommandError(f"the lock {lock!r} is no longer held with token {token}")
         return self.apply(call)
 
@@ -200,8 +218,9 @@ class LeaseStore(ObjectStore):
         lock = None if found is None else found.claims.get(number)
         if lock is None:
             return None
-        first = self.locks[lock][0]
-        return first.token if (first.lease, first.number) == (lease, number) else 0
+        line = self.locks[lock]  # a plain lock has one holder, and its claims may have no tickets
+        claim = line[0 if line[0].limit == 1 else self._place_of(line, lease, number) or 0]
+        return claim.token if (claim.lease, claim.number) == (lease, number) else 0
 
     @query
     def tokens(self, lease: int) -> dict[int, int] | None:
@@ -213,8 +232,9 @@ class LeaseStore(ObjectStore):
 
     @query
     def line(self, lock: str) -> list[Claim]:
-        """Return the holder of a lock and then its waiters, as many as fit into one page."""
-        return self._page((size_of(it.note, None, None), it) for it in self.locks.get(lock, []))
+        """Return the holders of a lock and then its waiters, as many as fit into one page."""
+        claims = (Claim(it.lease, it.number, it.note, it.token) for it in self.locks.get(lock, []))
+        return self._page((size_of(it.note, None, None), it) for it in claims)
 
     @query
     def item(self, lease: int, number: int) -> bytes | None:
@@ -231,7 +251,7 @@ class LeaseStore(ObjectStore):
 
     def _end(self, *leases: int) -> None:
         """End leases, with all claims and keys that depend on them."""
-        if self.active_version >= BOUNDED:  # one pass over the waiters of each lock
+        if self.active_version >= BOUNDED:  # all at once, so that none of them is granted a lock
             self._drop({lease: [*self.leases[lease].claims] for lease in leases})
         unindexed: dict[tuple[str, int], list[bytes]] = {}
         for name in {name: None for lease in leases for name in self.leases[lease].objects}:
@@ -278,35 +298,58 @@ class LeaseStore(ObjectStore):
     def _drop(self, claims: dict[int, list[int]]) -> None:
         """Drop these claims, listed by lease, and pass what they held to the next waiters."""
         dropped = dict.fromkeys((lease, it) for lease, numbers in claims.items() for it in numbers)
-        locks = dict.fromkeys([self.leases[lease].claims.pop(it) for lease, it in dropped])
+        locks = dict.fromkeys([self._dequeue(*claim) for claim in dropped])
         taken = [self.leases[lease].taken.pop(it, None) for lease, it in dropped]
         for item in sorted(filter(None, taken), key=lambda it: -it.token):  # keeps their order
             self._put_back(item)
-        for lease, _ in dropped:
-            self._touched.add(lease)
         for lock in filter(self.locks.__contains__, locks):
-            line = self.locks[lock]
-            places = [place for place, it in enumerate(line) if (it.lease, it.number) in dropped]
-            for place in reversed(places):
-                del line[place]
-            if line:
+            if self.locks[lock]:
                 self._grant(lock)
             else:
                 self._touched.add(lock)
                 del self.locks[lock]
 
+    def _dequeue(self, lease: int, number: int) -> str:
+        """Remove a claim from its lease and from its wait queue. Return the name of the lock."""
+        found = self.leases[lease]
+        lock = found.claims.pop(number)
+        line = self.locks.get(lock, [])
+        if (place := self._place_of(line, lease, number)) is not None:  # unless it has an item
+            del line[place]
+        found.tickets.pop(number, None)
+        self._touched.add(lease)
+        return lock
+
+    def _place_of(self, line: list[QueuedClaim], lease: int, number: int) -> int | None:
+        """Return the index of a claim. Only one without a ticket needs a linear search."""
+        ticket = self.leases[lease].tickets.get(number, 0)
+        places = range(bisect_left(line, ticket, key=_TICKET), bisect(line, ticket, key=_TICKET))
+        found = (it for it in places if (line[it].lease, line[it].number) == (lease, number))
+        return next(found, None)
+
+    def _has_room(self, line: list[QueuedClaim], holders: int) -> bool:
+        """Whether the first waiter may join the holders. This is the rule for all kinds of locks.
+
+        A plain lock and a writer have a limit of 1, and a reader has none. So claims that hold a
+        lock together have the same limit, and the first one speaks for all.
+        """
+        return holders < min(line[0].limit, line[holders].limit)
+
     def _grant(self, lock: str) -> None:
-        """Grant a lock to its first claim if it is not held yet, or deliver queue items."""
+        """Grant a lock to its waiters in order while there is room, or deliver queue items."""
         line = self.locks[lock]
         self._touched.add(lock)
         if lock.startswith(QUEUE):
             self._deliver(lock.removeprefix(QUEUE), line)
-        elif not line[0].token:
+            return
+        for place in range(_holders_below(line, LARGEST), len(line)):
+            if not self._has_room(line, place):
+                break
             self.token += 1
-            line[0] = replace(line[0], token=self.token)
-            self._touched.add(line[0].lease)
+            line[place] = replace(line[place], token=self.token)
+            self._touched.add(line[place].lease)
 
-    def _deliver(self, name: str, line: list[Claim]) -> None:
+    def _deliver(self, name: str, line: list[QueuedClaim]) -> None:
         """Give the first items of a queue to its waiters."""
         queue = self.objects.get(name)
         while line and queue is not None and queue.first < queue.end:
@@ -327,8 +370,7 @@ class LeaseStore(ObjectStore):
     def _forget_queue(self, name: str) -> None:
         """Clean up after a deleted queue: taken items will not return, and waiters claim again."""
         for claim in self.locks.pop(line_of(name), []):
-            del self.leases[claim.lease].claims[claim.number]
-            self._touched.add(claim.lease)
+            self._dequeue(claim.lease, claim.number)
         self._touched.add(line_of(name))
         for lease in self.leases.values():
             for number, taken in lease.taken.items():
@@ -346,6 +388,11 @@ class LeaseStore(ObjectStore):
 def line_of(queue: str) -> str:
     """Return the name of the pseudo-lock on which clients wait for the items of a queue."""
     return QUEUE + queue
+
+
+def _holders_below(line: list[QueuedClaim], token: int) -> int:
+    """Count the holders with a lower token. Tokens increase along the line, up to the waiters."""
+    return bisect_left(line, token, key=lambda it: it.token or LARGEST)
 
 
 def _item_key(number: int) -> bytes:

@@ -1,0 +1,47 @@
+"""Which process holds which lock. Operators read this, and no grant depends on it."""
+
+from itertools import islice  # no future annotations: evaluating strings slows the import
+
+from paxos.objects._machine.leases import QUEUE, LeaseStore
+from paxos.objects._machine.store import new_query, size_of
+from paxos.objects.records import Contender, LockInfo, QueuedClaim
+from paxos.state_machine.application import command
+
+
+class ProcessStore(LeaseStore):
+    """Adds the host and process ID of each lease, and the list of locks."""
+
+    @command(since=3)
+    def identify(self, lease: int, host: str, pid: int) -> None:
+        """Record the process that owns a lease.
+
+        This is separate from `open_lease`, so that locks also work before version 3 is active.
+        """
+        if lease in self.leases:
+            self.leases[lease].process = host, pid
+
+    @new_query
+    def lock_page(self, end: int | None) -> tuple[int, list[LockInfo]]:
+        """Return the position to request next, and a page of the first `end` locks, or of all.
+
+        The order is reversed, for the same reason as in `page`.
+        """
+        end = len(self.locks) if end is None else min(end, len(self.locks))
+        names = islice(reversed(self.locks), len(self.locks) - end, None)
+        page = self._page(map(self._described, islice(names, self.page_items)))
+        return end - len(page), [lock for lock in page if not lock.name.startswith(QUEUE)]
+
+    def _described(self, name: str) -> tuple[int, LockInfo]:
+        """Return the size and the description of a lock, with as many claims as fit into a page."""
+        line = self.locks[name]
+        claims = self._page((_size(it), it) for it in map(self._contender, line))
+        holders, waiters = [it for it in claims if it.token], [it for it in claims if not it.token]
+        return len(name) + sum(map(_size, claims)), LockInfo(name, line[0].kind, holders, waiters)
+
+    def _contender(self, it: QueuedClaim) -> Contender:
+        host, pid = self.leases[it.lease].process or (None, None)
+        return Contender(it.lease, it.number, it.note, it.token, it.limit == 1, host, pid)
+
+
+def _size(claim: Contender) -> int:
+    return size_of(claim.note + (claim.host or ""), None, None)
