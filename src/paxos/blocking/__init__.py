@@ -227,9 +227,9 @@ class Counter(Shared):
         """Return the current value."""
         return self._wait(self._inner.get(stale=stale))
 
-    def watch(self) -> Generator[int, None, None]:
+    def watch(self, *, timeout: float | timedelta | None = None) -> Generator[int, None, None]:
         """Yield the current value, if the counter exists, and then every new value, in order."""
-        return self._iterate(self._inner.watch())
+        return self._iterate(self._inner.watch(timeout=timeout))
 
 
 @compatible
@@ -257,9 +257,11 @@ class Election(Blocking):
         """Return the note of the current leader, or None if there is no leader."""
         return self._wait(self._inner.leader())
 
-    def watch(self) -> Generator[str | None, None, None]:
+    def watch(
+        self, *, timeout: float | timedelta | None = None
+    ) -> Generator[str | None, None, None]:
         """Yield the current leader's note, and then the new note whenever the leader changes."""
-        return self._iterate(self._inner.watch())
+        return self._iterate(self._inner.watch(timeout=timeout))
 
 
 class DictMaker(BlockingMaker):
@@ -333,16 +335,18 @@ class Dict(Shared, Generic[K, V]):
         """Remove a key, and return its value."""
         return self._wait(self._inner.pop(key, default, holding=holding))
 
-    def copy(self, *, stale: bool = False) -> dict[K, V]:
-        """Return the contents at one point in time, as a Python dict."""
-        return self._wait(self._inner.copy(stale=stale))
+    def copy(self, *, prefix: str | bytes | None = None, stale: bool = False) -> dict[K, V]:
+        """Return the contents at one point in time, as a Python dict in insertion order."""
+        return self._wait(self._inner.copy(prefix=prefix, stale=stale))
 
     def __iter__(self) -> Iterator[K]:
         return self._iterate(self._inner.__aiter__())
 
-    def watch(self) -> Generator[Changed[K, V], None, None]:
+    def watch(
+        self, *, prefix: str | bytes | None = None, timeout: float | timedelta | None = None
+    ) -> Generator[Changed[K, V], None, None]:
         """Yield every current entry, and then every change, in order."""
-        return self._iterate(self._inner.watch())
+        return self._iterate(self._inner.watch(prefix=prefix, timeout=timeout))
 
 
 class SetMaker(BlockingMaker):
@@ -379,16 +383,18 @@ class Set(Shared, Generic[V]):
         """Return whether an item is in the set."""
         return self._wait(self._inner.contains(item, stale=stale))
 
-    def copy(self, *, stale: bool = False) -> set[V]:
+    def copy(self, *, prefix: str | bytes | None = None, stale: bool = False) -> set[V]:
         """Return the contents at one point in time, as a Python set."""
-        return self._wait(self._inner.copy(stale=stale))
+        return self._wait(self._inner.copy(prefix=prefix, stale=stale))
 
     def __iter__(self) -> Iterator[V]:
         return self._iterate(self._inner.__aiter__())
 
-    def watch(self) -> Generator[Changed[V, bool], None, None]:
+    def watch(
+        self, *, prefix: str | bytes | None = None, timeout: float | timedelta | None = None
+    ) -> Generator[Changed[V, bool], None, None]:
         """Yield every current item, and then every change, in order."""
-        return self._iterate(self._inner.watch())
+        return self._iterate(self._inner.watch(prefix=prefix, timeout=timeout))
 
 
 class QueueMaker(BlockingMaker):

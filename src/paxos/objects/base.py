@@ -140,9 +140,22 @@ class Shared:
     async def _get(self, key: bytes, *, stale: bool = False) -> bytes | None:
         return await self._cluster.read(Objects.get.call(self.name, self.kind, key), stale=stale)
 
-    async def _read(self, *, stale: bool = False) -> Entries:
-        """Return a consistent copy of all entries."""
-        steps, result = ObjectReader(self.name, self.kind).copy(), None
+    def _reader(self, prefix: str | bytes | None) -> ObjectReader:
+        """Return a reader of the keys with this prefix. Raises `MisuseError` for a wrong type."""
+        if prefix is None:
+            return ObjectReader(self.name, self.kind)
+        keys = self._coders[0].kind
+        if keys == "str" and isinstance(prefix, str):
+            return ObjectReader(self.name, self.kind, check_text("`prefix`", prefix).encode())
+        if keys == "bytes" and isinstance(prefix, bytes):
+            return ObjectReader(self.name, self.kind, prefix)
+        raise MisuseError(
+            f"`prefix` needs str or bytes keys of its own type: got {prefix!r:.100} for {self!r}"
+        )
+
+    async def _read(self, prefix: str | bytes | None = None, *, stale: bool = False) -> Entries:
+        """Return a consistent copy of all entries, or of those whose keys have a prefix."""
+        steps, result = self._reader(prefix).copy(), None
         while True:
             try:
                 step = steps.send(result)
@@ -151,9 +164,9 @@ class Shared:
                 return entries
             result = await self._perform(step, stale=stale)
 
-    async def _updates(self) -> AsyncGenerator[Update]:
+    async def _updates(self, prefix: str | bytes | None = None) -> AsyncGenerator[Update]:
         """Yield every entry, and then every change, in order."""
-        steps = ObjectReader(self.name, self.kind).watch()
+        steps = self._reader(prefix).watch()
         step = next(steps)
         while True:
             try:

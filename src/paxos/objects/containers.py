@@ -16,7 +16,7 @@ from paxos.errors import MisuseError
 from paxos.heartbeat import NEVER
 from paxos.objects._machine.expiry import THERE
 from paxos.objects.base import Shared, paced
-from paxos.objects.contexts import ReusableContext
+from paxos.objects.contexts import ReusableContext, timed
 from paxos.objects.equality import are_equal
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.machine import LARGEST, ONLY, Objects, digest_of
@@ -223,13 +223,15 @@ class Dict(Shared, Generic[K, V]):
             await self._cluster.change(restore, sized_as=call)
             raise
 
-    async def copy(self, *, stale: bool = False) -> dict[K, V]:
-        """Return the contents at one point in time, as a Python dict.
+    async def copy(self, *, prefix: str | bytes | None = None, stale: bool = False) -> dict[K, V]:
+        """Return the contents at one point in time, as a Python dict in insertion order.
 
         Args:
+            prefix: Only keys that start with this, which must be `str` or `bytes`. The node
+                filters them, so no others are sent.
             stale: Allow a result that misses recent writes. This needs no quorum.
         """
-        entries = await self._read(stale=stale)
+        entries = await self._read(prefix, stale=stale)
         return {
             self._key.decode_key(key): self._value.decode(value)
             async for key, value in paced(entries.items())
@@ -239,13 +241,21 @@ class Dict(Shared, Generic[K, V]):
         async for key in paced(await self.copy()):
             yield key
 
-    async def watch(self) -> AsyncGenerator[Changed[K, V]]:
+    async def watch(
+        self, *, prefix: str | bytes | None = None, timeout: float | timedelta | None = None
+    ) -> AsyncGenerator[Changed[K, V]]:
         """Yield every current entry, and then every change, in order.
 
         A watcher that falls too far behind gets only the latest value of each changed key. During
         an outage, this logs warnings and retries.
+
+        Args:
+            prefix: Only keys that start with this, which must be `str` or `bytes`. The node
+                filters them, so no others are sent.
+            timeout: Raise `TimeoutError` after this many seconds without a change, even in an
+                outage. That ends the watch. By default, there is no limit.
         """
-        async for key, value in self._updates():
+        async for key, value in timed(self._updates(prefix), timeout):
             yield Changed(
                 self._key.decode(key), None if value is None else self._value.decode(value)
             )
@@ -317,26 +327,36 @@ class Set(Shared, Generic[V]):
         """
         return await self._get(await self._stored_key(item, stale=stale), stale=stale) is not None
 
-    async def copy(self, *, stale: bool = False) -> set[V]:
+    async def copy(self, *, prefix: str | bytes | None = None, stale: bool = False) -> set[V]:
         """Return the contents at one point in time, as a Python set.
 
         Args:
+            prefix: Only items that start with this, which must be `str` or `bytes`. The node
+                filters them, so no others are sent.
             stale: Allow a result that misses recent writes. This needs no quorum.
         """
-        entries = await self._read(stale=stale)
+        entries = await self._read(prefix, stale=stale)
         return {self._item.decode_key(key) async for key in paced(entries)}
 
     async def __aiter__(self) -> AsyncIterator[V]:
         async for item in paced(await self.copy()):
             yield item
 
-    async def watch(self) -> AsyncGenerator[Changed[V, bool]]:
+    async def watch(
+        self, *, prefix: str | bytes | None = None, timeout: float | timedelta | None = None
+    ) -> AsyncGenerator[Changed[V, bool]]:
         """Yield every current item, and then every change, in order.
 
         `Changed.value` is True for an item that is present, and None for one that was removed. Slow
         watchers and outages are handled as in `Dict.watch`.
+
+        Args:
+            prefix: Only items that start with this, which must be `str` or `bytes`. The node
+                filters them, so no others are sent.
+            timeout: Raise `TimeoutError` after this many seconds without a change, even in an
+                outage. That ends the watch. By default, there is no limit.
         """
-        async for key, value in self._updates():
+        async for key, value in timed(self._updates(prefix), timeout):
             yield Changed(self._item.decode(key), None if value is None else True)
 
     @cached_property
@@ -392,12 +412,16 @@ class Counter(Shared):
         found = await self._get(ONLY, stale=stale)
         return 0 if found is None else self._number.decode(found)
 
-    async def watch(self) -> AsyncGenerator[int]:
+    async def watch(self, *, timeout: float | timedelta | None = None) -> AsyncGenerator[int]:
         """Yield the current value, if the counter exists, and then every new value, in order.
 
         Deleting the counter yields 0. Slow watchers and outages are handled as in `Dict.watch`.
+
+        Args:
+            timeout: Raise `TimeoutError` after this many seconds without a change, even in an
+                outage. That ends the watch. By default, there is no limit.
         """
-        async for _, value in self._updates():
+        async for _, value in timed(self._updates(), timeout):
             yield 0 if value is None else self._number.decode(value)
 
 

@@ -11,13 +11,16 @@ from contextlib import (
     AbstractAsyncContextManager,
     AsyncContextDecorator,
     AsyncExitStack,
+    aclosing,
     asynccontextmanager,
 )
+from datetime import timedelta
 from functools import partial, wraps
 from types import TracebackType
 from typing import TYPE_CHECKING, Generic, Never, ParamSpec, TypeVar
 
 from paxos.errors import MisuseError
+from paxos.objects.serializers import milliseconds
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -105,6 +108,16 @@ class ReusableContext(AsyncContextDecorator, AbstractAsyncContextManager[T]):
         @property
         def _remedy(self) -> str:
             return f"`async with {self.usage}:`"
+
+
+async def timed(source: AsyncGenerator[T], timeout: float | timedelta | None) -> AsyncGenerator[T]:
+    """Yield from an endless source. Raises `TimeoutError` if it is silent for `timeout`."""
+    seconds = None if timeout is None else milliseconds("timeout", timeout, may_be_zero=True) / 1000
+    async with aclosing(source):
+        while True:
+            async with asyncio.timeout(seconds):
+                item = await anext(source)
+            yield item
 
 
 def block(function: Callable[P, AsyncGenerator[T]]) -> Callable[P, ReusableContext[T]]:

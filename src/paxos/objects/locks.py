@@ -8,13 +8,14 @@ from collections.abc import AsyncGenerator, Callable, Iterator
 from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
+from datetime import timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from paxos._compat import compatible
 from paxos.errors import FaultError, MisuseError, PaxosError
 from paxos.heartbeat import NEVER
-from paxos.objects.contexts import ReusableContext
+from paxos.objects.contexts import ReusableContext, timed
 from paxos.objects.lease_client import RETRY_DELAY, Ephemeral, Holder, LockRequest, Order
 from paxos.objects.lock_handle import HeldLock, LockLostError, UnavailableError
 from paxos.objects.machine import LARGEST, Objects
@@ -456,12 +457,19 @@ class Election:
         line = await self._cluster.read(Objects.line.call(self.name))
         return line[0].note if line else None
 
-    async def watch(self) -> AsyncGenerator[str | None]:
+    def watch(self, *, timeout: float | timedelta | None = None) -> AsyncGenerator[str | None]:
         """Yield the current leader's note, and then the new note whenever the leader changes.
 
         None means that there is no leader. Short-lived leaders may be skipped. During an outage,
         this logs warnings and retries.
+
+        Args:
+            timeout: Raise `TimeoutError` after this many seconds without a new leader, even in an
+                outage. That ends the watch. By default, there is no limit.
         """
+        return timed(self._leaders(), timeout)
+
+    async def _leaders(self) -> AsyncGenerator[str | None]:
         call = Objects.line.call(self.name)
         leader: Claim | None = Claim(0, 0, "", 0)  # differs from every real result
         ask = partial(self._cluster.read_when_changed, call)
