@@ -87,8 +87,8 @@ async def test_a_program_with_another_type_is_refused(cluster: AsyncLocalCluster
     await cluster.dict[str, int]("stock").set("bolt", 3)
     with pytest.raises(CommandError, match=r"'stock' is a dict\[str, int\], not a dict\[str, s"):
         await cluster.dict[str, str]("stock").set("bolt", "many")
-    with pytest.raises(MisuseError, match="raise value_bytes"):
-        await cluster.dict[str, str]("texts").set("bolt", "x" * 3000)
+    with pytest.raises(MisuseError, match="write less"):
+        await cluster.dict[str, str]("texts").set("bolt", "x" * 300_000)
 
 
 @on_local_nodes

@@ -17,7 +17,6 @@ from paxos.cli.demo.processes import NodeProcess
 from paxos.objects import Changed, LockLostError, ObjectCluster, Queue, connect, locks
 from paxos.runtime import write_cluster_file
 from paxos.state_machine import Call, CommandError
-from paxos.state_machine.sessions import RequestError
 from paxos.testing import AsyncLocalCluster
 from runtime.event_loop import in_event_loop
 from runtime.log_loopback import LogLoopback
@@ -127,8 +126,8 @@ async def test_an_invalid_lock_request_does_not_affect_others(local: AsyncLocalC
     async with programs(local, "a") as (a,), a.lock("invoices"):
         with pytest.raises(MisuseError, match="must be UTF-8 text"):
             await a.lock("caf\udce9.txt").__aenter__()
-        with pytest.raises(MisuseError, match="raise value_bytes"):
-            await a.lock("other", note="n" * 4000).__aenter__()
+        with pytest.raises(MisuseError, match="write less"):
+            await a.lock("other", note="n" * 300_000).__aenter__()
         async with a.lock("other"):
             assert len(await a.contenders("invoices")) == 1
 
@@ -414,15 +413,14 @@ async def test_a_key_that_is_set_while_the_cluster_is_closed_is_refused(
 
 
 @partial(on_one_node, value_bytes=70_000)
-async def test_a_removed_key_does_not_come_back_although_its_long_value_is_lost(
+async def test_a_removed_key_does_not_come_back_although_the_reply_with_its_long_value_is_lost(
     local: AsyncLocalCluster,
 ) -> None:
     async with programs(local, "a") as (a,):
         alive = a.dict[str, bytes]("alive")
         await alive.set("a", bytes(66_000), ephemeral=True)
         cut_off_during(local, b"remove", seconds=1)
-        with pytest.raises(RequestError):
-            await alive.pop("a")
+        assert await alive.pop("a") == bytes(66_000)
         a.locks._holder.good_until = 0.0  # its lease is lost
         await asyncio.sleep(5)
         assert await alive.size() == 0

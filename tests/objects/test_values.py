@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 from collections import OrderedDict, defaultdict
 from contextlib import aclosing, suppress
-from dataclasses import dataclass, field, make_dataclass, replace
+from dataclasses import dataclass, field, make_dataclass
 from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum, IntEnum, StrEnum
-from functools import reduce
+from functools import partial, reduce
 from itertools import pairwise, permutations
 from math import isnan, nan
 from typing import Any, Literal, NamedTuple, TypedDict
@@ -318,7 +318,7 @@ async def test_compare_and_set_takes_two_large_values(local: AsyncLocalCluster) 
     assert await rules.get("a") == "b" * 2900
 
 
-@on_local_nodes
+@partial(on_local_nodes, value_bytes=3000)
 async def test_compare_and_set_has_the_size_limit_of_set(local: AsyncLocalCluster) -> None:
     rules = local.dict[str, str]("rules")
     async with local.lock("rules") as held:
@@ -344,7 +344,7 @@ OldJob = make_dataclass("Job", [("by", Literal["mail"])])
 PickyJob = make_dataclass("Job", [("by", str)], namespace={"__post_init__": refuse})
 
 
-@on_local_nodes
+@partial(on_local_nodes, value_bytes=3000)
 async def test_pop_puts_back_an_unreadable_value_of_any_size(local: AsyncLocalCluster) -> None:
     jobs = Dict[str, NewJob](local, "jobs")
     for size in range(3000, 0, -1):
@@ -409,8 +409,8 @@ def test_a_waiting_worker_logs_each_unreadable_item_once(caplog: pytest.LogCaptu
 @pytest.mark.parametrize("size", [4000, 260_000])
 @in_event_loop
 async def test_a_value_above_the_nodes_limit_fails_alone(one: LogLoopback, size: int) -> None:
-    raised = replace(one.cluster, value_bytes=256 << 10)
-    async with joined(one, "A"), connect(raised, timeout=60) as client:
+    small_node = joined(one.with_cluster(value_bytes=3000), "A")
+    async with small_node, connect(one.cluster, timeout=60) as client:
         pages = client.dict[str, bytes]("pages")
         writes = pages.set("large", bytes(size)), pages.set("small", b"")
         large, small = await asyncio.gather(*writes, return_exceptions=True)

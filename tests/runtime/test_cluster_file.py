@@ -435,7 +435,7 @@ def test_too_large_a_value_is_refused_with_a_remedy_that_helps(
     is_log: bool, size: int, remedy: str, no_remedy: str
 ) -> None:
     with pytest.raises(MisuseError, match=f"{size} bytes: this cluster allows 3000") as refused:
-        replace(SOUND, is_log=is_log).require_value(bytes(size))
+        replace(SOUND, is_log=is_log, value_bytes=3000).require_value(bytes(size))
     assert remedy in str(refused.value)
     assert no_remedy not in str(refused.value)
 

@@ -21,6 +21,9 @@ from paxos.state_machine.replica import Replica, SlowCommandError
 MAX_BATCH_DELAY = 0.004
 """The maximum seconds that a request waits for its batch to fill. A lone client never waits."""
 
+REQUEST_BYTES = 4096
+"""Every this many bytes of pending commands count as one more request, which bounds memory."""
+
 T = TypeVar("T")
 
 
@@ -95,6 +98,7 @@ class PendingRequests:
         self._polls = LongPolls(self._answer_to, out, lambda: self.replica.machine)
         self._out = out
         self._commands: dict[bytes, list[tuple[Client, int]]] = {}
+        self._bytes = 0
         self._queries: list[tuple[int, int, Query]] = []
         self._tickets = numbers_from(0)
         self._is_held = False
@@ -103,14 +107,15 @@ class PendingRequests:
 
     @property
     def waiting(self) -> int:
-        """The number of pending requests."""
-        return len(self._commands) + len(self._queries)
+        """The number of pending requests. Large commands count several times."""
+        return len(self._commands) + len(self._queries) + self._bytes // REQUEST_BYTES
 
     def wait_for(self, request: bytes, client: Client, number: int) -> bool:
         """Reply to this client once the request is applied. Return False for a duplicate."""
         clients = self._commands.get(request)
         if clients is None:
             self._commands[request] = [(client, number)]
+            self._bytes += len(request)
             return True
         clients.append((client, number))
         return False
@@ -118,7 +123,7 @@ class PendingRequests:
     def give_up(self, requests: Iterable[bytes], reply: Callable[[int], LogReply]) -> None:
         """Send this reply to all clients that wait for these requests."""
         for request in requests:
-            for client, number in self._commands.pop(request, ()):
+            for client, number in self._pop(request):
                 self._out.replies.append((client, reply(number)))
 
     def give_up_all(self, reply: Callable[[int], LogReply], but: Iterable[bytes] = ()) -> None:
@@ -209,15 +214,19 @@ class PendingRequests:
         outcomes = self.replica.apply(slot, entry)
         if self.replica.mistakes:
             self._log_errors()
-        waiting, replies = self._commands, self._out.replies
-        if waiting and isinstance(entry, Commands):
+        replies = self._out.replies
+        if self._commands and isinstance(entry, Commands):
             for request, outcome in zip(entry.commands, outcomes, strict=True):
-                clients = waiting.pop(request, None)
-                if clients is not None:
+                if clients := self._pop(request):
                     self.answered += len(clients)
                     replies += [(client, Answered(number, outcome)) for client, number in clients]
         if self._queries:
             self._answer_queries()
+
+    def _pop(self, request: bytes) -> list[tuple[Client, int]]:
+        clients = self._commands.pop(request, [])
+        self._bytes -= len(request) if clients else 0
+        return clients
 
     def _answer_queries(self) -> None:
         while self._queries and self._queries[0][0] <= self.replica.applied_below:

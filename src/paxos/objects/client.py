@@ -20,7 +20,7 @@ from paxos.objects.machine import Objects
 from paxos.objects.records import RawChange, Watched
 from paxos.objects.watch import ChangePoller
 from paxos.runtime.client import RefusedError, UnreachableError
-from paxos.runtime.cluster_file import Cluster
+from paxos.runtime.cluster_file import LARGEST_COMMAND_BYTES, Cluster
 from paxos.runtime.log_client import DEFAULT_TIMEOUT, LogClient
 from paxos.runtime.log_server import LogServer
 from paxos.state_machine._typed.schemas import version_of, version_text
@@ -149,11 +149,11 @@ class Calling:
         return cast("R", result) if holding is None else call.decode(result)
 
     def fits(self, call: Call[Any], holding: HeldLock | None) -> bool:
-        """Whether this command is within the cluster's size limit.
+        """Whether this command is within the size limit of all releases.
 
         :meta private:
         """
-        return len(MARK + _guarded(call, holding).payload) <= self._settings.value_bytes
+        return len(MARK + _guarded(call, holding).payload) <= self._settings.older_value_bytes
 
     async def read(self, call: Call[R], *, stale: bool = False) -> R:
         """Run a query of `Objects`. A stale one uses this process's node, if there is one.
@@ -206,9 +206,10 @@ class Calling:
         """
         size, limit = len(call.payload) + len(MARK), self._settings.value_bytes
         if size > limit:
+            remedy = ", or raise value_bytes in the cluster.toml of all nodes and clients"
             raise MisuseError(
-                f"this call takes {size} bytes, but the cluster allows {limit}: write less, or "
-                "raise value_bytes in the cluster.toml of all nodes and clients"
+                f"this call takes {size} bytes, but the cluster allows {limit}: write less"
+                + (remedy if size <= LARGEST_COMMAND_BYTES else "")
             )
         return replace(call, payload=MARK + call.payload)
 

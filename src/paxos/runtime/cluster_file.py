@@ -19,6 +19,7 @@ import ssl
 from codecs import BOM_UTF8
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
+from enum import IntEnum
 from pathlib import Path
 from types import NoneType
 from typing import Annotated, Any, Literal, cast, get_args, get_type_hints
@@ -43,14 +44,25 @@ MAX_FILE_BYTES = 1 << 20
 MAX_DOTS = 1000
 """The maximum number of dots per line. Parsing a dotted key takes quadratic time and memory."""
 
-DEFAULT_VALUE_BYTES = 3000
-"""At this size, the durable state fits the smallest store slot, so a save writes one block."""
-
 LARGEST_VALUE_BYTES = capacity(MAX_SLOT_BYTES) - STATE_OVERHEAD
 """The largest value that fits the largest slot of a store."""
 
 LARGEST_COMMAND_BYTES = 256 << 10
 """A vote is written and sent in one piece, so a larger command would delay heartbeats."""
+
+
+class DefaultBytes(IntEnum):
+    """The defaults of `value_bytes`. Their type tells them from an equal, explicit number."""
+
+    DECISION = 3000
+    """The durable state fits the smallest store slot, so a save writes one block. Releases before
+    0.4.0 also use this for a log."""
+
+    LOG = LARGEST_COMMAND_BYTES
+
+
+DEFAULT_VALUE_BYTES: int = DefaultBytes.DECISION
+"""As an argument of `Cluster`, this stands for the default of its mode."""
 
 DEFAULT_SNAPSHOT_ENTRIES = 10_000
 """A restart replays at most about this many entries, which takes a fraction of a second."""
@@ -166,7 +178,7 @@ class Cluster:
 
     timing: Timing = Timing()
     value_bytes: int = DEFAULT_VALUE_BYTES
-    """The maximum size of a proposed value or command, in bytes."""
+    """The maximum size of a proposed value or command: 3,000 bytes, or 256 KiB in log mode."""
 
     is_log: bool = False
     """Whether the cluster decides a log of values instead of one value."""
@@ -193,6 +205,9 @@ class Cluster:
     """The file that this configuration was read from, if any."""
 
     def __post_init__(self) -> None:
+        if isinstance(self.value_bytes, DefaultBytes):
+            default = DefaultBytes.LOG if self.is_log else DefaultBytes.DECISION
+            object.__setattr__(self, "value_bytes", default)
         for addresses in (self.addresses, self.binds):
             for node_id, address in addresses.items():
                 if not isinstance(address, Address):  # pyright: ignore[reportUnnecessaryIsInstance] - callers err
@@ -215,6 +230,24 @@ class Cluster:
             self.quorums.phase1,
             self.quorums.phase2,
         )
+
+    @property
+    def older_value_bytes(self) -> int:
+        """What `value_bytes` is for a node of a release before 0.4.0.
+
+        :meta private:
+        """
+        return DEFAULT_VALUE_BYTES if self.value_bytes is DefaultBytes.LOG else self.value_bytes
+
+    def needs_upgrade(self, nodes: Iterable[str]) -> str:
+        """Return why a call is refused that exceeds `older_value_bytes` on these nodes.
+
+        :meta private:
+        """
+        return (
+            f"a call of more than {self.older_value_bytes} bytes needs release 0.4.0 or later on "
+            f"all members: upgrade {', '.join(sorted(nodes))}"
+        )[:1000]
 
     @property
     def log_limits(self) -> Limits[bytes]:
@@ -402,7 +435,7 @@ def write_cluster_file(path: Path | str, cluster: Cluster) -> None:
         "log" if cluster.is_log else "decision",
         _Quorums(quorums.phase1, quorums.phase2),
         _Timing(timing.interval, timing.window, timing.backoff),
-        _Limits(cluster.value_bytes, cluster.snapshot_entries, cluster.connections),
+        _Limits(cluster.older_value_bytes, cluster.snapshot_entries, cluster.connections),
         None if lease is None else _Lease(lease.duration, lease.drift),
         None if cluster.tls is None else _TLS(*map(str, cluster.tls.paths)),
         None if cluster.http is None else _HTTP(cluster.http.host, cluster.http.port_offset),

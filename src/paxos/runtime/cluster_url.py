@@ -16,7 +16,6 @@ from urllib.parse import unquote
 from paxos.errors import MisuseError
 from paxos.quorum import Quorums
 from paxos.runtime.cluster_file import (
-    LARGEST_COMMAND_BYTES,
     Address,
     Cluster,
     check_name,
@@ -73,7 +72,6 @@ def _parse(url: str) -> Cluster:
         check_name(name),
         dict(sorted(addresses.items())),
         Quorums.majority(addresses),
-        value_bytes=LARGEST_COMMAND_BYTES,
         is_log=True,
         tls=TLSFiles(*files) if files else None,
     )

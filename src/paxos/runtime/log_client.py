@@ -45,7 +45,7 @@ from paxos.runtime.client import RefusedError, UnreachableError
 from paxos.runtime.cluster_file import Address, Cluster
 from paxos.runtime.tls import client_certificate_hint
 from paxos.state_machine.application import Call
-from paxos.state_machine.sessions import Outcome
+from paxos.state_machine.sessions import REQUEST_OVERHEAD, Outcome
 
 DEFAULT_TIMEOUT = 10.0
 """The default timeout of a call, in seconds."""
@@ -184,6 +184,9 @@ class LogClient:
         self._context = Context()
         """The context of the task that opened the client. Connections outlive single calls."""
 
+        self._is_upgraded = False
+        """Whether the node that last identified itself runs release 0.4.0 or later."""
+
         self._polls_until = -NEVER
         self._needs_relay = False
         """Whether the last redirect was unreachable, so that the next node should relay."""
@@ -259,6 +262,8 @@ class LogClient:
 
         :meta private:
         """
+        if not self._is_upgraded:
+            timeout = await self._check_release(command, timeout)
         operation = PendingOperation(rpc.Submit(0, b""), command)
         return _outcome(await self._execute(operation, timeout)).value()
 
@@ -279,6 +284,8 @@ class LogClient:
             UnreachableError: No node answered in time.
         """
         self._cluster.require_value(query)
+        if not self._is_upgraded:
+            timeout = await self._check_release(query, timeout)
         operation = PendingOperation(rpc.Ask(0, query, bool(stale)), changes=False)
         return _outcome(await self._execute(operation, timeout)).value()
 
@@ -416,6 +423,20 @@ class LogClient:
 
     # One operation.
 
+    async def _check_release(self, payload: bytes, timeout: float) -> float:
+        """Send no large call to a node of an earlier release, which would close the connection.
+
+        Other nodes refuse it on behalf of their peers. Returns the rest of the timeout.
+        """
+        if len(payload) <= self._cluster.older_value_bytes + REQUEST_OVERHEAD:
+            return timeout
+        now = asyncio.get_running_loop().time
+        deadline = now() + timeout
+        status = await self.status(timeout=timeout)  # the node identifies itself first
+        if not self._is_upgraded:
+            raise RefusedError(self._cluster.needs_upgrade([status.node_id]))
+        return deadline - now()
+
     async def _request(self, call: rpc.LogCall, timeout: float, *, changes: bool = True) -> None:
         """Send an administrative request to the leader.
 
@@ -468,7 +489,7 @@ class LogClient:
 
     def _pin(self, connection: NodeConnection, caller: Caller, info: NodeInfo) -> None:
         """Pin the first cluster ID, and fail permanently if a node reports another one."""
-        connection.may_identify = bool(info.library_version)
+        connection.may_identify = self._is_upgraded = bool(info.library_version)
         self.cluster_id = self.cluster_id or info.cluster_id
         if info.cluster_id not in {"", self.cluster_id}:
             caller.abandon(

@@ -28,7 +28,7 @@ from paxos.codec.decision import MAX_VALUE_BYTES, UNREADABLE, MalformedError
 from paxos.errors import FaultError, MisuseError
 from paxos.log.entries import NO_CONFIGURATIONS, Change, Commands, Configurations, Entry
 from paxos.state_machine._typed.chunking import NESTED_ITEMS_PER_PART
-from paxos.state_machine._typed.versions import BOOTSTRAP, joined, knows, version_text
+from paxos.state_machine._typed.versions import BOOTSTRAP, joined, knows, parts_of, version_text
 from paxos.state_machine.application import CommandError, MachineError, StateMachine
 from paxos.state_machine.errors import (
     Reach,
@@ -97,6 +97,9 @@ SLOW: Final = 0.2
 
 QUERY_LIMITS: Final = SessionLimits(window=1, answer_bytes=MAX_VALUE_BYTES)
 """Query results are not cached, so they may be as large as a message."""
+
+CACHES_ALL: Final = 3
+"""The version of shared objects from which all their results are cached."""
 
 RESTORED_FROM: Final = 1 << 40
 """Only a cluster that was restored from a backup reaches this slot."""
@@ -369,7 +372,7 @@ class Replica(Generic[M]):
             return Outcome(None, 0, Verdict.MALFORMED, b"this is no request")
         match request:
             case ClientRequest():
-                return self._sessions.apply(request, lambda it: self._run(here, it))
+                return self._sessions.apply(request, partial(self._run, here), self._is_cached)
             case OpenSession(number):
                 return self._sessions.open(here, number)
             case CloseSession(session):
@@ -380,6 +383,10 @@ class Replica(Generic[M]):
                 return Outcome(None, number, Verdict.ACTIVATED)
             case _:
                 return self._activate(here, request)
+
+    def _is_cached(self, command: bytes) -> bool:
+        """Whether a large result is cached anyway. Otherwise, a lost reply loses a popped value."""
+        return command[:1] == b"\xc1" and parts_of(self.machine.active_version)[0] >= CACHES_ALL
 
     def _run(self, here: SessionID, command: bytes, *, is_retry: bool = False) -> bytes:
         """Apply a command to the machine. Errors that occur on all nodes become results."""

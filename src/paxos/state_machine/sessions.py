@@ -43,6 +43,9 @@ REQUEST_OVERHEAD: Final = 64
 ANSWER_OVERHEAD: Final = 128
 """The approximate memory overhead of a cached result, in bytes."""
 
+WINDOW_BYTES: Final = 2 << 20
+"""A client sends no further command while its pending ones have this many bytes."""
+
 SESSIONS_PER_PART: Final = 64
 """How many sessions are encoded at a time for a snapshot."""
 
@@ -240,7 +243,7 @@ class SessionLimits(Encodable):
 
     answer_bytes: Number = 1 << 16
     """The largest result that is cached. A larger one is sent once, and if it is lost, the client
-    learns only that the command was applied.
+    learns only that the command was applied. The results of shared objects are always cached.
     """
 
     kept_bytes: Number = 1 << 26
@@ -320,8 +323,16 @@ class Sessions:
         self._end(id)
         return Outcome(id, 0, Verdict.CLOSED)
 
-    def apply(self, request: ClientRequest, run: Callable[[bytes], bytes]) -> Outcome:
-        """Run the request's command, unless it was applied before; return its first outcome."""
+    def apply(
+        self,
+        request: ClientRequest,
+        run: Callable[[bytes], bytes],
+        is_exempt: Callable[[bytes], bool] | None = None,
+    ) -> Outcome:
+        """Run the request's command, unless it was applied before; return its first outcome.
+
+        The result of a command that `is_exempt` is cached even if it exceeds `answer_bytes`.
+        """
         id, sequence = request.session, request.sequence
         if id is None:
             return answered(None, sequence, run, request.command, self.limits)
@@ -338,7 +349,7 @@ class Sessions:
             return Outcome(id, sequence, before.verdict, before.answer, repeated=True)
         if sequence >= session.first + self.limits.window:
             return Outcome(id, sequence, Verdict.TOO_FAR_AHEAD)
-        outcome = answered(id, sequence, run, request.command, self.limits)
+        outcome = answered(id, sequence, run, request.command, self.limits, is_exempt)
         self._keep(session, outcome)
         return outcome
 
@@ -424,6 +435,8 @@ class SessionClient:
         self._commands: dict[int, bytes] = {}
         """The pending requests, by sequence number, in increasing order."""
 
+        self._bytes = 0
+
     @property
     def acknowledged_below(self) -> int:
         """The number below which no request is pending."""
@@ -437,7 +450,8 @@ class SessionClient:
     @property
     def is_full(self) -> bool:
         """Whether the next request must wait until the oldest pending one completes."""
-        return self.next_sequence >= self.acknowledged_below + self.window
+        is_heavy = self._bytes >= WINDOW_BYTES
+        return is_heavy or self.next_sequence >= self.acknowledged_below + self.window
 
     def request(self, command: bytes) -> tuple[int, bytes]:
         """Return the next request's number and bytes. Raises `MisuseError` if `is_full`."""
@@ -450,7 +464,7 @@ class SessionClient:
         except MisuseError:
             del self._commands[sequence]
             raise
-        self.next_sequence = sequence + 1
+        self.next_sequence, self._bytes = sequence + 1, self._bytes + len(command)
         return sequence, data
 
     def encoded(self, sequence: int) -> bytes:
@@ -463,16 +477,17 @@ class SessionClient:
 
     def receive(self, outcome: Outcome) -> bool:
         """Record an outcome, and return whether its request was pending."""
-        if outcome.session != self.id:
-            return False
-        return self._commands.pop(outcome.sequence, None) is not None
+        is_pending = outcome.session == self.id and outcome.sequence in self._commands
+        if is_pending:
+            self.give_up(outcome.sequence)
+        return is_pending
 
     def give_up(self, sequence: int) -> None:
         """Stop waiting for this request. It may or may not be applied.
 
         Once a later request is applied, this one no longer can be.
         """
-        self._commands.pop(sequence, None)
+        self._bytes -= len(self._commands.pop(sequence, b""))
 
 
 def answered(
@@ -481,6 +496,7 @@ def answered(
     method: Callable[[bytes], bytes],
     command: bytes,
     limits: SessionLimits,
+    is_exempt: Callable[[bytes], bool] | None = None,
 ) -> Outcome:
     """Run a command or query, and return its result or `CommandError` as an outcome."""
     try:
@@ -492,7 +508,7 @@ def answered(
         max_bytes = max(limits.answer_bytes, 4 * MAX_REASON_LENGTH)
         cut = reason.encode(errors="replace")[:max_bytes]
         return Outcome(session, sequence, _verdict_of(error), cut)
-    if len(answer) > limits.answer_bytes:
+    if len(answer) > limits.answer_bytes and not (is_exempt and is_exempt(command)):
         text = f"done, but the answer has {len(answer)} bytes, of {limits.answer_bytes} allowed"
         return Outcome(session, sequence, Verdict.TOO_LARGE, text.encode())
     return Outcome(session, sequence, Verdict.ANSWERED, answer)

@@ -17,6 +17,9 @@ MAX_CHANGES: Final = 4096
 """How many changes are kept for watchers. A watcher that is further behind rereads the object."""
 
 MAX_CHANGE_BYTES: Final = 1 << 20
+HISTORY_GROWTH: Final = 16
+"""The factor by which version 3 raises `MAX_CHANGE_BYTES`, to hold 64 of the largest values."""
+
 PAGE_BYTES: Final = 500_000
 """The maximum size of one result. Only a single larger item exceeds it."""
 
@@ -330,7 +333,8 @@ class ObjectStore(TypedStateMachine):
             self._views.drop_idle()
         change = self.changes[self.last] = RawChange(self.last, name, key, value)
         self.change_bytes += _change_size(change)
-        while len(self.changes) > self.max_changes or self.change_bytes > self.max_change_bytes:
+        max_bytes = self.max_change_bytes * (HISTORY_GROWTH if self.active_version >= 3 else 1)
+        while len(self.changes) > self.max_changes or self.change_bytes > max_bytes:
             gone = self.changes.pop(self._dropped + 1)
             self.change_bytes -= _change_size(gone)
             if gone.name in self.objects:

@@ -1,0 +1,149 @@
+"""The default limit of 256 KiB per call, and what large values need from the layers below."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from objects.local import on_local_nodes, programs
+from objects.test_cluster import joined
+from paxos import MisuseError
+from paxos.engine import requests
+from paxos.engine.identity import NodeInfo
+from paxos.engine.rpc import Answered, Unclear
+from paxos.log.entries import Commands
+from paxos.objects import connect, with_objects
+from paxos.objects.combined import MARK
+from paxos.objects.machine import Objects
+from paxos.runtime import RefusedError, log_server, read_cluster_file, write_cluster_file
+from paxos.state_machine import Replica
+from paxos.state_machine._typed.versions import version_of
+from paxos.state_machine.sessions import (
+    WINDOW_BYTES,
+    ClientRequest,
+    OpenSession,
+    Verdict,
+    encode_request,
+)
+from paxos.testing import AsyncLocalCluster
+from runtime.event_loop import in_event_loop
+from runtime.log_loopback import LogLoopback
+
+LARGE = bytes(260_000)
+PAGES = "pages", "dict[str, bytes]"
+
+
+@pytest.mark.parametrize(
+    ("lines", "limit", "older_limit"),
+    [
+        ("", 3000, 3000),
+        ('mode = "log"', 262_144, 3000),
+        ('mode = "log"\nlimits.value_bytes = 3000', 3000, 3000),
+        ('mode = "log"\nlimits.value_bytes = 262144', 262_144, 262_144),
+    ],
+)
+def test_a_rewritten_file_keeps_a_default_or_explicit_limit(
+    tmp_path: Path, lines: str, limit: int, older_limit: int
+) -> None:
+    path = tmp_path / "cluster.toml"
+    path.write_text(f'cluster = "shop"\nnodes.A.address = "127.0.0.1:1"\n{lines}')
+    for _ in range(2):
+        cluster = replace(read_cluster_file(path), name="copy")
+        assert (cluster.value_bytes, cluster.older_value_bytes) == (limit, older_limit)
+        write_cluster_file(path, cluster)
+
+
+@on_local_nodes
+async def test_every_object_takes_a_large_value_by_default(cluster: AsyncLocalCluster) -> None:
+    pages, jobs = cluster.dict[str, bytes]("pages"), cluster.queue[bytes]("jobs")
+    await pages.set("a", LARGE)
+    await cluster.crash(await cluster.leader())
+    assert await pages.compare_and_set("a", LARGE, b"1" + LARGE)
+    assert await pages.copy() == {"a": b"1" + LARGE}
+    await jobs.put(LARGE)
+    async with jobs.take() as job:
+        assert job == LARGE
+    with pytest.raises(MisuseError, match=r"allows 262144: write less$"):
+        await pages.set("a", bytes(262_144))
+
+
+@on_local_nodes
+async def test_pop_returns_a_large_value_although_its_reply_is_lost(
+    cluster: AsyncLocalCluster,
+) -> None:
+    pages, jobs = cluster.dict[str, bytes]("pages"), cluster.queue[bytes]("jobs")
+    heard, lost = cluster.client.heard, list[Any]()
+
+    def lose_first(connection: Any, reply: Any) -> None:
+        is_first = isinstance(reply, Answered) and not reply.outcome.repeated
+        if is_first and len(reply.outcome.answer) > len(LARGE):
+            lost.append(reply := Unclear(reply.number))
+        heard(connection, reply)
+
+    cluster.client.heard = lose_first
+    async with cluster.lock("lock") as held:
+        for holding in (None, held):
+            await asyncio.gather(pages.set("a", LARGE), jobs.put(LARGE))
+            assert await pages.pop("a", holding=holding) == await jobs.pop(holding=holding) == LARGE
+    assert len(lost) == 4
+
+
+@pytest.mark.parametrize(("version", "verdict"), [(2, Verdict.TOO_LARGE), (3, Verdict.ANSWERED)])
+def test_large_results_are_cached_from_version_3_on(version: int, verdict: Verdict) -> None:
+    """The cache is replicated, so it must match that of earlier releases until they are gone."""
+    replica = Replica(with_objects())
+    replica.machine.active_version = version_of(version, 1)
+    replica.machine.objects.put(*PAGES, b"a", LARGE)
+    (opened,) = replica.apply(0, Commands((encode_request(OpenSession(1)),)))
+    pop = ClientRequest(opened.session, 0, 0, MARK + Objects.remove.call(*PAGES, b"a").payload)
+    first, again = replica.apply(1, Commands((encode_request(pop),) * 2))
+    assert (first.verdict, again.verdict) == (Verdict.ANSWERED, verdict)
+
+
+@pytest.mark.parametrize(("version", "kept"), [(2, 4), (3, 64)])
+def test_the_history_for_watchers_holds_many_large_writes(version: int, kept: int) -> None:
+    objects = Objects()
+    objects.active_version = version
+    for _ in range(100):
+        objects.put(*PAGES, b"a", LARGE)
+    assert len(objects.changes) == kept
+
+
+@pytest.mark.long
+def test_large_commands_in_flight_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+    peaks = {"node": 0, "client": 0}
+    wait_for = requests.PendingRequests.wait_for
+
+    def measure(self: Any, request: bytes, client: Any, number: int) -> bool:
+        is_new = wait_for(self, request, client, number)
+        own = [it for it, waiting in self._commands.items() if waiting[0][0] is client]
+        for who, pending in ("node", self._commands), ("client", own):
+            peaks[who] = max(peaks[who], sum(map(len, pending)))
+        return is_new
+
+    async def flood(cluster: AsyncLocalCluster) -> None:
+        async with programs(cluster, *"abcdefghijklmnopqrst") as clients:
+            pages = [client.dict[str, bytes]("pages") for client in clients]
+            await asyncio.gather(*(it.set("a", LARGE) for it in pages * 12))
+
+    monkeypatch.setattr(requests.PendingRequests, "wait_for", measure)
+    on_local_nodes(flood, nodes="A", seed=1)()
+    assert WINDOW_BYTES <= peaks["client"] < WINDOW_BYTES + (256 << 10)
+    assert 31 << 20 < peaks["node"] < 33 << 20
+
+
+@in_event_loop
+async def test_a_large_call_is_not_sent_to_a_node_of_an_earlier_release(
+    one: LogLoopback, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(log_server, "NodeInfo", lambda *_: NodeInfo())
+    async with joined(one, "A"), connect(one.cluster, timeout=60) as client:
+        pages = client.dict[bytes, bytes]("pages")
+        for call in pages.set(b"", LARGE), pages.get(LARGE):
+            with pytest.raises(RefusedError, match=r"upgrade A$"):
+                await call
+        await pages.set(b"", bytes(2900))
