@@ -189,13 +189,14 @@ def test_asynchronous_tests_have_the_same_cluster() -> None:
     run_in_virtual_time(main())
 
 
-def test_real_time_is_refused() -> None:
+@pytest.mark.long
+def test_clusters_can_follow_each_other_on_an_ordinary_event_loop() -> None:
     async def main() -> None:
-        async with AsyncLocalCluster():
-            raise AssertionError
+        for _ in range(2):
+            async with AsyncLocalCluster(nodes="A") as cluster:
+                assert await cluster.counter("hits").add() == 1
 
-    with pytest.raises(MisuseError, match=r"call run_in_virtual_time\(main\(\)\)"):
-        asyncio.run(main())
+    asyncio.run(main())
 
 
 def test_a_cluster_that_was_not_entered_says_so() -> None:

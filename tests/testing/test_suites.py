@@ -34,7 +34,12 @@ class TestMine(StoreSuite):
 def test_a_suite_runs_from_pytest_and_says_what_is_broken(tmp_path: Path) -> None:
     (tmp_path / "test_mine.py").write_text(A_SUITE)
     done = subprocess.run(
-        [*(sys.executable, "-m", "pytest", "-q", "-W", "error"), "-k", "survives or holds"],
+        [
+            *(sys.executable, "-m", "pytest", "-q", "-W", "error"),
+            *("-p", "no:asyncio"),
+            "-k",
+            "survives or holds",
+        ],
         cwd=tmp_path,
         capture_output=True,
         text=True,

@@ -23,7 +23,7 @@ from paxos.objects.machine import Objects
 from paxos.objects.records import Claim, ObjectInfo
 from paxos.objects.serializers import check_seconds
 from paxos.objects.signals import cancel_on_sigterm
-from paxos.objects.ticking import ticking
+from paxos.objects.ticking import Ticker, ticking
 from paxos.runtime._bootstrap.first_start import data_dir_of
 from paxos.runtime._driver.disk_thread import run_to_completion
 from paxos.runtime.cluster_file import Cluster, read_cluster_file
@@ -99,6 +99,12 @@ class ObjectCluster(Calling):
     It gives access to objects by name, and to your own state machine. An object is created by its
     first write, so referring to one sends nothing. Any number of tasks in one event loop can share
     a cluster.
+    """
+
+    ticker: Ticker
+    """The ticker of this process's node, if it runs one.
+
+    :meta private:
     """
 
     @cached_property
@@ -301,7 +307,10 @@ async def running_node(
         server.client(rng=rng) as client,
     ):
         opened = ObjectCluster(settings, client, server, timeout)
-        async with ticking(server), _closing(opened, cancel_holders=cancel_holders):
+        async with (
+            ticking(server) as opened.ticker,
+            _closing(opened, cancel_holders=cancel_holders),
+        ):
             yield opened
 
 

@@ -51,8 +51,8 @@ class Ticker:
         self._sent: dict[tuple[int, int, int] | None, int] = {}
         """The latest tick that this node has submitted, and when it was measured."""
 
-    def due(self, objects: Objects, now: float, *, may_tick: bool = True) -> Call[Any] | None:
-        """Return a tick to submit, or None if it is too early. `now` is in monotonic seconds.
+    def elapsed(self, objects: Objects, now: float) -> int:
+        """Return the milliseconds that the log has not counted yet. `now` is in monotonic seconds.
 
         Time counts from when this node measured the last tick, so that none is lost while a tick is
         committed. After another node's tick, it counts from when this node saw it. So log time
@@ -61,13 +61,18 @@ class Ticker:
         clock = floor(now * 1000)
         if objects.now != self._seen:
             self._seen, self._since = objects.now, self._sent.get(objects.last_tick, clock + 1)
-        if not may_tick or clock - self._since < interval(objects) * 1000:
+        return clock - self._since
+
+    def due(self, objects: Objects, now: float) -> Call[Any] | None:
+        """Return a tick to submit, or None if it is too early."""
+        elapsed = self.elapsed(objects, now)
+        if elapsed < interval(objects) * 1000:
             return None
         # A leader that was paused must not expire the leases that nobody could renew meanwhile.
-        passed = min(clock - self._since, int((_lull(objects) - TICK) * 1000) + LONGEST_TICK)
+        passed = min(elapsed, int((_lull(objects) - TICK) * 1000) + LONGEST_TICK)
         if objects.active_version < BOUNDED:
             return Objects.tick.call(self._seen, passed)
-        self._sent = {(self._seen, passed, objects.timers_set): clock}
+        self._sent = {(self._seen, passed, objects.timers_set): self._since + elapsed}
         return Objects.elapse.call(self._seen, passed, objects.timers_set)
 
 
@@ -88,7 +93,7 @@ def _lull(objects: Objects) -> float:
 
 
 @asynccontextmanager
-async def ticking(server: LogServer) -> AsyncGenerator[None]:
+async def ticking(server: LogServer) -> AsyncGenerator[Ticker]:
     """Advance the clock that expires leases and keys, whenever this node is the leader.
 
     `join` does this for you. If you serve objects from `serve_log`, run every node inside this
@@ -103,9 +108,10 @@ async def ticking(server: LogServer) -> AsyncGenerator[None]:
     machine = server.replica.machine
     if not isinstance(machine, Combined):
         raise MisuseError("this node has no objects: pass `with_objects(...)` to `serve_log`")
-    running = asyncio.create_task(_Clock(server).run())
+    ticker = Ticker()
+    running = asyncio.create_task(_Clock(server, ticker).run())
     try:
-        yield
+        yield ticker
     finally:
         running.cancel()
         await asyncio.wait([running])
@@ -118,9 +124,9 @@ class _Clock:
     still works when the node has reached its connection limit.
     """
 
-    def __init__(self, server: LogServer) -> None:
+    def __init__(self, server: LogServer, ticker: Ticker) -> None:
         self._server = server
-        self._ticker = Ticker()
+        self._ticker = ticker
         self._next_at = -NEVER
 
     async def run(self) -> None:
@@ -131,8 +137,9 @@ class _Clock:
                 if self._server.leads and self._is_outdated:
                     version = version_of(Objects.version, 1)
                     self._server.world.feed_soon(Called(self, AskToActivate(0, version)))
-                may_tick = now >= self._next_at and self._server.leads
-                if call := self._ticker.due(self._machine.objects, now, may_tick=may_tick):
+                if now < self._next_at or not self._server.leads:
+                    self._ticker.elapsed(self._machine.objects, now)
+                elif call := self._ticker.due(self._machine.objects, now):
                     self._next_at = now + TIMEOUT
                     request = encode_request(ClientRequest(None, 0, 0, MARK + call.payload))
                     self._server.world.feed_soon(Called(self, Submit(0, request)))
@@ -140,7 +147,7 @@ class _Clock:
     def reply(self, _: LogReply) -> None:
         """Allow the next tick. Before version 3, its time counts from now."""
         self._next_at = -NEVER
-        self._ticker.due(self._machine.objects, asyncio.get_running_loop().time(), may_tick=False)
+        self._ticker.elapsed(self._machine.objects, asyncio.get_running_loop().time())
 
     @property
     def _machine(self) -> Combined:

@@ -6,7 +6,7 @@
         cluster.stop(cluster.leader)
         assert stock.get("bolt") == 3
 
-`AsyncLocalCluster` is the equivalent for async tests, which run under `run_in_virtual_time`.
+`AsyncLocalCluster` is the equivalent for async tests.
 """
 
 from __future__ import annotations
@@ -16,10 +16,11 @@ import random
 from collections import Counter
 from collections.abc import AsyncGenerator, Iterable
 from contextlib import AsyncExitStack
+from datetime import timedelta
 from functools import partial
 from pathlib import Path
 from types import TracebackType
-from typing import TYPE_CHECKING, Final, Never, Self
+from typing import TYPE_CHECKING, Any, Final, Never, Self
 
 from paxos import blocking
 from paxos._compat import compatible
@@ -29,9 +30,12 @@ from paxos.errors import FaultError, MisuseError
 from paxos.heartbeat import Timing
 from paxos.log.entries import Configurations
 from paxos.objects import ObjectCluster, connect
+from paxos.objects._machine.timers import RESOLUTION
 from paxos.objects.cluster import running_node
 from paxos.objects.combined import Nothing
 from paxos.objects.contexts import block
+from paxos.objects.machine import Objects
+from paxos.objects.serializers import milliseconds
 from paxos.proof.sim.disk_state import Drawn
 from paxos.proof.sim.simulated_disk import SimulatedDisk
 from paxos.quorum import Quorums
@@ -43,7 +47,6 @@ from paxos.runtime.cluster_file import (
 )
 from paxos.state_machine.application import TypedStateMachine
 from paxos.store import create_log_store
-from paxos.testing.virtual_loop import VirtualLoop
 from paxos.testing.virtual_network import HOST, Host, VirtualNetwork, on
 from paxos.testing.virtual_threads import CALL_TIMEOUT, VirtualDiskThread, VirtualThread
 
@@ -58,7 +61,8 @@ TIMEOUT: Final = 10.0
 class AsyncLocalCluster(ObjectCluster):
     """An in-process cluster for async tests, and a client of its shared objects.
 
-    Use it with `async with`, in a coroutine passed to `run_in_virtual_time`.
+    Use it with `async with`. Under `run_in_virtual_time`, it runs in virtual time. On an ordinary
+    asyncio event loop, as under pytest-asyncio, it runs in real time.
 
     Args:
         machine: Your own state machine class, which runs alongside the shared objects.
@@ -121,9 +125,7 @@ class AsyncLocalCluster(ObjectCluster):
 
     async def __aenter__(self) -> Self:
         loop = asyncio.get_running_loop()
-        if not isinstance(loop, VirtualLoop):
-            raise MisuseError("local nodes need virtual time: call run_in_virtual_time(main())")
-        self._network = loop.network
+        self._network = getattr(loop, "network", None) or VirtualNetwork(loop).attach()
         self._network.rng = self._rng("network")
         segments = 1 + 2 * self._own_settings.value_bytes // SEGMENT_BYTES
         for node in self.nodes:
@@ -161,7 +163,7 @@ class AsyncLocalCluster(ObjectCluster):
 
     @property
     def now(self) -> float:
-        """The virtual time, in seconds since the event loop started."""
+        """The time of the event loop, in seconds. `advance` does not change it."""
         return self._network.loop.time()
 
     @property
@@ -244,6 +246,41 @@ class AsyncLocalCluster(ObjectCluster):
     def _reaches_majority(self, node: str) -> bool:
         is_cut = self._network.is_cut
         return 2 * sum(not is_cut(node, other) for other in self._running) > len(self.nodes)
+
+    async def advance(self, seconds: float | timedelta) -> None:
+        """Jump the log's clock forward, to expire TTLs and end the delays of queue items.
+
+        This simulates no heartbeats, and is accurate to 0.1 seconds. It renews all leases
+        instead of expiring them, because their clients' clocks do not jump, and so they would still
+        rely on their locks. To expire a lease, `cut` its client and sleep.
+
+        Raises:
+            MisuseError: `seconds` is negative or not a duration.
+            FaultError: There is no leader.
+        """
+        left = milliseconds("seconds", seconds, may_be_zero=True)
+        objects, _ = await self._log_clock()
+        known = objects.timers_set  # leases that are renewed from here on stay out of the jump
+        while True:
+            objects, uncounted = await self._log_clock()
+            is_starting = any(number <= known for number, _ in objects.starting.values())
+            jump = step = 0 if is_starting else left
+            if not (is_starting or left):  # fire all timers up to the end of the current bucket
+                if not objects.schedule or objects.schedule[0] > objects.now + RESOLUTION:
+                    return
+                step = objects.schedule[0] - objects.now
+            tick = Objects.elapse.call(objects.now, max(0, uncounted) + max(1, step), known)
+            await asyncio.gather(
+                *[self.change(Objects.renew.call(n, 0, [])) for n in objects.leases]
+            )
+            left -= jump if await self.change(tick) else 0
+
+    async def _log_clock(self) -> tuple[Objects, int]:
+        """Return the leader's objects, and the milliseconds since its last tick."""
+        await self.read(Objects.catalog.call(0))  # a new leader has to catch up first
+        leader = self.program(await self.leader())
+        machine: Any = leader.server and leader.server.replica.machine
+        return machine.objects, leader.ticker.elapsed(machine.objects, self.now)
 
     # Links.
 
@@ -374,6 +411,10 @@ class LocalCluster(blocking.ObjectCluster):
         while seconds > 0:
             self._wait(asyncio.sleep(min(seconds, CALL_TIMEOUT / 2)))
             seconds -= CALL_TIMEOUT / 2
+
+    def advance(self, seconds: float | timedelta) -> None:
+        """Jump the log's clock forward: see `AsyncLocalCluster.advance`."""
+        self._wait(self._nodes.advance(seconds))
 
     def connect(self, name: str) -> blocking.ObjectCluster:
         """Connect another client, as a separate process would. `name` can be passed to `cut`."""

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import enum
 import selectors
-import socket
 import time
 from asyncio import SelectorEventLoop
 from collections import deque
@@ -19,7 +18,7 @@ from contextvars import Context, copy_context
 from functools import partial
 from typing import Any, TypeVar, TypeVarTuple
 
-from paxos.testing.virtual_network import Listener, VirtualNetwork
+from paxos.testing.virtual_network import VirtualNetwork
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
@@ -76,12 +75,12 @@ class VirtualLoop(SelectorEventLoop):
         self._virtual = _Selector()
         self._virtual.pace, self._virtual.take_call = self._pace, self._take_call
         self._calls = deque[tuple[asyncio.Handle, Callable[[], object]]]()
-        self.network = VirtualNetwork(self)
         self.pace_of_callers: Callable[[], Pace] = lambda: Pace.SKIP
         """Returns the pace that the other threads allow, if the loop serves any."""
 
         self._jobs = 0
         super().__init__(self._virtual)
+        self.network = VirtualNetwork(self).attach()
         self._own_sockets = len(self._virtual.get_map())
 
     def time(self) -> float:
@@ -131,32 +130,6 @@ class VirtualLoop(SelectorEventLoop):
 
     def _end_job(self, _: asyncio.Future[Any]) -> None:
         self._jobs -= 1
-
-    # The network. All addresses are real, except those of virtual nodes.
-
-    async def create_server(
-        self, protocol_factory: Any, host: Any = None, port: Any = None, **options: Any
-    ) -> Any:
-        """Listen on the virtual network if the address is virtual, or else on a real socket."""
-        if self.network.has(host, port):
-            return Listener(self.network, port, protocol_factory)
-        return await super().create_server(protocol_factory, host, port, **options)
-
-    async def sock_connect(self, sock: socket.socket, address: Any) -> None:
-        """Connect a socket to a virtual or real address."""
-        if self.network.has(*address[:2]):
-            await self.network.dial(sock, address[1])
-        else:
-            await super().sock_connect(sock, address)
-
-    async def create_connection(
-        self, protocol_factory: Any, *arguments: Any, **options: Any
-    ) -> Any:
-        """Create a connection, which is in-memory if `sock` was connected to a virtual address."""
-        sock = options.get("sock")
-        if sock in self.network.dialed:
-            return self.network.connect(sock, protocol_factory)
-        return await super().create_connection(protocol_factory, *arguments, **options)
 
 
 def run_in_virtual_time(main: Coroutine[Any, Any, T]) -> T:

@@ -88,6 +88,30 @@ class VirtualNetwork:
         at = host if isinstance(host, str) else next(iter(cast("Iterable[object]", host or [""])))
         return at == HOST and isinstance(port, int) and 0 < port <= MAX_PORTS
 
+    def attach(self) -> VirtualNetwork:
+        """Route the event loop's connections to virtual addresses through this network."""
+        loop: Any = self.loop
+        serve, dial, connect = loop.create_server, loop.sock_connect, loop.create_connection
+
+        async def create_server(
+            protocol_factory: Any, host: Any = None, port: Any = None, **options: Any
+        ) -> Any:
+            if self.has(host, port):
+                return Listener(self, port, protocol_factory)
+            return await serve(protocol_factory, host, port, **options)
+
+        async def sock_connect(sock: socket.socket, address: Any) -> None:
+            await (self.dial(sock, address[1]) if self.has(*address[:2]) else dial(sock, address))
+
+        async def create_connection(protocol_factory: Any, *arguments: Any, **options: Any) -> Any:
+            if options.get("sock") in self.dialed:
+                return self.connect(options["sock"], protocol_factory)
+            return await connect(protocol_factory, *arguments, **options)
+
+        loop.create_server, loop.create_connection = create_server, create_connection
+        loop.sock_connect, loop.network = sock_connect, self
+        return self
+
     def is_cut(self, one: str, other: str) -> bool:
         """Return whether the link between these two hosts is cut."""
         return one != other and not self.cuts.isdisjoint(

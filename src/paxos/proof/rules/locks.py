@@ -44,16 +44,16 @@ class CountsFromTheAnswer(Holder):
 class CountsSinceItsStart(Ticker):
     """Ignores earlier ticks, its own and those of other nodes, when it measures elapsed time."""
 
-    def due(self, objects: Objects, now: float, *, may_tick: bool = True) -> Call[Any] | None:
+    def elapsed(self, objects: Objects, now: float) -> int:
         if self._seen >= 0:
             self._seen = objects.now
-        return super().due(objects, now, may_tick=may_tick)
+        return super().elapsed(objects, now)
 
 
 class NeverTicks(Ticker):
     """Never advances log time."""
 
-    def due(self, objects: Objects, now: float, *, may_tick: bool = True) -> Call[Any] | None:
+    def due(self, objects: Objects, now: float) -> Call[Any] | None:
         return None
 
 

@@ -53,15 +53,16 @@ class Tickers:
             process = self._processes[node_id] = _Process(number, self._kind())
         machine: Any = service.replica.machine
         now, objects = run.stage.servers[node_id].now(), machine.objects
+        process.ticker.elapsed(objects, now)
         may_tick = now >= process.next_at and service.leads
-        call = process.ticker.due(objects, now, may_tick=may_tick)
+        call = process.ticker.due(objects, now) if may_tick else None
         if call is None:
             return
         process.next_at = now + TIMEOUT
 
         def answered(_: LogReply) -> None:
             process.next_at = -NEVER
-            process.ticker.due(machine.objects, run.stage.servers[node_id].now(), may_tick=False)
+            process.ticker.elapsed(machine.objects, run.stage.servers[node_id].now())
 
         request = encode_request(ClientRequest(None, 0, 0, MARK + call.payload))
         self._calls.ask(node_id, Submit(0, request), answered)
