@@ -19,6 +19,7 @@ from paxos.durable.write_ahead_log import WriteAheadLog
 from paxos.engine.readiness import LeaderReports
 from paxos.log import LogNode
 from paxos.runtime import LogServer
+from paxos.runtime._driver.alarms import EarlyWarnings
 from paxos.runtime._net.outbound import Peers
 from runtime.event_loop import in_event_loop, until
 from runtime.log_loopback import Ledger, LogLoopback, log_loopback
@@ -30,7 +31,7 @@ ASIDE = {
     for each in (
         LogNode._tick,
         Peers._report_disk,
-        Peers._end_lingering,
+        EarlyWarnings.woke,
         LogServer._compare_disks,
         LeaderReports.record,
         WriteAheadLog._make_spare,

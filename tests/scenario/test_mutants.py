@@ -18,6 +18,7 @@ import pytest
 from paxos.engine.bootstrap import Bootstrapper
 from paxos.engine.client import Caller
 from paxos.engine.rollback_detection import PeerDisks
+from paxos.engine.thrifty import Thrifty
 from paxos.heartbeat import HeartbeatNode, Heartbeats, Timing
 from paxos.log.log import Log
 from paxos.log.log_node import LogNode
@@ -75,6 +76,7 @@ REAL = (
     RecordMachine,
     Reads,
     Replica,
+    Thrifty,
     Ticker,
     Timing,
     WorldBetween,

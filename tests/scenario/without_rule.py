@@ -24,6 +24,7 @@ from paxos.durable.disk import Directory
 from paxos.engine.bootstrap import Bootstrapper
 from paxos.engine.client import Caller
 from paxos.engine.rollback_detection import PeerDisks
+from paxos.engine.thrifty import Thrifty
 from paxos.heartbeat import HeartbeatNode, Heartbeats, Timing
 from paxos.immutable import Immutable
 from paxos.log.log import Log
@@ -47,7 +48,7 @@ from paxos.state_machine.replica import Replica
 REAL: tuple[type[Any], ...] = (
     Acceptor, Proposer, Learner, Node, HeartbeatNode, Heartbeats, Timing, Machine, Quorums,
     Log, LogProposer, LogNode, LogMachine, Leases, Replica, KeyValueMachine, Changes,
-    PeerDisks, Caller, Holder, Ticker, Objects, Bootstrapper,
+    PeerDisks, Caller, Holder, Ticker, Objects, Bootstrapper, Thrifty,
 )  # fmt: skip
 
 

@@ -8,6 +8,7 @@ nodes catch up.
 
 from __future__ import annotations
 
+from functools import partial
 from itertools import chain
 from typing import Any, Generic, TypeVar, assert_never
 
@@ -52,6 +53,7 @@ from paxos.engine.rpc import (
     Unclear,
 )
 from paxos.engine.stats import Stats
+from paxos.engine.thrifty import Thrifty
 from paxos.errors import FaultError
 from paxos.heartbeat import NEVER
 from paxos.log.events import (
@@ -116,6 +118,7 @@ class LogService(Generic[M]):
         piece_bytes: The size of the pieces in which snapshots are sent.
         disks: The state of rollback detection, if it is used.
         origin: The cluster identity to record if this node becomes the first leader.
+        thrifty: Delays the messages that no client waits for. By default, none is delayed.
     """
 
     _now = -NEVER
@@ -142,6 +145,7 @@ class LogService(Generic[M]):
         piece_bytes: int = CHUNK_BYTES,
         disks: PeerDisks | None = None,
         origin: Origin | None = None,
+        thrifty: Thrifty | None = None,
     ) -> None:
         self._machine = machine
         self._store = store
@@ -171,6 +175,7 @@ class LogService(Generic[M]):
         self._first_entry = FirstEntry(origin, machine, self._connected)
         self._leader_transfer = LeaderTransfer(machine, self._connected)
         self.stats = Stats(machine.node.heartbeats.timing.window)
+        self._thrifty = thrifty or Thrifty(machine.node.log, 0.0)
         self._disks = disks or PeerDisks()
         self._refused: dict[str, float] = {}
         """The peers that refuse this node's connections, and when each last did."""
@@ -183,8 +188,7 @@ class LogService(Generic[M]):
     @property
     def node(self) -> LogNode[bytes]:
         """The node's current state, which is immutable."""
-        node: LogNode[bytes] = self._machine.node
-        return node
+        return self._machine.node  # type: ignore[no-any-return] # `LogMachine` holds a `LogNode`
 
     @property
     def replica(self) -> Replica[M]:
@@ -194,8 +198,7 @@ class LogService(Generic[M]):
     @property
     def leads(self) -> bool:
         """Whether this node is the leader, as far as it knows."""
-        node = self.node
-        return node.log.leads and node.heartbeats.leads
+        return self.node.log.leads and self.node.heartbeats.leads
 
     def is_connected(self, node_id: str) -> bool:
         """Return whether that peer is connected to this node."""
@@ -221,14 +224,13 @@ class LogService(Generic[M]):
         """When the service needs its next `Tick`, in seconds."""
         if self._snapshot.is_gathering:
             return self._now
-        deadline = self._machine.deadline
         if self._machine.stopped is not None:
             return NEVER
-        machine = NEVER if deadline is None else deadline
         requests = self._leader_due  # batches that are held back need no tick
         if requests == NEVER:
             requests = min(self._proposing.due, self._reading.due)
-        return min(machine, requests, self._leader_transfer.due, self._requests.poll_at)
+        others = self._leader_transfer.due, self._requests.poll_at, self._thrifty.due
+        return min(self.node.heartbeats.deadline, requests, *others)
 
     @property
     def stopped(self) -> FaultError | None:
@@ -255,8 +257,8 @@ class LogService(Generic[M]):
 
     def status(self, number: int = 0) -> LogStatus:
         """Return this node's status, as the reply to the request with this number."""
-        node, replica = self.node, self.replica
-        identity = node.log.identity
+        node, replica, identity = self.node, self.replica, self.node.log.identity
+        members = node.log.configurations.newest.members
         return LogStatus(
             number,
             identity.node_id,
@@ -268,10 +270,7 @@ class LogService(Generic[M]):
             replica.applied_below,
             0 if self._store.snapshot is None else self._store.snapshot.chosen_below,
             self._store.first_kept,
-            tuple(
-                (member.node_id, member.incarnation, member.address)
-                for member in node.log.configurations.newest.members
-            ),
+            tuple((member.node_id, member.incarnation, member.address) for member in members),
             replica.digest,
             self._store.sync_count,
             replica.machine.version,
@@ -316,6 +315,7 @@ class LogService(Generic[M]):
                 self._connected[node_id] = version
             case PeerLost(node_id):
                 self._connected.pop(node_id, None)
+                self._thrifty.quorum = ()
                 self._first_entry.peers.discard(node_id)
                 if node_id == self.node.heartbeats.follows(self._now).node_id:
                     self._leaderless_since = self._now
@@ -334,12 +334,13 @@ class LogService(Generic[M]):
 
     def _on_envelope(self, envelope: Envelope[LogMessage[bytes]]) -> bool:
         """Pass a message to the machine. Return whether it may have effects: few votes do."""
-        machine, message, now = self._machine, envelope.message, self._now
-        self.stats.observe(message, self.node.heartbeats, now)
-        if isinstance(message, AcceptedIn) and message.slot < machine.node.log.slots.chosen_below:
+        machine, message, now, node = self._machine, envelope.message, self._now, self._machine.node
+        if isinstance(message, AcceptedIn) and message.slot < node.log.slots.chosen_below:
             return False  # the slot is already chosen
+        self.stats.observe(message, node.heartbeats, now)
         machine.receive(envelope, now)
-        return machine.outputs > 0 or not isinstance(message, (AcceptedIn, Confirmed))
+        self._thrifty.observe(envelope, node, machine.node, now)
+        return not isinstance(message, (AcceptedIn, Confirmed)) or machine.outputs > 0
 
     def ready(self) -> Ready[LogState[bytes], bytes]:
         """Return the pending effects. Perform them, and call again until none are left.
@@ -361,8 +362,8 @@ class LogService(Generic[M]):
             self._catch_up.begin_snapshot(self.node.node_id, self._now)
         if self._now >= snapshot.resume_at:
             snapshot.resume()
-        if self._snapshot.is_written:
-            self._snapshot.finish(self.node.durable, self._now)
+        if snapshot.is_written:
+            snapshot.finish(self.node.durable, self._now)
         if self._lost_leadership:
             self._give_up_calls()
         self._requests.poll(self.node.heartbeats.timing.window, self._now)
@@ -371,8 +372,8 @@ class LogService(Generic[M]):
             self._proposing.answered(self._requests.answered, self._now)
             self._requests.answered = 0
         effects = Ready(
-            ready.persist, ready.send, ready.send_after_persist, events,
-            out.replies, out.parts, out.jobs, out.notes,
+            ready.persist, self._thrifty.filter(ready.send, self._now), ready.send_after_persist,
+            events, out.replies, out.parts, out.jobs, out.notes,
         )  # fmt: skip
         out.replies, out.parts, out.jobs, out.notes = [], [], [], []
         self._is_dirty = bool(
@@ -516,9 +517,8 @@ class LogService(Generic[M]):
                 machine.receive(Read(number), now)
         if self._members.waiting and log.may_change_members:
             self._members.begin_next(log.configurations.newest, self._connected)
-        orders, self._out.orders = self._out.orders, []
-        for order in orders:
-            machine.receive(order, now)
+        while self._out.orders:
+            machine.receive(self._out.orders.pop(0), now)
 
     def _awaits_leader(self) -> bool:
         """Return whether to hold requests because a leader may be elected soon."""
@@ -552,6 +552,7 @@ class LogService(Generic[M]):
                 self._on_rare_event(event)
 
     def _on_rare_event(self, event: LogEvent[bytes]) -> None:
+        self._thrifty.quorum = ()  # the leader or the members may have changed
         match event:
             case LeaderChanged(leader):
                 self._leaderless_since = self._now
@@ -564,11 +565,8 @@ class LogService(Generic[M]):
             case MembersChanged(configuration):
                 self._members.answer(configuration, Done)
             case ChangeRefused(configuration, reason):
-                text = reason[:1000]
-                self._members.answer(
-                    configuration,
-                    (lambda number: Declined(number, text)) if self.leads else self._not_leader,
-                )
+                declined = partial(Declined, reason=reason[:1000])
+                self._members.answer(configuration, declined if self.leads else self._not_leader)
             case _:
                 pass
 
@@ -583,10 +581,10 @@ class LogService(Generic[M]):
         self._leader_transfer.end()
 
     def _tick(self) -> None:
-        now, deadline = self._now, self._machine.deadline
+        now = self._now
         if self._snapshot.is_gathering:
             self._snapshot.gather()
-        if deadline is not None and now >= deadline:
+        if self._machine.stopped is None and now >= self.node.deadline:
             self._machine.receive(Tick(), now)
             if self.leads:
                 self.stats.reports.record(self.node.log.chosen_below, now)

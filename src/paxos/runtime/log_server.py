@@ -51,6 +51,7 @@ from paxos.engine.log_service import REFUSAL_LASTS, LogService
 from paxos.engine.rollback_detection import is_report
 from paxos.engine.rpc import LogStatus
 from paxos.engine.stats import NODE_METRICS, Stats
+from paxos.engine.thrifty import Thrifty
 from paxos.errors import MisuseError
 from paxos.log.events import LogEvent, MembersChanged, Removed
 from paxos.log.log_node import LogMachine, LogNode
@@ -176,18 +177,12 @@ class LogServer:
         self._store, replica = found.archive.store, found.replica
         owner, now = self._store.owner, asyncio.get_running_loop().time()
         self.identity = Identity(owner.cluster, owner.node_id, owner.incarnation)
+        node = LogNode[bytes].recover(
+            self.identity, self._store.state,
+            limits=cluster.log_limits, timing=cluster.timing, now=now, lease=cluster.lease,
+        )  # fmt: skip
         self._service: LogService[StateMachine] = LogService(
-            LogMachine[bytes](
-                LogNode[bytes].recover(
-                    self.identity,
-                    self._store.state,
-                    limits=cluster.log_limits,
-                    timing=cluster.timing,
-                    now=now,
-                    lease=cluster.lease,
-                ),
-                now,
-            ),
+            LogMachine[bytes](node, now),
             replica,
             self._store,
             value_bytes=cluster.value_bytes,
@@ -195,6 +190,7 @@ class LogServer:
             draw=jitter(),
             disks=found.peer_disks,
             origin=new_origin(owner.incarnation, clock()),
+            thrifty=Thrifty(node.log),
         )
         self._disputes = Disputes(owner.node_id)
         self._settings = wire.SharedSettings.of(

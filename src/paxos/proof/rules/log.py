@@ -9,6 +9,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any, Self, TypeAlias
 
+from paxos.engine.thrifty import Thrifty
 from paxos.errors import FaultError
 from paxos.log.entries import Entry
 from paxos.log.events import EntryChosen, LogStep
@@ -208,6 +209,23 @@ class ForgetsBeforeItIsOnDisk(AnyLog):
     def persist_ended(self) -> Step:
         log = replace(self, slots=replace(self.slots, saving_below=self.chosen_below))
         return super(ForgetsBeforeItIsOnDisk, log).persist_ended()
+
+
+# Thrifty replication.
+
+
+class TrustsOneQuorum(Thrifty):
+    """Never sends Accepts to the members outside the quorum that chose the latest slot."""
+
+    def _compact(self, held: list[Envelope[Any]]) -> list[Envelope[Any]]:
+        return [sent for sent in super()._compact(held) if not isinstance(sent.message, AcceptIn)]
+
+
+class ReportsOpenSlotsAsChosen(Thrifty):
+    """Turns delayed Accepts into decisions, whether or not their slots are chosen."""
+
+    def _is_chosen(self, accept: AcceptIn[bytes], report: ChosenBelow) -> bool:
+        return True
 
 
 # Single-decree rules, broken in a log.

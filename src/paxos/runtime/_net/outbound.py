@@ -24,7 +24,7 @@ from paxos.codec.decision import ENVELOPE_OVERHEAD, MalformedError
 from paxos.engine import rpc
 from paxos.engine.events import CatchUpMessage
 from paxos.errors import FaultError, MisuseError
-from paxos.log.messages import AcceptIn, ChosenBelow, Decisions
+from paxos.log.messages import ChosenBelow, Decisions
 from paxos.messages import Envelope, Identity
 from paxos.runtime import protocol
 from paxos.runtime._net import log_protocol as wire
@@ -38,9 +38,6 @@ MAX_NON_MEMBERS = 8
 
 MAX_ADDRESSES = 3
 """Addresses kept per peer: one each from its handshake, the log and the cluster file."""
-
-LINGER = 0.02
-"""Seconds that a `ChosenBelow` waits to share a write. Followers apply entries that much later."""
 
 DISK_DELAY = 0.1
 """Seconds to wait before reporting a sync to peers, so that one report covers many syncs."""
@@ -107,8 +104,6 @@ class Peers:
         self._links: dict[str, Link] = {}
         self._running: dict[str, asyncio.Task[None]] = {}
         self._monitor = tasks.create_task(report_lost(identity.node_id, self._links))
-        self._lingering: dict[str, AnyEnvelope] = {}
-        self._linger_timer: asyncio.TimerHandle | None = None
         self._report_timer: asyncio.TimerHandle | None = None
         self._members: Mapping[str, str] = {}
         self._connected_to_us: set[str] = set()
@@ -182,23 +177,23 @@ class Peers:
             self._unlink(node_id)
 
     def send(self, envelopes: Sequence[AnyEnvelope]) -> None:
-        """Send envelopes, in one write to each peer. Those for nodes without a link are dropped."""
+        """Send envelopes, in one write to each peer. Those for nodes without a link are dropped.
+
+        A `ChosenBelow` never overtakes the entries that it covers, or the member would request them
+        and receive them twice.
+        """
         frames: dict[str, list[bytes]] = {}
-        held_back: dict[str, bytes] = {}
+        in_turn: dict[str, bytes] = {}
         for envelope in envelopes:
             recipient = envelope.recipient
-            if recipient not in self._links:
-                continue
-            if type(envelope.message) is ChosenBelow:
-                self._linger(envelope)
-                continue
-            if self._lingering and type(envelope.message) is not AcceptIn:
-                waiting = self._lingering.pop(recipient, None)
-                if waiting is not None:
-                    held_back[recipient] = self._hooks.frame(waiting)
-            frames.setdefault(recipient, []).append(self._hooks.frame(envelope))
+            if recipient in self._links:
+                sent = frames.setdefault(recipient, [])
+                if type(envelope.message) is ChosenBelow:
+                    in_turn[recipient] = self._hooks.frame(envelope)
+                else:
+                    sent.append(self._hooks.frame(envelope))
         for recipient, sent in frames.items():
-            self._links[recipient].send(*sent, in_turn=held_back.get(recipient, b""))
+            self._links[recipient].send(*sent, in_turn=in_turn.get(recipient, b""))
 
     def send_catch_up(self, recipient: str, message: CatchUpMessage) -> None:
         """Send a catch-up message to a lagging peer. Large messages wait for an idle link."""
@@ -232,30 +227,11 @@ class Peers:
 
     def stop(self) -> None:
         """Close all links."""
-        pending = (self._linger_timer, self._report_timer, self._monitor, *self._running.values())
+        pending = (self._report_timer, self._monitor, *self._running.values())
         self._report_disk()
         for handle in pending:
             if handle is not None:
                 handle.cancel()
-
-    def _linger(self, envelope: AnyEnvelope) -> None:
-        """Delay a `ChosenBelow` until the next message to that peer, or for `LINGER` seconds.
-
-        The newest one replaces all older ones, which saves work. It never shares a write with an
-        Accept, which would delay the vote. It never overtakes an Accept either, or the member would
-        request the missing entry and receive it twice.
-        """
-        if self._linger_timer is None:
-            loop = asyncio.get_running_loop()
-            self._linger_timer = loop.call_later(LINGER, self._end_lingering)
-        self._lingering[envelope.recipient] = envelope
-
-    def _end_lingering(self) -> None:
-        self._linger_timer = None
-        lingering, self._lingering = self._lingering, {}
-        for recipient, envelope in lingering.items():
-            if recipient in self._links:
-                self._links[recipient].send(in_turn=self._hooks.frame(envelope))
 
     def _add_address(self, node_id: str, text: str) -> None:
         """Record a reported address of a node. Raises `MisuseError` if it is invalid."""

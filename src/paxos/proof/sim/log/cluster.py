@@ -75,6 +75,9 @@ class LogCluster:
     detection.
     """
 
+    thrifty: float = 0.0
+    """How many seconds a leader delays the messages that no client waits for. 0 delays none."""
+
     mutants: Breakage = field(default=UNBROKEN, repr=False)
     """Mutant classes that replace the real ones, unless `breaks` is set."""
 

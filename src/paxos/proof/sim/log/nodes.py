@@ -22,6 +22,7 @@ from paxos.engine import rpc as calls
 from paxos.engine.catch_up import catch_up
 from paxos.engine.log_service import LogService
 from paxos.engine.rollback_detection import PeerDisks, encode_position
+from paxos.engine.thrifty import Thrifty
 from paxos.errors import MisuseError
 from paxos.immutable import Immutable
 from paxos.log.entries import Configurations, Entry, Limits
@@ -254,6 +255,7 @@ class LogMemory:
             most_waiting=cluster.waiting,
             piece_bytes=cluster.piece,
             disks=self.peer_disks,
+            thrifty=broken.part(Thrifty)(node.log, cluster.thrifty),
         )
 
 

@@ -269,6 +269,7 @@ def _draw_cluster(
         waiting=rng.choice((2, 8, 8192, 8192)),
         typed=swarm.rng_for(seed, "machine").randint(0, 1),
         notes=0.1 if Fault.STALE_DATA_DIR in faults else 0.0,
+        thrifty=swarm.rng_for(seed, "thrifty").choice((0.0, 0.0, 0.01, 0.04)),
         mutants=mutants,
     )
 

@@ -1,0 +1,116 @@
+"""Thrifty replication: a leader sends each Accept immediately to just one quorum.
+
+The members whose votes chose the latest slot get the next Accept immediately. Accepts for the other
+members are delayed briefly. By then most of their slots are chosen, so each of those members gets
+one message with many decisions, syncs once, and does not vote.
+
+If a member of the quorum is slow or down, a delayed Accept reaches the others while its slot is
+still open. Their votes choose the slot, which makes them the next quorum. So a failure costs one
+delay, and the quorum drifts to the fastest members.
+
+A `ChosenBelow` is delayed too, so that the newest one replaces all earlier ones. Nothing is delayed
+for a follower that serves reads or watches, because its clients wait for those entries.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, TypeAlias
+
+from msgspec.structs import replace
+
+from paxos.engine.long_poll import LONG_POLL_WINDOWS
+from paxos.heartbeat import NEVER
+from paxos.log.log import Log
+from paxos.log.log_node import LogNode
+from paxos.log.messages import AcceptedIn, AcceptIn, AskToRead, ChosenBelow, Confirm, Decisions
+from paxos.messages import Envelope
+
+DELAY = 0.01
+"""The longest that a server delays a message, in seconds."""
+
+AnyEnvelope: TypeAlias = Envelope[Any]
+Node: TypeAlias = LogNode[bytes]
+
+
+class Thrifty:
+    """Delays the messages of a log that no client waits for."""
+
+    def __init__(self, log: Log[bytes], delay: float = DELAY) -> None:
+        """`delay` is in seconds. With 0, nothing is delayed."""
+        self.due = NEVER
+        """When `filter` must be called, even without messages."""
+
+        self.quorum: Sequence[str] = ()
+        """The members that chose the latest slot. While it is empty, no Accept is delayed."""
+
+        self._urgent_until = {log.node_id: NEVER}
+        """The nodes that serve reads, and until when nothing is delayed for them."""
+
+        self._delay = delay
+        self._limits = log.slots.limits
+        self._held: dict[str, list[AnyEnvelope]] = {}
+
+    def observe(self, envelope: AnyEnvelope, before: Node, after: Node, now: float) -> None:
+        """Note who serves reads and who chooses slots, from a message and its effect on the node.
+
+        Accepts go to all members during a membership change, and if one vote is a quorum.
+        """
+        message, slots = envelope.message, before.log.slots
+        if type(message) is AskToRead:  # a watch repeats this with each long poll
+            lasts = 2 * LONG_POLL_WINDOWS * before.heartbeats.timing.window
+            self._urgent_until[envelope.sender.node_id] = now + lasts
+        elif type(message) is AcceptedIn and after.log.slots.chosen_below > slots.chosen_below:
+            earlier = dict(slots.at(message.slot).learner.votes)
+            is_stable = len(slots.configurations.steps) == 1
+            self.quorum = (*earlier, envelope.sender.node_id) if earlier and is_stable else ()
+
+    def filter(self, envelopes: tuple[AnyEnvelope, ...], now: float) -> tuple[AnyEnvelope, ...]:
+        """Return the messages to send now: the urgent ones, and the delayed ones that are due.
+
+        Delayed messages also accompany any other message to their recipient, except an Accept or a
+        `Confirm`, whose reply they would hold up.
+        """
+        if not self._delay or (not envelopes and now < self.due):
+            return envelopes
+        send: list[AnyEnvelope] = []
+        flush = [*self._held] if now >= self.due else []
+        for envelope in envelopes:
+            to, kind = envelope.recipient, type(envelope.message)
+            is_spare = kind is AcceptIn and self.quorum and to not in self.quorum
+            if (is_spare or kind is ChosenBelow) and now >= self._urgent_until.get(to, now):
+                held = self._held.setdefault(to, [])
+                held.append(envelope)
+                if len(held) >= self._limits.window:  # a member cannot vote much further ahead
+                    flush.append(to)
+            else:
+                send.append(envelope)
+                if kind is not AcceptIn and kind is not Confirm:
+                    flush.append(to)
+        for to in flush:
+            if to in self._held:
+                send += self._compact(self._held.pop(to))
+        if not now < self.due < NEVER or not self._held:
+            self.due = now + self._delay if self._held else NEVER
+        return tuple(send)
+
+    def _compact(self, held: list[AnyEnvelope]) -> list[AnyEnvelope]:
+        """Keep only the newest `ChosenBelow`, and merge the Accepts that it covers into a page."""
+        accepts = [envelope for envelope in held if type(envelope.message) is AcceptIn]
+        newest = [envelope for envelope in held if type(envelope.message) is ChosenBelow][-1:]
+        chosen: list[Any] = []
+        first = accepts[0].message.slot if accepts else 0
+        for slot, envelope in enumerate(accepts if newest else (), first):
+            accept = envelope.message
+            if accept.slot != slot or not self._is_chosen(accept, newest[0].message):
+                break
+            chosen.append(accept.proposal)
+        if count := self._limits.how_many([proposal.value for proposal in chosen]):
+            # It claims no other slots, or the member would request those that the report settles.
+            page = Decisions(first, tuple(chosen[:count]), chosen_below=0)
+            accepts[:count] = [replace(accepts[0], message=page)]
+        return accepts + newest
+
+    def _is_chosen(self, accept: AcceptIn[bytes], report: ChosenBelow) -> bool:
+        """Whether the report proves this proposal chosen, as it would for a member's vote."""
+        return accept.slot < report.slot and accept.proposal.id == report.id
