@@ -17,10 +17,10 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import chain, islice
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from paxos.heartbeat import NEVER
-from paxos.objects.machine import Objects
+from paxos.objects.machine import LARGEST, Objects
 from paxos.state_machine.application import Call
 
 RETRY_DELAY: Final = 0.1
@@ -36,6 +36,33 @@ MAX_PUTS: Final = 500
 
 RENEWALS: Final = 3
 """How many times a lease is renewed per lease duration."""
+
+LONGEST_SILENCE: Final = 10.0 / RENEWALS
+"""The most seconds between two renewals, whose results reveal a forced release."""
+
+
+class Terms(NamedTuple):
+    """How a request shares a lock."""
+
+    kind: str = "lock"
+    """The kind of the lock, on which all contenders must agree."""
+
+    limit: int = 1
+    """The most holders that the request tolerates, itself included."""
+
+
+PLAIN, READ, WRITE = Terms(), Terms("rwlock", LARGEST), Terms("rwlock", 1)
+
+
+def semaphore_of(limit: int) -> Terms:
+    """Return the terms of a semaphore."""
+    return Terms(f"semaphore(limit={limit})", limit)
+
+
+def claim_of(lock: str, note: str, terms: Terms, lease: int, number: int) -> Call[int | None]:
+    """Return the command that claims a lock. That of a plain lock works in every version."""
+    claim = Objects.claim.call if terms == PLAIN else partial(Objects.claim_as.call, *terms)
+    return claim(lock, lease, number, note)
 
 
 @dataclass(eq=False, slots=True)
@@ -111,12 +138,28 @@ class Order:
 class Holder:
     """The lease of one client. Not thread-safe. Times are monotonic seconds."""
 
-    def __init__(self, duration: float, rng: random.Random) -> None:
-        """Start without a lease. Each lease lasts `duration` seconds."""
+    def __init__(
+        self,
+        duration: float,
+        rng: random.Random,
+        grace: float = 0.0,
+        process: tuple[str, int] | None = None,
+    ) -> None:
+        """Start without a lease.
+
+        Each lease lasts `duration` seconds, and in the log at least `grace` seconds longer.
+        `process` is the host name and process ID to record for it.
+        """
         self.good_until = -NEVER
         """When the locks are lost, unless a renewal succeeds first."""
 
+        self.is_identifying = False
+        """Whether the call that records the process is in flight."""
+
         self._duration = duration
+        self._length = int(max(duration * MARGIN, duration + grace) * 1000)
+        self._process = process
+        self._identify_at = NEVER
         self._rng = rng
         self._lease = 0
         self._is_opening = self._is_renewing = False
@@ -156,11 +199,9 @@ class Holder:
         """All locks and items that are held or awaited."""
         return [*self._requests.values()]
 
-    def want(self, lock: str, note: str = "") -> LockRequest:
+    def want(self, lock: str, note: str = "", terms: Terms = PLAIN) -> LockRequest:
         """Request a lock. The request gets a token when the lock is granted."""
-        return self._add_request(
-            lock, lambda lease, number: Objects.claim.call(lock, lease, number, note)
-        )
+        return self._add_request(lock, partial(claim_of, lock, note, terms))
 
     def take(self, queue: str, kind: str) -> LockRequest:
         """Request an item of a queue. The request gets a token when it has an item."""
@@ -215,6 +256,8 @@ class Holder:
             orders.append(self._renew(now) if self._lease else self._open(now))
         if not self._lease:
             return orders
+        if self._process and now >= self._identify_at and not self.is_identifying:
+            orders.append(self._identify(*self._process))
         waiting = [request for request in self._requests.values() if not request.token]
         for request in waiting:
             # A claim is idempotent. Repeating it at the deadline distinguishes a busy lock from an
@@ -244,7 +287,7 @@ class Holder:
         def answered(_: None, received_at: float) -> None:
             self._is_opening = False
             if received_at < now + self._duration:
-                self._lease = lease
+                self._lease, self._identify_at = lease, -NEVER
                 kept = (keys.values() for keys in self._keys.values())
                 self._unset = dict.fromkeys(chain.from_iterable(kept))
                 self._extend(now)
@@ -252,8 +295,19 @@ class Holder:
         def failed(received_at: float) -> None:
             self._is_opening, self._next_call = False, received_at + RETRY_DELAY
 
-        duration = int(self._duration * MARGIN * 1000)
-        return Order(Objects.open_lease.call(lease, duration), answered, failed)
+        return Order(Objects.open_lease.call(lease, self._length), answered, failed)
+
+    def _identify(self, host: str, pid: int) -> Order:
+        """Record the process. Locks work without it, and it fails until all nodes are upgraded."""
+        self.is_identifying, self._identify_at = True, NEVER
+
+        def answered(_: None, _now: float) -> None:
+            self.is_identifying = False
+
+        def failed(now: float) -> None:
+            self.is_identifying, self._identify_at = False, now + LONGEST_SILENCE
+
+        return Order(Objects.identify.call(self._lease, host, pid), answered, failed)
 
     def _renew(self, now: float) -> Order:
         lease, self._is_renewing = self._lease, True
@@ -270,6 +324,8 @@ class Holder:
             for (number, before), token in zip(known.items(), tokens, strict=True):
                 if before not in {0, token}:  # it was force-released
                     self._lose(number)
+                    if token is not None:  # a repeated claim has arrived since
+                        self._releases.append((lease, number))
 
         def failed(received_at: float) -> None:
             if lease == self._lease:
@@ -280,7 +336,7 @@ class Holder:
 
     def _extend(self, sent_at: float) -> None:
         self.good_until = sent_at + self._duration
-        self._next_call = sent_at + self._duration / RENEWALS
+        self._next_call = sent_at + min(self._duration / RENEWALS, LONGEST_SILENCE)
 
     def _end_lease(self) -> None:
         """Lose all locks. Waiting requests go to the back of the queue under a new lease."""

@@ -4,31 +4,52 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
+import socket
 from collections.abc import AsyncGenerator, Callable, Iterator
 from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from inspect import isawaitable
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from paxos._compat import compatible
 from paxos.errors import FaultError, MisuseError, PaxosError
 from paxos.heartbeat import NEVER
 from paxos.objects.contexts import ReusableContext, timed
-from paxos.objects.lease_client import RETRY_DELAY, Ephemeral, Holder, LockRequest, Order
+from paxos.objects.lease_client import (
+    PLAIN,
+    READ,
+    RETRY_DELAY,
+    WRITE,
+    Ephemeral,
+    Holder,
+    LockRequest,
+    Order,
+    Terms,
+    claim_of,
+)
 from paxos.objects.lock_handle import HeldLock, LockLostError, UnavailableError
 from paxos.objects.machine import LARGEST, Objects
 from paxos.objects.records import Claim
-from paxos.objects.serializers import check_seconds, check_text
+from paxos.objects.serializers import check_seconds, check_text, milliseconds
 from paxos.runtime.log_client import answers
-from paxos.state_machine.application import Call
+from paxos.state_machine._typed.versions import version_of
+from paxos.state_machine.application import Call, UnknownCommandError
 
 if TYPE_CHECKING:
     from paxos.objects.client import Calling
 
 LEASE_DURATION: Final = 10.0
-"""How many seconds after its last successful renewal a client loses its locks."""
+"""How many seconds after its last successful renewal a client loses its locks, by default."""
+
+GRACE: Final = 2.0
+"""The fewest seconds between a client's loss of its locks and their expiry in the log."""
+
+IDENTIFY_TIMEOUT: Final = 0.5
+"""How many seconds a new lease's grants may wait until the log knows the host and process ID."""
 
 MAX_LOCKS: Final = 500
 """How many locks one client may hold or wait for. Every renewal lists them all."""
@@ -42,6 +63,9 @@ RELEASE_TIMEOUT: Final = 1.0
 
 CANCEL_TIMEOUT: Final = 4.0
 """Seconds that `close` waits for a task that holds a lock, after each of two cancellations."""
+
+Timeout: TypeAlias = float | timedelta | None
+OnLost: TypeAlias = Callable[[], object] | None
 
 LOCK: Final = "the lock"
 ITEM: Final = "the hold on an item of the queue"
@@ -66,6 +90,7 @@ class _Block:
     thread: object
     """The thread for which the task holds the lock, or None if the task runs the block itself."""
 
+    on_lost: OnLost = None
     is_reported: bool = False
 
 
@@ -75,10 +100,12 @@ class Locks:
     def __init__(self, cluster: Calling, duration: float = LEASE_DURATION) -> None:
         """Start without locks. The lease lasts `duration` seconds."""
         self._cluster = cluster
-        self._holder = Holder(duration, cluster.client.rng)
+        process = socket.gethostname(), os.getpid()
+        self._holder = Holder(duration, cluster.client.rng, GRACE, process)
         self._waiting: dict[LockRequest | Ephemeral, asyncio.Future[None]] = {}
         self._blocks: dict[LockRequest, _Block] = {}
         self._calls: set[asyncio.Task[None]] = set()
+        self._callbacks: set[asyncio.Task[None]] = set()
         self._puts: dict[asyncio.Task[None], Ephemeral] = {}
         """The writes of ephemeral keys that are in flight."""
 
@@ -93,7 +120,12 @@ class Locks:
 
     @asynccontextmanager
     async def hold(
-        self, lock: str, note: str | None, timeout: float | None
+        self,
+        lock: str,
+        note: str | None,
+        timeout: Timeout,
+        on_lost: OnLost = None,
+        terms: Terms = PLAIN,
     ) -> AsyncGenerator[HeldLock]:
         """Acquire a lock, and hold it for the block."""
         if note is None:
@@ -101,11 +133,16 @@ class Locks:
             note = "" if server is None else server.identity.node_id
         check_text("the name of a lock", lock)
         check_text("a note", note)
-        self._cluster.marked(Objects.claim.call(lock, LARGEST, LARGEST, note))  # check the size
+        self._cluster.marked(claim_of(lock, note, terms, LARGEST, LARGEST))  # check the size
+        if on_lost is not None and not callable(on_lost):
+            raise MisuseError(f"`on_lost` must be a function without arguments: {on_lost!r:.100}")
         self._check_usable()
-        check_seconds(timeout)
+        if timeout is not None and (terms != PLAIN or isinstance(timeout, timedelta)):
+            timeout = milliseconds("timeout", timeout, may_be_zero=True) / 1000
+        check_seconds(timeout)  # a plain lock has always accepted any number
         caller = CALLING_THREAD.get() or asyncio.current_task()
-        if timeout is None and any(
+        may_nest = timeout is not None or 1 < terms.limit < LARGEST  # a semaphore
+        if not may_nest and any(
             request.lock == lock and block.what == LOCK and (block.thread or block.task) is caller
             for request, block in self._blocks.items()
         ):
@@ -114,7 +151,8 @@ class Locks:
                 "remove the nested block",
                 lock,
             )
-        async with self._holding(partial(self._holder.want, lock, note), timeout) as (_, held):
+        want = partial(self._holder.want, lock, note, terms)
+        async with self._holding(want, timeout, LOCK, on_lost) as (_, held):
             yield held
 
     @asynccontextmanager
@@ -207,12 +245,16 @@ class Locks:
 
     @asynccontextmanager
     async def _holding(
-        self, make_request: Callable[[], LockRequest], timeout: float | None, what: str = LOCK
+        self,
+        make_request: Callable[[], LockRequest],
+        timeout: float | None,
+        what: str,
+        on_lost: OnLost = None,
     ) -> AsyncGenerator[tuple[LockRequest, HeldLock]]:
         request, is_reachable = make_request(), True
         try:
             await self._wait_for_grant(request, timeout, f"{what} {request.lock!r}")
-            async with self._guarding(request, what) as held:
+            async with self._guarding(request, what, on_lost) as held:
                 yield request, held
         except UnavailableError:
             is_reachable = request.is_there  # true if the block raised the error
@@ -238,17 +280,20 @@ class Locks:
             async with asyncio.timeout(None if timeout is None else CONFIRM_TIMEOUT):
                 await granted
         except TimeoutError:
-            raise UnavailableError(
-                f"{what} was not granted in time, because the cluster did not respond: check that "
-                "a quorum of its nodes is running and reachable"
-            ) from None
+            if not request.is_there:  # otherwise, only `_identify` is late
+                raise UnavailableError(
+                    f"{what} was not granted in time, because the cluster did not respond: check "
+                    "that a quorum of its nodes is running and reachable"
+                ) from None
         if self._is_closing:
             raise MisuseError(CLOSED)
         if not request.is_there:
             raise TimeoutError(f"{what} was not granted in time")
 
     @asynccontextmanager
-    async def _guarding(self, request: LockRequest, what: str) -> AsyncGenerator[HeldLock]:
+    async def _guarding(
+        self, request: LockRequest, what: str, on_lost: OnLost
+    ) -> AsyncGenerator[HeldLock]:
         """Cancel the block when the lock is lost, and raise `LockLostError`."""
         thread, now = CALLING_THREAD.get(), asyncio.get_running_loop().time
 
@@ -262,7 +307,8 @@ class Locks:
         guard = asyncio.timeout_at(self._holder.good_until)
         try:
             async with guard:
-                self._blocks[request] = _Block(held, what, guard, asyncio.current_task(), thread)
+                task = asyncio.current_task()
+                self._blocks[request] = _Block(held, what, guard, task, thread, on_lost)
                 held.check()
                 yield held
         except TimeoutError:
@@ -276,13 +322,17 @@ class Locks:
             raise held.lost()
 
     def _report_loss(self, request: LockRequest) -> LockLostError:
-        """Log the loss of a block's lock, once, and return the error to raise."""
+        """Log the loss of a block's lock and call `on_lost`, once. Return the error to raise."""
         block = self._blocks[request]
         if not block.is_reported:
             block.is_reported = True
             log.warning(
                 "%s %r was lost: somebody else may have it by now", block.what, request.lock
             )
+            if block.on_lost is not None:
+                callback = asyncio.create_task(_call_back(block.on_lost))
+                self._callbacks.add(callback)
+                callback.add_done_callback(self._callbacks.discard)
         return block.held.lost()
 
     def begin_closing(self) -> None:
@@ -318,8 +368,8 @@ class Locks:
             if request not in running:
                 self._holder.give_back(request)
         self._step()
-        if self._calls:
-            await asyncio.wait(self._calls, timeout=RELEASE_TIMEOUT)
+        if pending := [it for it in (*self._calls, *self._callbacks) if it is not closer]:
+            await asyncio.wait(pending, timeout=RELEASE_TIMEOUT)
         self._is_closed = True
         self._step()
         ending = [*self._calls, *filter(None, [self._stepper, self._poller])]
@@ -341,7 +391,8 @@ class Locks:
         now = asyncio.get_running_loop().time()
         started = list(filter(None, map(self._send, self._holder.orders(now))))
         for request, granted in self._waiting.items():
-            if (request.is_there or request.is_busy) and not granted.done():
+            is_granted = request.is_there and not self._holder.is_identifying
+            if (is_granted or request.is_busy) and not granted.done():
                 granted.set_result(None)
         for request, block in self._blocks.items():
             if request.is_lost:
@@ -383,17 +434,33 @@ class Locks:
 
     async def _perform(self, order: Order) -> None:
         perform = self._poll if order.call.kind == "query" else self._cluster.change
+        is_optional = order.call.name == Objects.identify.name
         now = asyncio.get_running_loop().time
         try:
-            result = await perform(order.call)
+            result = await (self._identify if is_optional else perform)(order.call)
         except PaxosError as error:
             order.failed(now())
-            self._failed(order, error)
+            if not is_optional:
+                self._failed(order, error)
+                return
         else:
             order.answered(result, now())
-            if not self._is_step_scheduled:  # one step for all results that arrive together
-                self._is_step_scheduled = True
-                asyncio.get_running_loop().call_soon(self._step)
+        if not self._is_step_scheduled:  # one step for all results that arrive together
+            self._is_step_scheduled = True
+            asyncio.get_running_loop().call_soon(self._step)
+
+    async def _identify(self, call: Call[None]) -> None:
+        """Record the host and process ID, if all nodes support that.
+
+        The leader of a new cluster activates version 3 within a moment, but a lock may be faster.
+        So this asks once, and unlike `change`, does not wait for nodes that are older or down.
+        """
+        client, marked = self._cluster.client, self._cluster.marked(call)
+        try:
+            await client.call(marked, timeout=IDENTIFY_TIMEOUT)
+        except UnknownCommandError:
+            await client.activate_version(version_of(3, 1), timeout=IDENTIFY_TIMEOUT)
+            await client.call(marked, timeout=IDENTIFY_TIMEOUT)
 
     def _failed(self, order: Order, error: PaxosError) -> None:
         """Report a failed call. Waiters for locks and items keep waiting through a fault."""
@@ -417,6 +484,42 @@ class Locks:
         return None if self._polled is None else call.decode(self._polled)
 
 
+async def _call_back(on_lost: Callable[[], object]) -> None:
+    try:
+        if isawaitable(result := on_lost()):
+            await result
+    except Exception:
+        log.exception("the on_lost callback of a lock raised an exception")
+
+
+class ReadWriteLock:
+    """A lock for many readers or one writer. Get one with `cluster.rwlock("config")`.
+
+    Readers and writers wait in one queue, so a reader that arrives after a waiting writer waits
+    too. It is not reentrant, and a read lock cannot be upgraded. The arguments and errors of `read`
+    and `write` are those of `ObjectCluster.lock`.
+    """
+
+    def __init__(self, cluster: Calling, name: str) -> None:
+        """Refer to the read-write lock with this name."""
+        self.name = check_text("a name", name)
+        self._cluster = cluster
+
+    def read(
+        self, *, note: str | None = None, timeout: Timeout = None, on_lost: OnLost = None
+    ) -> AbstractAsyncContextManager[HeldLock]:
+        """Return a context manager that holds the lock for the block, along with other readers."""
+        hold = partial(self._cluster.locks.hold, self.name, note, timeout, on_lost, READ)
+        return ReusableContext(hold, "rwlock.read() as held")
+
+    def write(
+        self, *, note: str | None = None, timeout: Timeout = None, on_lost: OnLost = None
+    ) -> AbstractAsyncContextManager[HeldLock]:
+        """Return a context manager that holds the lock exclusively for the block."""
+        hold = partial(self._cluster.locks.hold, self.name, note, timeout, on_lost, WRITE)
+        return ReusableContext(hold, "rwlock.write() as held")
+
+
 @compatible
 class Election:
     """A leader election. Get one with `cluster.election("scheduler")`.
@@ -430,7 +533,7 @@ class Election:
         self._cluster = cluster
 
     def lead(
-        self, note: str | None = None, *, timeout: float | None = None
+        self, note: str | None = None, *, timeout: Timeout = None, on_lost: OnLost = None
     ) -> AbstractAsyncContextManager[HeldLock]:
         """Return a context manager that waits for the leadership and holds it for the block.
 
@@ -440,6 +543,7 @@ class Election:
             note: What `leader` and `watch` return while this client leads. The default is the ID of
                 this process's node, if it runs one.
             timeout: How many seconds to wait. By default, there is no limit.
+            on_lost: A function to call if the leadership is lost, as for a lock.
 
         Raises:
             TimeoutError: A quorum confirmed that another client still led after `timeout`.
@@ -448,7 +552,7 @@ class Election:
             LockLostError: The leadership was lost while the block was running.
         """
         return ReusableContext(
-            partial(self._cluster.locks.hold, self.name, note, timeout),
+            partial(self._cluster.locks.hold, self.name, note, timeout, on_lost),
             "election.lead(...) as held",
         )
 
