@@ -27,6 +27,7 @@ class Held:
     rate: float = 1.0
     check_chosen: bool = True
     lock: str = "invoices"
+    limit: int = 1
 
     def is_held(self) -> bool:
         return self.check_chosen
@@ -64,6 +65,24 @@ def test_two_concurrent_holders_are_detected() -> None:
     court.checker.enters(Held(1))
     court.checker.enters(Held(2))
     assert court.broken == ["locks-exclude"]
+
+
+@pytest.mark.parametrize("limits", [(2, 2, 2), (99, 99, 1), (1, 99)])
+def test_one_holder_too_many_is_detected(limits: tuple[int, ...]) -> None:
+    court = Court()
+    for token, limit in enumerate(limits, 1):
+        assert court.broken == []
+        court.checker.enters(Held(token, limit=limit))
+    assert court.broken == ["locks-exclude"]
+
+
+def test_the_token_of_a_reader_does_not_fence_off_other_readers() -> None:
+    court = Court()
+    for reader in (Held(2, limit=99), Held(1, limit=99)):
+        court.checker.enters(reader)
+        court.checker.writes(reader)
+        court.write(reader.token)
+    assert court.broken == []
 
 
 @pytest.mark.parametrize("ahead", [None, 5.0])

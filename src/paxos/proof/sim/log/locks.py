@@ -1,22 +1,29 @@
 """The checker for locks: mutual exclusion, and the fencing of writes from former holders.
 
-A holder uses its own clock to decide when its lock has expired. So two processes may believe that
-they hold the same lock only if some node's clock is faster than the first holder's.
+A holder uses its own clock to decide when its lock has expired. So a lock may have more holders
+than it allows only if some node's clock is faster than that of an earlier holder.
 """
 
 from __future__ import annotations
 
 import math
 from collections import defaultdict
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
+from paxos.objects.lease_client import READ, WRITE, semaphore_of
 from paxos.objects.machine import Objects
 from paxos.proof.scenario.commands import SetClock
 from paxos.proof.scenario.happenings import Commanded
 from paxos.proof.sim.claims import Verdicts
-from paxos.proof.sim.log.activity import AppliedCall
+from paxos.proof.sim.log.activity import Activity, AppliedCall
 from paxos.proof.sim.timeline import Timeline
 from paxos.state_machine.sessions import Verdict
+
+if TYPE_CHECKING:
+    from paxos.proof.sim.log.programs import Program
+
+SHARED = (READ, READ, WRITE, semaphore_of(2), semaphore_of(2))
+"""The terms that `SharedLocks` chooses from. Each lock is named after its kind."""
 
 
 class Holding(Protocol):
@@ -24,6 +31,9 @@ class Holding(Protocol):
 
     lock: str
     token: int
+    limit: int
+    """The most holders that it tolerates, itself included."""
+
     rate: float
     """The rate of the process's clock."""
 
@@ -48,7 +58,7 @@ class LockChecker:
         """The highest fencing token that each lock's external resource has seen."""
 
         self._chosen = defaultdict[str, int](int)
-        """For each lock, the highest fencing token with which the log has accepted a write."""
+        """For each lock, the highest exclusive token with which the log has accepted a write."""
 
     def on_commanded(self, commanded: Commanded) -> None:
         command = commanded.command
@@ -65,19 +75,23 @@ class LockChecker:
             sentence = f"token {token} was granted twice, for {first.lock!r} and {lock!r}"
             self._verdicts.report("tokens-rise", sentence)
         others = [other for other in self._inside[lock] if other.is_held()]
-        for other in others:
-            if self._may_rely_on(other):
-                sentence = f"{lock!r} is held with both token {token} and token {other.token}"
-                self._verdicts.report("locks-exclude", sentence)
+        together = [holding, *filter(self._may_rely_on, others)]
+        if len(together) > min(it.limit for it in together):
+            tokens = " and ".join(f"token {it.token}" for it in together)
+            self._verdicts.report("locks-exclude", f"{lock!r} is held with {tokens}")
         if len(self._tokens) > 1 and not others:
             self._verdicts.reach("locks-exclude")
         self._inside[lock] = [*others, holding]
 
     def writes(self, holding: Holding) -> None:
-        """Deliver a write to an external resource that rejects stale fencing tokens."""
+        """Deliver a write to an external resource that rejects stale fencing tokens.
+
+        The token of a holder that shares its lock is checked, but fences nobody off.
+        """
         lock, token = holding.lock, holding.token
         if token >= self._accepted[lock]:
-            self._accepted[lock] = token
+            if holding.limit == 1:
+                self._accepted[lock] = token
             return
         self._verdicts.reach("tokens-rise")
         if holding.is_held() and self._may_rely_on(holding):
@@ -98,5 +112,21 @@ class LockChecker:
             elif token < self._chosen[lock]:
                 sentence = f"a write with token {token} of {lock!r} succeeds after a higher one"
                 self._verdicts.report("old-tokens-fail", sentence)
-            else:
+            elif token not in self._tokens or self._tokens[token].limit == 1:
                 self._chosen[lock] = token
+
+
+class SharedLocks(Activity):
+    """Competes for a semaphore and a read-write lock, which `LockChecker` checks like any lock."""
+
+    claim = "locks-come-free"
+
+    def act(self, program: Program) -> None:
+        """Request a permit, or the lock as a reader or as a writer."""
+        if self.rng.random() < 0.25:
+            terms = self.rng.choice(SHARED)
+            program.want(terms.kind, self.rng.random(), terms)
+
+    def unmet(self, program: Program, objects: Objects) -> str | None:
+        """Check that no claim outlives its block."""
+        return next((f"{it.kind} is still held" for it in SHARED if it.kind in objects.locks), None)

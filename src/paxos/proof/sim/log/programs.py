@@ -18,7 +18,7 @@ from paxos.engine.long_poll import CHANGED, when_changed
 from paxos.engine.rpc import Answered, Ask
 from paxos.heartbeat import NEVER
 from paxos.objects.combined import MARK
-from paxos.objects.lease_client import RETRY_DELAY, Holder, LockRequest, Order
+from paxos.objects.lease_client import PLAIN, RETRY_DELAY, Holder, LockRequest, Order, Terms
 from paxos.objects.machine import Objects
 from paxos.proof.sim.clock import Clock
 from paxos.proof.sim.log.activity import Activity
@@ -51,6 +51,7 @@ class LockedBlock:
     leave_at: float
     """When the process releases the lock, or stops waiting for it."""
 
+    limit: int = 1
     item: str | None = None
     fails: bool = False
     """Whether the block will return its item to the queue unfinished."""
@@ -114,7 +115,8 @@ class Program:
         if time.now < self._paused_until:
             return
         if not self.is_stopped:
-            if len(self._blocks) < 2 and rng.random() < 0.3:
+            plain = [it for it in self._blocks if not it.lock.startswith(("rwlock", "semaphore"))]
+            if len(plain) < 2 and rng.random() < 0.3:
                 lock = "" if rng.random() < 0.5 else f"lock {rng.randrange(sharing.locks)}"
                 self.want(lock, rng.uniform(0.0, 2.0))
             if rng.random() < 0.1:
@@ -123,11 +125,12 @@ class Program:
                 activity.act(self)
         self._turn()
 
-    def want(self, lock: str, lengths: float) -> LockedBlock:
+    def want(self, lock: str, lengths: float, terms: Terms = PLAIN) -> LockedBlock:
         """Request a lock, and release it within `lengths` lease TTLs. "" requests a queue item."""
         leave_at = self._time.now + lengths * self._sharing.length
-        wanted = self.holder.want(lock) if lock else self.holder.take(*TASKS)
+        wanted = self.holder.want(lock, "", terms) if lock else self.holder.take(*TASKS)
         block = LockedBlock(lock, wanted, self._clock, self._clock.rate, self._time, leave_at)
+        block.limit = terms.limit
         self._blocks.append(block)
         return block
 
