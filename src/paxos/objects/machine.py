@@ -10,6 +10,7 @@ from msgspec.msgpack import decode
 
 from paxos.engine.long_poll import Topic, Topics
 from paxos.objects._machine.expiry import ExpiryStore
+from paxos.objects._machine.jobs import JobStore
 from paxos.objects._machine.leases import LONGEST_TICK, QUEUE, line_of
 from paxos.objects._machine.processes import ProcessStore
 from paxos.objects._machine.store import (
@@ -39,7 +40,7 @@ __all__ = [
 ]
 
 
-class Objects(ExpiryStore, ProcessStore, Topics):
+class Objects(JobStore, ExpiryStore, ProcessStore, Topics):
     """Dicts, counters, sets, queues and locks, by name.
 
     A command with `since` requires that version on all nodes. Its first use activates the version.

@@ -55,7 +55,7 @@ class LeaseStore(ObjectStore):
     def append(self, name: str, kind: str, item: bytes) -> None:
         """Add an item to the end of a queue."""
         queue = self._get_or_create(name, kind)
-        self._set(queue, name, _item_key(queue.end), item)
+        self._set(queue, name, item_key(queue.end), item)
         queue.end += 1
         if self.locks.get(line_of(name)):
             self._grant(line_of(name))
@@ -66,7 +66,7 @@ class LeaseStore(ObjectStore):
         queue = self._lookup(name, kind)
         if queue is None or queue.first == queue.end:
             return None
-        return self._pop(queue, name)
+        return self._pop(queue, name)[0]
 
     @command(since=2)
     def take(self, name: str, kind: str, lease: int, number: int) -> int | None:
@@ -354,18 +354,19 @@ class LeaseStore(ObjectStore):
         queue = self.objects.get(name)
         while line and queue is not None and queue.first < queue.end:
             claim, self.token = line.pop(0), self.token + 1
-            taken = Taken(self.token, name, self._pop(queue, name))
+            taken = Taken(self.token, name, *self._pop(queue, name))
             self.leases[claim.lease].taken[claim.number] = taken
             self._touched.add(claim.lease)
         if not line:
             del self.locks[line_of(name)]
 
-    def _pop(self, queue: Stored, name: str) -> bytes:
-        place = _item_key(queue.first)
+    def _pop(self, queue: Stored, name: str) -> tuple[bytes, int]:
+        """Remove the first item, and return it with the number of its attempts."""
+        place = item_key(queue.first)
         item = queue.entries[place]
         self._set(queue, name, place, None)
         queue.first += 1
-        return item
+        return item, queue.attempts.pop(place, 0)
 
     def _forget_queue(self, name: str) -> None:
         """Clean up after a deleted queue: taken items will not return, and waiters claim again."""
@@ -382,7 +383,9 @@ class LeaseStore(ObjectStore):
         if taken.queue in self.objects:
             queue = self.objects[taken.queue]
             queue.first -= 1
-            self._set(queue, taken.queue, _item_key(queue.first), taken.item)
+            self._set(queue, taken.queue, item_key(queue.first), taken.item)
+            if taken.attempts:
+                queue.attempts[item_key(queue.first)] = taken.attempts
 
 
 def line_of(queue: str) -> str:
@@ -395,6 +398,6 @@ def _holders_below(line: list[QueuedClaim], token: int) -> int:
     return bisect_left(line, token, key=lambda it: it.token or LARGEST)
 
 
-def _item_key(number: int) -> bytes:
+def item_key(number: int) -> bytes:
     """Return the key of a queue's item."""
     return number.to_bytes(8, "big")

@@ -1,0 +1,114 @@
+"""Job queues: delayed items, counted attempts, backoff and dead letters. Times are milliseconds.
+
+An item is in exactly one place: ready in `Stored.entries`, waiting for a timer in `Stored.delayed`,
+or taken in `LockLease.taken`. Its attempt count moves with it.
+"""
+
+from typing import Final  # no future annotations: evaluating strings slows the import
+
+from msgspec.structs import replace
+
+from paxos.objects._machine.leases import item_key
+from paxos.objects._machine.store import new_query
+from paxos.objects._machine.timers import Timer, TimerStore
+from paxos.objects.records import QueueStats, Retry, Stored, Taken
+from paxos.state_machine.application import command
+
+DELAYED: Final = "delayed"
+
+MAX_BACKOFF: Final = 86_400_000
+"""The delay between attempts stops doubling at one day."""
+
+
+class JobStore(TimerStore):
+    """Adds delays and retries to queues.
+
+    An attempt fails when its claim ends in any way other than `finish` or `refund`. So a worker
+    that crashes needs to send nothing.
+    """
+
+    @command(since=3)
+    def append_later(self, name: str, kind: str, item: bytes, delay: int) -> None:
+        """Add an item to the end of a queue after a delay."""
+        self._enqueue(self._get_or_create(name, kind), name, item, 0, delay)
+
+    @command(since=3)
+    def take_job(self, name: str, kind: str, retry: Retry, lease: int, number: int) -> int | None:
+        """Like `take`, but first check the type of the dead-letter queue."""
+        if retry.dead_letters is not None:
+            self._lookup(retry.dead_letters, kind)
+        return self.take(name, kind, lease, number)
+
+    @command(since=3)
+    def attempt(self, lease: int, number: int, retry: Retry) -> int | None:
+        """Count an attempt at a taken item, and return its number. This is idempotent.
+
+        Return None if the claim has no item, or if the item has no attempt left under these
+        options. Such an item is dead-lettered.
+        """
+        items = self.leases[lease].taken if lease in self.leases else {}
+        taken = items.get(number)
+        if taken is not None and taken.retry is None:
+            is_spent = _is_spent(taken, retry)
+            items[number] = replace(taken, attempts=taken.attempts + (not is_spent), retry=retry)
+            if is_spent:
+                self.release(lease, number)
+        return items[number].attempts if number in items else None
+
+    @command(since=3)
+    def refund(self, lease: int, number: int) -> bool:
+        """Like `release`, but the attempt does not count, and the item returns to the front."""
+        items = self.leases[lease].taken if lease in self.leases else {}
+        if number in items and items[number].retry is not None:
+            items[number] = replace(items[number], attempts=items[number].attempts - 1, retry=None)
+        return self.release(lease, number)
+
+    @new_query
+    def stats(self, name: str, kind: str) -> QueueStats:
+        """Count the items of a queue. This visits each lease, but none of the waiting items."""
+        queue = self._lookup(name, kind) or Stored(kind)
+        taken = (it.queue == name for lease in self.leases.values() for it in lease.taken.values())
+        return QueueStats(len(queue.entries), len(queue.delayed), sum(taken))
+
+    def _drop(self, claims: dict[int, list[int]]) -> None:
+        held = [(self.leases[lease].taken, it) for lease, its in claims.items() for it in its]
+        failed = [items.pop(it) for items, it in held if it in items and items[it].retry]
+        super()._drop(claims)  # first, so that none of these claims is given an item
+        for taken in failed:
+            if taken.queue is not None and taken.retry is not None:
+                self._fail(taken, taken.queue, taken.retry)
+
+    def _fail(self, taken: Taken, name: str, retry: Retry) -> None:
+        """Dead-letter an item, or schedule its next attempt.
+
+        If an object of another type has taken the name of the dead-letter queue, the item stays.
+        """
+        queue, dead = self.objects[name], retry.dead_letters
+        is_dead = _is_spent(taken, retry)
+        if is_dead and dead is not None and self.objects.get(dead, queue).kind == queue.kind:
+            return self.append(dead, queue.kind, taken.item)
+        doubled = retry.delay << min(taken.attempts - 1, MAX_BACKOFF.bit_length())
+        delay = max(retry.delay, min(doubled, MAX_BACKOFF))
+        return self._enqueue(queue, name, taken.item, taken.attempts, delay)
+
+    def _enqueue(self, queue: Stored, name: str, item: bytes, attempts: int, delay: int) -> None:
+        if delay:
+            key = item_key(self.timers_set)  # unique, so a deleted queue's timers find nothing
+            queue.delayed[key] = item, attempts
+            self._set_timer((DELAYED, name, key), delay)
+            return
+        if attempts:
+            queue.attempts[item_key(queue.end)] = attempts
+        self.append(name, queue.kind, item)
+
+    def _fire(self, timers: list[Timer]) -> None:
+        super()._fire(timers)
+        for kind, name, key in timers:
+            queue = self.objects.get(name) if kind == DELAYED else None
+            if queue is not None and key in queue.delayed:
+                self._enqueue(queue, name, *queue.delayed.pop(key), 0)
+
+
+def _is_spent(taken: Taken, retry: Retry) -> bool:
+    """Whether an item has had all the attempts that these options allow."""
+    return retry.max_attempts is not None and taken.attempts >= retry.max_attempts
