@@ -119,9 +119,11 @@ class Calling(Blocking):
         """Run a query of your own state machine, and return its result."""
         return self._wait(self._inner.ask(call, stale=stale, timeout=timeout))
 
-    def watch(self, call: Call[R]) -> Generator[R, None, None]:
+    def watch(
+        self, call: Call[R], *, timeout: float | timedelta | None = None
+    ) -> Generator[R, None, None]:
         """Yield the result of a query on your state machine, and then each new result."""
-        return self._iterate(self._inner.watch(call))
+        return self._iterate(self._inner.watch(call, timeout=timeout))
 
 
 @compatible

@@ -6,6 +6,7 @@ import asyncio
 import logging
 from collections.abc import AsyncGenerator
 from dataclasses import replace
+from datetime import timedelta
 from functools import partial
 from typing import Any, Final, TypeVar, cast
 
@@ -14,6 +15,7 @@ from msgspec.msgpack import encode
 from paxos._compat import compatible
 from paxos.errors import FaultError, MisuseError, PaxosError
 from paxos.objects.combined import MARK, Nothing
+from paxos.objects.contexts import timed
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.locks import Locks
 from paxos.objects.machine import Objects
@@ -119,15 +121,19 @@ class Calling:
         timeout = DEFAULT_TIMEOUT if timeout is None else timeout
         return await self.client.ask(call, stale=stale, timeout=timeout)
 
-    def watch(self, call: Call[R]) -> AsyncGenerator[R]:
+    def watch(
+        self, call: Call[R], *, timeout: float | timedelta | None = None
+    ) -> AsyncGenerator[R]:
         """Yield the result of a query on your state machine, and then each new result.
 
         Short-lived results may be skipped. During an outage, this logs warnings and retries.
 
         Args:
             call: The query and its arguments, such as `Inventory.count.call("bolt")`.
+            timeout: Raise `TimeoutError` after this many seconds without a new result, even in an
+                outage. That ends the watch. By default, there is no limit.
         """
-        return self.client.watch(call)
+        return timed(self.client.watch(call), timeout)
 
     async def change(
         self, call: Call[R], holding: HeldLock | None = None, *, sized_as: Call[Any] | None = None
