@@ -147,8 +147,10 @@ def test_a_worker_rejects_a_request_of_another_version() -> None:
 
 
 def test_an_undecodable_reply_raises_a_fault_error() -> None:
+    reply: Future[str] = Future()
+    reply.set_result('{"runs": "many"}')
     with pytest.raises(FaultError, match="cannot decode a worker's reply"):
-        campaign._read('{"runs": "many"}')
+        campaign._result(reply)
 
 
 def test_unexercised_invariants_are_reported() -> None:

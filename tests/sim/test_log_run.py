@@ -17,7 +17,7 @@ from paxos.proof.histories.history import encode_history, read_history
 from paxos.proof.histories.linearizability import check_history
 from paxos.proof.histories.sequential import KeyValue
 from paxos.proof.scenario.transcript import write
-from paxos.proof.sim.campaign import answer, make_options, sometimes_of
+from paxos.proof.sim.campaign import Summary, answer, make_options
 from paxos.proof.sim.claims import OF_A_LOG
 from paxos.proof.sim.faults import LOG_FAULTS
 from paxos.proof.sim.finding import find, replay_line
@@ -151,7 +151,7 @@ def test_a_single_decree_cluster_has_no_wipe_fault() -> None:
 
 
 def test_a_log_campaign_reports_unexercised_invariants() -> None:
-    assert [id for id, _ in sometimes_of(LogSimOptions())] == [claim.id for claim in OF_A_LOG]
+    assert Summary(options=LogSimOptions()).never_reached == [claim.id for claim in OF_A_LOG]
 
 
 def test_the_command_runs_a_log(capsys: Capture) -> None:

@@ -5,8 +5,6 @@ from __future__ import annotations
 import argparse
 import logging
 import time
-from concurrent.futures import Executor
-from contextlib import AbstractContextManager
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -14,34 +12,18 @@ from typing import Any
 from msgspec.structs import asdict
 from rich.text import Text
 
-from paxos.cli.output import (
-    FAILED,
-    OK,
-    UNKNOWN,
-    Answer,
-    Output,
-    create_directory,
-    plural,
-    write_text,
-)
+from paxos.cli import output
+from paxos.cli.output import FAILED, OK, UNKNOWN, Answer, Output, plural
 from paxos.cli.progress import ProgressLine
 from paxos.cli.rules import rule_named
 from paxos.errors import MisuseError
 from paxos.proof.histories.history import encode_history
 from paxos.proof.scenario.transcript import SUFFIX, lab_command
-from paxos.proof.sim.campaign import (
-    Failure,
-    Summary,
-    dask_workers,
-    known_faults,
-    local_workers,
-    make_options,
-    run_campaign,
-    sometimes_of,
-)
+from paxos.proof.sim import campaign
+from paxos.proof.sim.campaign import Failure, Summary, dask_workers, local_workers, run_campaign
+from paxos.proof.sim.faults import known_faults
 from paxos.proof.sim.finding import Finding, find, replay_line
 from paxos.proof.sim.log.plan import LogSimOptions
-from paxos.proof.sim.outcome import RunOutcome
 from paxos.proof.sim.outcome import simulate as run_seed
 from paxos.proof.sim.swarm import SimOptions
 
@@ -61,16 +43,14 @@ def simulate(options: argparse.Namespace, out: Output) -> Answer:
         faults = {fault.label: fault.what for fault in known_faults(options.kind)}
         out.print_table(faults.items())
         return OK, {"faults": faults}
-    min_nodes, max_nodes = options.nodes
+    fewest, most = options.nodes
     breaks = options.breaks and rule_named(options.breaks).id
-    config = make_options(min_nodes, max_nodes, options.faults, options.kind, breaks, options.own)
+    config = campaign.make_options(fewest, most, options.faults, options.kind, breaks, options.own)
     if options.parts is not None:
         if not isinstance(config, LogSimOptions) or options.seed is None:
             raise MisuseError("--parts needs one seed of a log: add --kind log --seed N")
         config = replace(config, parts=options.parts)
-    if options.seed is not None:
-        return _run_one(options, config, out)
-    return _run_many(options, config, out)
+    return (_run_many if options.seed is None else _run_one)(options, config, out)
 
 
 # One seed.
@@ -81,7 +61,12 @@ def _run_one(options: argparse.Namespace, config: SimOptions, out: Output) -> An
     outcome = run_seed(options.seed, config)
     seconds = time.perf_counter() - started
     faults = [fault.label for fault in outcome.plan.faults]
-    kind, nodes, size = _describe(outcome)
+    nodes = outcome.plan.cluster.node_ids
+    if outcome.slots is None:
+        kind, size = outcome.plan.cluster.kind.value, plural(len(outcome.commands), "command")
+    else:
+        answers = sum(event.type == "ok" for event in outcome.events)
+        kind, size = "log", f"{plural(outcome.slots, 'slot')}, {plural(answers, 'answer')}"
     answer: dict[str, Any] = {
         "runs": 1,
         "effects": outcome.effects,
@@ -93,13 +78,12 @@ def _run_one(options: argparse.Namespace, config: SimOptions, out: Output) -> An
         "reached": sorted(outcome.reached),
         "failures": [],
     }
-    out.print(
-        f"seed {options.seed}: {kind} {' '.join(nodes)}, {size}, "
-        f"{outcome.effects:,} effects in {seconds:.2f} s"
-    )
+    cost = f"{outcome.effects:,} effects in {seconds:.2f} s"
+    out.print(f"seed {options.seed}: {kind} {' '.join(nodes)}, {size}, {cost}")
     out.print(f"faults: {' '.join(faults) or 'none'}")
     if outcome.slots is not None:
-        _save_history(outcome, options.save, out)
+        history = b"".join(encode_history(outcome.events)).decode()  # for `paxos check`
+        _save(options.save, f"history-{options.seed}.jsonl", history, out)
         answer["undecided"] = False  # kept for compatibility
     if outcome.broken is None:
         out.print("nothing is broken", style="green")
@@ -114,22 +98,12 @@ def _run_one(options: argparse.Namespace, config: SimOptions, out: Output) -> An
     return FAILED, answer | {"error": f"{outcome.broken.invariant} is broken"}
 
 
-def _describe(outcome: RunOutcome) -> tuple[str, tuple[str, ...], str]:
-    """Return the kind of the nodes, their IDs, and the size of the run."""
-    if outcome.slots is not None:
-        answers = sum(event.type == "ok" for event in outcome.events)
-        size = f"{plural(outcome.slots, 'slot')}, {plural(answers, 'answer')}"
-        return "log", outcome.plan.node_ids, size
-    cluster = outcome.plan.cluster
-    return cluster.kind.value, cluster.node_ids, plural(len(outcome.commands), "command")
-
-
-def _save_history(outcome: RunOutcome, directory: Path | None, out: Output) -> None:
-    """Save the clients' history, for `paxos check`."""
-    if directory is not None:
-        text = b"".join(encode_history(outcome.events)).decode()
-        path = create_directory(directory, exist_ok=True) / f"history-{outcome.plan.seed}.jsonl"
-        write_text(path, text, out)
+def _save(directory: Path | None, name: str, text: str, out: Output) -> Path | None:
+    """Write a file to the directory given with `--save`, if any, and return its path."""
+    if directory is None:
+        return None
+    output.write_text(output.create_directory(directory, exist_ok=True) / name, text, out)
+    return directory / name
 
 
 # Many seeds.
@@ -139,29 +113,19 @@ def _run_many(options: argparse.Namespace, config: SimOptions, out: Output) -> A
     seeds = range(options.first_seed, options.first_seed + options.seeds)
     if options.dask is not None and options.workers is not None:
         raise MisuseError("a Dask cluster has its own workers: omit --workers")
-    workers: AbstractContextManager[tuple[Executor, int]] = (
-        local_workers(options.workers) if options.dask is None else dask_workers(options.dask)
-    )
+    workers = local_workers(options.workers) if options.dask is None else dask_workers(options.dask)
     logging.getLogger("distributed.client").disabled = True  # we report its errors in one line
 
     def show(summary: Summary) -> None:
         rate = summary.effects / max(line.seconds, 0.001)
+        runs = f"{summary.runs:,} of {len(seeds):,} runs"
         failures = plural(len(summary.failures), "failure")
-        line.update(
-            lambda: (
-                f"{summary.runs:,} of {len(seeds):,} runs, {rate:,.0f} effects per second, "
-                f"{failures}"
-            )
-        )
+        line.update(lambda: f"{runs}, {rate:,.0f} effects per second, {failures}")
 
     with workers as (executor, parallel), ProgressLine(out) as line:
+        stops = options.until_failure
         summary = run_campaign(
-            config,
-            seeds,
-            executor,
-            parallel=parallel,
-            until_failure=options.until_failure,
-            progress=show,
+            config, seeds, executor, parallel=parallel, until_failure=stops, progress=show
         )
     seconds = line.seconds
     _show_summary(summary, seconds, parallel, out)
@@ -195,10 +159,8 @@ def _report(
 ) -> dict[str, Any]:
     """Print a failure, save its scenario if requested, and return its JSON form."""
     replay_command, path = replay_line(failure.seed, config), None
-    if finding is not None and options.save is not None:
-        name = f"{failure.invariant}-{failure.seed}{SUFFIX}"
-        path = create_directory(options.save, exist_ok=True) / name
-        write_text(path, finding.text, out)
+    if finding is not None:
+        path = _save(options.save, f"{failure.invariant}-{failure.seed}{SUFFIX}", finding.text, out)
     if is_shown:
         out.print(Text(f"\nseed {failure.seed}: {failure.invariant} is broken", "bold red"))
         out.print(f"  {failure.sentence}")
@@ -224,7 +186,10 @@ def _show_summary(summary: Summary, seconds: float, parallel: int, out: Output) 
     for name, windows in sorted(summary.slowest.items()):
         out.print(f"slowest {name} after the last fault: {windows:.2f} liveness windows")
     out.print("\nNumber of runs in which this happened:")
-    for what, count in _sometimes(summary):
+    claims, faults = summary.options.claims, summary.options.faults
+    counts = {f"{claim.id}: {claim.sometimes}": summary.reached[claim.id] for claim in claims}
+    counts |= {f"{fault.label}: {fault.what}": summary.happened[fault.label] for fault in faults}
+    for what, count in counts.items():
         out.print_wrapped(what, f"  {count or 'never':>9}  ", "" if count else "bold red")
     if summary.failures:
         out.print(f"\n{_broken(summary)}", style="bold red")
@@ -236,19 +201,10 @@ def _broken(summary: Summary) -> str:
     return f"{plural(len(summary.failures), 'run')} broke an invariant"
 
 
-def _sometimes(summary: Summary) -> list[tuple[str, int]]:
-    known = sometimes_of(summary.options)
-    reached = [(f"{id}: {sometimes}", summary.reached[id]) for id, sometimes in known]
-    return reached + [
-        (f"{fault.label}: {fault.what}", summary.happened[fault.label])
-        for fault in summary.options.faults
-    ]
-
-
 def _answer(
     summary: Summary, seconds: float, parallel: int, failures: list[dict[str, Any]]
 ) -> Answer:
-    config = summary.options
+    config, runs = summary.options, plural(summary.runs, "run")
     answer: dict[str, Any] = {
         "runs": summary.runs,
         "effects": summary.effects,
@@ -268,11 +224,9 @@ def _answer(
     if summary.failures and config.rule is None:
         return FAILED, answer | {"error": _broken(summary)}
     if summary.lost is not None:
-        return FAILED, answer | {
-            "error": f"{summary.lost}. {plural(summary.runs, 'run')} had finished"
-        }
+        return FAILED, answer | {"error": f"{summary.lost}. {runs} had finished"}
     if config.rule is not None and not summary.failures and not summary.interrupted:
         return FAILED, answer | {"error": f"no run failed without the rule {config.rule}"}
     if summary.interrupted:
-        return UNKNOWN, answer | {"error": f"interrupted after {plural(summary.runs, 'run')}"}
+        return UNKNOWN, answer | {"error": f"interrupted after {runs}"}
     return OK, answer

@@ -13,14 +13,8 @@ import os
 import signal
 from collections import Counter
 from collections.abc import Callable, Generator, Iterator
-from concurrent.futures import (
-    FIRST_COMPLETED,
-    CancelledError,
-    Executor,
-    Future,
-    ProcessPoolExecutor,
-    wait,
-)
+from concurrent import futures
+from concurrent.futures import Executor, Future
 from contextlib import contextmanager, suppress
 from itertools import islice
 from threading import Event, Thread
@@ -30,10 +24,9 @@ import msgspec
 
 from paxos.errors import FaultError, MisuseError, PaxosError
 from paxos.proof.rules.own_code import PARTS, WITH_HEARTBEATS, adopt
-from paxos.proof.sim.claims import OF_A_LOG, OF_ONE_DECISION
-from paxos.proof.sim.faults import ALL_FAULTS, LOG_FAULTS, Fault, format_faults, parse_faults
+from paxos.proof.sim.faults import format_faults, parse_faults
 from paxos.proof.sim.log.plan import LogSimOptions
-from paxos.proof.sim.outcome import RunOutcome, simulate
+from paxos.proof.sim.outcome import simulate
 from paxos.proof.sim.swarm import SimOptions
 
 VERSION = 3
@@ -53,35 +46,16 @@ MAX_SENTENCE = 500
 """The maximum length of a failure's description, in characters."""
 
 
-def sometimes_of(options: SimOptions) -> tuple[tuple[str, str], ...]:
-    """Return the ID and the coverage condition ("sometimes") of each invariant."""
-    claims = OF_A_LOG if isinstance(options, LogSimOptions) else OF_ONE_DECISION
-    return tuple((claim.id, claim.sometimes) for claim in claims)
-
-
-def known_faults(kind: str | None) -> tuple[Fault, ...]:
-    """Return the faults that can be injected into this kind of cluster."""
-    return LOG_FAULTS if kind == "log" else ALL_FAULTS
-
-
 def make_options(
-    fewest: int,
-    most: int,
-    faults: str,
-    kind: str | None,
-    breaks: str | None,
-    own: str | None = None,
+    fewest: int, most: int, faults: str, kind: str | None, rule: str | None, own: str | None = None
 ) -> SimOptions:
     """Build simulation options from command-line values. Raises `MisuseError` for invalid ones.
 
     `own` names user classes that replace the library's, such as `my.py:MyAcceptor`.
     """
-    wanted = parse_faults(faults, known_faults(kind))
-    if own is not None:
-        breaks = adopt(own, PARTS.get(kind, WITH_HEARTBEATS))
-    if kind == "log":
-        return LogSimOptions(fewest, most, wanted, breaks=breaks, own=own)
-    return SimOptions(fewest, most, wanted, kind, breaks, own)
+    wanted = parse_faults(faults, kind)
+    breaks = rule if own is None else adopt(own, PARTS.get(kind, WITH_HEARTBEATS))
+    return (LogSimOptions if kind == "log" else SimOptions)(fewest, most, wanted, kind, breaks, own)
 
 
 class WorkerRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -152,7 +126,7 @@ class Summary(Tally, kw_only=True):
     @property
     def never_reached(self) -> list[str]:
         """The invariants that no run has exercised."""
-        return [id for id, _ in sometimes_of(self.options) if not self.reached[id]]
+        return [claim.id for claim in self.options.claims if not self.reached[claim.id]]
 
     @property
     def never_happened(self) -> list[str]:
@@ -213,7 +187,7 @@ def _results(requests: Iterator[str], executor: Executor, most: int) -> Generato
                 pending.add(executor.submit(answer, request))
             if not pending:
                 return
-            done, pending = wait(pending, return_when=FIRST_COMPLETED)
+            done, pending = futures.wait(pending, return_when=futures.FIRST_COMPLETED)
             yield from map(_result, done)
     finally:
         for future in pending:
@@ -226,7 +200,7 @@ def local_workers(count: int | None = None) -> Generator[tuple[Executor, int]]:
     workers = count or os.cpu_count() or 1
     # Spawn fresh interpreters, because forking a multithreaded process is unsafe.
     context = multiprocessing.get_context("spawn")
-    executor = ProcessPoolExecutor(workers, context, initializer=_start_worker)
+    executor = futures.ProcessPoolExecutor(workers, context, initializer=_start_worker)
     try:
         yield executor, workers
     finally:
@@ -243,9 +217,8 @@ def dask_workers(address: str) -> Generator[tuple[Executor, int]]:
     try:
         distributed = importlib.import_module("distributed")  # optional, and slow to import
     except ImportError as error:
-        raise MisuseError(
-            "Dask is not installed: pip install 'plain-paxos[dask]', on the workers too"
-        ) from error
+        remedy = "pip install 'plain-paxos[dask]', on the workers too"
+        raise MisuseError(f"Dask is not installed: {remedy}") from error
     try:
         client = distributed.Client(address, timeout=DASK_TIMEOUT, set_as_default=False)
     except (OSError, TimeoutError, ValueError) as error:
@@ -254,9 +227,8 @@ def dask_workers(address: str) -> Generator[tuple[Executor, int]]:
         try:
             client.wait_for_workers(1, timeout=DASK_TIMEOUT)
         except TimeoutError as error:
-            raise FaultError(
-                f"the scheduler at {address} has no workers: start one with `dask worker {address}`"
-            ) from error
+            remedy = f"start one with `dask worker {address}`"
+            raise FaultError(f"the scheduler at {address} has no workers: {remedy}") from error
         ended = Event()
         Thread(target=_close_without_workers, args=[client, ended], daemon=True).start()
         try:
@@ -294,58 +266,34 @@ def answer(request: str) -> str:
     options = make_options(task.fewest, task.most, task.faults, task.kind, task.breaks, task.own)
     tally = Tally()
     for seed in range(task.first, task.first + task.count):
-        tally.add(_counts(seed, simulate(seed, options)))
+        run = simulate(seed, options)
+        counts = Tally(runs=1, effects=run.effects, busiest=run.effects, slowest=run.took)
+        counts.reached = dict.fromkeys(run.reached, 1)
+        counts.happened = {fault.label: 1 for fault, times in run.happened.items() if times}
+        if run.broken is not None:
+            sentence = run.broken.sentence[:MAX_SENTENCE]
+            counts.failures = [Failure(seed, run.broken.invariant, sentence, run.effects)]
+        tally.add(counts)
     return msgspec.json.encode(tally).decode()
 
 
-def _counts(seed: int, outcome: RunOutcome) -> Tally:
-    broken, effects = outcome.broken, outcome.effects
-    failures = list[Failure]()
-    if broken is not None:
-        sentence = broken.sentence[:MAX_SENTENCE]
-        failures.append(Failure(seed, broken.invariant, sentence, effects))
-    return Tally(
-        runs=1,
-        effects=effects,
-        busiest=effects,
-        slowest=outcome.took,
-        failures=failures,
-        reached=dict.fromkeys(outcome.reached, 1),
-        happened={fault.label: 1 for fault, times in outcome.happened.items() if times},
-    )
-
-
 def _requests(options: SimOptions, seeds: range) -> Generator[str]:
+    faults = format_faults(options.faults, options.kind)
+    arguments = options.fewest, options.most, faults, options.kind, options.breaks, options.own
     for first in seeds[::CHUNK]:
-        count = min(CHUNK, seeds.stop - first)
-        request = WorkerRequest(
-            version=VERSION,
-            first=first,
-            count=count,
-            fewest=options.fewest,
-            most=options.most,
-            faults=format_faults(options.faults, known_faults(options.kind)),
-            kind=options.kind,
-            breaks=options.breaks,
-            own=options.own,
-        )
+        request = WorkerRequest(VERSION, first, min(CHUNK, seeds.stop - first), *arguments)
         yield msgspec.json.encode(request).decode()
 
 
 def _result(future: Future[str]) -> Tally:
     """Return a worker's tally. Raises `FaultError` if the worker was lost."""
     try:
-        return _read(future.result())
+        return msgspec.json.decode(future.result(), type=Tally)
     except PaxosError:
         raise
-    except CancelledError as error:
+    except msgspec.DecodeError as error:
+        raise FaultError(f"cannot decode a worker's reply: {error}") from error
+    except futures.CancelledError as error:
         raise FaultError("the Dask cluster has lost its scheduler or all workers") from error
     except Exception as error:
         raise FaultError(f"a worker has died: {error}. Is there enough memory?") from error
-
-
-def _read(text: str) -> Tally:
-    try:
-        return msgspec.json.decode(text, type=Tally)
-    except msgspec.DecodeError as error:
-        raise FaultError(f"cannot decode a worker's reply: {error}") from error

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import enum
-from collections.abc import Iterable
 
 from paxos.errors import MisuseError
 
@@ -72,26 +71,27 @@ FAILURES = (Fault.IO, Fault.FULL, Fault.SHORT)
 """Faults that make a persist fail."""
 
 
-def parse_faults(text: str, known: tuple[Fault, ...] = ALL_FAULTS) -> tuple[Fault, ...]:
-    """Parse a list of faults, such as "loss,kill,rot", "all" or "none".
+def known_faults(kind: str | None) -> tuple[Fault, ...]:
+    """Return the faults that can be injected into this kind of cluster."""
+    return LOG_FAULTS if kind == "log" else ALL_FAULTS
+
+
+def parse_faults(text: str, kind: str | None = None) -> tuple[Fault, ...]:
+    """Parse a list of faults for this kind of cluster, such as "loss,kill,rot", "all" or "none".
 
     Raises `MisuseError` for an unknown name.
     """
     if text in ("all", "none"):
-        return known if text == "all" else ()
-    by_label = {fault.label: fault for fault in known}
+        return known_faults(kind) if text == "all" else ()
+    labels = [fault.label for fault in known_faults(kind)]
     wanted = [label.strip() for label in text.split(",")]
     for label in wanted:
-        if label not in by_label:
-            raise MisuseError(
-                f"there is no fault {label!r}: use all, none, or a list of {', '.join(by_label)}"
-            )
+        if label not in labels:
+            remedy = f"use all, none, or a list of {', '.join(labels)}"
+            raise MisuseError(f"there is no fault {label!r}: {remedy}")
     return tuple(fault for fault in Fault if fault.label in wanted)
 
 
-def format_faults(faults: Iterable[Fault], known: tuple[Fault, ...] = ALL_FAULTS) -> str:
+def format_faults(faults: tuple[Fault, ...], kind: str | None = None) -> str:
     """Format a list of faults as `parse_faults` expects it."""
-    chosen = tuple(faults)
-    if not chosen:
-        return "none"
-    return "all" if chosen == known else ",".join(fault.label for fault in chosen)
+    return "all" if faults == known_faults(kind) else ",".join(f.label for f in faults) or "none"

@@ -9,9 +9,10 @@ too. Shrinking is deterministic: the same run always gives the same result.
 from __future__ import annotations
 
 import shlex
-import textwrap
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, fields, replace
+from textwrap import wrap
 from typing import Any
 
 from paxos.errors import MisuseError
@@ -19,7 +20,7 @@ from paxos.proof.scenario.cluster import ClusterModel
 from paxos.proof.scenario.commands import Crash, Ending, Instruction
 from paxos.proof.scenario.happenings import Broke
 from paxos.proof.scenario.transcript import write
-from paxos.proof.sim.campaign import Failure, known_faults
+from paxos.proof.sim.campaign import Failure
 from paxos.proof.sim.claims import Verdicts, surprise
 from paxos.proof.sim.faults import format_faults
 from paxos.proof.sim.judge import CheckedStage
@@ -42,13 +43,9 @@ WIDTH = 98
 def replay_line(seed: int, options: SimOptions) -> str:
     """Return the shell command that reproduces this seed's run exactly."""
     words = ["paxos", "sim", "--seed", str(seed), "--nodes", f"{options.fewest}..{options.most}"]
-    words += ["--faults", format_faults(options.faults, known_faults(options.kind))]
-    if options.kind is not None:
-        words += ["--kind", options.kind]
-    if options.own is not None:
-        words += ["--with", options.own]
-    if options.rule is not None:
-        words += ["--break", options.rule]
+    words += ["--faults", format_faults(options.faults, options.kind)]
+    for flag, value in ("--kind", options.kind), ("--with", options.own), ("--break", options.rule):
+        words += [] if value is None else [flag, value]
     if isinstance(options, LogSimOptions) and options.parts is not None:
         words += ["--parts", ",".join(map(str, options.parts)) or "none"]
     return shlex.join(words)
@@ -87,12 +84,8 @@ def find(seed: int, options: SimOptions, replays: int = MAX_REPLAYS) -> Finding:
         case = shrink(case, replays)
         how = f"Shrunk from {len(commands)} commands"
         cluster, commands, broken = case.cluster, case.commands, case.broken
-    text = write(
-        cluster,
-        commands,
-        _wrapped(f"{broken.invariant} is broken: {broken.sentence}.", f"{how} of: {line}"),
-    )
-    return Finding(failure, line, len(commands), len(outcome.commands), play(text).text)
+    text = _scenario(cluster, commands, broken, f"{how} of: {line}")
+    return Finding(failure, line, len(commands), len(outcome.commands), text)
 
 
 def _find_parts(options: LogSimOptions, failure: Failure, plan: LogPlan) -> Finding:
@@ -111,14 +104,17 @@ def _find_parts(options: LogSimOptions, failure: Failure, plan: LogPlan) -> Find
     line = replay_line(failure.seed, options)
     about = f"It depends on timing. Of {was} parts, {len(kept)} are enough: {line}"
     parts = [str(part)[:WIDTH] for part in draw_log_plan(failure.seed, options).parts]
-    story = _wrapped(f"{failure.invariant} is broken: {failure.sentence}.", about, *parts)
-    text = play(write(plan.cluster, (), story)).text
+    text = _scenario(plan.cluster, (), failure, about, *parts)
     return Finding(failure, line, len(kept), was, text)
 
 
-def _wrapped(*paragraphs: str) -> str:
-    wrapped = (textwrap.wrap(paragraph, WIDTH, break_on_hyphens=False) for paragraph in paragraphs)
-    return "\n".join(row for rows in wrapped for row in rows)
+def _scenario(
+    cluster: AnyCluster, commands: Sequence[Instruction], broken: Broke | Failure, *about: str
+) -> str:
+    """Return a scenario with its output. Its comment describes the violation, then `about`."""
+    paragraphs = f"{broken.invariant} is broken: {broken.sentence}.", *about
+    rows = [row for text in paragraphs for row in wrap(text, WIDTH, break_on_hyphens=False)]
+    return play(write(cluster, commands, "\n".join(rows))).text
 
 
 # Shrinking.
@@ -159,74 +155,42 @@ def replay(cluster: AnyCluster, commands: Sequence[Instruction], invariant: str)
 
 def shrink(case: Case, replays: int = MAX_REPLAYS) -> Case:
     """Return the shortest case found within `replays` that violates the same invariant."""
-    return _Shrinker(case, replays).shrink()
 
+    def improves(cluster: AnyCluster, commands: Sequence[Instruction]) -> bool:
+        """Replay a candidate, and keep it as `case` if it still violates the invariant."""
+        nonlocal case, replays
+        replays -= 1
+        shorter = replay(cluster, commands, case.broken.invariant) if replays >= 0 else None
+        case = shorter or case
+        return shorter is not None
 
-class _Shrinker:
-    """Tracks the best case so far, and the remaining replay budget."""
-
-    def __init__(self, case: Case, replays: int) -> None:
-        self._best = case
-        self._invariant = case.broken.invariant
-        self._replays = replays
-
-    def shrink(self) -> Case:
-        before = None
-        while before != self._best:
-            before = self._best
-            self._drop_commands()
-            self._drop_nodes()
-            self._soften_crashes()
-        return self._best
-
-    def _drop_commands(self) -> None:
-        """Remove chunks of commands, working backward and halving the chunk size each pass."""
-        size = len(self._best.commands) // 2
-        while size:
-            end = len(self._best.commands)
+    before = None
+    while before != case:
+        before, size = case, len(case.commands) // 2
+        while size:  # remove chunks of commands, working backward
+            end = len(case.commands)
             while end > 0:
-                commands = self._best.commands
                 begin = max(0, end - size)
-                self._try(self._best.cluster, commands[:begin] + commands[end:])
-                end = min(begin, len(self._best.commands))
+                improves(case.cluster, case.commands[:begin] + case.commands[end:])
+                end = min(begin, len(case.commands))
             size //= 2
-
-    def _drop_nodes(self) -> None:
-        for node_id in reversed(self._best.cluster.node_ids):
-            rest = [c for c in self._best.commands if node_id not in c.about]
-            for cluster in _without(self._best.cluster, node_id):
-                if self._try(cluster, rest):
-                    break
-
-    def _soften_crashes(self) -> None:
-        for place, command in enumerate(self._best.commands):
+        for node_id in reversed(case.cluster.node_ids):
+            rest = [command for command in case.commands if node_id not in command.about]
+            any(improves(cluster, rest) for cluster in _without(case.cluster, node_id))
+        for place, command in enumerate(case.commands):
             if isinstance(command, Crash) and command.ending is not Ending.KILL_WRITTEN:
-                softer = list(self._best.commands)
-                softer[place] = replace(command, ending=Ending.KILL_WRITTEN, step=None)
-                self._try(self._best.cluster, softer)
-
-    def _try(self, cluster: AnyCluster, commands: Sequence[Instruction]) -> bool:
-        """Replay a candidate, and keep it as the best case if it still violates the invariant."""
-        if self._replays <= 0:
-            return False
-        self._replays -= 1
-        case = replay(cluster, commands, self._invariant)
-        if case is None:
-            return False
-        self._best = case
-        return True
+                kill = replace(command, ending=Ending.KILL_WRITTEN, step=None)
+                improves(case.cluster, (*case.commands[:place], kill, *case.commands[place + 1 :]))
+    return case
 
 
 def _without(cluster: AnyCluster, node_id: str) -> Iterator[AnyCluster]:
     """Yield the cluster without a node: with majority quorums, then with the original sizes."""
-    left: dict[str, Any] = {}
-    for field in fields(cluster):
-        if field.name in ("members", "proposers", "spares"):
-            nodes: tuple[str, ...] = getattr(cluster, field.name)
-            left[field.name] = tuple(other for other in nodes if other != node_id)
+    names = vars(cluster).keys() & {"members", "proposers", "spares"}
+    left: dict[str, Any] = {
+        name: tuple(other for other in getattr(cluster, name) if other != node_id) for name in names
+    }
     majorities = {e.name: e.default for e in fields(cluster) if e.name in ("phase1", "phase2")}
     for changes in (left | majorities, left):
-        try:
+        with suppress(MisuseError):  # no member is left, or the quorum sizes need more members
             yield replace(cluster, **changes)
-        except MisuseError:  # no member is left, or the quorum sizes need more members
-            continue

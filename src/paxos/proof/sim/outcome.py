@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
 from typing import Any
 
 from paxos.proof.histories.history import Event
@@ -15,9 +15,9 @@ from paxos.proof.sim.claims import surprise
 from paxos.proof.sim.decision.application import Application
 from paxos.proof.sim.faults import Fault
 from paxos.proof.sim.log.life import LogWorkload
-from paxos.proof.sim.log.plan import LogSimOptions, draw_log_plan
+from paxos.proof.sim.log.plan import LogPlan, LogSimOptions, draw_log_plan
 from paxos.proof.sim.run import Run
-from paxos.proof.sim.swarm import SimOptions, draw_plan
+from paxos.proof.sim.swarm import Plan, SimOptions, draw_plan
 
 
 @dataclass(frozen=True)
@@ -48,14 +48,16 @@ class RunOutcome:
 
     # For logs only.
 
-    events: tuple[Event, ...] = ()
-    """The clients' history of key-value operations."""
+    histories: Mapping[str, Sequence[Event]]
+    """All client histories, by the name of the model that checks them."""
 
-    histories: Mapping[str, tuple[Event, ...]] = field(default_factory=dict[str, tuple[Event, ...]])
-    """All client histories, by the name of the model that checks them. `events` is the `kv` one."""
-
-    slots: int | None = None
+    slots: int | None
     """The number of chosen slots."""
+
+    @property
+    def events(self) -> Sequence[Event]:
+        """The clients' history of key-value operations."""
+        return self.histories.get("kv", ())
 
 
 def simulate(
@@ -68,15 +70,13 @@ def simulate(
 
     `listen` receives every event. In a log, all nodes use the `mutants`.
     """
-    driver: Application | LogWorkload
+    plan: Plan | LogPlan
     if isinstance(options, LogSimOptions):
-        log_plan = draw_log_plan(seed, options, mutants)
-        run = Run(log_plan)
-        driver = LogWorkload(run, log_plan)
+        plan = draw_log_plan(seed, options, mutants)
     else:
         plan = draw_plan(seed, options)
-        run = Run(plan)
-        driver = Application(run, plan)
+    run = Run(plan)
+    driver = LogWorkload(run, plan) if isinstance(plan, LogPlan) else Application(run, plan)
     broken = run.verdicts.broken
     try:
         run.begin(driver, listen)
@@ -88,7 +88,6 @@ def simulate(
     if run.stage.effects > 1000:
         run.verdicts.reach("talk-ends")
     log = driver if isinstance(driver, LogWorkload) else None
-    histories = log.histories.events if log else dict[str, list[Event]]()
     return RunOutcome(
         plan=run.plan,
         commands=tuple(run.commands),
@@ -97,7 +96,6 @@ def simulate(
         reached=run.stage.checker.reached,
         happened=run.time.happened,
         took=run.took,
-        events=tuple(histories.get("kv", ())),
-        histories={model: tuple(events) for model, events in histories.items()},
+        histories=dict(log.histories.events) if log else {},
         slots=log.members.checker.witness.chosen_below if log else None,
     )

@@ -20,19 +20,10 @@ from itertools import permutations
 from typing import Any, NamedTuple
 
 from paxos.errors import MisuseError
-from paxos.proof.scenario import commands
+from paxos.proof.scenario import commands, happenings
 from paxos.proof.scenario.cluster import ClusterModel
 from paxos.proof.scenario.commands import Instruction, Link
-from paxos.proof.scenario.happenings import (
-    AnyEnvelope,
-    Arrived,
-    Broke,
-    Heard,
-    Left,
-    Lost,
-    Narrator,
-    TraceEvent,
-)
+from paxos.proof.scenario.happenings import AnyEnvelope, Broke, Left, Lost, Narrator, TraceEvent
 from paxos.proof.scenario.opening import parse_opening
 from paxos.proof.scenario.transcript import NO_EFFECT, Block, Line, numbered, parse, render, rewrite
 from paxos.proof.sim.claims import Verdicts, surprise
@@ -138,19 +129,8 @@ class Player:
         is_log = isinstance(cluster, LogCluster)
         self._forms = of_a_log.FORMS if is_log else commands.FORMS
         self._narrator = LogNarrator() if is_log else Narrator()
+        self._describe = text_of_log_server if is_log else text_of_server
         self._stage = CheckedStage(cluster, Verdicts(self._break), listen=self._watch)
-        self._macros: dict[type, Callable[[Any], list[str]]] = {
-            commands.RunUntilQuiet: self._run,
-            commands.DeliverAll: self._deliver_all_to,
-            commands.Cut: self._cut_links,
-            commands.Isolate: self._isolate,
-            commands.ConnectOnly: self._connect_only,
-            commands.Heal: self._heal,
-            commands.Lose: self._lose,
-            of_a_log.LoseNewest: self._lose,
-            commands.LoseAll: self._lose_all,
-            commands.Show: self._show,
-        }
 
     def __deepcopy__(self, memo: dict[int, Any]) -> Player:
         """Return an independent copy of the player, without a listener."""
@@ -162,8 +142,7 @@ class Player:
     @property
     def opening(self) -> ClusterModel | LogCluster:
         """The former name of `cluster`."""
-        cluster: ClusterModel | LogCluster = self.cluster
-        return cluster
+        return self._stage.cluster
 
     @property
     def reached(self) -> frozenset[str]:
@@ -200,8 +179,24 @@ class Player:
         Raises:
             MisuseError: The line is invalid, or the command is impossible in the current state.
         """
-        command = commands.parse(line, self._forms)
-        return self._macros.get(command.__class__, self._step)(command)
+        command: Any = commands.parse(line, self._forms)
+        match command:
+            case commands.RunUntilQuiet(seconds):
+                return self._run(seconds)
+            case commands.DeliverAll(node_id):
+                return self._deliver_all(_Journal(), self._stage.known(node_id).node_id).lines
+            case commands.Cut() | commands.Isolate() | commands.ConnectOnly() | commands.Heal():
+                self._cut = self._cut_after(command)
+                return []
+            case commands.Lose() | of_a_log.LoseNewest():
+                return self._lose(command)
+            case commands.LoseAll(sender, recipient):
+                return self._lose_all(sender, recipient)
+            case commands.Show(shown):
+                names = list(self.servers) if shown is None else [shown]
+                return [self._describe(self._stage.known(name)) for name in names]
+            case _:
+                return self._step(command)
 
     def perform_or_fail(self, line: str) -> list[str]:
         """Like `perform`, but record an unexpected exception in a node as a violation.
@@ -269,14 +264,11 @@ class Player:
     def _watch(self, event: TraceEvent) -> None:
         self.happenings.append(event)
         self._narrator(event)
-        self._outputs += isinstance(event, Left | Heard)
-        match event:
-            case Left(envelope):
-                self._undelivered.append(envelope)
-            case Arrived(envelope) | Lost(envelope) if envelope in self._undelivered:
-                self._undelivered.remove(envelope)
-            case _:
-                pass
+        self._outputs += isinstance(event, Left | happenings.Heard)
+        if isinstance(event, Left):
+            self._undelivered.append(event.envelope)
+        elif isinstance(event, happenings.Arrived | Lost) and event.envelope in self._undelivered:
+            self._undelivered.remove(event.envelope)
 
     def _break(self, broke: Broke) -> None:
         self._watch(broke)
@@ -284,24 +276,22 @@ class Player:
 
     # Macros that expand to primitive commands.
 
-    def _run(self, run: commands.RunUntilQuiet) -> list[str]:
-        journal = _Journal()
-        self._deliver_all(journal, lambda _: True)
-        if run.seconds is not None:
-            self._let_time_pass(journal, self._stage.now + run.seconds)
-        return journal.lines
-
-    def _let_time_pass(self, journal: _Journal, end: float) -> None:
+    def _run(self, seconds: float | None) -> list[str]:
+        """Deliver all messages. With `seconds`, let that much time pass and tick the nodes."""
+        journal = self._deliver_all(_Journal())
+        if seconds is None:
+            return journal.lines
+        end = self.now + seconds
         while True:
-            due = {node_id: self._due(server) for node_id, server in self._stage.servers.items()}
-            instant = min(due.values())
-            if instant > end:
-                break
-            self._pass_time(journal, instant)
-            for node_id in [n for n, at in due.items() if at == instant]:
+            due = {node_id: self._due(server) for node_id, server in self.servers.items()}
+            at = commands.At(min(*due.values(), end))
+            self._step(at)
+            journal.time = str(at)
+            if min(due.values()) > end:
+                return journal.lines
+            for node_id in [name for name, instant in due.items() if instant == at.seconds]:
                 self._journaled(journal, commands.TickNode(node_id))
-            self._deliver_all(journal, lambda _: True)
-        self._pass_time(journal, end)
+            self._deliver_all(journal)
 
     def _due(self, server: Server) -> float:
         deadline = None if server.machine is None else server.machine.deadline
@@ -313,28 +303,18 @@ class Player:
             milliseconds += 1
         return max(milliseconds / 1000, self._stage.now)
 
-    def _pass_time(self, journal: _Journal, instant: float) -> None:
-        command = commands.At(instant)
-        self._step(command)
-        journal.time = str(command)
-
-    def _deliver_all_to(self, deliver: commands.DeliverAll) -> list[str]:
-        self._stage.known(deliver.node_id)
-        journal = _Journal()
-        self._deliver_all(journal, lambda envelope: envelope.recipient == deliver.node_id)
-        return journal.lines
-
-    def _deliver_all(self, journal: _Journal, wanted: Callable[[AnyEnvelope], bool]) -> None:
-        """Deliver or drop all matching messages, including newly sent ones, oldest first."""
-        while (envelope := next(filter(wanted, self._undelivered), None)) is not None:
-            link = (envelope.sender.node_id, envelope.recipient)
-            if link not in self._cut and self._stage.servers[envelope.recipient].is_up:
-                command = self.delivery_of(envelope)
-                if command is not None:
-                    self._journaled(journal, command)
-                    continue
-            self._drop(envelope)
-            journal.add(self._narrator.take(), is_new=self._narrator.is_notable())
+    def _deliver_all(self, journal: _Journal, recipient: str | None = None) -> _Journal:
+        """Deliver or drop all messages, or those to one node, oldest first, including new ones."""
+        pending = self._undelivered
+        while envelope := next((e for e in pending if recipient in (None, e.recipient)), None):
+            command = self.delivery_of(envelope)
+            is_cut = (envelope.sender.node_id, envelope.recipient) in self._cut
+            if command is not None and not is_cut and self.servers[envelope.recipient].is_up:
+                self._journaled(journal, command)
+            else:
+                self._drop(envelope)
+                journal.add(self._narrator.take(), is_new=self._narrator.is_notable())
+        return journal
 
     def _journaled(self, journal: _Journal, command: Instruction) -> None:
         lines = [f"  {line}" for line in self._step(command)]
@@ -353,50 +333,29 @@ class Player:
         if self.listen is not None and name:
             self.listen(PlayedStep(f"lose {name}", self.happenings[-1:]))
 
-    def _lose_all(self, lose: commands.LoseAll) -> list[str]:
-        for node_id in filter(None, (lose.sender, lose.recipient)):
+    def _lose_all(self, sender: str | None, recipient: str | None) -> list[str]:
+        for node_id in filter(None, (sender, recipient)):
             self._stage.known(node_id)
-        for envelope in list(self._undelivered):
-            from_there = lose.sender in (None, envelope.sender.node_id)
-            if from_there and lose.recipient in (None, envelope.recipient):
-                self._drop(envelope)
+        for sent in self.undelivered:
+            if sender in (None, sent.sender.node_id) and recipient in (None, sent.recipient):
+                self._drop(sent)
         return self._narrator.take()
 
-    # Macros that cut and restore links.
-
-    def _cut_links(self, cut: commands.Cut) -> list[str]:
-        self._cut |= self._known_links(cut.links)
-        return []
-
-    def _isolate(self, isolate: commands.Isolate) -> list[str]:
-        self._stage.known(isolate.node_id)
-        self._cut |= {link for link in self._all_links() if isolate.node_id in link}
-        return []
-
-    def _connect_only(self, connect: commands.ConnectOnly) -> list[str]:
-        self._cut = self._all_links() - self._known_links(connect.links)
-        return []
-
-    def _heal(self, heal: commands.Heal) -> list[str]:
-        self._cut -= self._known_links(heal.links) or self._all_links()
-        return []
-
-    def _all_links(self) -> set[Link]:
-        return set(permutations(self._stage.servers, 2))
-
-    def _known_links(self, links: tuple[Link, ...]) -> set[Link]:
-        unknown = set(links) - self._all_links()
-        if unknown:
-            names = ", ".join(self._stage.servers)
+    def _cut_after(
+        self, macro: commands.Cut | commands.Isolate | commands.ConnectOnly | commands.Heal
+    ) -> set[Link]:
+        """Return the links that are cut after a macro."""
+        every = set(permutations(self.servers, 2))
+        if isinstance(macro, commands.Isolate):
+            self._stage.known(macro.node_id)
+            return self._cut | {link for link in every if macro.node_id in link}
+        links = set(macro.links)
+        if unknown := links - every:
+            names = ", ".join(self.servers)
             raise MisuseError(f"{'>'.join(min(unknown))} is not a link between two of {names}")
-        return set(links)
-
-    # Read-only macros.
-
-    def _show(self, show: commands.Show) -> list[str]:
-        describe = text_of_log_server if isinstance(self.cluster, LogCluster) else text_of_server
-        names = self.servers if show.node_id is None else [show.node_id]
-        return [describe(self._stage.known(node_id)) for node_id in names]
+        if isinstance(macro, commands.Heal):
+            return self._cut - (links or every)
+        return self._cut | links if isinstance(macro, commands.Cut) else every - links
 
 
 class _Journal:

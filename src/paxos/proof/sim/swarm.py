@@ -19,16 +19,18 @@ from __future__ import annotations
 import enum
 import random
 import string
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import permutations
-from typing import TypeAlias
+from typing import ClassVar, TypeAlias
 
 from paxos.errors import MisuseError
 from paxos.heartbeat import Timing
 from paxos.messages import MESSAGES, Accept, Chosen
 from paxos.proof.scenario.cluster import ClusterModel, Kind, has_quorums
 from paxos.proof.scenario.commands import Ending, Link
+from paxos.proof.scenario.invariants import Invariant
+from paxos.proof.sim.claims import OF_ONE_DECISION
 from paxos.proof.sim.faults import ALL_FAULTS, CLUSTER_WIDE, CRASHES, CUTS, FAILURES, STORM, Fault
 
 WINDOW = Timing().window
@@ -37,8 +39,8 @@ WINDOW = Timing().window
 MAX_NODES = 15
 """The maximum cluster size. Larger clusters are slow to simulate, and reveal nothing new."""
 
-WITH_OWN_RNG = (Fault.OPENING,)
-"""Faults with a separate random generator, so that they do not affect the rest of a plan."""
+KILLS = (Ending.KILL_WRITTEN, Ending.KILL_UNWRITTEN)
+POWER_CUTS = (Ending.POWER_OLD, Ending.POWER_NEW)
 
 MAX_WRITES = 3
 """The last write that a crash can interrupt while a store is being opened.
@@ -76,6 +78,9 @@ class SimOptions:
 
     own: str | None = None
     """The file with user classes that replace the library's. `breaks` holds their names."""
+
+    claims: ClassVar[tuple[Invariant, ...]] = OF_ONE_DECISION
+    """The invariants that each run checks."""
 
     def __post_init__(self) -> None:
         if not 1 <= self.fewest <= self.most <= MAX_NODES:
@@ -137,10 +142,10 @@ class Injection:
     at: float | None
     """The start time in seconds, or None if `effect` triggers the fault."""
 
-    effect: int
+    effect: int = 0
     """The effect count that triggers the fault."""
 
-    lasts: float
+    lasts: float = 0.0
     """The duration in seconds. For a crash or disk failure, the time until the restart."""
 
     ending: Ending = Ending.KILL_WRITTEN
@@ -218,7 +223,7 @@ class Plan(AnyPlan):
     healed: tuple[str, ...]
     """The nodes that are healthy after the last fault. They include a quorum for each phase."""
 
-    unhealthy: tuple[tuple[str, Outage], ...]
+    unhealthy: Mapping[str, Outage]
     """The other nodes, each with a permanent fault."""
 
     afterwards: tuple[str, ...]
@@ -232,34 +237,30 @@ def draw_plan(seed: int, options: SimOptions) -> Plan:
     is_storm = cluster.kind is Kind.NODE and rng.random() < 0.5
     faults = _draw_kinds(rng, options.faults, is_storm=is_storm)
     lasts = instant(WINDOW * rng.choice((2, 4, 8)) * rng.uniform(0.5, 1.5))
-    periods = (
-        _draw_storm(rng, faults) if is_storm else draw_periods(rng, cluster.node_ids, faults, lasts)
-    )
-    injections = (
-        *draw_drifts(rng, cluster.node_ids, faults),
-        *_draw_rot(rng, cluster, faults, lasts),
-        *draw_transient_faults(rng, cluster.node_ids, faults, lasts),
-    )
-    rotten = [planned.node for planned in injections if planned.fault is Fault.ROT]
+    nodes = cluster.node_ids
+    periods = _draw_storm(rng, faults) if is_storm else draw_periods(rng, nodes, faults, lasts)
+    drifts, rot = draw_drifts(rng, nodes, faults), _draw_rot(rng, cluster, faults, lasts)
+    injections = (*drifts, *rot, *draw_transient_faults(rng, nodes, faults, lasts))
+    rotten = [planned.node for planned in rot]
     healed = _draw_healed(rng, cluster, faults, rotten)
     if Fault.OPENING in options.faults and not is_storm:
-        crashes = draw_crashes_in_openings(rng_for(seed, "openings"), cluster.node_ids, lasts)
+        crashes = tuple(draw_crashes_in_openings(rng_for(seed, "openings"), nodes, lasts))
         faults, injections = faults + (Fault.OPENING,) * bool(crashes), injections + crashes
     rng = rng_for(seed, "values")
-    requests = _draw_requests(rng, cluster, lasts, is_storm=is_storm)
+    rest = [node for node in nodes if node not in healed]
     return Plan(
         seed=seed,
         cluster=cluster,
         faults=faults,
         periods=periods,
         injections=injections,
-        requests=requests,
+        requests=_draw_requests(rng, cluster, lasts, is_storm=is_storm),
         resend_interval=instant(WINDOW * rng.uniform(0.1, 1.0)),
         retry=rng.choice((0.0, 0.05, 0.1)),
         impatient=Fault.KILL in faults and not is_storm,
         lasts=lasts,
         healed=healed,
-        unhealthy=_draw_unhealthy(rng, cluster, healed, rotten),
+        unhealthy={n: Outage.DOWN if n in rotten else rng.choice(tuple(Outage)) for n in rest},
         afterwards=rng.choice(((), (rng.choice(healed),), healed)),
     )
 
@@ -292,10 +293,8 @@ def _draw_cluster(rng: random.Random, seed: int, options: SimOptions) -> Cluster
     )
 
 
-def _draw_kinds(
-    rng: random.Random, faults: Sequence[Fault], *, is_storm: bool
-) -> tuple[Fault, ...]:
-    """Choose each kind of fault independently, except those in `WITH_OWN_RNG`.
+def _draw_kinds(rng: random.Random, faults: Sequence[Fault], is_storm: bool) -> tuple[Fault, ...]:
+    """Choose each kind of fault independently, except `OPENING`, which has its own generator.
 
     In a storm, the network is at its worst, but the hosts work apart from a few crashes. The
     deepest bugs need many concurrent ballots, and those need running nodes.
@@ -304,8 +303,7 @@ def _draw_kinds(
         share = {Fault.LOSS: 1.0, Fault.REORDER: 1.0, **dict.fromkeys(STORM, 0.25)}
     else:
         share = dict.fromkeys(Fault, rng.choice((0.05, 0.2, 0.4, 0.6)))
-    drawn = (fault for fault in faults if fault not in WITH_OWN_RNG)
-    return tuple(fault for fault in drawn if rng.random() < share.get(fault, 0.0))
+    return tuple(f for f in faults if f is not Fault.OPENING and rng.random() < share.get(f, 0.0))
 
 
 def _draw_storm(rng: random.Random, faults: Sequence[Fault]) -> tuple[Period, ...]:
@@ -376,20 +374,16 @@ def _draw_probabilities(rng: random.Random, types: Sequence[type]) -> dict[type,
 
 def _draw_bad_links(rng: random.Random, nodes: Sequence[str]) -> dict[Link, float]:
     share = rng.choice((0.0, 0.2, 0.4))
-    return {
-        link: rng.choice((0.3, 0.7, 1.0)) for link in permutations(nodes, 2) if rng.random() < share
-    }
+    links = permutations(nodes, 2)
+    return {link: rng.choice((0.3, 0.7, 1.0)) for link in links if rng.random() < share}
 
 
 def draw_drifts(
     rng: random.Random, nodes: Sequence[str], faults: Sequence[Fault]
 ) -> list[Injection]:
     """Choose a rate for each node's clock."""
-    if Fault.DRIFT not in faults:
-        return []
-    rates = [round(2.0 ** rng.uniform(-1.0, 1.0), 2) for _ in nodes]
-    drifts = zip(nodes, rates, strict=True)
-    return [Injection(Fault.DRIFT, node, 0.0, 0, 0.0, rate=rate) for node, rate in drifts]
+    rates = {n: round(2.0 ** rng.uniform(-1.0, 1.0), 2) for n in nodes if Fault.DRIFT in faults}
+    return [Injection(Fault.DRIFT, node, 0.0, rate=rate) for node, rate in rates.items()]
 
 
 def draw_transient_faults(
@@ -398,67 +392,44 @@ def draw_transient_faults(
     faults: Sequence[Fault],
     lasts: float,
     effects: Span = (0.5, 2.7),
-) -> list[Injection]:
+) -> Iterator[Injection]:
     """Generate transient faults.
 
     `effects` is the range of effect counts that trigger them, as powers of ten.
     """
     transient = [fault for fault in faults if fault in TRANSIENT]
-    if not transient:
-        return []
-    total = 1 + int(lasts / WINDOW * rng.choice((0.3, 1.0, 3.0)))
-    return [
-        _draw_transient(rng, nodes, rng.choice(transient), lasts, effects) for _ in range(total)
-    ]
-
-
-def _draw_transient(
-    rng: random.Random, nodes: Sequence[str], fault: Fault, lasts: float, effects: Span
-) -> Injection:
-    node = rng.choice(nodes)
-    at_effect = fault is Fault.TEAR or rng.random() < 0.6
-    return Injection(
-        fault=fault,
-        node=node,
-        at=None if at_effect else instant(rng.uniform(0.0, lasts)),
-        effect=int(10.0 ** rng.uniform(*effects)) if at_effect else 0,
-        lasts=instant(WINDOW * rng.choice((0.0, 0.2, 1.0, 4.0)) * rng.uniform(0.5, 1.5)),
-        ending=_draw_ending(rng, fault),
-        ahead=instant(WINDOW * rng.uniform(0.5, 5.0)) if fault is Fault.JUMP else 0.0,
-    )
+    total = 1 + int(lasts / WINDOW * rng.choice((0.3, 1.0, 3.0))) if transient else 0
+    for _ in range(total):
+        fault, node = rng.choice(transient), rng.choice(nodes)
+        at = None if fault is Fault.TEAR or rng.random() < 0.6 else draw_time(rng, lasts)
+        effect = int(10.0 ** rng.uniform(*effects)) if at is None else 0
+        duration = instant(WINDOW * rng.choice((0.0, 0.2, 1.0, 4.0)) * rng.uniform(0.5, 1.5))
+        endings = POWER_CUTS if fault is Fault.POWER else KILLS
+        ending = Ending.POWER_TORN if fault is Fault.TEAR else rng.choice(endings)
+        ahead = instant(WINDOW * rng.uniform(0.5, 5.0)) if fault is Fault.JUMP else 0.0
+        yield Injection(fault, node, at, effect, duration, ending, ahead=ahead)
 
 
 def draw_crashes_in_openings(
     rng: random.Random, nodes: Sequence[str], lasts: float
-) -> tuple[Injection, ...]:
+) -> Iterator[Injection]:
     """In some runs, generate a few crashes that occur while a store is being opened."""
-    total = rng.randint(1, 6) if rng.random() < 0.3 else 0
-    return tuple(
-        replace(
-            draw_fault(rng, Fault.OPENING, nodes, lasts, (0.0, 0.2, 1.0)),
-            ending=rng.choice(tuple(Ending)),
-            write=rng.randint(1, MAX_WRITES),
-        )
-        for _ in range(total)
-    )
+    for _ in range(rng.randint(1, 6) if rng.random() < 0.3 else 0):
+        planned = draw_fault(rng, Fault.OPENING, nodes, lasts, (0.0, 0.2, 1.0))
+        yield replace(planned, ending=rng.choice(tuple(Ending)), write=rng.randint(1, MAX_WRITES))
 
 
 def draw_fault(
     rng: random.Random, fault: Fault, nodes: Sequence[str], lasts: float, windows: tuple[float, ...]
 ) -> Injection:
     """Choose a fault's node, start time and duration. `windows` lists the possible durations."""
-    node, at = rng.choice(nodes), instant(rng.uniform(0.0, lasts))
-    return Injection(fault, node, at, 0, instant(WINDOW * rng.choice(windows)))
+    node, at = rng.choice(nodes), draw_time(rng, lasts)
+    return Injection(fault, node, at, lasts=instant(WINDOW * rng.choice(windows)))
 
 
-def _draw_ending(rng: random.Random, fault: Fault) -> Ending:
-    match fault:
-        case Fault.POWER:
-            return rng.choice((Ending.POWER_OLD, Ending.POWER_NEW))
-        case Fault.TEAR:
-            return Ending.POWER_TORN
-        case _:
-            return rng.choice((Ending.KILL_WRITTEN, Ending.KILL_UNWRITTEN))
+def draw_time(rng: random.Random, lasts: float) -> float:
+    """Choose a time within the first `lasts` seconds."""
+    return instant(rng.uniform(0.0, lasts))
 
 
 def _draw_rot(
@@ -471,7 +442,7 @@ def _draw_rot(
     victims = rng.sample(cluster.members, rng.randint(0, spare))
     if not has_quorums(cluster.real_quorums, {*cluster.members} - {*victims}):
         return []  # user-defined quorums may depend on more than their size
-    return [Injection(Fault.ROT, v, instant(rng.uniform(0.0, lasts)), 0, 0.0) for v in victims]
+    return [Injection(Fault.ROT, victim, draw_time(rng, lasts)) for victim in victims]
 
 
 def _needed(cluster: ClusterModel) -> int:
@@ -515,15 +486,6 @@ def _draw_healed(
     return (*sound, *cluster.proposers)
 
 
-def _draw_unhealthy(
-    rng: random.Random, cluster: ClusterModel, healed: Sequence[str], rotten: Sequence[str]
-) -> tuple[tuple[str, Outage], ...]:
-    rest = [node for node in cluster.node_ids if node not in healed]
-    return tuple(
-        (node, Outage.DOWN if node in rotten else rng.choice(tuple(Outage))) for node in rest
-    )
-
-
 def _draw_requests(
     rng: random.Random, cluster: ClusterModel, lasts: float, *, is_storm: bool
 ) -> tuple[ValueRequest, ...]:
@@ -536,12 +498,11 @@ def _draw_requests(
     else:
         total, until = rng.randint(1, 2 * len(nodes)), lasts * rng.choice((0.1, 0.5, 1.0))
     values = VALUES[: rng.randint(1, len(VALUES))]
-    wanted = {node: VALUES[place % len(VALUES)] for place, node in enumerate(nodes)}
     requests: list[ValueRequest] = []
     for _ in range(total):
         node = rng.choice(nodes)
-        value = wanted[node] if is_storm else rng.choice(values)
-        requests.append(ValueRequest(instant(rng.uniform(0.0, until)), node, value))
+        value = VALUES[nodes.index(node) % len(VALUES)] if is_storm else rng.choice(values)
+        requests.append(ValueRequest(draw_time(rng, until), node, value))
     return tuple(requests)
 
 

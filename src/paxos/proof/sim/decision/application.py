@@ -145,8 +145,8 @@ class Application:
     def check_progress(self) -> None:
         """Heal part of the cluster, and run until all liveness goals are met."""
         run, plan = self._run, self.plan
-        run.heal([node_id for node_id, what in plan.unhealthy if what is Outage.DOWN])
-        for node_id, what in plan.unhealthy:
+        run.heal([node_id for node_id, what in plan.unhealthy.items() if what is Outage.DOWN])
+        for node_id, what in plan.unhealthy.items():
             run.inject_permanent(node_id, what)
         for number, node_id in enumerate(plan.afterwards):
             self.propose(node_id, f"late{number}")
