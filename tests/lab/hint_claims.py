@@ -6,7 +6,6 @@ import re
 from random import Random
 
 from lab.claims import ANSWERS, B, Facts, names
-from paxos.lab._html import board
 from paxos.lab._model.recording import Recording
 from paxos.lab.play import played
 from paxos.messages import Accept, Accepted, Nack, Prepare, Promise
@@ -125,7 +124,7 @@ def random_run(random: Random, names: str) -> Recording:
     run = played(f"cluster node {' '.join(names)}\n")
     for _ in range(30):
         node, there = random.choice(names), run.deliverable()
-        line = f"propose {node} {board.drink(run, node)}"
+        line = f"propose {node} {run.drink(node)}"
         if there and random.random() < 0.85:
             line = run.line_of(random.choice(there), run.last)
             line = line.replace("deliver", "lose") if random.random() < 0.1 else line

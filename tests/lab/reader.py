@@ -9,6 +9,9 @@ from typing import Any
 
 from paxos.lab.play import answer
 
+LOG = "cluster log A B C seed=1 disks=1 window=4 batch=1\nrun 0.4\n"
+"""A new log with A as its leader."""
+
 
 class Reader:
     """A reader's page, without a browser."""

@@ -5,10 +5,9 @@ from __future__ import annotations
 import pytest
 
 from lab.claims import facts_of, is_true
-from lab.reader import Reader
-from paxos.lab._html.comparison import parting, with_all_rules
+from lab.reader import LOG, Reader
+from paxos.lab._html.diagram import parting, with_all_rules
 from paxos.lab._text.captions import text_of_broken
-from paxos.lab._text.lessons import LOG
 from paxos.lab.play import played
 from paxos.lab.state import pack
 from paxos.proof.scenario.happenings import Broke

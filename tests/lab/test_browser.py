@@ -24,7 +24,7 @@ from axe_playwright_python.sync_playwright import Axe
 from PIL import Image
 from playwright.sync_api import Browser, BrowserContext, Page, expect, sync_playwright
 
-from paxos.lab._text.lessons import DEMO, LESSONS
+from paxos.lab._text.lessons import COURSE, LESSONS
 from paxos.lab.server import LabServer
 from paxos.proof.scenario.transcript import shipped
 
@@ -437,7 +437,7 @@ def test_the_first_screen_plays_by_itself_and_makes_the_animation(
     seek = "(ms) => document.getAnimations().forEach((a) => { a.pause(); a.currentTime = ms; })"
     instants = (120, 240, 360, 480, 600, 780, 1000, 1350, 2400)
     frames, durations = [], []
-    for _, caption in DEMO:
+    for _, caption in COURSE.demo:
         expect(page.locator(".captions .new")).to_have_text(caption)
         for instant in instants:
             page.evaluate(seek, instant)
@@ -454,7 +454,7 @@ def test_the_first_screen_plays_by_itself_and_makes_the_animation(
     first, *rest = (frame.quantize(palette=palette, dither=Image.Dither.NONE) for frame in frames)
     file = pictures(tmp_path) / "lab.gif"
     first.save(file, save_all=True, append_images=rest, duration=[*durations[:-1], 4000], loop=0)
-    assert len({frame.tobytes() for frame in frames}) > 4 * len(DEMO)
+    assert len({frame.tobytes() for frame in frames}) > 4 * len(COURSE.demo)
     assert file.stat().st_size < 1_000_000
 
 

@@ -10,7 +10,7 @@ import pytest
 
 import paxos
 from lab.reader import Reader
-from paxos.lab._html.source import FILES
+from paxos.lab._html.dialogs import FILES
 from paxos.proof.rules.table import RULES
 from paxos.proof.scenario.transcript import shipped
 

@@ -12,9 +12,9 @@ from lab.claims import B, facts_of
 from lab.hint_claims import LOST, is_lost, is_so, place, promised, random_run
 from lab.reader import Reader
 from paxos.lab._html.markup import join
-from paxos.lab._model.ballot_status import advice, needs
+from paxos.lab._model.ballot_status import needs
 from paxos.lab._model.recording import Recording
-from paxos.lab._text.hints import new_word
+from paxos.lab._text.hints import advice, new_word
 from paxos.lab.play import played
 from paxos.messages import Accept, Accepted, Nack, Promise
 from paxos.proof.scenario.happenings import Left

@@ -7,10 +7,10 @@ from html import unescape
 import pytest
 
 from lab.reader import Reader
-from paxos.lab._text.lessons import COURSE, LESSONS, SUSPECTS
+from paxos.lab._text.lessons import CONDITIONS, COURSE, LESSONS, SEQUENCE
 from paxos.lab.play import played
 from paxos.lab.state import unpack
-from paxos.proof.rules.table import BELIEFS
+from paxos.proof.rules.table import BELIEFS, rule_of
 
 each_lesson = pytest.mark.parametrize("number", range(len(LESSONS)))
 
@@ -18,7 +18,7 @@ each_lesson = pytest.mark.parametrize("number", range(len(LESSONS)))
 def solved(number: int) -> Reader:
     """Click through the solution of a lesson, which must not be solved before its last move."""
     reader = Reader().do(f"lesson {number}")
-    for line in LESSONS[number].solution.split("; "):
+    for line in LESSONS[number].solution:
         assert "data-solved" not in reader.html, line
         reader.do(line if line == "play" else f"act {line}")
         assert not reader.state.get("is_trouble"), reader.hint
@@ -30,9 +30,13 @@ def solved(number: int) -> Reader:
 def test_a_lesson_can_be_solved(number: int) -> None:
     lesson, reader = LESSONS[number], solved(number)
     assert f'<h2 class="task">{lesson.task}</h2>' in unescape(reader.html)
+    moral = lesson.moral
     if lesson.is_secret:
-        reader.click(SUSPECTS[lesson.start.split("breaks=")[1].strip()])
-    assert reader.hint.startswith(f"✓ Solved! {lesson.moral}")
+        missing = lesson.start.split("breaks=")[1].strip()
+        reader.click(COURSE.suspects[missing])
+        moral = rule_of(missing).rule
+    assert moral
+    assert reader.hint.startswith(f"✓ Solved! {moral}")
     assert f'data-solved="{number}"' in reader.html
     assert "breaks=" in lesson.start or played(unpack(reader.state["run"])).broken == {}
 
@@ -50,6 +54,10 @@ def test_a_hint_is_shown_on_request() -> None:
     assert reader.click("Hint").hint == f"Hint: {LESSONS[10].hint}"
 
 
+def test_the_lessons_use_exactly_the_conditions_that_exist() -> None:
+    assert {name for it in LESSONS for name in (it.goal, it.missed_if)} == CONDITIONS.keys()
+
+
 def test_a_link_keeps_the_lesson_and_the_moves() -> None:
     reader = Reader().do("lesson 2").do("act propose B coffee")
     assert reader.link.startswith("#lesson-3.")
@@ -64,9 +72,9 @@ def test_a_failed_attempt_can_be_retried() -> None:
 
 
 def test_the_course_leads_through_every_lesson_to_an_ending() -> None:
-    assert sorted(COURSE) == list(range(len(LESSONS)))
+    assert sorted(SEQUENCE) == list(range(len(LESSONS)))
     assert solved(12).click("Next lesson").link == "#lesson-21"
-    reader = solved(COURSE[-1]).click(SUSPECTS["adopts-a-vote"]).click("Finish")
+    reader = solved(SEQUENCE[-1]).click(COURSE.suspects["adopts-a-vote"]).click("Finish")
     assert "You have reached the end" in reader.html
 
 
@@ -78,8 +86,10 @@ def test_the_missing_rule_is_named_only_after_the_right_guess() -> None:
     reader = solved(17)
     assert "Removed:" not in reader.html
     assert "breaks=" not in reader.do("go 0").html
-    assert reader.do("go 99").click(SUSPECTS["vote-survives"]).hint.startswith("Not that one.")
-    assert "Removed:" in reader.click(SUSPECTS["promise-refuses-lower"]).html
+    assert (
+        reader.do("go 99").click(COURSE.suspects["vote-survives"]).hint.startswith("Not that one.")
+    )
+    assert "Removed:" in reader.click(COURSE.suspects["promise-refuses-lower"]).html
 
 
 @pytest.mark.parametrize("number", [13, 15])

@@ -11,12 +11,12 @@ from urllib.parse import unquote
 import msgspec
 import pytest
 
-from lab.reader import Reader
+from lab.reader import LOG, Reader
 from paxos.errors import MisuseError
-from paxos.lab._html.log_board import log_card
+from paxos.lab._html.board import log_card
 from paxos.lab._html.markup import join
 from paxos.lab._model.recording import Recording
-from paxos.lab._text.lessons import LESSONS, LOG
+from paxos.lab._text.lessons import LESSONS
 from paxos.lab.play import answer, played
 from paxos.lab.site import first_answers, write_site
 from paxos.lab.state import pack

@@ -10,8 +10,7 @@ import pytest
 
 from lab.claims import B, Facts, N, V, facts_of, is_true
 from lab.hint_claims import place, promised, random_run
-from paxos.lab._model.quiz import possible_answers
-from paxos.lab._text.reasons import reason
+from paxos.lab._model.quiz import possible_answers, reason
 from paxos.lab.play import played
 from paxos.messages import Accept, Accepted, Message, Prepare, Promise
 from paxos.proof.scenario.commands import Deliver, parse

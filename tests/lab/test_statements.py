@@ -12,7 +12,6 @@ import pytest
 
 from lab.reader import Reader
 from paxos import Quorums
-from paxos.lab._html import board
 from paxos.lab._html.diagram import picture_of
 from paxos.lab._html.panels import _votes
 from paxos.lab._model.recording import Recording
@@ -105,7 +104,7 @@ def random_run(opening: str, seed: int) -> Recording:
     for _ in range(40):
         node, waiting = random.choice("ABCD"), run.deliverable()
         is_delivery = waiting and random.random() < 0.9
-        proposal = f"propose {node} {board.drink(run, node)}"
+        proposal = f"propose {node} {run.drink(node)}"
         run.perform(run.line_of(random.choice(waiting), run.last) if is_delivery else proposal)
         run.settle()
     return run

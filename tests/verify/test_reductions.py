@@ -14,9 +14,8 @@ from paxos.messages import NOTHING_ACCEPTED, ValueChosen
 from paxos.node import Node
 from paxos.proof.rules import mutants
 from paxos.proof.rules.breakage import Breakage
-from paxos.proof.scenario.cluster import ClusterModel, Kind
+from paxos.proof.scenario.cluster import ClusterModel, Kind, plain_node
 from paxos.proof.verify import Bounds, Plan, explore, separate_roles
-from paxos.proof.verify.decision_model import plain_node
 from paxos.proof.verify.model import Down
 from paxos.proof.verify.search import Search
 from paxos.proof.verify.table import Table

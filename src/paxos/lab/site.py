@@ -68,12 +68,25 @@ def write_site(directory: Path, report: Callable[[str], object]) -> None:
         staging = Path(work) / "site"
         (staging / "packages").mkdir(parents=True)
         report("downloading Pyodide ...")
-        _unpack(_pyodide(Path(work)), staging / "pyodide")
-        shutil.copyfile(_msgspec(Path(work)), staging / "packages/msgspec.zip")
+        _download(Path(work), staging)
         report("precomputing the first pages ...")
         _write_page(staging)
         (staging / "first.bin").write_bytes(zlib.compress(first_answers().encode()))
         shutil.copytree(staging, directory, dirs_exist_ok=True)
+
+
+def _download(work: Path, site: Path) -> None:
+    """Download Pyodide and msgspec into `work`, and copy the files that the site needs."""
+    package = _fetched(["npm", "pack", "--silent", PYODIDE[0]], work, "pyodide-*.tgz", PYODIDE[1])
+    (site / "pyodide").mkdir()
+    with tarfile.open(package) as archive:
+        for name in PYODIDE_FILES:
+            if (source := archive.extractfile(f"package/{name}")) is None:
+                raise FaultError(f"{package.name} lacks {name}")
+            (site / "pyodide" / name).write_bytes(source.read())
+    pip = [sys.executable, "-m", "pip", "download", "--quiet", "--no-deps", "--only-binary=:all:"]
+    wheel = _fetched([*pip, *PLATFORM, MSGSPEC[0]], work, "msgspec-*.whl", MSGSPEC[1])
+    shutil.copyfile(wheel, site / "packages/msgspec.zip")
 
 
 def _write_page(directory: Path) -> None:
@@ -93,17 +106,6 @@ def _write_page(directory: Path) -> None:
                 archive.write(file, Path("paxos", *parts))
 
 
-def _pyodide(work: Path) -> Path:
-    name, digest = PYODIDE
-    return _fetched(["npm", "pack", "--silent", name], work, "pyodide-*.tgz", digest)
-
-
-def _msgspec(work: Path) -> Path:
-    name, digest = MSGSPEC
-    pip = [sys.executable, "-m", "pip", "download", "--quiet", "--no-deps", "--only-binary=:all:"]
-    return _fetched([*pip, *PLATFORM, name], work, "msgspec-*.whl", digest)
-
-
 def _fetched(command: Sequence[str], directory: Path, pattern: str, digest: str) -> Path:
     """Download a package with its registry's client, and verify its checksum."""
     try:
@@ -120,19 +122,11 @@ def _fetched(command: Sequence[str], directory: Path, pattern: str, digest: str)
     return found
 
 
-def _unpack(package: Path, directory: Path) -> None:
-    directory.mkdir()
-    with tarfile.open(package) as archive:
-        for name in PYODIDE_FILES:
-            source = archive.extractfile(f"package/{name}")
-            if source is None:
-                raise FaultError(f"{package.name} lacks {name}")
-            (directory / name).write_bytes(source.read())
-
-
 # Precomputed responses.
 
 LETTER = re.compile(r'class="open" data-do="(act deliver [^"]*)"')
+
+FIRST_CLICK = re.compile(r'data-do="(act propose \w+ \w+|start [^"]+|open \w+|lesson 0|lecture 1)"')
 STEPS = ("on", "pause", "play", "go -1", "go +1")
 
 
@@ -157,9 +151,8 @@ def first_answers() -> str:
             answers[question] = pages.setdefault(page, len(pages))
             response = json.loads(page)
             shown = json.dumps(response["state"], separators=(",", ":"), ensure_ascii=False)
-            ahead += [
-                (do, shown, deeper) for do, deeper in _next_clicks(response["html"], action, depth)
-            ]
+            for following, deeper in _next_clicks(response["html"], action, depth):
+                ahead.append((following, shown, deeper))
     known = {"narrow": NARROW, "widths": WIDTHS, "answers": answers, "pages": [*pages]}
     return json.dumps(known, separators=(",", ":"), ensure_ascii=False)
 
@@ -173,11 +166,8 @@ def _short_links() -> list[str]:
 def _next_clicks(html: str, action: str, depth: int) -> list[tuple[str, int]]:
     """Return the reader's likely next clicks, each with its depth."""
     if action == "link":
-        wishes = re.findall(
-            r'data-do="(act propose \w+ \w+|start [^"]+|open \w+|lesson 0|lecture 1)"', html
-        )
         takeovers = [(f"demo {step + 1}", DEPTH) for step in range(demo().last)]
-        return [(do, 1) for do in wishes] + takeovers
+        return [(do, 1) for do in FIRST_CLICK.findall(html)] + takeovers
     if action.startswith(("act", "lesson")) and depth < DEPTH:
         letters = [(unescape(do), depth + 1) for do in LETTER.findall(html)]
         return letters + [("play", DEPTH)] * (depth == 1)

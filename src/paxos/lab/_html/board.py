@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
-from paxos.lab._html.colors import color
-from paxos.lab._html.log_board import log_card
-from paxos.lab._html.markup import Child, Html, el
+import re
+
+from paxos.lab._html.markup import Child, Html, button, el
 from paxos.lab._model.ballot_status import needs_of, retry_command
 from paxos.lab._model.recording import Letter, Recording
-from paxos.lab._model.tally import missing
+from paxos.lab._model.tally import missing, up_to
+from paxos.lab._model.view import LogView, SlotView
 from paxos.lab._text.glossary import message_text
 from paxos.lab.state import PageState
+from paxos.messages import ProposalID
 from paxos.node import Phase
-from paxos.proof.scenario.diagram.chart import ballot_of
+from paxos.proof.scenario.diagram.picture import COLORS
 
 LETTER = 25
 """The height of a message in an inbox (pixels)."""
@@ -20,14 +22,6 @@ MAX_STAMPS = 7
 """How many older messages an inbox shows, abbreviated to their senders."""
 
 NEXT_LETTER = ".letter .open:enabled"
-
-DRINKS = ("tea", "coffee", "cocoa", "milk", "water", "juice", "soup")
-
-
-def drink(run: Recording, name: str) -> str:
-    """Return the value that a node proposes by default."""
-    names: tuple[str, ...] = run.cluster.node_ids
-    return DRINKS[names.index(name) % len(DRINKS)]
 
 
 def inbox(
@@ -58,13 +52,12 @@ def inbox(
 def _letter(run: Recording, state: PageState, copies: list[Letter], kind: str) -> Html:
     """Return a message in flight: one button delivers it, and another drops it."""
     letter = copies[0]
-    (sender, recipient), message = letter.ends, letter.envelope.message
+    (sender, recipient), message = letter.ends, letter.message
     line, is_up = run.line_of(letter, state.at), run.beats[state.at].nodes[recipient].is_up
-    said = f"{len(copies)} \u00d7 " * (len(copies) > 1) + message_text(
-        run, message, paper=state.paper
-    )
+    count = f"{len(copies)} \u00d7 " * (len(copies) > 1)
+    said = count + message_text(run, message, paper=state.paper)
     title = f"Deliver to {recipient}: {said}" if is_up else f"{recipient} is down: restart it"
-    css, key = f"{kind} {color(run, ballot_of(message))}", f"letter-{letter.id}"
+    css, key = f"{kind} {color(run, letter.ballot)}", f"letter-{letter.id}"
     if kind == "stamp":
         return el("button", sender, cls=css, data_do=f"act {line}", data_key=key, title=title,
                   aria_label=f"From {sender}. {title}", disabled=not is_up)  # fmt: skip
@@ -81,39 +74,31 @@ def _letter(run: Recording, state: PageState, copies: list[Letter], kind: str) -
 
 def card(run: Recording, state: PageState, name: str) -> Html:
     """Return the state of a node, with a button that crashes or restarts it."""
-    at = state.at
-    view = run.beats[at].nodes[name]
+    at, view = state.at, run.beats[state.at].nodes[name]
     verb = "Crash" if view.is_up else "Restart"
-    power = el("button", verb, cls="power", data_do=f"act {verb.lower()} {name}",
-               data_next=".play", aria_label=f"{verb} {name}")  # fmt: skip
-    facts = (
-        log_card(run, at, view, name)
-        if run.is_log
-        else [_memory(run, state, name), _ballot(run, at, name)]
-    )
-    css = "card" + " knows" * bool(view.knows and not run.is_log) + " down" * (not view.is_up)
+    do, label = f"act {verb.lower()} {name}", f"{verb} {name}"
+    power = button(verb, do, cls="power", data_next=".play", aria_label=label)
+    if run.is_log:
+        facts, knows = log_card(run, at, view, name), False
+    else:
+        facts, knows = [_memory(run, state, name), _ballot(run, at, name)], bool(view.knows)
+    css = "card" + " knows" * knows + " down" * (not view.is_up)
     return el("div", el("h2", name), facts, power, cls=css)
 
 
 def _memory(run: Recording, state: PageState, name: str) -> Html:
     """Return a node's promise and vote. A fact that has just changed is highlighted."""
-    view, before = run.beats[state.at].nodes[name], run.beats[max(state.at - 1, 0)].nodes[name]
-    vote = view.vote and f"{view.vote.value} in {view.vote.id}"
-    facts = [
-        ("promised", view.promised.number and f"{view.promised}", view.promised, before.promised),
-        (
-            "accepted" if state.paper else "voted",
-            vote,
-            view.vote and view.vote.id,
-            before.vote and before.vote.id,
-        ),
-    ]
-    rows = [
-        el("div", el("dt", what), el("dd", text or "\u2013", title=text or None,
-           data_key=f"{what}-{now}", cls=f"{color(run, now)}{' new' * (now != then)}"))
-        for what, text, now, then in facts
-    ]  # fmt: skip
-    return el("dl", rows)
+
+    def row(what: str, text: str | None, now: ProposalID | None, then: ProposalID | None) -> Html:
+        css = f"{color(run, now)}{' new' * (now != then)}"
+        fact = el("dd", text or "\u2013", title=text, data_key=f"{what}-{now}", cls=css)
+        return el("div", el("dt", what), fact)
+
+    view, old = run.beats[state.at].nodes[name], run.beats[max(state.at - 1, 0)].nodes[name]
+    promised, vote, verb = view.promised, view.vote, "accepted" if state.paper else "voted"
+    promise = row("promised", str(promised) if promised.number else None, promised, old.promised)
+    text = vote and f"{vote.value} in {vote.id}"
+    return el("dl", promise, row(verb, text, vote and vote.id, old.vote and old.vote.id))
 
 
 def _ballot(run: Recording, at: int, name: str) -> Child:
@@ -124,12 +109,8 @@ def _ballot(run: Recording, at: int, name: str) -> Child:
     if view.knows:
         return el("p", f"knows: {view.knows.value} is chosen", cls="wish")
     if view.phase is Phase.IDLE or (view.phase is Phase.LEADING and not view.proposes):
-        wish = view.wants or drink(run, name)
-        field = el(
-            "input", name="value", value=wish, maxlength=200, aria_label=f"What {name} wants"
-        )
-        button = el("button", "Propose", data_next=NEXT_LETTER)
-        return el("form", field, button, data_do=f"act propose {name} VALUE", cls="wish")
+        submit, wish = el("button", "Propose", data_next=NEXT_LETTER), view.wants or run.drink(name)
+        return _form(wish, f"What {name} wants", submit, f"act propose {name} VALUE")
     is_asking = view.phase is Phase.PREPARING
     more = missing(quorums, view.supporters, is_phase1=is_asking)
     heard = sorted(view.supporters, key=lambda supporter: (supporter != name, supporter))
@@ -138,7 +119,76 @@ def _ballot(run: Recording, at: int, name: str) -> Child:
     found = None if run.has_time else needs_of(run, at, view.ballot)
     if found is not None and found.is_stuck:
         do = f"act {retry_command(run, at, name)}"
-        text = el("button", "Retry", data_do=do, data_next=NEXT_LETTER, title=str(text))
-    return el(
-        "p", dots if len(dots) < 4 else None, " ", text, cls=f"wish {color(run, view.ballot)}"
-    )
+        text = button("Retry", do, data_next=NEXT_LETTER, title=str(text))
+    return el("p", dots * (len(dots) < 4), " ", text, cls=f"wish {color(run, view.ballot)}")
+
+
+def _form(value: str, label: str, submit: Html, action: str) -> Html:
+    field = el("input", name="value", value=value, maxlength=200, aria_label=label)
+    return el("form", field, submit, data_do=action, cls="wish")
+
+
+MAX_SLOTS = 6
+
+
+def slots_at(run: Recording, at: int) -> range:
+    """Return the slots that the page shows: the newest ones that any node has."""
+    nodes = run.beats[at].nodes.values()
+    ends = [cell.slot + 1 for view in nodes for cell in view.cells]
+    end = max([MAX_SLOTS, *ends, *(view.below for view in nodes)])
+    return range(end - MAX_SLOTS, end)
+
+
+def log_card(run: Recording, at: int, view: LogView, name: str) -> list[Child]:
+    """Return the log of a node, a box for each slot, and a field for its client."""
+    top = max(node.below for node in run.beats[at].nodes.values())
+    cells = {  # the slots that the node has applied, and whose votes it has discarded
+        slot: SlotView(slot, value, run.learned[name, slot], is_known=True)
+        for _, value, slot in up_to(at, run.tally.chosen)
+        if slot < view.below and (name, slot) in run.learned
+    }
+    cells |= {cell.slot: cell for cell in view.cells}
+    boxes = [_box(run, view, slot, cells.get(slot), top) for slot in slots_at(run, at)]
+    if view.is_up and view.leads:
+        written = [c.value for c in up_to(at, run.tally.proposed)]
+        wish = "tea = cold" if written[-1:] == ["tea = hot"] else "tea = hot"
+        last = _form(wish, f"Write at {name}", el("button", "Write"), f"act ask {name} put KEY")
+    else:
+        data = f"data: {view.holds or 'none'}" if view.is_up else ""
+        last = el("p", data, cls="wish", title=data)
+    snapshot = f" \u00b7 snapshot up to slot {view.snapshot_below - 1}" * bool(view.snapshot_below)
+    return [el("p", _leadership(view), snapshot, cls="stance"), el("ol", boxes, cls="log"), last]
+
+
+def _leadership(view: LogView) -> str:
+    if not view.is_up:
+        return "is down"
+    if view.leads:
+        return f"leads with {view.ballot}"
+    return f"promised {view.promised}" if view.promised.number else "waits for a leader"
+
+
+def _box(run: Recording, view: LogView, slot: int, cell: SlotView | None, top: int) -> Html:
+    """Return a slot as one node sees it."""
+    if cell is not None:
+        classes = f"{color(run, cell.id)} {'known' if cell.is_known else 'voted'}"
+        said = f"slot {slot}: {cell.value}, {'chosen' if cell.is_known else 'a vote'} in {cell.id}"
+        return el("li", abbreviated(cell.value), cls=classes, title=said)
+    if slot < view.below:
+        return el("li", "in snap\u00adshot", cls="kept", title=f"slot {slot} came in a snapshot")
+    if slot < top:
+        return el("li", "missing", cls="hole", title=f"others know slot {slot}")
+    return el("li", slot, cls="free", title=f"slot {slot} is empty")
+
+
+def abbreviated(value: str) -> str:
+    """Abbreviate a command to fit a slot's box."""
+    text = re.sub(r" \(no\. \d+\)", "", value.replace(" = ", " ", 1).removeprefix("a "))
+    text = re.sub(r"^members (.*)", lambda found: "nodes " + found[1].replace(" ", ""), text)
+    return text if len(text) <= 15 else f"{text[:14]}\u2026"
+
+
+def color(run: Recording, ballot: ProposalID | None) -> str:
+    """Return the CSS class of a ballot, or an empty string."""
+    place = None if ballot is None else run.tally.places.get(ballot)
+    return "" if place is None else f"b{place % COLORS}"

@@ -1,11 +1,15 @@
-"""Turns a recording into a picture, with one step for each beat."""
+"""Draws a run with one step for each beat, alone or above the same steps with all rules."""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 
+from paxos.lab._html.markup import Child, Html, button, el
 from paxos.lab._model.recording import Recording
+from paxos.lab._model.tally import up_to
 from paxos.lab._text.glossary import in_paper_terms, message_text
+from paxos.lab.state import PageState
 from paxos.log.messages import ChosenBelow
 from paxos.proof.scenario.diagram.chart import ballot_of
 from paxos.proof.scenario.diagram.picture import (
@@ -65,16 +69,12 @@ def picture_of(
                 picture.marks.append(PictureMark(name, step, label, kind, ballot, saves))
         picture.outages += [] if crash is None else [(name, crash, None)]
     marked = {(mark.node_id, mark.step) for mark in picture.marks}
-    arrivals = {
-        (a.recipient, a.end): a
-        for a in picture.arrows
-        if a.fate == "arrived" and a.sender != a.recipient
-    }
-    picture.marks += [
-        PictureMark(*end, "", "silent", ballot_of(arrow.message), tooltip=arrow.label)
-        for end, arrow in arrivals.items()
-        if end not in marked
-    ]
+    arrived = [a for a in picture.arrows if a.fate == "arrived" and a.sender != a.recipient]
+    for end, a in {(a.recipient, a.end): a for a in arrived}.items():
+        if end not in marked:
+            picture.marks.append(
+                PictureMark(*end, "", "silent", ballot_of(a.message), False, a.label)
+            )
     return picture
 
 
@@ -87,16 +87,13 @@ def _arrows(run: Recording, at: int, first: int, *, paper: bool) -> Iterator[Pic
             continue
         if not {*letter.ends} <= visible:
             continue
-        (sender, recipient), message = letter.ends, letter.envelope.message
+        message, recipient, ends = letter.message, letter.ends[1], (*letter.ends, letter.sent)
         label = message_text(run, message, paper=paper)
-        ends = sender, recipient, letter.sent
         for step in letter.arrived:
             is_known = isinstance(message, ChosenBelow) and recipient not in run.beats[step].marks
             if first <= step <= at and not is_known:
-                again = f"act {run.line_of(letter, at)}"
-                yield PictureArrow(
-                    f"{letter.id}-{step}", *ends, step, "arrived", message, label, again
-                )
+                key, again = f"{letter.id}-{step}", f"act {run.line_of(letter, at)}"
+                yield PictureArrow(key, *ends, step, "arrived", message, label, again)
         if lost and first <= lost[0] <= at:
             yield PictureArrow(f"{letter.id}", *ends, lost[0], "lost", message, label)
         elif letter.is_in_flight(at):
@@ -110,7 +107,66 @@ def _decisions(run: Recording, at: int, first: int) -> Iterator[Milestone]:
         earlier = values.setdefault(slot, [])
         if value not in earlier and step <= at and (step >= first - 1 or not run.is_log):
             what = f"slot {slot}" if run.is_log else shortened(value, 7, 1)
-            yield Milestone(
-                step, f"{what} is chosen{', too!' * bool(earlier)}", what, bool(earlier)
-            )
+            is_bad = bool(earlier)
+            yield Milestone(step, f"{what} is chosen{', too!' * is_bad}", what, is_bad)
         earlier.append(value)
+
+
+ROOM = 290
+"""The combined height of the node rows of both pictures (pixels)."""
+
+
+def with_all_rules(run: Recording) -> Recording:
+    """Replay a run with all rules, beat by beat, skipping the steps that become impossible."""
+    opening, *steps = run.steps_until(0)
+    right = Recording(re.sub(r" breaks=\S+", "", opening))
+    right.keep_pace(steps, is_first=True)
+    for at in range(1, run.last + 1):
+        right.keep_pace(run.steps_of(at))
+    return right
+
+
+def parting(run: Recording, right: Recording) -> int | None:
+    """Return the first beat at which the runs differ or an invariant is violated, or None."""
+    violations = {at for at, _ in run.broken.values()}
+    for at, (one, other) in enumerate(zip(run.beats, right.beats, strict=True)):
+        if at in violations or one.nodes != other.nodes or run.sent_in(at) != right.sent_in(at):
+            return at
+    return None
+
+
+def side_by_side(run: Recording, state: PageState, width: int) -> Html:
+    """Draw both runs up to this beat, one above the other."""
+    right, at = with_all_rules(run), state.at
+    parts_at, rule = parting(run, right), "our code" if run.own_code else "the rule"
+    row = max(40, min(64, ROOM // (2 * len(run.visible_nodes))))
+    above = picture_of(run, at, width, row, 13, paper=state.paper)
+    below = picture_of(right, at, width, row, 13, paper=state.paper)
+    below.arrows = [arrow._replace(action="") for arrow in below.arrows]
+    above.parting = below.parting = parts_at if parts_at is not None and parts_at <= at else None
+    caption = right.beats[at].caption.text or "Nothing has happened yet."
+    return el(
+        "main",
+        el("div", Html(above.inline())),
+        el("p", el("b", f"With {rule}: "), caption, cls="other", aria_live="polite"),
+        el("div", Html(below.inline())),
+        el("p", _comparison(run, right, at, parts_at), cls="hint"),
+        cls="beside",
+        data_key="beside",
+    )
+
+
+def _comparison(run: Recording, right: Recording, at: int, parts_at: int | None) -> Child:
+    """Describe how the runs differ up to this beat."""
+    if parts_at is None:
+        return "Both runs are the same in all steps: this run does not depend on the rule."
+    if at < parts_at:
+        return ["So far, both are the same. ", button(f"Go to step {parts_at}", f"go {parts_at}")]
+    if at == parts_at:
+        return "Here the runs diverge."
+    ends = [
+        " and ".join(dict.fromkeys(c.value for c in up_to(at, side.tally.chosen)))
+        for side in (run, right)
+    ]
+    go_on = button("Continue with all rules", "restore")
+    return f"Chosen above: {ends[0] or 'nothing'}. Chosen below: {ends[1] or 'nothing'}. ", go_on

@@ -2,17 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from functools import cache
+from importlib.resources import files
+from inspect import getsourcelines
+from textwrap import dedent
+from typing import Any
 from urllib.parse import quote
 
-from paxos.lab._html.markup import Child, Html, el
-from paxos.lab._html.source import code
+from paxos.lab._html.markup import Child, Html, button, buttons, el
 from paxos.lab._model.recording import Recording
 from paxos.lab._text.glossary import in_paper_terms, meanings, table
-from paxos.lab._text.lessons import LESSON_CHAPTERS, LESSONS, SUMMARY, lesson_name
+from paxos.lab._text.lessons import COURSE, LESSONS, lesson_name
 from paxos.lab._text.stories import FIRST, headline_of, titles, told_in
 from paxos.lab.state import PageState
+from paxos.log.log import Log
+from paxos.node import Acceptor, Learner, Proposer
 from paxos.proof.rules.rule import FoundBy, Rule
 from paxos.proof.rules.table import CHAPTERS, RULES, rule_of
 from paxos.proof.scenario.diagram.picture import Picture
@@ -29,20 +34,17 @@ def dialog(run: Recording, state: PageState, picture: Picture | None) -> Html | 
         "lecture": ("Choose the stories of a lecture", lambda: _lecture(state)),
         "cluster": ("Start a new cluster", _cluster),
         "words": ("Glossary", table),
-        "code": ("The code behind this step", lambda: code(run, state.at, rest)),
+        "code": ("The code behind this step", lambda: _code(run, state.at, rest)),
         "lessons": ("Lessons", _lessons),
         "end": ("You have reached the end", _ending),
         "rules": ("Break a rule", lambda: el("div", _rules(state), _way(state), cls="rules")),
         "questions": ("A question", lambda: _question(rule_of(state.rule or ORDER[0]), state)),
     }
-    return _dialog(dialogs[name][0], dialogs[name][1]()) if name in dialogs else None
-
-
-def _dialog(title: str, inside: Child) -> Html:
-    close = el("button", "Close", data_do="close")
-    return el(
-        "dialog", el("header", el("h2", title), close), inside, data_key="dialog", aria_label=title
-    )
+    if name not in dialogs:
+        return None
+    title, contents = dialogs[name]
+    header = el("header", el("h2", title), button("Close", "close"))
+    return el("dialog", header, contents(), data_key="dialog", aria_label=title)
 
 
 def _export(picture: Picture, run: Recording, state: PageState) -> Child:
@@ -56,9 +58,11 @@ def _export(picture: Picture, run: Recording, state: PageState) -> Child:
 def _share() -> Html:
     field = el("input", name="question", maxlength=200, placeholder="Can coffee still be chosen?")
     about = el("p", "Others get this run up to the current step, with your question above it.")
-    button = el("button", "Copy as exercise", cls="primary")
-    label = el("label", "Question (optional)", field)
-    return el("form", about, label, button, data_do="cut", cls="fields")
+    return _form([about, el("label", "Question (optional)", field)], "Copy as exercise", "cut")
+
+
+def _form(contents: Child, submit: str, action: str, css: str = "fields") -> Html:
+    return el("form", contents, el("button", submit, cls="primary"), data_do=action, cls=css)
 
 
 def _cluster() -> Html:
@@ -74,53 +78,47 @@ def _cluster() -> Html:
         options = [el("option", text, value=value) for value, text in choices.items()]
         labels.append(el("label", title, el("select", options, name="option")))
     about = el("p", "Paxos is safe only if the two sizes add up to more than the number of nodes.")
-    return el(
-        "form", labels, about, el("button", "Start", cls="primary"), data_do="cluster", cls="fields"
-    )
+    return _form([labels, about], "Start", "cluster")
 
 
 def _lecture(state: PageState) -> Html:
-    names = {"agreement": "Three computers agree on a drink"} | {
-        name: titles()[name] for name in FIRST[1:6]
-    }
+    names = {"agreement": "Three computers agree on a drink"}
+    names |= {name: titles()[name] for name in FIRST[1:6]}
     names |= {f"break-{rule}": f"Without the rule: {rule_of(rule).rule}" for rule in START}
     names |= {name: titles()[name] for name in FIRST[6:]}
     labels: list[Html] = []
     for name, title in names.items():
         box = el("input", type="checkbox", name="story", value=name, checked=name in state.stories)
         labels.append(el("label", box, " ", title))
-    start = el("button", "Start the lecture", cls="primary")
-    return el("form", labels, start, data_do="playlist", cls="playlist")
+    return _form(labels, "Start the lecture", "playlist", "playlist")
 
 
 def _lessons() -> Child:
     """List the lessons by chapter. The page's script marks those that the reader has solved."""
     chapters = [
-        el("section", el("h3", title), el("ul", [el("li", _lesson(number)) for number in numbers]))
-        for title, numbers in LESSON_CHAPTERS.items()
+        el("section", el("h3", title), el("ul", [_lesson(number - 1) for number in numbers]))
+        for title, numbers in COURSE.chapters.items()
     ]
     return [el("p", data_progress=len(LESSONS)), el("div", chapters, cls="lessons")]
 
 
-def _lesson(number: int) -> Html:
-    name = lesson_name(number).removeprefix("Lesson ")
-    return el(
-        "button", f"{name}. {LESSONS[number].title}", data_do=f"lesson {number}", data_lesson=number
-    )
+def _lesson(index: int) -> Html:
+    text = f"{lesson_name(index).removeprefix('Lesson ')}. {LESSONS[index].title}"
+    return el("li", button(text, f"lesson {index}", data_lesson=index))
+
+
+POINTS = [el("li", el("b", title), " ", text) for title, text in COURSE.summary]
 
 
 def _ending() -> Child:
-    points = el(
-        "ol", [el("li", el("b", title), " ", text) for title, text in SUMMARY], cls="points"
-    )
     ways = {
         "Review the lessons": "open lessons",
         "Quiz me on the rules": "open questions",
         "Break a rule": "open rules",
         "Read the algorithm": "open code node.py",
     }
-    buttons = [el("button", text, data_do=do) for text, do in ways.items()]
-    return [el("p", data_progress=len(LESSONS)), points, el("p", buttons, cls="tools")]
+    progress = el("p", data_progress=len(LESSONS))
+    return [progress, el("ol", POINTS, cls="points"), el("p", buttons(ways), cls="tools")]
 
 
 @cache
@@ -133,17 +131,17 @@ def _stories() -> Html:
             found[next(kind for kind in kinds if f"\n{kind} " in text)].append(_story(name))
     first = el("section", el("h3", "Start here"), el("ol", map(_story, FIRST)), cls="start")
     more = [
-        el("details", el("summary", f"{kinds[kind]}: {len(buttons)} more"), el("ol", buttons))
-        for kind, buttons in found.items()
+        el("details", el("summary", f"{kinds[kind]}: {len(items)} more"), el("ol", items))
+        for kind, items in found.items()
     ]
-    lecture = el("button", "Give a lecture", data_do="open lecture")
+    lecture = button("Give a lecture", "open lecture")
     about = " Stories of your choice, in large text."
     lists = el("div", first, el("section", more, el("p", lecture, about)), cls="stories")
     return el("div", lists, data_key="stories")
 
 
 def _story(name: str) -> Html:
-    return el("li", el("button", titles()[name], data_do=f"start {name}"))
+    return el("li", button(titles()[name], f"start {name}"))
 
 
 START = (
@@ -170,27 +168,17 @@ REMOVABLE = {*ORDER, *(rule.id for rule in RULES if rule.is_of_a_log and rule.sh
 
 def _rules(state: PageState) -> Html:
     """List the rules that can be removed."""
-    chapters = [
-        el(
-            "details",
-            el("summary", title),
-            _listed((rule.id for rule in rules if rule.id not in START), state.rule),
-        )
-        for title, rules in CHAPTERS
-        if any(rule.id in REMOVABLE for rule in rules)
-    ]
-    ask = el("button", "Quiz me on the rules", data_do="open questions", cls="primary")
-    first = [el("h3", "Start here"), _listed(START, state.rule)]
-    return el("div", first, ask, el("h3", "All rules"), chapters, cls="list", data_key="rules")
 
+    def item(id: str) -> Html:
+        return el("li", button(rule_of(id).rule, f"rule {id}", cls="picked" * (id == state.rule)))
 
-def _listed(rules: Iterable[str], picked: str) -> Html:
-    buttons = [
-        el("button", rule_of(rule).rule, data_do=f"rule {rule}", cls="picked" * (rule == picked))
-        for rule in rules
-        if rule in REMOVABLE
-    ]
-    return el("ul", [el("li", button) for button in buttons])
+    ask = button("Quiz me on the rules", "open questions", cls="primary")
+    parts = [el("h3", "Start here"), el("ul", map(item, START)), ask, el("h3", "All rules")]
+    for title, rules in CHAPTERS:
+        if removable := [rule.id for rule in rules if rule.id in REMOVABLE]:
+            items = [item(id) for id in removable if id not in START]
+            parts.append(el("details", el("summary", title), el("ul", items)))
+    return el("div", parts, cls="list", data_key="rules")
 
 
 def _way(state: PageState) -> Html:
@@ -206,12 +194,9 @@ def _way(state: PageState) -> Html:
 
 def _about(rule: Rule, why: str) -> list[Html]:
     """Explain why a rule is needed, and offer to remove it."""
-    ways = [
-        el("button", "Watch what goes wrong", data_do=f"start break-{rule.id}", cls="danger")
-        if rule.scenario
-        else None,
-        el("button", "Play without this rule", data_do=f"without {rule.id}", cls="danger"),
-    ]
+    watch = button("Watch what goes wrong", f"start break-{rule.id}", cls="danger")
+    play = button("Play without this rule", f"without {rule.id}", cls="danger")
+    ways = [watch, play] if rule.scenario else [play]
     terms = el("small", meanings(rule.rule + why))
     test = el("details", el("summary", "Its test"), el("code", rule.test))
     return [el("p", why), el("p", terms), el("p", ways, cls="ways"), test]
@@ -222,8 +207,7 @@ def _question(rule: Rule, state: PageState) -> Html:
     lesson, is_answered = rule.lesson, state.picked >= 0
     verdicts = {state.picked: "wrong", lesson.right: "right"} if is_answered else {}
     answers = [
-        el("button", text, data_do=f"pick {i}", cls=verdicts.get(i, ""))
-        for i, text in enumerate(lesson.answers)
+        button(text, f"pick {i}", cls=verdicts.get(i, "")) for i, text in enumerate(lesson.answers)
     ]
     following = ORDER[(ORDER.index(rule.id) + 1) % len(ORDER) if rule.scenario else 0]
     verdict = "Right. " if state.picked == lesson.right else "No. "
@@ -231,9 +215,64 @@ def _question(rule: Rule, state: PageState) -> Html:
         el("p", el("b", verdict), f"{state.right} of {state.guesses} right so far."),
         el("p", el("b", "The rule: "), rule.rule),
         *_about(rule, lesson.why),
-        el("p", el("button", "Next question", data_do=f"rule {following}", cls="primary")),
+        el("p", button("Next question", f"rule {following}", cls="primary")),
     ]
     terms = el("p", el("small", meanings(" ".join([lesson.question, *lesson.answers]))))
     question = el("p", lesson.question, cls="question")
     return el("div", question, answers, after if is_answered else terms, cls="rules one",
               data_key=f"question-{rule.id}")  # fmt: skip
+
+
+BEHIND: dict[str, tuple[type[Any], str]] = {
+    "Prepare": (Acceptor, "receive_prepare"),
+    "Promise": (Proposer, "receive_promise"),
+    "Accept": (Acceptor, "receive_accept"),
+    "Accepted": (Learner, "receive_accepted"),
+    "Nack": (Proposer, "receive_nack"),
+    "Chosen": (Learner, "receive_chosen"),
+    "PrepareFrom": (Log, "_receive_prepare"),
+    "PromiseFrom": (Log, "_receive_promise"),
+    "AcceptIn": (Log, "_receive_accept"),
+    "AcceptedIn": (Log, "_receive_accepted"),
+    "ChosenBelow": (Log, "_receive_chosen_below"),
+}
+"""The function that handles each kind of message."""
+
+FILES = {
+    "node.py": "promises, proposals and votes",
+    "quorum.py": "quorum sizes",
+    "messages.py": "what nodes send",
+    "machine.py": "persist before sending",
+    "heartbeat.py": "leader election",
+    "log/log.py": "a decision for each slot",
+}
+"""The files to read first."""
+
+
+def _code(run: Recording, at: int, file: str) -> list[Child]:
+    """Return a file, or else the function that handled the message of this step."""
+    heads = [
+        [button(name, f"open code {name}", cls="picked" * (name == file)), f" {about} "]
+        for name, about in FILES.items()
+    ]
+    if file in FILES:
+        text = files("paxos").joinpath(file).read_text(encoding="utf-8")
+        return [el("p", heads), el("pre", text, tabindex=0)]
+    function, said = _code_behind(run, at)
+    path, (lines, first) = function.__module__.replace(".", "/"), getsourcelines(function)
+    where = el("p", said, " ", el("code", f"{path}.py, line {first}"))
+    return [where, el("pre", dedent("".join(lines)), tabindex=0), el("p", "Whole files: ", heads)]
+
+
+def _code_behind(run: Recording, at: int) -> tuple[Any, str]:
+    """Return the function that ran in a step, and why. By default, it is the one that votes."""
+    said = "This function casts each vote on this page, and in a real cluster:"
+    found = getattr(*BEHIND["Accept"]), said
+    for letter in run.letters:
+        (sender, recipient), kind = letter.ends, type(letter.message).__name__
+        if at in letter.arrived and not letter.is_own and kind in BEHIND:
+            said = f"{recipient} received from {sender}: “{run.says(letter.message)}” So this ran:"
+            return getattr(*BEHIND[kind]), said
+        if letter.sent == at and kind == "Prepare":
+            found = Proposer[Any].prepare, f"{sender} started a ballot. So this ran:"
+    return found

@@ -3,19 +3,18 @@
 from __future__ import annotations
 
 import re
+from itertools import pairwise
 
-from paxos.lab._html.markup import Child, Html, el, join
-from paxos.lab._model.quiz import ELSEWHERE, SILENCE, is_said_without, possible_answers
+from paxos.lab._html.markup import Child, Html, button, buttons, el, join
+from paxos.lab._model.quiz import ELSEWHERE, SILENCE, is_said_without, possible_answers, reason
 from paxos.lab._model.recording import Recording
 from paxos.lab._text.glossary import in_paper_terms
 from paxos.lab._text.hints import after_a_loss, new_word, what_to_try
-from paxos.lab._text.lessons import COURSE, LESSONS, SUSPECTS, lesson_name
-from paxos.lab._text.reasons import reason
+from paxos.lab._text.lessons import CONDITIONS, COURSE, LESSONS, SEQUENCE, lesson_name
 from paxos.lab._text.stories import (
     DROPPED,
     EXERCISE,
-    following,
-    goes_on,
+    FIRST,
     headline_of,
     is_simulated,
     is_story,
@@ -35,11 +34,8 @@ WRONG = "Here it goes wrong: "
 """Starts the sentence of a story that names the mistake."""
 
 WELCOME = (
-    "Three computers must agree on one drink.",
-    (
-        "That is hard because any message can be lost and any computer can crash, and the others"
-        " cannot tell which happened. Paxos makes them agree anyway."
-    ),
+    "That is hard because any message can be lost and any computer can crash, and the others"
+    " cannot tell which happened. Paxos makes them agree anyway."
 )
 
 
@@ -70,7 +66,7 @@ def _narration(run: Recording, state: PageState) -> tuple[str, Child, str]:
     """Return the headline of this step, the hint below it, and the class of that hint."""
     at, trouble = state.at, "trouble" * state.is_trouble
     if state.is_home:
-        return WELCOME[0], state.note or WELCOME[1], trouble
+        return "Three computers must agree on one drink.", state.note or WELCOME, trouble
     headline, story = headline_of(run, at), story_of(run, at)
     if state.lesson >= 0 and not state.is_trouble:
         hint, kind = _in_a_lesson(run, state)
@@ -79,7 +75,7 @@ def _narration(run: Recording, state: PageState) -> tuple[str, Child, str]:
     tells = is_story(state.name) and not run.cluster.breaks
     to_try = None if state.beside or tells else what_to_try(run, at)
     if state.note == ELSEWHERE:
-        return headline, [state.note, " ", el("button", "Start the quiz", data_do="quiz begin")], ""
+        return headline, [state.note, " ", button("Start the quiz", "quiz begin")], ""
     if state.note:
         return headline, [state.note, " ", None if state.is_trouble else to_try], trouble
     if at == run.last > 0 and (is_story(state.name) or is_simulated(run)) and (end := verdict(run)):
@@ -89,24 +85,20 @@ def _narration(run: Recording, state: PageState) -> tuple[str, Child, str]:
         return end, [label, "".join(why[-1:]).rpartition(WRONG)[2]], "story"
     if at == 0 < run.last and (run.broken or is_simulated(run)) and not state.lecture:
         failure = min((step for step, _ in run.broken.values()), default=run.last)
-        to_try = el("button", "Jump to the failure", data_do=f"go {failure}")
-    told: Child = [_label(run, at, story), story] if story else new_word(run, at)
+        to_try = button("Jump to the failure", f"go {failure}")
+    # A comment may also describe the following steps.
+    goes_on = 0 < at < run.last and run.beats[at + 1].story is None and not story.startswith("Here")
+    told = [el("b", "In this part: ") if goes_on else None, story] if story else new_word(run, at)
     kind = "story" * bool(story) + " long" * (len(story) > 240)
     return headline, [told, " ", to_try, _after_a_story(run, state) if tells else None], kind
-
-
-def _label(run: Recording, at: int, story: str) -> Html | None:
-    """Return a prefix for a comment that also describes the following steps."""
-    is_ahead = goes_on(run, at) and not story.startswith("Here")
-    return el("b", "In this part: ") if is_ahead else None
 
 
 def _after_a_story(run: Recording, state: PageState) -> Child:
     """At the end of a story, offer the next one."""
     if state.at < run.last or state.lecture:
         return None
-    name = following(state.name)
-    more = el("button", f"Next story: {titles()[name]}", data_do=f"start {name}") if name else None
+    name = dict(pairwise(FIRST)).get(state.name)
+    more = name and button(f"Next story: {titles()[name]}", f"start {name}")
     return ["The story ends here. ", more]
 
 
@@ -115,8 +107,7 @@ def _context(run: Recording, state: PageState) -> Child:
     if state.lesson >= 0:
         lesson = LESSONS[state.lesson]
         helps = {"Hint": "hint", "Show me": "solve", "Try again": f"lesson {state.lesson}"}
-        buttons = [el("button", text, data_do=do) for text, do in helps.items()]
-        return el("p", el("b", f"{lesson_name(state.lesson)}: {lesson.title}"), buttons)
+        return el("p", el("b", f"{lesson_name(state.lesson)}: {lesson.title}"), buttons(helps))
     place = f"Story {state.lecture} of {len(state.stories)}" if state.lecture else "Story"
     if not state.lecture and (not is_story(state.name) or run.cluster.breaks):
         return None
@@ -134,8 +125,8 @@ def _removed(run: Recording, state: PageState) -> Html | None:
     text = "One run only" if state.beside else f"Compare with {what}"
     can_seek = not (run.has_time or state.lecture or state.lesson >= 0)
     ways = [
-        el("button", text, data_do="beside") if run.last else None,
-        el("button", "Find a failure", data_do="seek") if can_seek else None,
+        button(text, "beside") if run.last else None,
+        button("Find a failure", "seek") if can_seek else None,
     ]
     if run.own_code:
         return el("p", f"All nodes run your {run.own_code}. ", ways, cls="removed")
@@ -144,9 +135,9 @@ def _removed(run: Recording, state: PageState) -> Html | None:
 
 def is_secret(run: Recording, state: PageState) -> bool:
     """Whether the reader still has to find out which rule is missing."""
-    if state.lesson < 0 or not LESSONS[state.lesson].is_secret:
+    if state.lesson < 0 or not (lesson := LESSONS[state.lesson]).is_secret:
         return False
-    return not LESSONS[state.lesson].is_done(run) or state.rule != run.cluster.breaks
+    return not CONDITIONS[lesson.goal](run) or state.rule != run.cluster.breaks
 
 
 def _task(run: Recording, state: PageState) -> str:
@@ -160,17 +151,15 @@ def _task(run: Recording, state: PageState) -> str:
 def _in_a_lesson(run: Recording, state: PageState) -> tuple[Child, str]:
     """Return the hint of a lesson and its class: solved, failed, or still open."""
     lesson, is_at_end = LESSONS[state.lesson], state.at == run.last
-    if is_at_end and lesson.is_done(run):
+    if is_at_end and CONDITIONS[lesson.goal](run):
         if is_secret(run, state):
-            ask = (
-                "Not that one. Which rule is missing? " if state.rule else "Which rule is missing? "
-            )
-            rules = [el("button", text, data_do=f"rule {rule}") for rule, text in SUSPECTS.items()]
-            return [el("b", ask), rules], "answers"
+            ask = el("b", "Not that one. " * bool(state.rule), "Which rule is missing? ")
+            rules = [button(text, f"rule {rule}") for rule, text in COURSE.suspects.items()]
+            return [ask, rules], "answers"
         return _success(state), "solved"
-    if is_at_end and state.at > state.home and lesson.is_missed(run):
+    if is_at_end and state.at > state.home and CONDITIONS[lesson.missed_if](run):
         chosen = [c.value for c, at in run.tally.chosen.items() if at > state.home]
-        again = el("button", "Try this lesson again", data_do=f"lesson {state.lesson}")
+        again = button("Try this lesson again", f"lesson {state.lesson}")
         why = f"{chosen[0].capitalize()} was chosen" if chosen else "The nodes know the decision"
         return [f"{why}, so this attempt failed. ", lesson.hint, " ", again], "trouble"
     if state.shows_hint:
@@ -183,15 +172,12 @@ def _in_a_lesson(run: Recording, state: PageState) -> tuple[Child, str]:
 
 def _success(state: PageState) -> Child:
     """Return a lesson's moral and a link to the next one. The script saves `data-solved`."""
-    following = COURSE[COURSE.index(state.lesson) + 1 :]
+    following = SEQUENCE[SEQUENCE.index(state.lesson) + 1 :]
     text, do = ("Next lesson", f"lesson {following[0]}") if following else ("Finish", "open end")
-    badge = el("b", "\u2713 Solved! ", data_solved=state.lesson)
-    return [
-        el("b", "That is one solution. ") if state.is_shown else badge,
-        LESSONS[state.lesson].moral,
-        " ",
-        el("button", text, data_do=do, data_home=True, cls="primary"),
-    ]
+    solved = el("b", "\u2713 Solved! ", data_solved=state.lesson)
+    badge = el("b", "That is one solution. ") if state.is_shown else solved
+    moral = LESSONS[state.lesson].moral or rule_of(state.rule).rule
+    return [badge, moral, " ", button(text, do, data_home=True, cls="primary")]
 
 
 def _question(run: Recording, command: Deliver, guess: int) -> tuple[str, Child]:
@@ -199,13 +185,10 @@ def _question(run: Recording, command: Deliver, guess: int) -> tuple[str, Child]
     answers, envelope = possible_answers(run, str(command)), command.envelope
     if 0 <= guess < len(answers):
         return _correction(run, command, answers, [*answers][guess])
-    buttons = [
-        [el("button", text, data_do=f"guess {i}", data_home=not i), " "]
-        for i, text in enumerate(answers)
-    ]
+    choices = [[button(text, f"guess {i}", data_home=not i), " "] for i, text in enumerate(answers)]
     heard, ballot = run.says(envelope.message), str(ballot_of(envelope.message))
     of_it = "" if ballot in heard else f" in ballot {ballot}"
-    return f"{envelope.recipient} receives{of_it}: \u201c{heard}\u201d What will it say?", buttons
+    return f"{envelope.recipient} receives{of_it}: \u201c{heard}\u201d What will it say?", choices
 
 
 def _correction(
@@ -216,10 +199,11 @@ def _correction(
     right = next(text for text, forgotten in answers.items() if not forgotten)
     says = "says nothing." if right == SILENCE else f"says: \u201c{right}\u201d"
     drop = None
-    if is_said_without(run, str(command), wrong, rule):
-        text = "Continue without the rule"
-        drop = el("button", text, data_do=f"drop {rule}", cls="danger", title=rule_of(rule).rule)
-    ways = [el("button", "Continue", data_do="say", data_home=True), " ", drop]
+    if is_said_without(run, command, wrong, rule):
+        drop = button(
+            "Continue without the rule", f"drop {rule}", "danger", title=rule_of(rule).rule
+        )
+    ways = [button("Continue", "say", data_home=True), " ", drop]
     return reason(run, command, rule), [f"{who} {says} ", ways]
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from functools import cache
 from html import escape
 from typing import TypeAlias, Union
@@ -36,6 +36,16 @@ def el(name: str, /, *children: Child, cls: str = "", **attributes: Attribute) -
         elif value is not None and value is not False:
             pairs += f'{_attribute(key)}="{_text(value)}"'
     return Html(f"<{name}{pairs}>" + ("" if name in VOID else f"{join(children)}</{name}>"))
+
+
+def button(content: Child, action: str, /, cls: str = "", **attributes: Attribute) -> Html:
+    """Return a button that sends an action when it is clicked: see `play.Page`."""
+    return el("button", content, cls=cls, data_do=action, **attributes)
+
+
+def buttons(actions: Mapping[str, str]) -> list[Html]:
+    """Return a button for each text and action."""
+    return [button(text, action) for text, action in actions.items()]
 
 
 @cache

@@ -5,12 +5,11 @@ from __future__ import annotations
 from functools import cache
 
 from paxos.lab._html import board, dialogs, header, panels
-from paxos.lab._html.comparison import side_by_side
-from paxos.lab._html.diagram import picture_of
-from paxos.lab._html.markup import Child, Html, el, join
+from paxos.lab._html.diagram import picture_of, side_by_side
+from paxos.lab._html.markup import Html, button, buttons, el, join
 from paxos.lab._model.recording import Recording
 from paxos.lab._text.hints import next_letters
-from paxos.lab._text.lessons import DEMO, LESSONS, SUMMARY
+from paxos.lab._text.lessons import COURSE, LESSONS
 from paxos.lab._text.stories import is_story
 from paxos.lab.state import FRESH, PageState
 from paxos.proof.scenario.diagram.picture import Picture
@@ -54,31 +53,25 @@ def body(run: Recording, state: PageState, width: int) -> Html:
 def _header(state: PageState) -> Html:
     box = el("input", type="checkbox", role="switch", data_do="terms", checked=state.paper)
     terms = el("label", box, " Paper terms", title="Prepare, Promise, Accept, Accepted")
-    buttons = [
-        el("button", "Start over", data_do="start"),
-        el("button", "Lessons", data_do="open lessons"),
-        el("button", "Stories", data_do="open stories"),
-        el("button", "Cluster", data_do="open cluster"),
-        el("button", "Glossary", data_do="open words"),
-        el("button", "Break a rule", data_do="open rules", cls="danger"),
-    ]
     if state.lecture:
-        more = state.lecture <= len(state.stories)
         following = "Summary" if state.lecture == len(state.stories) else "Next story"
-        buttons = [
-            *[el("button", following, data_do=f"lecture {state.lecture + 1}")] * more,
-            *[el("button", "Picture", data_do="open picture")] * more,
-            el("button", "Choose stories", data_do="open lecture"),
-            el("button", "End the lecture", data_do="start"),
-        ]
-    return el("header", el("h1", "Paxos lab"), el("nav", terms, buttons))
+        ahead = buttons({following: f"lecture {state.lecture + 1}", "Picture": "open picture"})
+        menu = ahead * (state.lecture <= len(state.stories))
+        menu += buttons({"Choose stories": "open lecture", "End the lecture": "start"})
+    else:
+        menu = buttons(
+            {"Start over": "start", "Lessons": "open lessons", "Stories": "open stories"}
+        )
+        menu += buttons({"Cluster": "open cluster", "Glossary": "open words"})
+        menu.append(button("Break a rule", "open rules", cls="danger"))
+    return el("header", el("h1", "Paxos lab"), el("nav", terms, menu))
 
 
 @cache
 def demo() -> Recording:
     """Return the run that the first screen plays. Each of its beats has a comment."""
     run = Recording(FRESH.strip())
-    for line, comment in DEMO:
+    for line, comment in COURSE.demo:
         run.perform(line, comment)
         run.settle()
     return run
@@ -99,32 +92,27 @@ def _welcome(state: PageState, width: int) -> Html:
         cls="demo", data_key="demo", aria_label="An example run",
     )  # fmt: skip
     wishes = [
-        el("button", el("b", name), f" {board.drink(run, name).capitalize()}, please!",
-           data_do=f"act propose {name} {board.drink(run, name)}", data_next=board.NEXT_LETTER)
+        el("button", el("b", name), f" {run.drink(name).capitalize()}, please!",
+           data_do=f"act propose {name} {run.drink(name)}", data_next=board.NEXT_LETTER)
         for name in run.cluster.node_ids
     ]  # fmt: skip
     turn = [
         el("button", "Pause", data_pause=True),
-        el("button", "Take over from here", data_do=f"demo {run.last}", cls="primary take"),
+        button("Take over from here", f"demo {run.last}", cls="primary take"),
         el("span", "or start your own run:"),
     ]
     doors = [el("button", el("b", title), about, data_do=do) for do, title, about in DOORS]
-    code = el("button", "See the code", data_do="open code")
-    about = el(
-        "p", "Every step here runs the real code of the Plain Paxos library. ", code, _quiz(state)
-    )
-    return el(
-        "main", stage, el("p", turn, wishes, cls="wishes"), el("div", doors, about, cls="doors")
-    )
+    code = button("See the code", "open code")
+    about = "Every step here runs the real code of the Plain Paxos library. "
+    more = el("div", doors, el("p", about, code, _quiz(state)), cls="doors")
+    return el("main", stage, el("p", turn, wishes, cls="wishes"), more)
 
 
 def _summary(state: PageState) -> Html:
-    points = [el("li", el("b", title), " ", text) for title, text in SUMMARY]
-    previous = f"lecture {state.lecture - 1} end"
-    back = el("button", "\u25c0 Back", data_do=previous, data_keys="ArrowLeft PageUp")
-    lessons = el("button", "Take the lessons", data_do="lesson 0", cls="primary")
+    back = button("\u25c0 Back", f"lecture {state.lecture - 1} end", data_keys="ArrowLeft PageUp")
+    lessons = button("Take the lessons", "lesson 0", cls="primary")
     title = el("p", "Why Paxos never chooses two values", cls="now")
-    return el("main", title, el("ol", points), el("p", back, " ", lessons))
+    return el("main", title, el("ol", dialogs.POINTS), el("p", back, " ", lessons))
 
 
 def _row(run: Recording) -> int:
@@ -138,9 +126,8 @@ def _picture(run: Recording, state: PageState, width: int) -> Picture:
         row = max(34, min(46, 170 // len(run.visible_nodes)))
         return picture_of(run, state.at, width - 24, row, 12, paper=state.paper)
     is_watching, row = is_story(state.name), _row(run)
-    room = (
-        min(width, WIDEST) - MARGIN - (LOG_CARD if run.is_log else CARD) - INBOX * (not is_watching)
-    )
+    nodes = (LOG_CARD if run.is_log else CARD) + INBOX * (not is_watching)
+    room = min(width, WIDEST) - MARGIN - nodes
     font = min(18 if state.lecture else 16 if is_watching else 15, row // 4 + 1)
     return picture_of(run, state.at, room, row, font, paper=state.paper)
 
@@ -150,16 +137,11 @@ def _board(run: Recording, state: PageState, width: int) -> Html:
     is_led = state.at == run.last and state.lesson < 1
     wanted = next_letters(run) if is_led else frozenset[int]()
     waiting, room = run.in_flight(state.at), 4 if width < NARROW else _row(run) // board.LETTER
-    nodes = [
-        el(
-            "li",
-            None if is_story(state.name) else board.inbox(run, state, name, waiting, room, wanted),
-            board.card(run, state, name),
-            cls="node",
-            data_key=f"node-{name}",
-        )
-        for name in run.visible_nodes
-    ]
+    nodes, is_watching = list[Html](), is_story(state.name)
+    for name in run.visible_nodes:
+        inbox = None if is_watching else board.inbox(run, state, name, waiting, room, wanted)
+        card = board.card(run, state, name)
+        nodes.append(el("li", inbox, card, cls="node", data_key=f"node-{name}"))
     picture = Html(_picture(run, state, width).inline())
     css = f"board row-{_row(run)}{' compact' * (_row(run) < 90)}"
     return el("main", el("ol", nodes, cls="nodes"), picture, cls=css, data_key="board")
@@ -178,18 +160,11 @@ def _controls(run: Recording, state: PageState) -> Html:
         following = f"lecture {state.lecture + 1}"
     if at == 0 and state.lecture > 1:
         back = f"lecture {state.lecture - 1} end"
-    if state.plays:
-        play, can_play = "Pause", True
-    elif at < last:
-        play, can_play = "Play", True
-    elif run.has_time:
-        play, can_play = "Let time pass", True
-    else:
-        play, can_play = "Deliver everything", bool(run.deliverable())
+    at_the_end = "Let time pass" if run.has_time else "Deliver everything"
+    play = "Pause" if state.plays else "Play" if at < last else at_the_end
+    can_play = state.plays or at < last or run.has_time or run.deliverable()
     keys = {"go 0": "Home", f"go {last}": "End"}
-    take: Child = el(
-        "button", "Take over", data_do="take", title="Deliver and drop messages yourself"
-    )
+    take = button("Take over", "take", title="Deliver and drop messages yourself")
     return el(
         "section",
         el("button", "◀", el("span", " Back"), data_do=back, data_keys="ArrowLeft PageUp",

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import json
 import re
+from collections.abc import Iterable, Iterator
 from functools import lru_cache
 from itertools import combinations
 from math import cos, pi, sin
 
-from paxos.lab._html.colors import LEGEND, MARKS, color
+from paxos.lab._html.board import abbreviated, color, slots_at
 from paxos.lab._html.header import is_secret
-from paxos.lab._html.log_board import log_tools, slots_table
-from paxos.lab._html.markup import Child, Html, el
-from paxos.lab._model.outlook import may_vote
+from paxos.lab._html.markup import Child, Html, button, buttons, el
+from paxos.lab._model.ballot_status import may_vote
 from paxos.lab._model.recording import Recording
-from paxos.lab._model.tally import Candidate
+from paxos.lab._model.tally import up_to
 from paxos.lab._text.stories import is_story
 from paxos.lab.state import FRESH, PageState
 from paxos.messages import ProposalID
@@ -43,6 +43,7 @@ LOG_INVARIANT_LABELS = {
     "reads-are-fresh": "Reads are fresh",
 }
 
+MARKS = {"voted": "voted", "may": "may still vote", "never": "promised higher, or lost its disk"}
 MAX_BALLOTS = 3
 
 
@@ -50,7 +51,7 @@ def below(run: Recording, state: PageState) -> Html:
     """Return the lower part. A lecture and a reader's first ballot show only the votes."""
     at = state.at
     is_first = len(run.tally.ballots) < 2 and not run.tally.chosen and state.lesson < 1
-    parts: list[Child] = [slots_table(run, at) if run.is_log else _votes(run, at)]
+    parts: list[Child] = [_slots(run, at) if run.is_log else _votes(run, at)]
     if not state.lecture and not (is_first and run.text_until(0) == FRESH):
         links = ring(run.visible_nodes, run.beats[at].cut, is_live=True)
         parts += [
@@ -58,66 +59,80 @@ def below(run: Recording, state: PageState) -> Html:
             el("section", el("h3", "Links ", el("small", "click to cut")), links, cls="cables"),
             _invariants(run, at),
         ]
-    tools = log_tools(run, at) if run.is_log and not is_story(state.name) else None
+    tools = _log_tools(run, at) if run.is_log and not is_story(state.name) else None
     return el("section", tools, parts, cls="below", aria_label="More about this step")
 
 
 def _votes(run: Recording, at: int) -> Html:
     """Return the table of ballots: who has voted, who still may, and the possible outcome."""
-    begun = [ballot for ballot, first in run.tally.ballots.items() if first <= at]
-    won = {c.value: c.id for c, when in reversed(run.tally.chosen.items()) if when <= at}
+    begun = up_to(at, run.tally.ballots)
+    won = {c.value: c.id for c in reversed(up_to(at, run.tally.chosen))}
     shown = sorted(begun, key=lambda ballot: ballot in won.values())[-MAX_BALLOTS:]
     rows = [_ballot(run, at, ballot) for ballot in begun if ballot in shown]
     heading = el("h3", "Votes ", el("small", "the global view: no node sees this"))
-    table: Child = [el("table", rows), LEGEND] if rows else "No ballot yet."
+    key = [
+        [el("i", "A" * (mark == "never"), cls=mark), f" {text} "] for mark, text in MARKS.items()
+    ]
+    table: Child = [el("table", rows), el("p", key, cls="legend")] if rows else "No ballot yet."
     return el("section", heading, table, cls="ballots")
 
 
-def _ballot(run: Recording, at: int, ballot: ProposalID) -> list[Html]:
-    """Return a ballot's rows. If a rule is removed, a ballot may propose two values."""
-    tally, may = run.tally, may_vote(run, at, ballot)
-    candidates = [c for c, when in tally.proposed.items() if c.id == ballot and when <= at]
+def _ballot(run: Recording, at: int, ballot: ProposalID) -> Iterator[Html]:
+    """Yield a ballot's rows. If a rule is removed, a ballot may propose two values."""
+    quorums, may = run.cluster.real_quorums, may_vote(run, at, ballot)
+
+    def row(voters: list[str], *told: Child) -> Html:
+        dots = el("td", _dots(quorums.members, voters, may))
+        return el("tr", el("th", str(ballot)), dots, el("td", told), cls=color(run, ballot))
+
+    candidates = [c for c in up_to(at, run.tally.proposed) if c.id == ballot]
     if not candidates:
         view = run.beats[at].nodes[ballot.node_id]
         is_active = view.ballot == ballot and view.phase is Phase.PREPARING and not view.knows
-        told = el("td", "is collecting promises" if is_active else "has proposed nothing")
-        return [_ballot_row(run, ballot, [], may, told)]
-    rows: list[Html] = []
-    chosen = {c.value for c, when in tally.chosen.items() if when <= at}
+        yield row([], "is collecting promises" if is_active else "has proposed nothing")
+    chosen = {c.value for c in up_to(at, run.tally.chosen)}
     for candidate in candidates:
-        voters = tally.voters_of(candidate, at)
-        fate = _fate(run, candidate, voters, may, chosen)
-        told = el("td", el("b", shortened(candidate.value, 9, 1)), fate)
-        rows.append(_ballot_row(run, ballot, voters, may, told))
-    return rows
+        voters, css = run.tally.voters_of(candidate, at), ""
+        if quorums.has_phase2(voters):
+            fate, css = " is chosen", "won"
+        elif not quorums.has_phase2({*voters, *may}):
+            fate = f" {'has no quorum' if run.cluster.breaks else 'cannot be chosen'} in {ballot}"
+        elif candidate.value in chosen:
+            fate = " again: it stays chosen"
+        else:
+            fate = " may be chosen, too" if chosen else " may still be chosen"
+        yield row(voters, el("b", shortened(candidate.value, 9, 1)), el("span", fate, cls=css))
 
 
-def _fate(
-    run: Recording, candidate: Candidate, voters: list[str], may: list[str], chosen: set[str]
-) -> Html:
-    """Describe the possible outcome of a proposal, given the values chosen so far."""
-    ballot, value, _ = candidate
-    quorums = run.cluster.real_quorums
-    if quorums.has_phase2(voters):
-        return el("span", " is chosen", cls="won")
-    if not quorums.has_phase2({*voters, *may}):
-        return el(
-            "span", f" {'has no quorum' if run.cluster.breaks else 'cannot be chosen'} in {ballot}"
-        )
-    if value in chosen:
-        return el("span", " again: it stays chosen")
-    return el("span", " may be chosen, too" if chosen else " may still be chosen")
+def _slots(run: Recording, at: int) -> Html:
+    """Return the votes in each slot: a row for each ballot, then a row of the chosen entries."""
+    slots, tally = slots_at(run, at), run.tally
+    shown = [c for c in up_to(at, tally.proposed) if c.slot in slots]
+    rows = [el("tr", el("th", "ballot"), [el("th", f"slot {slot}") for slot in slots])]
+    for ballot in sorted({c.id for c in shown})[-MAX_BALLOTS:]:
+        may = [name for name, view in run.beats[at].nodes.items() if view.promised <= ballot]
+        cells = [el("th", str(ballot), cls=color(run, ballot))]
+        for slot in slots:
+            here = [c for c in shown if (c.id, c.slot) == (ballot, slot)]
+            dots = [
+                _dots(tally.quorums_at(slot).members, tally.voters_of(c, at), may) for c in here
+            ]
+            title = ", ".join(c.value for c in here)
+            cells.append(el("td", dots, cls=color(run, ballot) if here else "", title=title))
+        rows.append(el("tr", cells))
+    chosen = {c.slot: c.value for c in up_to(at, tally.chosen)}
+    last = [el("td", abbreviated(chosen.get(slot, "")), cls="won") for slot in slots]
+    heading = el("h3", "The log ", el("small", "who voted where: no node sees this"))
+    table = el("table", rows, el("tr", el("th", "chosen"), last))
+    boxes = "In a node's log, an outlined slot is a vote, and a filled one is known to be chosen."
+    return el("section", heading, table, el("p", boxes, cls="legend"), cls="slots")
 
 
-def _ballot_row(
-    run: Recording, ballot: ProposalID, voters: list[str], may: list[str], told: Html
-) -> Html:
-    marks = {
-        name: "voted" if name in voters else "may" if name in may else "never"
-        for name in run.cluster.real_quorums.members
-    }
-    dots = [el("i", name, cls=mark, title=f"{name} {MARKS[mark]}") for name, mark in marks.items()]
-    return el("tr", el("th", str(ballot)), el("td", dots), told, cls=color(run, ballot))
+def _dots(members: Iterable[str], voters: list[str], may: list[str]) -> Iterator[Html]:
+    """Yield a mark for each member: it has voted, it still may, or it never will."""
+    for name in members:
+        mark = "voted" if name in voters else "may" if name in may else "never"
+        yield el("i", name, cls=mark, title=f"{name} {MARKS[mark]}")
 
 
 def _script(run: Recording, at: int, *, is_secret: bool) -> Html:
@@ -130,12 +145,12 @@ def _script(run: Recording, at: int, *, is_secret: bool) -> Html:
     for place in range(first, min(first + 4, run.last + 1)):
         command = run.steps_of(place)[0].partition(" breaks=" if is_secret else "\n")[0]
         text = run.beats[place].caption.text if run.is_log and place else _unescaped(command)
-        button = el("button", text, data_do=f"go {place}", title=command[:200])
-        lines.append(el("li", button, cls="here" * (place == at)))
+        go = button(text, f"go {place}", title=command[:200])
+        lines.append(el("li", go, cls="here" * (place == at)))
     ways = [
-        el("button", "Share", data_do="open share", title="Copy this run as an exercise"),
-        el("button", "Picture", data_do="open picture"),
-        el("button", "Code", data_do="open code", title="See the code behind this step"),
+        button("Share", "open share", title="Copy this run as an exercise"),
+        button("Picture", "open picture"),
+        button("Code", "open code", title="See the code behind this step"),
     ]
     example = "ask A get tea" if run.is_log else "crash A"
     field = el("input", name="line", placeholder=f"Type a command: {example}", aria_label="Command")
@@ -160,12 +175,12 @@ def ring(names: tuple[str, ...], cut: frozenset[Link], *, is_live: bool) -> Html
     for a, b in combinations(names, 2):
         (x1, y1), (x2, y2), is_cut = places[a], places[b], (a, b) in cut or (b, a) in cut
         lines = [el("line", x1=x1, y1=y1, x2=x2, y2=y2, cls=css) for css in ("grip", "wire")]
-        button = el(
+        cable = el(
             "g", lines, cls="cable cut" if is_cut else "cable", role="button", tabindex=0,
             data_key=f"cable-{a}-{b}", data_do=f"act {'heal' if is_cut else 'cut'} {a}-{b}",
             aria_label=f"{'Restore' if is_cut else 'Cut'} the link between {a} and {b}",
         )  # fmt: skip
-        links.append(button if is_live else lines[1])
+        links.append(cable if is_live else lines[1])
     ends = [
         el("g", el("circle", r=34), el("text", name, y=12),
            el("text", y=58 if y > 99 else -44, cls="status"),
@@ -178,19 +193,33 @@ def ring(names: tuple[str, ...], cut: frozenset[Link], *, is_live: bool) -> Html
 
 def _invariants(run: Recording, at: int) -> Html:
     """Return the list of invariants. A violated one links to the step that violated it."""
-    broken = {name: told for name, told in run.broken.items() if told[0] <= at}
-    laws = LOG_INVARIANT_LABELS if run.is_log else INVARIANT_LABELS
-    others = {name: name.replace("-", " ").capitalize() for name in broken if name not in laws}
-    rows = [
-        _violation(text, *broken[name]) if name in broken else el("li", f"✓ {text}")
-        for name, text in (laws | others).items()
-    ]
-    seek = None
-    if not (run.has_time or run.cluster.breaks):
-        title = "Try everything that can follow from here"
-        seek = el("button", "Find a failure", data_do="seek", title=title)
-    return el("section", el("h3", "Invariants ", seek), el("ul", rows), cls="laws")
+    labels = LOG_INVARIANT_LABELS if run.is_log else INVARIANT_LABELS
+    rows = {name: el("li", f"✓ {text}") for name, text in labels.items()}
+    for name, (step, sentence) in run.broken.items():
+        if step <= at:
+            text = labels.get(name, name.replace("-", " ").capitalize())
+            rows[name] = el("li", button(f"✕ {text}", f"go {step}", title=sentence), cls="broken")
+    seek = button("Find a failure", "seek", title="Try everything that can follow from here")
+    heading = el("h3", "Invariants ", None if run.has_time or run.cluster.breaks else seek)
+    return el("section", heading, el("ul", rows.values()), cls="laws")
 
 
-def _violation(text: str, at: int, sentence: str) -> Html:
-    return el("li", el("button", f"✕ {text}", data_do=f"go {at}", title=sentence), cls="broken")
+def _log_tools(run: Recording, at: int) -> Html:
+    """Return buttons for a read, a membership change and a snapshot."""
+    nodes = run.beats[at].nodes
+    leaders = [name for name, view in nodes.items() if view.is_up and view.leads]
+    leader = max(leaders, key=lambda name: nodes[name].ballot, default="")
+    next_slot = max(view.below for view in nodes.values())
+    members = run.tally.quorums_at(next_slot + run.cluster.window).members
+    readers = [name for name in members[:3] if nodes[name].is_up]
+    tools = {f"Read key tea at {name}": f"act ask {name} get tea" for name in readers}
+    if leader:
+        for name in [name for name in nodes if name not in members][:1]:
+            grown = " ".join([*members, name])
+            tools[f"Add node {name}"] = f"join {name} ask {leader} members {grown}"
+        for name in [name for name in members if name != leader][-1:]:
+            others = " ".join(member for member in members if member != name)
+            tools[f"Remove node {name}"] = f"act ask {leader} members {others}"
+        if run.cluster.snapshot <= 20:
+            tools["Write until a snapshot"] = f"snapshot {leader}"
+    return el("p", buttons(tools), cls="tools")

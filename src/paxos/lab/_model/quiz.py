@@ -6,18 +6,27 @@ reader overlooked.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
-from msgspec.structs import replace
+from contextlib import suppress
 
 from paxos.errors import ConflictError, MisuseError
 from paxos.lab._model.recording import Recording
-from paxos.messages import NO_VALUE, Accept, Accepted, Chosen, Envelope, Message, Promise, Proposal
-from paxos.node import Acceptor, Learner, Node, Proposer
+from paxos.messages import (
+    NO_VALUE,
+    Accept,
+    Accepted,
+    Chosen,
+    Envelope,
+    Message,
+    Prepare,
+    Promise,
+    Proposal,
+)
+from paxos.node import Node
 from paxos.proof.rules.breakage import Breakage
 from paxos.proof.rules.mutants import MUTANTS
 from paxos.proof.rules.table import CHAPTERS, rule_of
 from paxos.proof.scenario.commands import Deliver, parse
+from paxos.proof.scenario.diagram.chart import ballot_of
 from paxos.proof.scenario.words import says
 
 ROLE_RULES = [rule.id for _, rules in CHAPTERS[:3] for rule in rules if rule.classes]
@@ -44,14 +53,13 @@ def possible_answers(run: Recording, line: str) -> dict[str, str]:
     node: Node[str] = process.machine.node
     answers = {_answer(node, envelope): ""}
     for rule in ROLE_RULES:
-        try:
+        with suppress(ConflictError):  # this mutant would halt
             answers.setdefault(_answer(_without(MUTANTS[rule], node), envelope), rule)
-        except ConflictError:  # this mutant would halt
-            continue
     sent = next((e.message for e in node.receive(envelope).messages), None)
-    if isinstance(sent, Accept):
-        for wrong, rule in _instead_of(sent.proposal, node):
-            answers.setdefault(wrong, rule)
+    if isinstance(sent, Accept):  # two common mistakes: ignoring votes, and counting promises
+        if (own := node.proposer.value) is not NO_VALUE:
+            answers.setdefault(says(Accept(Proposal(sent.proposal.id, own))), "adopts-a-vote")
+        answers.setdefault(says(Chosen(sent.proposal)), "quorum-of-votes")
     wanted = run.beats[-1].nodes[envelope.sender.node_id].wants
     if isinstance(sent, Promise) and wanted and "promises" not in run.words:  # the first question
         answers.setdefault(says(Accepted(Proposal(sent.id, wanted))), "quorum-of-promises")
@@ -64,26 +72,17 @@ def text_without(run: Recording, at: int, rule: str) -> str:
     return "\n".join([f"{opening} breaks={rule_of(rule).id}", *lines])
 
 
-def is_said_without(run: Recording, line: str, answer: str, rule: str) -> bool:
+def is_said_without(run: Recording, command: Deliver, answer: str, rule: str) -> bool:
     """Whether the node really gives this answer when the run is replayed without the rule."""
     opening, *lines = text_without(run, run.last, rule).split("\n")
     other = Recording(opening)
     try:
-        for step in (*lines, line):
+        for step in (*lines, str(command)):
             other.perform(step)
     except MisuseError:  # an earlier step is impossible without the rule
         return False
-    command = parse(line)
-    who = command.envelope.recipient if isinstance(command, Deliver) else ""
-    sent = [e for e in other.sent_in(other.last) if e.sender.node_id == who]
-    return answer in {says(envelope.message) for envelope in sent}
-
-
-def _instead_of(proposal: Proposal[str], node: Node[str]) -> Iterator[tuple[str, str]]:
-    """Yield two common wrong answers: ignoring reported votes, and counting promises as votes."""
-    if node.proposer.value is not NO_VALUE:
-        yield says(Accept(Proposal(proposal.id, node.proposer.value))), "adopts-a-vote"
-    yield says(Chosen(proposal)), "quorum-of-votes"
+    who, sent = command.envelope.recipient, other.sent_in(other.last)
+    return answer in {says(envelope.message) for envelope in sent if envelope.sender.node_id == who}
 
 
 def _answer(node: Node[str], envelope: Envelope[Message[str]]) -> str:
@@ -93,10 +92,46 @@ def _answer(node: Node[str], envelope: Envelope[Message[str]]) -> str:
 
 def _without(breakage: Breakage, node: Node[str]) -> Node[str]:
     """Return a copy of a node that uses the mutant's classes."""
-    made = replace(
-        node,
-        acceptor=breakage.made_part(Acceptor[str], node.acceptor),
-        proposer=breakage.made_part(Proposer[str], node.proposer),
-        learner=breakage.made_part(Learner[str], node.learner),
-    )
-    return breakage.made_part(Node[str], made)
+    return breakage.made_part(Node[str], breakage.with_roles(node))
+
+
+OWN_VOTE = "voted for {view.vote.value} in {view.vote.id}"
+
+REASONS = {
+    "promise-refuses-lower": "has promised {view.promised}, and votes in no lower ballot",
+    "promise-never-falls": "has promised {view.promised}, and says no to lower ballots",
+    "promise-tells-of-the-vote": f"{OWN_VOTE}, and its yes must report that",
+    "promise-tells-the-voted-id": f"{OWN_VOTE}, and in no later ballot",
+    "equal-prepare-equal-answer": (
+        "has voted in {ballot} already, so this question comes too late"
+    ),
+    "vote-may-change": f"{OWN_VOTE}, but may vote for another value in a higher ballot",
+    "adopts-the-highest": "must propose the value of the highest ballot reported",
+    "promises-of-this-ballot": (
+        "has moved on to {view.ballot}, where a yes to {ballot} does not count"
+    ),
+    "each-promiser-once": "counts only one yes of {sender}",
+    "one-value-a-ballot": "proposes only once in each ballot",
+    "quorum-of-votes": "has promises, but nobody has voted in {ballot} yet",
+    "votes-of-one-ballot": "has received votes in different ballots, and they do not add up",
+    "each-voter-once": "counts only one vote of {sender}",
+}
+"""The fact that a wrong answer overlooks, by rule ID."""
+
+
+def reason(run: Recording, command: Deliver, rule: str) -> str:
+    """Explain why an answer that overlooks this rule is wrong."""
+    if rule.startswith("adopts-"):
+        after = run.until(run.last)
+        after.perform(str(command))
+        told = after.beats[-1].caption
+        if told.mark.startswith("must"):
+            return f"No. {told.text}"
+    sender, name = command.envelope.sender.node_id, command.envelope.recipient
+    message, view = command.envelope.message, run.beats[-1].nodes[name]
+    if rule == "quorum-of-promises" and isinstance(message, Prepare):
+        return f"No. {sender} has only asked to begin."
+    if rule in REASONS:
+        why = REASONS[rule].format(view=view, ballot=ballot_of(message), sender=sender)
+        return f"No. {name} {why}."
+    return f"No. That forgets a rule: {rule_of(rule).rule}"

@@ -7,25 +7,17 @@ This module implements no Paxos: all its data comes from nodes, disks, messages 
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from copy import copy, deepcopy
 from dataclasses import dataclass, field, replace
 from operator import attrgetter
 from typing import Any, NamedTuple
 
-from paxos.engine.rpc import LogCall
 from paxos.errors import MisuseError
-from paxos.lab._model.tally import Choice, VoteCount
+from paxos.lab._model.tally import VoteCount
 from paxos.lab._model.view import view_of, view_of_log_node
-from paxos.lab._text.captions import (
-    Caption,
-    StepFacts,
-    caption,
-    caption_of_links,
-    caption_of_losses,
-    text_of_broken,
-)
+from paxos.lab._text.captions import Caption, StepFacts, caption, caption_of_links, text_of_broken
 from paxos.lab._text.log_captions import log_caption, log_says
 from paxos.log.events import EntryChosen
 from paxos.log.messages import Confirm, Confirmed
@@ -35,6 +27,7 @@ from paxos.proof.rules.table import RULES
 from paxos.proof.scenario import commands
 from paxos.proof.scenario.cluster import Kind
 from paxos.proof.scenario.commands import Link
+from paxos.proof.scenario.diagram.chart import ballot_of
 from paxos.proof.scenario.happenings import (
     Arrived,
     Broke,
@@ -74,6 +67,16 @@ class Letter:
     def ends(self) -> tuple[str, str]:
         """Its sender and its recipient."""
         return self.envelope.sender.node_id, self.envelope.recipient
+
+    @property
+    def message(self) -> Any:
+        """Its contents."""
+        return self.envelope.message
+
+    @property
+    def ballot(self) -> ProposalID:
+        """The ballot of its message."""
+        return ballot_of(self.envelope.message)
 
     @property
     def is_own(self) -> bool:
@@ -135,8 +138,8 @@ class Recording:
         self.broken: dict[str, tuple[int, str]] = {}
         """The first beat and a description of each violated invariant."""
 
-        self.unanswered: dict[Question[Any], int | None] = {}
-        """The pending client requests, each with the beat in which its node crashed, if it did."""
+        self.unanswered: dict[Question[Any], bool] = {}
+        """The pending client requests, and whether each was lost in a crash of its node."""
 
         self.learned: dict[tuple[str, int], ProposalID] = {}
         """The ballot in which each node learned each slot, except for slots from a snapshot."""
@@ -147,7 +150,7 @@ class Recording:
         self._newest: dict[Envelope[Any], int] = {}
         """The ID of the newest copy."""
 
-        self._followers: dict[str, bool] = {}
+        self.has_leader: dict[str, bool] = {}
         """Whether each node follows a leader."""
 
         self._copies: list[Recording] = []
@@ -165,11 +168,10 @@ class Recording:
         cluster = parse_opening(opening)
         self.is_log = isinstance(cluster, LogCluster)
         self.cluster: Any = cluster
-        self.tally = VoteCount(
-            cluster.initial.at(0).quorums
-            if isinstance(cluster, LogCluster)
-            else cluster.real_quorums
-        )
+        self.says: Callable[[Any], str] = log_says if self.is_log else says
+        """Puts a message into words."""
+
+        self.tally = VoteCount(cluster.real_quorums)
         self.player = Player(cluster, self._listen)
         self.beats = [Beat(Caption(""), self._look(), frozenset(), story, steps=1)]
         self._track_messages(self.player.happenings, 0)
@@ -197,6 +199,11 @@ class Recording:
         breaks: str | None = self.cluster.breaks
         return "" if breaks is None or breaks in {rule.id for rule in RULES} else breaks
 
+    def drink(self, name: str) -> str:
+        """Return the value that a node proposes by default."""
+        place: int = self.cluster.node_ids.index(name)
+        return DRINKS[place % len(DRINKS)]
+
     def perform(self, line: str, story: str | None = None) -> None:
         """Play a line. If it is impossible now, raise `MisuseError` and change nothing.
 
@@ -211,14 +218,12 @@ class Recording:
         self._begins_part = False
         try:
             self.player.perform(line)
-        except MisuseError:
-            raise
         except Exception as error:
-            if not self.own_code:
+            if isinstance(error, MisuseError) or not self.own_code:
                 raise
             raise OwnCodeError(f"{line} fails: {text_of_error(error)}") from error
         if self.player.cut != cut:
-            self._add(line, caption_of_links(cut, self.player.cut), self.beats[-1].nodes, 0)
+            self._add(line, caption_of_links(cut, self.player.cut))
         if len(self._steps) == first and story:  # the comment describes the last beat
             self.beats[-1].story, self._story = self.beats[-1].story or story, None
         if len(self._steps) > first:
@@ -230,8 +235,14 @@ class Recording:
 
     def settle(self) -> None:
         """Deliver the messages that nodes sent to themselves, which need no network."""
-        while line := next(self._own_deliveries(), ""):
-            self.perform(line)
+        player = self.player
+        while own := [
+            envelope
+            for envelope in player.undelivered
+            if envelope.sender.node_id == envelope.recipient
+            and player.servers[envelope.recipient].is_up
+        ]:
+            self.perform(str(player.delivery_of(own[0])))
 
     def keep_pace(self, steps: Iterable[str], *, is_first: bool = False) -> None:
         """Play the steps of another run's beat as one beat, skipping impossible ones."""
@@ -243,17 +254,11 @@ class Recording:
                 self.perform(line)
             except MisuseError as error:
                 told = Caption(f"That is impossible here: {_why_impossible(line, error)}.", -1)
-                self.beats[-1].caption = max(self.beats[-1].caption, told, key=_rank)
+                self.beats[-1].caption = max(self.beats[-1].caption, told, key=attrgetter("rank"))
         self._keeps_pace = False
         self.beats[-1].cut = self.player.cut
         if not self.beats[-1].caption.text:
             self.beats[-1].caption = NOTHING_NEW
-
-    def _own_deliveries(self) -> Iterator[str]:
-        for envelope in self.player.undelivered:
-            node_id = envelope.recipient
-            if envelope.sender.node_id == node_id and self.player.servers[node_id].is_up:
-                yield str(self.player.delivery_of(envelope))
 
     def in_flight(self, at: int) -> list[Letter]:
         """Return the messages between nodes that are in flight after this beat."""
@@ -267,34 +272,21 @@ class Recording:
         """
         at = self.last if at is None else at
         cut, nodes = self.beats[at].cut, self.beats[at].nodes
-        return [
-            letter
-            for letter in self.in_flight(at)
-            if letter.ends not in cut and nodes[letter.ends[1]].is_up
-        ]
+        return [m for m in self.in_flight(at) if m.ends not in cut and nodes[m.ends[1]].is_up]
 
     def sent_in(self, at: int) -> set[Envelope[Any]]:
         """Return the messages that were sent in a beat."""
         first, end = (side(self.letters, at, key=_sent) for side in (bisect_left, bisect_right))
         return {letter.envelope for letter in self.letters[first:end]}
 
-    @property
-    def says(self) -> Callable[[Any], str]:
-        """The function that puts a message into words."""
-        return log_says if self.is_log else says
-
     def line_of(self, letter: Letter, at: int) -> str:
         """Return the command that delivers a message at the end of this beat."""
         if not self.is_log:
             return f"deliver {text_of_envelope(letter.envelope)}"
-        kind = type(letter.envelope.message).__name__
-        sent = self.letters[letter.id + 1 : bisect_right(self.letters, at, key=_sent)]
-        newer = [  # `arrive` counts messages of one kind from the newest
-            other
-            for other in sent
-            if other.ends == letter.ends and type(other.envelope.message).__name__ == kind
-        ]
-        return f"arrive {'>'.join(letter.ends)} {kind} {len(newer)}"
+        kind = type(letter.message).__name__  # `arrive` counts messages of one kind from the newest
+        later = self.letters[letter.id + 1 : bisect_right(self.letters, at, key=_sent)]
+        newer = sum(m.ends == letter.ends and type(m.message).__name__ == kind for m in later)
+        return f"arrive {'>'.join(letter.ends)} {kind} {newer}"
 
     def steps_until(self, at: int) -> list[str]:
         """Return all commands up to this beat. The first one creates the cluster."""
@@ -327,13 +319,9 @@ class Recording:
         stories = {typed.first: typed.story for typed in self._typed}
         for place in range(len(run._steps), end):
             run.perform(self._steps[place], stories.get(place))
-        run._typed = [entry for entry in self._typed if entry.end <= end]
-        for typed in self._typed:
-            if typed.first < end < typed.end:  # the cut is inside a macro
-                run._typed += [
-                    Typed(stories.get(place), self._steps[place], place, place + 1)
-                    for place in range(typed.first, end)
-                ]
+        run._typed = [typed for typed in self._typed if typed.end <= end]
+        for place in range(run._typed[-1].end, end):  # the cut is inside a macro
+            run._typed.append(Typed(stories.get(place), self._steps[place], place, place + 1))
         run._copies = earlier
         return run
 
@@ -360,102 +348,71 @@ class Recording:
     def _listen(self, step: PlayedStep) -> None:
         happenings = step.happenings
         if not happenings:  # a scheduled command
-            self._add(step.line, Caption(""), self.beats[-1].nodes, 0)
+            self._add(step.line, Caption(""))
         elif isinstance(happenings[0], Lost):
             self._lose(step.line, happenings[0].envelope)
         else:
-            nodes = self._look()
-            votes = self.tally.new_votes(happenings, self._disks(nodes))
-            choices = [self.tally.count(vote) for vote in votes]
-            chosen = next(filter(None, choices), None)
-            facts = self._facts(happenings, nodes, chosen)
-            told = log_caption(facts) if self.is_log else caption(facts)
-            is_new = nodes != facts.before or facts.broke or self._is_progress(happenings)
-            if told.rank > 1 and not is_new:
-                told = told._replace(rank=1, mark="")
-            is_quiet = told.rank == 1 and nodes == facts.before
-            is_quiet &= (not self.is_log and facts.is_over) or not _left(happenings)
-            at = self._add(step.line, told, nodes, self._joins(happenings), is_quiet=is_quiet)
-            self.tally.note(happenings, votes, at)
-            self.beats[at].saved |= {e.node_id for e in happenings if isinstance(e, SaveEnded)}
-            self.tally.is_known |= any(view.knows for view in nodes.values())
-            self._track_clients(happenings, at)
+            self._add_step(step.line, happenings)
         self._track_messages(happenings, self.last)
         many = len(self._steps)
         if many - self._copied_at >= max(CHECKPOINT_INTERVAL, many // 20):
             self._copied_at = many
             self._copies += filter(None, [self._copy()])
 
-    def _track_clients(self, happenings: Iterable[TraceEvent], at: int) -> None:
-        """Track pending client requests and violated invariants."""
+    def _add_step(self, line: str, happenings: Sequence[TraceEvent]) -> None:
+        """Count the votes of a node's step, and add it with its caption."""
+        before, nodes, sent = self.beats[-1].nodes, self._look(), _left(happenings)
+        # A disk may hold a vote that was never sent. But a log's disks also hold learned entries,
+        # and a removed rule may make a disk lose votes.
+        are_disks_exact = not (self.is_log or self.cluster.breaks)
+        disks = {name: v.disk for name, v in nodes.items() if are_disks_exact and v.is_first_disk}
+        chosen = self.tally.count(happenings, disks, self.last + 1)
+        broken = (e for e in happenings if isinstance(e, Broke) and e.invariant not in self.broken)
+        is_repeat = any(envelope in self._newest for envelope in sent)
+        facts = StepFacts(self, happenings, before, nodes, chosen, next(broken, None), is_repeat)
+        told = log_caption(facts) if self.is_log else caption(facts)
+        if told.rank > 1 and not (nodes != before or facts.broke or self._is_progress(happenings)):
+            told = Caption(told.text, 1)
+        is_quiet = told.rank == 1 and nodes == before
+        is_quiet &= (not self.is_log and facts.is_over) or not sent
+        beat = self._add(line, told, self._joins(happenings), is_quiet=is_quiet)
+        beat.nodes = nodes
+        beat.saved |= {e.node_id for e in happenings if isinstance(e, SaveEnded)}
+        if told.mark and not self._prepares:
+            beat.marks[chosen.voter if chosen else facts.node_id] = told.mark
+            self.words.setdefault(told.mark.partition(" ")[0], self.last)
+        self.tally.merge_into(self.last)
+        self.tally.is_known |= any(view.knows for view in nodes.values())
         for happening in happenings:
-            if isinstance(happening, Told):
-                self._track_event(happening.node_id, happening.event)
-            elif isinstance(happening, Broke):
+            self._track(happening)
+
+    def _track(self, happening: Any) -> None:
+        """Track leaders, learned slots, pending client requests and violated invariants."""
+        match happening:
+            case Told(node_id, LeaderChanged(leader)):
+                self.has_leader[node_id] = leader.number > 0
+            case Told(node_id, EntryChosen(slot, proposal)):
+                self.learned[node_id, slot] = proposal.id
+            case Broke(invariant):
                 told = text_of_broken(happening, is_log=self.is_log)
-                self.broken.setdefault(happening.invariant, (at, told))
-            elif (question := getattr(happening, "question", None)) is not None:
-                again = [
-                    asked
-                    for asked, since in self.unanswered.items()
-                    if asked is question or (since is not None and asked.call == question.call)
-                ]
-                for asked in again:
-                    del self.unanswered[asked]
+                self.broken.setdefault(invariant, (self.last, told))
+            case Heard(question) | Replied(question):
+                self.unanswered = {
+                    asked: is_lost
+                    for asked, is_lost in self.unanswered.items()
+                    if asked is not question and not (is_lost and asked.call == question.call)
+                }
                 if isinstance(happening, Heard):
-                    self.unanswered[question] = None
-            elif isinstance(happening, Crashed):
-                self._followers[happening.node_id] = False
-                for asked, since in self.unanswered.items():
-                    if asked.node_id == happening.node_id and since is None:
-                        self.unanswered[asked] = at
-
-    def _track_event(self, node_id: str, event: Any) -> None:
-        """Track whether a node follows a leader, and which slots it learns."""
-        whole = event  # type checkers cannot infer the entry type
-        if isinstance(event, LeaderChanged):
-            self._followers[node_id] = event.leader.number > 0
-        elif isinstance(event, EntryChosen):
-            self.learned[node_id, whole.slot] = whole.proposal.id
-
-    def asked_of(self, node_id: str) -> tuple[LogCall, ...]:
-        """Return the client requests that are pending at this node."""
-        return tuple(
-            question.call
-            for question, since in self.unanswered.items()
-            if question.node_id == node_id and since is None
-        )
+                    self.unanswered[question] = False
+            case Crashed(node_id):
+                self.has_leader[node_id] = False
+                self.unanswered |= {q: True for q in self.unanswered if q.node_id == node_id}
+            case _:
+                pass
 
     def _look(self) -> dict[str, Any]:
         look = view_of_log_node if self.is_log else view_of
         return {name: look(server) for name, server in self.player.servers.items()}
-
-    def _disks(self, nodes: Mapping[str, Any]) -> dict[str, Any]:
-        """Return the disks that may hold votes that were never sent.
-
-        A log's disks also hold learned entries, and a removed rule may make a disk lose votes, so
-        neither is searched.
-        """
-        if self.is_log or self.cluster.breaks:
-            return {}
-        return {name: view.disk for name, view in nodes.items() if view.is_first_disk}
-
-    def _facts(
-        self, happenings: Sequence[TraceEvent], nodes: Mapping[str, Any], chosen: Choice | None
-    ) -> StepFacts:
-        """Collect the facts for a step's caption."""
-        before = self.beats[-1].nodes
-        broken = (e for e in happenings if isinstance(e, Broke))
-        broke = next((b for b in broken if b.invariant not in self.broken), None)
-        has_said = frozenset(_left(happenings) & self._newest.keys())
-        facts = StepFacts(happenings, before, nodes, self.cluster, chosen, broke)
-        return replace(
-            facts,
-            has_said=has_said,
-            has_voted=facts.node_id in self.tally.voters,
-            has_leader=self._followers.get(facts.node_id, False),
-            unanswered=self.asked_of(facts.node_id),
-        )
 
     def _joins(self, happenings: Sequence[TraceEvent]) -> int:
         """Return the highest rank at which this step is merged into the previous beat.
@@ -470,31 +427,26 @@ class Recording:
         return int(self.has_time)
 
     def _lose(self, line: str, envelope: Envelope[Any]) -> None:
-        nodes = self.beats[-1].nodes
+        """Add the loss of a message. Consecutive losses share a beat."""
         if isinstance(envelope.message, CHATTER):
-            self._add(line, Caption(""), nodes, 0)
+            self._add(line, Caption(""))
             return
+        sender, recipient = ends = envelope.sender.node_id, envelope.recipient
         lost = 0 if self._story else self.beats[-1].lost
-        told = caption_of_losses(lost + 1, envelope)
-        # While time passes, messages to a crashed node are lost repeatedly.
-        ends = envelope.sender.node_id, envelope.recipient
-        is_usual = ends in self.player.cut or not self.player.servers[ends[1]].is_up
+        text = f"A message from {sender} to {recipient} is lost."
         if self.has_time:  # give no count, since hidden heartbeats may be lost too
-            told = Caption("Messages are lost.", 2)
-        at = self._add(line, told, nodes, 2 if lost or (self.has_time and is_usual) else 0)
-        if lost or self.beats[at].caption is told:
-            self.beats[at].lost, self.beats[at].caption = lost + 1, told
+            text = "Messages are lost."
+        elif lost:
+            text = f"{lost + 1} messages are lost."
+        # While time passes, messages to a crashed node are lost repeatedly.
+        is_usual = ends in self.player.cut or not self.player.servers[recipient].is_up
+        told = Caption(text, 2)
+        beat = self._add(line, told, 2 if lost or (self.has_time and is_usual) else 0)
+        if lost or beat.caption is told:
+            beat.lost, beat.caption = lost + 1, told
 
-    def _add(
-        self,
-        line: str,
-        told: Caption,
-        nodes: Mapping[str, Any],
-        joins: int,
-        *,
-        is_quiet: bool = False,
-    ) -> int:
-        """Add a step, and return the index of its beat.
+    def _add(self, line: str, told: Caption, joins: int = 0, *, is_quiet: bool = False) -> Beat:
+        """Add a step, and return its beat.
 
         The step is merged into the last beat unless its rank exceeds `joins`. Consecutive messages
         that change nothing also share a beat.
@@ -504,23 +456,16 @@ class Recording:
         is_empty = self.last > 0 and beat.caption is NOTHING_NEW
         shares = is_quiet and beat.is_quiet
         begins = story or (told.rank > joins and not is_empty and not shares)
-        if self._prepares:
-            told = beat.caption
-        elif begins and not self._keeps_pace:
-            beat = Beat(told if told.text else NOTHING_NEW, nodes, self.player.cut, story)
-            beat.is_quiet = is_quiet
+        if begins and not (self._keeps_pace or self._prepares):
+            beat = Beat(told if told.text else NOTHING_NEW, beat.nodes, beat.cut, story)
+            beat.is_quiet, self._story = is_quiet, None
             self.beats.append(beat)
-            self._story = None
-        else:
+        elif not self._prepares:
             beat.is_quiet = shares
             if shares or told.rank + self._keeps_pace > beat.caption.rank:
                 beat.caption = told
-        beat.steps += 1
-        beat.nodes, beat.cut = nodes, self.player.cut
-        if told.mark:
-            beat.marks[told.node_id] = told.mark
-            self.words.setdefault(told.mark.partition(" ")[0], self.last)
-        return self.last
+        beat.steps, beat.cut = beat.steps + 1, self.player.cut
+        return beat
 
     def _is_progress(self, happenings: Sequence[TraceEvent]) -> bool:
         """Whether this step is more than a retransmission. Only timers retransmit."""
@@ -534,27 +479,23 @@ class Recording:
 
     def _track_messages(self, happenings: Iterable[TraceEvent], at: int) -> None:
         """Record when each message is sent, delivered or lost."""
-        for happening in happenings:
-            if not isinstance(happening, Left | Arrived | Lost):
+        for event in happenings:
+            if not isinstance(event, Left | Arrived | Lost):
                 continue
-            envelope = happening.envelope
+            envelope, copies = event.envelope, self._in_flight.get(event.envelope, ())
             if isinstance(envelope.message, CHATTER):
                 continue
-            copies = self._in_flight.get(envelope, ())
-            if isinstance(happening, Left):
-                id = len(self.letters)
+            if isinstance(event, Left):
+                id = self._newest[envelope] = len(self.letters)
                 self.letters.append(Letter(id, envelope, at))
                 self._in_flight[envelope] = (*copies, id)
-                self._newest[envelope] = id
                 continue
-            id = copies[0] if copies else self._newest[envelope]
+            letter = self.letters[copies[0] if copies else self._newest[envelope]]
             self._in_flight[envelope] = copies[1:]
-            letter = self.letters[id]
-            self.letters[id] = (
-                replace(letter, arrived=(*letter.arrived, at))
-                if isinstance(happening, Arrived)
-                else replace(letter, lost=at)
-            )
+            if isinstance(event, Arrived):
+                self.letters[letter.id] = replace(letter, arrived=(*letter.arrived, at))
+            else:
+                self.letters[letter.id] = replace(letter, lost=at)
 
 
 PREPARATION = "Before the story"
@@ -563,7 +504,6 @@ PREPARATION = "Before the story"
 NOTHING_NEW = Caption("Time passes, and nothing new happens.")
 
 _sent = attrgetter("sent")
-_rank = attrgetter("rank")
 
 CHECKPOINT_INTERVAL = 100
 """The minimum number of steps between checkpoints. Long runs use more."""
@@ -589,3 +529,6 @@ def _why_impossible(line: str, error: MisuseError) -> str:
 def _left(happenings: Iterable[TraceEvent]) -> set[Envelope[Any]]:
     """Return the messages that were sent in a step."""
     return {e.envelope for e in happenings if isinstance(e, Left)}
+
+
+DRINKS = ("tea", "coffee", "cocoa", "milk", "water", "juice", "soup")

@@ -6,42 +6,32 @@ next. Any other click cancels the search.
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from dataclasses import replace
 from typing import Any
 
 from paxos.errors import MisuseError
-from paxos.lab._html.board import DRINKS, drink
-from paxos.lab._model.recording import Recording
+from paxos.lab._model.recording import DRINKS, Recording
 from paxos.proof.rules.rule import FoundBy
 from paxos.proof.rules.table import rule_of
 from paxos.proof.scenario import commands
-from paxos.proof.scenario.cluster import Kind
-from paxos.proof.scenario.invariants import INVARIANTS
 from paxos.proof.verify import Bounds, Counterexample, bounds_of
 from paxos.proof.verify.counterexample import counterexample
 from paxos.proof.verify.decision_model import DecisionModel
+from paxos.proof.verify.explore import invariant_of
 from paxos.proof.verify.search import Search
 from paxos.proof.verify.table import Table
-from paxos.proof.verify.verdicts import DECIDES
 
 KNOWN = (commands.ProposeValue, commands.Deliver, commands.Crash, commands.Restart)
 """The commands that the explorer can replay before it starts."""
 
-WITHOUT_EFFECT = (
-    commands.Lose,
-    commands.LoseAll,
-    commands.Cut,
-    commands.Heal,
-    commands.TickNode,
-)
-"""Commands that the explorer skips: it already covers delayed and duplicated messages."""
+SKIPPED = (commands.Lose, commands.LoseAll, commands.Cut, commands.Heal, commands.TickNode)
+"""The commands that the explorer skips: it already covers delayed and duplicated messages."""
+
 
 STATES_PER_REQUEST = 8_000
 """How many states one request explores: about 0.1 s of work."""
 
 MAX_STATES = 400_000
-CACHE_SIZE = 2
 
 
 class FailureSearch:
@@ -49,17 +39,15 @@ class FailureSearch:
 
     def __init__(self, run: Recording, at: int) -> None:
         """Prepare the search. Raises `MisuseError` if the explorer cannot start there."""
-        if run.is_log or run.cluster.kind is not Kind.NODE:
+        if run.has_time:
             raise MisuseError("the search needs nodes without timers: start over")
         steps: list[Any] = []
         for line in run.steps_until(at)[1:]:
             step = commands.parse(line)
             if isinstance(step, KNOWN):
                 steps.append(step)
-            elif not isinstance(step, WITHOUT_EFFECT):
-                raise MisuseError(
-                    f"the search cannot start after \u201c{line}\u201d: go back first"
-                )
+            elif not isinstance(step, SKIPPED):
+                raise MisuseError(f"the search cannot start after “{line}”: go back first")
         bounds, only = _bounds(run, steps)
         table = Table(DecisionModel(bounds), only, steps)
         self._search = Search(table, look_after=STATES_PER_REQUEST)
@@ -89,10 +77,7 @@ def _bounds(run: Recording, steps: list[Any]) -> tuple[Bounds, str | None]:
     named, only = Bounds(run.cluster, (), ballots=1, hints=False), None
     if run.cluster.breaks and not run.own_code:
         rule = rule_of(run.cluster.breaks)
-        if rule.breaks == "progress":
-            only = DECIDES
-        elif rule.breaks in {invariant.id for invariant in INVARIANTS}:
-            only = rule.breaks
+        only = invariant_of(rule)
         if rule.found_by is FoundBy.EXPLORER:
             named = bounds_of(rule)
             if not steps:
@@ -101,7 +86,7 @@ def _bounds(run: Recording, steps: list[Any]) -> tuple[Bounds, str | None]:
     wishes = list(dict.fromkeys((step.node_id, step.value) for step in proposed))
     silent = [name for name in run.cluster.node_ids if name not in dict(wishes)]
     more = max(2, len(named.proposals)) - len(wishes)
-    wishes += [(name, drink(run, name)) for name in silent[: max(0, more)]]
+    wishes += [(name, run.drink(name)) for name in silent[: max(0, more)]]
     ballots = max(2, len(proposed) + named.ballots)
     crashes = named.crashes + sum(isinstance(step, commands.Crash) for step in steps)
     bounds = replace(named, cluster=run.cluster, proposals=tuple(wishes), number=None)
@@ -113,16 +98,3 @@ def _with_drinks(bounds: Bounds) -> Bounds:
     values = sorted({value for _, value in bounds.proposals})
     drinks = dict(zip(values, sorted(DRINKS[: len(values)]), strict=True))
     return replace(bounds, proposals=tuple((name, drinks[v]) for name, v in bounds.proposals))
-
-
-_cache: OrderedDict[tuple[str, int], FailureSearch] = OrderedDict()
-"""The most recent searches, by run and beat."""
-
-
-def search_at(place: tuple[str, int], run: Recording) -> FailureSearch:
-    """Return the search that started at this run and beat, or start one."""
-    if place not in _cache:
-        _cache[place] = FailureSearch(run, place[1])
-        while len(_cache) > CACHE_SIZE:
-            _cache.popitem(last=False)
-    return _cache[place]

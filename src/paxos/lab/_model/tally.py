@@ -8,16 +8,18 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 from copy import copy
 from itertools import combinations
-from typing import Any, NamedTuple, cast
+from typing import Any, NamedTuple, TypeVar
 
 from paxos.lab._text.log_words import say_entry
 from paxos.log.events import MembersChanged
-from paxos.log.messages import AcceptedIn, AcceptIn
-from paxos.messages import NOTHING_ACCEPTED, Accept, Accepted, ProposalID
+from paxos.log.messages import AcceptedIn, AcceptIn, PrepareFrom
+from paxos.messages import NOTHING_ACCEPTED, Accept, Accepted, Identity, Prepare, ProposalID
 from paxos.proof.scenario.cluster import FIRST_INCARNATION
 from paxos.proof.scenario.diagram.chart import ballot_of
-from paxos.proof.scenario.happenings import Left, Told, TraceEvent
+from paxos.proof.scenario.happenings import Left
 from paxos.quorum import Quorums
+
+T = TypeVar("T")
 
 
 class Candidate(NamedTuple):
@@ -44,9 +46,6 @@ class Choice(NamedTuple):
     earlier: tuple[str, ...]
     """The values that were chosen in this slot before."""
 
-    is_known: bool
-    """Whether any node had already learned a decision."""
-
 
 class VoteCount:
     """Counts votes, and records the beat in which each was cast."""
@@ -64,9 +63,6 @@ class VoteCount:
 
         self.proposed: dict[Candidate, int] = {}
         self.votes: dict[Vote, int] = {}
-        self.voters: dict[str, int] = {}
-        """Each node that has voted, with the beat of its first vote."""
-
         self.chosen: dict[Candidate, int] = {}
         """The beat in which each chosen candidate reached a quorum."""
 
@@ -74,7 +70,6 @@ class VoteCount:
         """Whether a node has learned that something is chosen."""
 
         self._values: dict[tuple[int, ProposalID], str] = {}
-        self._voters: dict[Candidate, tuple[str, ...]] = {}
 
     def copied(self) -> VoteCount:
         """Return an independent copy."""
@@ -86,66 +81,69 @@ class VoteCount:
         """Return the quorums that decide in a slot."""
         return self.configurations[max(first for first in self.configurations if first <= slot)]
 
-    def new_votes(self, happenings: Iterable[TraceEvent], disks: Mapping[str, Any]) -> list[Vote]:
-        """Return the votes that were sent, or are found on these disks, for the first time."""
-        found: dict[Vote, None] = {}
-        for happening in happenings:
-            if isinstance(happening, Told) and isinstance(
-                event := cast("Any", happening.event), MembersChanged
-            ):
-                self.configurations[event.slot] = event.configuration.quorums
-            if not isinstance(happening, Left):
-                continue
-            sender, message = happening.envelope.sender, happening.envelope.message
-            if (proposed := proposal_in(message)) is not None:
-                self._values[proposed.slot, proposed.id] = proposed.value
-            elif sender.incarnation == FIRST_INCARNATION and (voted := self._vote_in(message)):
-                found[Vote(voted, sender.node_id)] = None
+    def voters_of(self, candidate: Candidate, at: int) -> list[str]:
+        """Return the members that had voted for a candidate by the end of this beat, sorted."""
+        members = sorted(self.quorums_at(candidate.slot).members)
+        return [name for name in members if self.votes.get(Vote(candidate, name), at + 1) <= at]
+
+    def count(self, events: Iterable[Any], disks: Mapping[str, Any], at: int) -> Choice | None:
+        """Record the ballots, proposals and votes of a step, and the votes on these disks.
+
+        Returns:
+            The first vote that completes a quorum, or None.
+        """
+        votes: list[Vote] = []
+        for event in events:
+            if isinstance(event, Left):
+                votes += self._read(event.envelope.sender, event.envelope.message, at)
+            elif isinstance(change := getattr(event, "event", None), MembersChanged):
+                self.configurations[change.slot] = change.configuration.quorums
         for name, disk in disks.items():
             if disk.accepted is not NOTHING_ACCEPTED:
-                found[Vote(Candidate(disk.accepted.id, disk.accepted.value), name)] = None
-        return [vote for vote in found if vote not in self.votes]
+                votes.append(Vote(Candidate(disk.accepted.id, disk.accepted.value), name))
+        choices = [self._count(vote, at) for vote in votes if vote not in self.votes]
+        return next(filter(None, choices), None)
 
-    def _vote_in(self, message: Any) -> Candidate | None:
-        match message:
+    def _read(self, sender: Identity, message: Any, at: int) -> list[Vote]:
+        """Record a message's ballot and proposal. Return its vote, if it is one that counts."""
+        if isinstance(message, (Prepare, Accept, PrepareFrom, AcceptIn)):
+            self.ballots.setdefault(ballot_of(message), at)
+            self.places.setdefault(ballot_of(message), len(self.places))
+        if (proposed := proposal_in(message)) is not None:
+            self.proposed.setdefault(proposed, at)
+            self._values[proposed.slot, proposed.id] = proposed.value
+        match message if sender.incarnation == FIRST_INCARNATION else None:
             case Accepted(proposal):
-                return Candidate(proposal.id, str(proposal.value))
+                return [Vote(Candidate(proposal.id, str(proposal.value)), sender.node_id)]
             case AcceptedIn(slot, id):
-                return Candidate(id, self._values.get((slot, id), "?"), slot)
+                return [
+                    Vote(Candidate(id, self._values.get((slot, id), "?"), slot), sender.node_id)
+                ]
             case _:
-                return None
+                return []
 
-    def count(self, vote: Vote) -> Choice | None:
-        """Count a vote. Return a `Choice` if it completes a quorum."""
-        candidate, voter = vote
-        quorums = self.quorums_at(candidate.slot)
-        before = self._voters.get(candidate, ())
-        was_chosen = quorums.has_phase2(before)
-        voters = self._voters[candidate] = (*before, voter)
-        if was_chosen or not quorums.has_phase2(voters):
+    def _count(self, vote: Vote, at: int) -> Choice | None:
+        self.votes[vote] = at
+        candidate, voters = vote.candidate, self.voters_of(vote.candidate, at)
+        if candidate in self.chosen or not self.quorums_at(candidate.slot).has_phase2(voters):
             return None
         earlier = tuple(other.value for other in self.chosen if other.slot == candidate.slot)
-        return Choice(candidate, voter, sorted(voters), earlier, self.is_known)
+        self.chosen[candidate] = at
+        return Choice(*vote, voters, earlier)
 
-    def voters_of(self, candidate: Candidate, at: int) -> list[str]:
-        """Return the nodes that had voted for a candidate by the end of this beat."""
-        voters = self._voters.get(candidate, ())
-        return [voter for voter in voters if self.votes.get(Vote(candidate, voter), at + 1) <= at]
+    def merge_into(self, at: int) -> None:
+        """Move everything that was recorded for a later beat into this one."""
+        records: list[dict[Any, int]] = [self.ballots, self.proposed, self.votes, self.chosen]
+        for beats in records:
+            for key in reversed(beats):
+                if beats[key] <= at:
+                    break
+                beats[key] = at
 
-    def note(self, happenings: Iterable[TraceEvent], votes: Iterable[Vote], at: int) -> None:
-        """Record the beat of new ballots, proposals and votes."""
-        for happening in happenings:
-            if isinstance(happening, Left) and type(happening.envelope.message).__name__ in BEGIN:
-                ballot = ballot_of(happening.envelope.message)
-                self.ballots.setdefault(ballot, at)
-                self.places.setdefault(ballot, len(self.places))
-                if (proposed := proposal_in(happening.envelope.message)) is not None:
-                    self.proposed.setdefault(proposed, at)
-        for vote in votes:
-            self.votes[vote] = at
-            self.voters.setdefault(vote.voter, at)
-            if self.quorums_at(vote.candidate.slot).has_phase2(self._voters[vote.candidate]):
-                self.chosen.setdefault(vote.candidate, at)
+
+def up_to(at: int, beats: Mapping[T, int]) -> list[T]:
+    """Return the ballots or candidates whose beat is not after `at`."""
+    return [key for key, beat in beats.items() if beat <= at]
 
 
 def missing(quorums: Quorums, supporters: Collection[str], *, is_phase1: bool) -> int:
@@ -164,10 +162,6 @@ def enough(quorums: Quorums, *, is_phase1: bool) -> str:
     is_enough = quorums.has_phase1 if is_phase1 else quorums.has_phase2
     is_any = all(map(is_enough, combinations(quorums.members, size)))
     return f"{size} of {len(quorums.members)}" if is_any else ""
-
-
-BEGIN = ("Prepare", "Accept", "PrepareFrom", "AcceptIn")
-"""The message types that can introduce a ballot."""
 
 
 def proposal_in(message: Any) -> Candidate | None:

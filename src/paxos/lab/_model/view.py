@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, NamedTuple
 
-from paxos.heartbeat import HeartbeatNode
 from paxos.lab._text.log_words import say_entry, unpadded
 from paxos.messages import (
     NO_PROPOSAL,
@@ -15,9 +14,8 @@ from paxos.messages import (
     Proposal,
     ProposalID,
 )
-from paxos.node import DurableState, Phase, Proposer
-from paxos.proof.rules.breakage import AnyNode
-from paxos.proof.scenario.cluster import FIRST_INCARNATION
+from paxos.node import DurableState, Phase
+from paxos.proof.scenario.cluster import FIRST_INCARNATION, plain_node
 from paxos.proof.sim.log.nodes import service_of, store_of
 from paxos.proof.sim.server import Server
 
@@ -42,8 +40,10 @@ class View(NamedTuple):
     proposes: Proposal[str] | None = None
     """Its proposal in this ballot, which may be another node's value."""
 
-    supporters: tuple[str, ...] = ()
-    """The nodes whose promises (phase 1) or votes (phase 2) it has received."""
+    supporters: frozenset[str] = frozenset()
+    """The nodes whose promises (phase 1) or votes (phase 2) it has received. Its own counts once it
+    is on disk.
+    """
 
     has_stopped: bool = False
     """Whether it has halted because of an error."""
@@ -55,14 +55,17 @@ class View(NamedTuple):
 def view_of(server: Server) -> View:
     """Return the view of a single-decision node."""
     disk, is_first = server.acknowledged, server.identity.incarnation == FIRST_INCARNATION
+    saved_vote = _if_any(disk.accepted)
     if server.process is None:
         has_stopped = server.why_down.startswith("it has stopped")
-        vote = _if_any(disk.accepted)
-        return View(disk, is_first, disk.promised, vote, has_stopped=has_stopped)
-    outer: AnyNode = server.process.machine.node
-    node = outer.node if isinstance(outer, HeartbeatNode) else outer
-    proposer, learner = node.proposer, node.learner
-    voters = tuple(voter for voter, vote in learner.votes if vote.id == proposer.ballot)
+        return View(disk, is_first, disk.promised, saved_vote, has_stopped=has_stopped)
+    node = plain_node(server.process.machine.node)
+    proposer, ballot = node.proposer, node.proposer.ballot
+    supporters = {voter for voter, vote in node.learner.votes if vote.id == ballot}
+    supports_itself = saved_vote is not None and saved_vote.id == ballot
+    if proposer.phase is Phase.PREPARING:
+        supporters = {*proposer.promised_by}
+        supports_itself = disk.promised == ballot and not supports_itself
     return View(
         disk,
         is_first,
@@ -70,30 +73,18 @@ def view_of(server: Server) -> View:
         _if_any(node.acceptor.accepted),
         is_up=True,
         is_saving=server.is_saving,
-        knows=_if_any(learner.chosen),
-        wants=None if proposer.value is NO_VALUE else proposer.value,
-        ballot=proposer.ballot,
+        knows=_if_any(node.learner.chosen),
+        wants=_if_any(proposer.value),
+        ballot=ballot,
         phase=proposer.phase,
-        proposes=None if proposer.proposal is NO_VALUE else proposer.proposal,
-        supporters=_with_own(node.node_id, disk, proposer, voters),
+        proposes=_if_any(proposer.proposal),
+        supporters=frozenset(supporters | {node.node_id} if supports_itself else supporters),
         is_refused=bool(proposer.refused_by),
     )
 
 
-def _with_own(
-    node_id: str, disk: DurableState[str], proposer: Proposer[str], voters: tuple[str, ...]
-) -> tuple[str, ...]:
-    """Return a ballot's supporters. The proposer counts once its own reply is on disk."""
-    is_asking = proposer.phase is Phase.PREPARING
-    heard = proposer.promised_by if is_asking else voters
-    has_voted = disk.accepted is not NOTHING_ACCEPTED and disk.accepted.id == proposer.ballot
-    has_promised = disk.promised == proposer.ballot and not has_voted
-    is_own = has_promised if is_asking else has_voted
-    return (*heard, node_id) if is_own and node_id not in heard else heard
-
-
-def _if_any(proposal: Any) -> Proposal[str] | None:
-    return None if proposal is NOTHING_ACCEPTED or proposal is NOTHING_CHOSEN else proposal
+def _if_any(value: Any) -> Any:
+    return None if value in (NOTHING_ACCEPTED, NOTHING_CHOSEN, NO_VALUE) else value
 
 
 class SlotView(NamedTuple):
@@ -139,10 +130,8 @@ def view_of_log_node(server: Server) -> LogView:
         votes = enumerate(disk.votes, disk.first)
         return LogView(disk.promised, _cells(votes, disk.chosen_below), disk.chosen_below)
     log = service.node.log
-    known = [
-        node.acceptor.accepted if node.learner.chosen is NOTHING_CHOSEN else node.learner.chosen
-        for node in log.slots.nodes
-    ]
+    known = [_if_any(node.learner.chosen) or node.acceptor.accepted for node in log.slots.nodes]
+    snapshot = store_of(server).archive.store.snapshot
     values = sorted(service.replica.machine.values.items())
     return LogView(
         log.promised,
@@ -153,9 +142,7 @@ def view_of_log_node(server: Server) -> LogView:
         leads=service.node.heartbeats.leads,
         ballot=log.ballot,
         holds=", ".join(f"{key} = {unpadded(str(value))}" for key, value in values),
-        snapshot_below=snapshot.chosen_below
-        if (snapshot := store_of(server).archive.store.snapshot)
-        else 0,
+        snapshot_below=snapshot.chosen_below if snapshot else 0,
     )
 
 

@@ -10,9 +10,8 @@ import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
-from paxos.engine.rpc import LogCall
 from paxos.errors import ConflictError
 from paxos.lab._model.tally import Choice, enough, missing
 from paxos.messages import (
@@ -36,8 +35,8 @@ from paxos.messages import (
 )
 from paxos.node import DurableState, Phase
 from paxos.proof.scenario import commands
-from paxos.proof.scenario.cluster import ClusterModel, Kind
 from paxos.proof.scenario.commands import Link
+from paxos.proof.scenario.diagram.chart import ballot_of
 from paxos.proof.scenario.happenings import (
     Arrived,
     Broke,
@@ -51,7 +50,9 @@ from paxos.proof.scenario.happenings import (
 )
 from paxos.proof.scenario.invariants import DURABLE_FIRST, INVARIANTS, NO_CONFLICT
 from paxos.proof.sim.claims import OF_A_LOG
-from paxos.proof.sim.log.cluster import LogCluster
+
+if TYPE_CHECKING:
+    from paxos.lab._model.recording import Recording
 
 
 class Caption(NamedTuple):
@@ -61,36 +62,28 @@ class Caption(NamedTuple):
     rank: int = 0
     """0: invisible. 1: a detail. 2: worth its own beat. 3: decisive."""
 
-    node_id: str = ""
     mark: str = ""
-    """The label for this node's dot in the picture."""
+    """The label for the step's dot in the picture."""
 
 
 @dataclass(frozen=True)
 class StepFacts:
     """One step, with the nodes before and after it."""
 
+    run: Recording
+    """The run before this step. Only its votes are counted already."""
+
     happenings: Sequence[TraceEvent]
     before: Mapping[str, Any]
     after: Mapping[str, Any]
-    cluster: ClusterModel | LogCluster
     chosen: Choice | None = None
     """The value that became chosen in this step, if any."""
 
     broke: Broke | None = None
     """An invariant that this step is the first to violate."""
 
-    unanswered: tuple[LogCall, ...] = ()
-    """The client requests that are pending at this node. Only logs have any."""
-
-    has_said: frozenset[Envelope[Message[str]]] = frozenset()
-    """The messages of this step that are retransmissions."""
-
-    has_voted: bool = False
-    """Whether the node of this step has ever voted."""
-
-    has_leader: bool = False
-    """Whether this step's node followed a leader before the step."""
+    is_repeat: bool = False
+    """Whether the step retransmits a message."""
 
     @cached_property
     def command(self) -> Any:
@@ -106,44 +99,39 @@ class StepFacts:
         return getattr(self.command, "node_id", "")
 
     @cached_property
-    def sent(self) -> list[Message[Any]]:
-        """The distinct messages that the node sent."""
-        left = [e.envelope.message for e in self.happenings if isinstance(e, Left)]
-        return list(dict.fromkeys(left))
+    def left(self) -> list[Envelope[Any]]:
+        """The envelopes that the node sent."""
+        return [event.envelope for event in self.happenings if isinstance(event, Left)]
 
     @cached_property
     def is_over(self) -> bool:
         """Whether a message changes nothing, because all running nodes know the decision."""
-        known = {view.knows for view in self.before.values() if view.is_up}
-        return (
-            isinstance(self.command, commands.Deliver)
-            and self.before == self.after
-            and len({proposal and proposal.value for proposal in known} - {None}) == 1
-            and None not in known
-        )
+        known = {view.knows and view.knows.value for view in self.before.values() if view.is_up}
+        is_idle = isinstance(self.command, commands.Deliver) and self.before == self.after
+        return is_idle and len(known) == 1 and None not in known
 
     def first(self, kind: type[Any]) -> Any:
         """Return the first message or event of this kind, or None."""
         told = [e.event for e in self.happenings if isinstance(e, Told)]
-        found = (e for e in (*self.sent, *told, *self.happenings) if isinstance(e, kind))
-        return next(found, None)
+        everything = (*(envelope.message for envelope in self.left), *told, *self.happenings)
+        return next((e for e in everything if isinstance(e, kind)), None)
 
 
 def caption(facts: StepFacts) -> Caption:
     """Return the caption of a step. A decision takes precedence over its cause."""
     if facts.chosen is not None:
-        return _chosen(facts.chosen, facts.after)
+        return _chosen(facts, facts.chosen)
     if facts.broke is not None:
         text = _false_belief(facts, facts.broke) or text_of_broken(facts.broke)
-        return Caption(text, 3, facts.node_id, "breaks a rule")
-    amid = [e.command for e in facts.happenings[1:] if isinstance(e, Commanded)]
-    if amid:  # a scheduled command
-        return Caption(f"In the middle of this step: {amid[0]}.", 3, facts.node_id, "interrupted")
-    told = _event(facts) or _asks(facts)
-    if told is not None:
+        return Caption(text, 3, "breaks a rule")
+    if amid := [e.command for e in facts.happenings[1:] if isinstance(e, Commanded)]:
+        return Caption(f"In the middle of this step: {amid[0]}.", 3, "interrupted")
+    if told := _event(facts) or _asks(facts):
         return told
     if facts.is_over and facts.first(EnvelopeRefused) is None:
-        return _over(facts)
+        who = "All nodes" if all(v.is_up for v in facts.after.values()) else "All running nodes"
+        value = facts.after[facts.node_id].knows.value
+        return Caption(f"{who} know that {value} is chosen. What still arrives changes nothing.", 1)
     if isinstance(facts.command, commands.Deliver):
         return _heard(facts, facts.command.envelope)
     return caption_of_fault(facts)
@@ -184,111 +172,77 @@ ALWAYS = {invariant.id: invariant.always for invariant in (NO_CONFLICT, *INVARIA
 
 def _event(facts: StepFacts) -> Caption | None:
     """Describe an event that a node reports to its application."""
-    node_id = facts.node_id
     for happening in facts.happenings:
         match happening:
-            case Told(_, Stopped(error)):
-                return Caption(f"{node_id} halts: {_clause(error)}.", 3, node_id, "stops")
-            case Told(_, ValueChosen(proposal)):
-                return _learned(facts, proposal.value)
-            case Told(_, LeadershipAcquired(id)) if facts.first(Accept) is None:
-                return Caption(f"{node_id} leads with ballot {id}.", 2, node_id, "leads")
-            case Told(_, LeadershipLost(_, reason)):
-                text = f"{node_id} no longer leads: {reason}."
-                return Caption(text, 3, node_id, "resigns")
+            case Told(node, Stopped(error)):
+                return Caption(f"{node} halts: {_clause(error)}.", 3, "stops")
+            case Told(node, ValueChosen(chosen)):
+                others = any(view.knows for name, view in facts.before.items() if name != node)
+                also = ", and tells the others" if facts.first(Chosen) else ", too" * others
+                return Caption(f"Now {node} knows that {chosen.value} is chosen{also}.", 3, "knows")
+            case Told(node, LeadershipAcquired(id)) if facts.first(Accept) is None:
+                return Caption(f"{node} leads with ballot {id}.", 2, "leads")
+            case Told(node, LeadershipLost(_, reason)):
+                return Caption(f"{node} no longer leads: {reason}.", 3, "resigns")
             case _:
                 pass
     return None
 
 
-def _over(facts: StepFacts) -> Caption:
-    """Describe a step after all running nodes have learned the decision."""
-    who = "All nodes" if all(view.is_up for view in facts.after.values()) else "All running nodes"
-    value = facts.after[facts.node_id].knows.value
-    return Caption(f"{who} know that {value} is chosen. What still arrives changes nothing.", 1)
-
-
 def _asks(facts: StepFacts) -> Caption | None:
     """Describe a proposer's Prepare or Accept."""
-    node_id, accept, prepare = facts.node_id, facts.first(Accept), facts.first(Prepare)
+    who, accept, prepare = facts.node_id, facts.first(Accept), facts.first(Prepare)
     if not accept and not prepare:
         return None
-    if facts.has_said:
-        what = f" for votes for {accept.proposal.value}." if accept else _may_i_begin(prepare)
-        is_told_to = isinstance(facts.cluster, ClusterModel) and facts.cluster.kind is Kind.NODE
-        mark = "asks again" * is_told_to
-        return Caption(f"{node_id} asks again{what}", 1 + is_told_to, node_id, mark)
+    value = accept and accept.proposal.value
+    what = f" for votes for {value}." if accept else f": may I begin ballot {prepare.id}?"
+    if facts.is_repeat:
+        rank, mark = (1, "") if facts.run.has_time else (2, "asks again")
+        return Caption(f"{who} asks again{what}", rank, mark)
     if accept:
-        return _asks_for_votes(facts, accept.proposal.value)
-    if prepare:
-        so = node_id
-        if isinstance(facts.command, commands.ProposeValue):
-            so = f"{node_id} wants {facts.after[node_id].wants}. So it"
-        elif isinstance(facts.cluster, ClusterModel) and facts.cluster.kind is Kind.HEARTBEAT:
-            so = node_id if facts.has_leader else f"{node_id} sees no leader. So it"
-        return Caption(f"{so} asks{_may_i_begin(prepare)}", 2, node_id, "asks")
-    return None
+        return _asks_for_votes(facts, value)
+    if isinstance(facts.command, commands.ProposeValue):
+        who = f"{who} wants {facts.after[who].wants}. So it"
+    elif facts.run.has_time and not facts.run.has_leader.get(who):
+        who = f"{who} sees no leader. So it"
+    return Caption(f"{who} asks{what}", 2, "asks")
 
 
-def _may_i_begin(prepare: Prepare) -> str:
-    return f": may I begin ballot {prepare.id}?"
-
-
-def _chosen(choice: Choice, nodes: Mapping[str, Any]) -> Caption:
+def _chosen(facts: StepFacts, choice: Choice) -> Caption:
     value, earlier = choice.candidate.value, choice.earlier
-    believes = {name: view.knows.value for name, view in nodes.items() if view.knows}
-    wrong = next((name for name, known in believes.items() if known != value), None)
-    told = f"{have(choice.voters)} voted for {value}"
-    others = [previous for previous in earlier if previous != value]
-    if others:
+    believes = {name: view.knows.value for name, view in facts.after.items() if view.knows}
+    if others := [previous for previous in earlier if previous != value]:
         so = f"it is chosen, although {others[0]} is chosen, too!"
-    elif wrong:
-        so = f"it is chosen, although {wrong} believes that {believes[wrong]} is!"
+    elif wrong := [name for name, known in believes.items() if known != value]:
+        so = f"it is chosen, although {wrong[0]} believes that {believes[wrong[0]]} is!"
     elif earlier:
         so = "it was chosen before, and stays chosen."
-    elif choice.is_known:
-        so = "it is chosen."
     else:
-        so = "it is chosen, and no node knows it yet."
-    return Caption(f"{told}: {so}", 3, choice.voter, f"votes {value}")
-
-
-def _learned(facts: StepFacts, value: str) -> Caption:
-    node_id = facts.node_id
-    others = any(view.knows for name, view in facts.before.items() if name != node_id)
-    tells = ", and tells the others" if facts.first(Chosen) else ", too" if others else ""
-    return Caption(f"Now {node_id} knows that {value} is chosen{tells}.", 3, node_id, "knows")
+        so = f"it is chosen{'' if facts.run.tally.is_known else ', and no node knows it yet'}."
+    return Caption(f"{have(choice.voters)} voted for {value}: {so}", 3, f"votes {value}")
 
 
 def _asks_for_votes(facts: StepFacts, value: str) -> Caption:
-    node_id, before = facts.node_id, facts.before[facts.node_id]
-    wants = facts.after[node_id].wants
-    mark = f"proposes {value}"
-    is_other = wants not in (None, value)
-    if is_other and facts.cluster.breaks is not None:
-        return Caption(f"{node_id} proposes {value}, not {wants}.", 3, node_id, mark)
+    node, breaks, heard = facts.node_id, facts.run.cluster.breaks, facts.first(Arrived)
+    before, wants, mark = facts.before[node], facts.after[node].wants, f"proposes {value}"
+    not_its_own = "" if wants in (None, value) else f", not {wants}"
+    if not_its_own and breaks:
+        return Caption(f"{node} proposes {value}{not_its_own}.", 3, mark)
     if before.phase is Phase.LEADING:
-        return Caption(f"{node_id} leads, and asks for votes for {value}.", 3, node_id, mark)
-    why = _must_propose(facts, value, f", not {wants}" if is_other else "")
-    if why and facts.cluster.breaks is None:
-        return Caption(why, 3, node_id, f"must propose {value}")
-    text = f"{names(_promisers(facts))} said yes. So {node_id} asks for votes for {value}."
-    return Caption(text, 3, node_id, mark)
+        return Caption(f"{node} leads, and asks for votes for {value}.", 3, mark)
+    promisers = sorted({*before.supporters, *([heard.envelope.sender.node_id] if heard else [])})
+    if not breaks and (why := _must_propose(facts, promisers, value, not_its_own)):
+        return Caption(why, 3, f"must propose {value}")
+    return Caption(f"{names(promisers)} said yes. So {node} asks for votes for {value}.", 3, mark)
 
 
-def _promisers(facts: StepFacts) -> list[str]:
-    """Return the nodes that promised the ballot that enters phase 2 in this step."""
-    heard, before = facts.first(Arrived), facts.before[facts.node_id]
-    return sorted({*before.supporters, *([heard.envelope.sender.node_id] if heard else [])})
-
-
-def _must_propose(facts: StepFacts, value: str, not_its_own: str) -> str:
+def _must_propose(facts: StepFacts, promisers: list[str], value: str, not_its_own: str) -> str:
     """Name the vote that constrains a proposer: the reported one with the highest ballot.
 
     Empty if no vote constrains it.
     """
     node_id, ballot = facts.node_id, facts.first(Accept).proposal.id
-    votes = {name: facts.before[name].vote for name in _promisers(facts)}
+    votes = {name: facts.before[name].vote for name in promisers}
     known = {name: vote for name, vote in votes.items() if vote and vote.id < ballot}
     highest = max((vote.id for vote in known.values()), default=None)
     voters = [name for name, vote in known.items() if (vote.id, vote.value) == (highest, value)]
@@ -307,111 +261,99 @@ def _must_propose(facts: StepFacts, value: str, not_its_own: str) -> str:
 
 def _heard(facts: StepFacts, envelope: Envelope[Message[str]]) -> Caption:
     """Describe how a node replies to a message, or what it learns from it."""
-    sender, node_id = envelope.sender.node_id, envelope.recipient
-    after = facts.after[node_id]
+    sender, node = envelope.sender.node_id, envelope.recipient
     if (refused := facts.first(EnvelopeRefused)) is not None:
         why = f": {refused.reason}"
         if "lost its disk" in why:
             why = ", which lost its disk and forgot its promises"
-        return Caption(f"{node_id} ignores {sender}{why}.", 2, node_id, "ignores")
-    if (answer := _answer(facts, node_id, sender)) is not None:
-        return answer
+        return Caption(f"{node} ignores {sender}{why}.", 2, "ignores")
+    if told := _answer(facts, sender) or _changes(facts, sender, envelope.message):
+        return told
     if isinstance(envelope.message, Heartbeat | HeartbeatAnswer):
         return Caption("")
-    return _changes(facts, sender, envelope.message) or Caption(
-        f"Nothing new for {node_id}: it knows that {after.knows.value} is chosen."
-        if after.knows
-        else f"{node_id} receives {sender}'s message, and nothing changes.",
-        1,
-        node_id,
-    )
+    if knows := facts.after[node].knows:
+        return Caption(f"Nothing new for {node}: it knows that {knows.value} is chosen.", 1)
+    return Caption(f"{node} receives {sender}'s message, and nothing changes.", 1)
 
 
 def _changes(facts: StepFacts, sender: str, message: Message[str]) -> Caption | None:
     """Describe the effect of a message that gets no reply, or return None if it has none."""
-    node_id, quorums = facts.node_id, facts.cluster.real_quorums
-    before, after = facts.before[node_id], facts.after[node_id]
-    counts, has = after.supporters != before.supporters, len(after.supporters)
-    is_phase1 = after.phase is Phase.PREPARING
-    needed = has + missing(quorums, after.supporters, is_phase1=is_phase1)
+    node = facts.node_id
+    before, after = facts.before[node], facts.after[node]
     match message:
         case Prepare() | Accept() if facts.first(SaveBegan):
-            return Caption(f"{node_id} saves its answer before it sends it.", 2, node_id, "saves")
-        case Promise() if counts and is_phase1 and needed > has:
-            whose = _whose(after.supporters, node_id)
-            text = f"{node_id} has {has} of the {needed} promises that it needs: {whose}."
-            return Caption(text, 1, node_id)
-        case Promise() | Accepted() if counts and not after.knows and has >= needed:
-            what = "yes" if isinstance(message, Promise) else "vote"
-            return Caption(f"{sender}'s {what} is the last one that {node_id} needs.", 1, node_id)
-        case Promise() | Accepted() if sender == node_id and node_id in after.supporters:
-            what = "yes" if isinstance(message, Promise) else "vote"
-            return Caption(f"{node_id} counts its own {what}.", 1, node_id)
-        case Promise(id) if id == before.ballot and before.phase is Phase.LEADING:
-            text = f"{sender}'s yes comes late: {node_id} had enough, and has asked for votes."
-            return Caption(text, 1, node_id)
-        case Accepted() if counts and after.proposes and needed > has:
-            whose = _whose(after.supporters, node_id)
-            text = f"{node_id} has {has} of the {needed} votes that it needs: {whose}."
-            return Caption(text, 1, node_id)
+            return Caption(f"{node} saves its answer before it sends it.", 2, "saves")
+        case Promise() | Accepted() if text := _counts(facts, sender, message):
+            return Caption(text, 1)
         case Nack(id, promised) if id == before.ballot and before.phase is not Phase.IDLE:
             if after.phase is Phase.IDLE:
-                who = "it" if sender == node_id else sender
-                text = f"{node_id} gives up ballot {id}: {who} has promised {promised}."
-                return Caption(text, 2, node_id, "gives up")
-            who = f"{node_id} itself" if sender == node_id else sender
-            size = enough(quorums, is_phase1=is_phase1)
+                who = "it" if sender == node else sender
+                text = f"{node} gives up ballot {id}: {who} has promised {promised}."
+                return Caption(text, 2, "gives up")
+            who = f"{node} itself" if sender == node else sender
+            size = enough(facts.run.cluster.real_quorums, is_phase1=after.phase is Phase.PREPARING)
             hope = f"But {size} are enough" if size else "But the others can form a quorum"
-            text = f"{who} has promised {promised}. {hope}, so {node_id} does not give up."
-            return Caption(text, 2, node_id)
+            return Caption(f"{who} has promised {promised}. {hope}, so {node} does not give up.", 2)
         case Request(value) if after.wants == value != before.wants:
-            return Caption(f"{node_id} will propose {value} for {sender}.", 2, node_id)
+            return Caption(f"{node} will propose {value} for {sender}.", 2)
         case _:
             return None
 
 
-def _answer(facts: StepFacts, node_id: str, sender: str) -> Caption | None:
+def _counts(facts: StepFacts, sender: str, reply: Promise[str] | Accepted[str]) -> str:
+    """Say how a proposer counts a promise or a vote. Empty if it does not matter."""
+    node, is_promise = facts.node_id, isinstance(reply, Promise)
+    before, after = facts.before[node], facts.after[node]
+    has, is_phase1 = after.supporters, after.phase is Phase.PREPARING
+    lacks = missing(facts.run.cluster.real_quorums, has, is_phase1=is_phase1)
+    one, many = ("yes", "promises") if is_promise else ("vote", "votes")
+    whose = names(["its own"] * (node in has) + [f"{name}'s" for name in sorted(has - {node})])
+    progress = f"{node} has {len(has)} of the {len(has) + lacks} {many} that it needs: {whose}."
+    counts = has != before.supporters
+    if counts and lacks and is_promise and is_phase1:
+        return progress
+    if counts and not lacks and not after.knows:
+        return f"{sender}'s {one} is the last one that {node} needs."
+    if sender == node and node in has:
+        return f"{node} counts its own {one}."
+    if is_promise and ballot_of(reply) == before.ballot and before.phase is Phase.LEADING:
+        return f"{sender}'s yes comes late: {node} had enough, and has asked for votes."
+    return progress if counts and lacks and after.proposes and not is_promise else ""
+
+
+def _answer(facts: StepFacts, sender: str = "") -> Caption | None:  # noqa: C901 - one per reply
     """Describe a node's reply, if it sent one."""
-    for message in facts.sent:
-        match message:
-            case Promise() | Accepted() if facts.has_said:
-                return _repeats(node_id, message, is_own=node_id == sender)
-            case Promise(id) if node_id == sender:
-                return Caption(f"{node_id} says yes to its own ballot {id}.", 1, node_id)
-            case Promise(id, accepted) if accepted is not NOTHING_ACCEPTED:
-                voted = f"in {accepted.id}, it voted for {accepted.value}"
-                text = f"{node_id} says yes to ballot {id}, and reports: {voted}."
-                return Caption(text, 2, node_id, "promises")
-            case Promise(id):
-                vote = "remembers no vote" if facts.has_voted else "has not voted yet"
-                text = f"{node_id} says yes to ballot {id}. It {vote}."
-                return Caption(text, 2, node_id, "promises")
+    node, is_own = facts.node_id, facts.node_id == sender
+    again = (1, "") if is_own else (2, "repeats")
+    for envelope in facts.left:
+        match envelope.message:
+            case Promise(id) if facts.is_repeat:
+                return Caption(f"{node} says yes to ballot {id} again.", *again)
+            case Accepted(proposal) if facts.is_repeat:
+                return Caption(f"{node} sends its vote for {proposal.value} again.", *again)
+            case Promise(id) if is_own:
+                return Caption(f"{node} says yes to its own ballot {id}.", 1)
+            case Promise(id, vote):
+                has_voted = any(voter == node for _, voter in facts.run.tally.votes)
+                report = ". It remembers no vote" if has_voted else ". It has not voted yet"
+                if vote is not NOTHING_ACCEPTED:
+                    report = f", and reports: in {vote.id}, it voted for {vote.value}"
+                return Caption(f"{node} says yes to ballot {id}{report}.", 2, "promises")
             case Accepted(proposal):
-                text = f"{node_id} votes for {proposal.value}."
-                return Caption(text, 2, node_id, f"votes {proposal.value}")
+                return Caption(f"{node} votes for {proposal.value}.", 2, f"votes {proposal.value}")
             case Nack(id, promised):
-                whose = "its own ballot" if node_id == sender else "ballot"
-                text = f"{node_id} says no to {whose} {id}: it has promised {promised}."
-                return Caption(text, 2, node_id, "says no")
-            case Chosen(proposal) if node_id != sender:
-                text = f"{node_id} answers {sender}: {proposal.value} is chosen."
-                return Caption(text, 2, node_id, "tells")
+                what = f"{'its own ' * is_own}ballot {id}"
+                return Caption(
+                    f"{node} says no to {what}: it has promised {promised}.", 2, "says no"
+                )
+            case Chosen(proposal) if not is_own:
+                return Caption(f"{node} answers {sender}: {proposal.value} is chosen.", 2, "tells")
             case Request(value):
-                asked = {e.envelope.recipient for e in facts.happenings if isinstance(e, Left)}
-                text = f"{node_id} asks {names(sorted(asked))} to propose {value}."
-                return Caption(text, 2, node_id, "asks")
+                asked = names(sorted({sent.recipient for sent in facts.left}))
+                return Caption(f"{node} asks {asked} to propose {value}.", 2, "asks")
             case _:
                 pass
     return None
-
-
-def _repeats(node_id: str, answer: Promise[Any] | Accepted[Any], *, is_own: bool) -> Caption:
-    """Describe a repeated reply."""
-    if isinstance(answer, Promise):
-        text = f"{node_id} says yes to ballot {answer.id} again."
-    else:
-        text = f"{node_id} sends its vote for {answer.proposal.value} again."
-    return Caption(text, 1) if is_own else Caption(text, 2, node_id, "repeats")
 
 
 DISKS: dict[type[Any], tuple[str, str]] = {
@@ -425,33 +367,29 @@ DISKS: dict[type[Any], tuple[str, str]] = {
 
 def caption_of_fault(facts: StepFacts) -> Caption:
     """Describe a command that acts on a node or its disk, such as a crash."""
-    node_id, command = facts.node_id, facts.command
-    after = facts.after.get(node_id)
-    if (answer := _answer(facts, node_id, "")) is not None:
+    node, after = facts.node_id, facts.after.get(facts.node_id)
+    if answer := _answer(facts):
         return answer
-    if type(command) in DISKS:
-        text, mark = DISKS[type(command)]
-        return Caption(text.format(node_id), 2, node_id, mark)
-    match command:
+    match facts.command:
+        case command if type(command) in DISKS:
+            text, mark = DISKS[type(command)]
+            return Caption(text.format(node), 2, mark)
         case commands.Crash() if after:
             kept = f" Its disk keeps {_memory(after.disk)}."
-            if facts.before[node_id].is_saving:
+            if facts.before[node].is_saving:
                 kept = " It was saving, and perhaps that is on its disk."
-            if facts.cluster.breaks:  # a removed rule may make it lose saved state
-                kept = ""
-            return Caption(f"{node_id} has crashed.{kept}", 2, node_id, "crashes")
+            is_exact = not facts.run.cluster.breaks  # a removed rule may make it lose saved state
+            return Caption(f"{node} has crashed.{kept * is_exact}", 2, "crashes")
+        case commands.Restart() if failed := facts.first(StayedDown):
+            return Caption(f"{node} does not start: {_clause(failed.error)}.", 2, "stays down")
         case commands.Restart():
-            if (failed := facts.first(StayedDown)) is not None:
-                text = f"{node_id} does not start: {_clause(failed.error)}."
-                return Caption(text, 2, node_id, "stays down")
-            text = f"{node_id} is back. Its disk has kept {_memory(facts.first(Restarted).state)}."
-            return Caption(text, 2, node_id, "restarts")
+            kept = _memory(facts.first(Restarted).state)
+            return Caption(f"{node} is back. Its disk has kept {kept}.", 2, "restarts")
         case commands.ProposeValue(_, value):
             so = f"but it knows that {after.knows.value} is chosen" if after and after.knows else ""
-            text = f"{node_id} is asked for {value}, {so or 'and waits'}."
-            return Caption(text, 2, node_id, "is asked")
+            return Caption(f"{node} is asked for {value}, {so or 'and waits'}.", 2, "is asked")
         case commands.Persist():
-            return Caption(f"{node_id} has saved its state.", 1, node_id)
+            return Caption(f"{node} has saved its state.", 1)
         case _:
             return Caption("")
 
@@ -461,13 +399,6 @@ def _memory(disk: DurableState[str]) -> str:
     if disk.accepted is not NOTHING_ACCEPTED:
         return f"its vote for {disk.accepted.value} in {disk.accepted.id}"
     return f"its promise of {disk.promised}" if disk.promised.number else "no promise and no vote"
-
-
-def caption_of_losses(many: int, envelope: Envelope[Message[str]]) -> Caption:
-    """Return the caption for lost messages. `envelope` is the last of them."""
-    if many > 1:
-        return Caption(f"{many} messages are lost.", 2)
-    return Caption(f"A message from {envelope.sender.node_id} to {envelope.recipient} is lost.", 2)
 
 
 def caption_of_links(before: frozenset[Link], after: frozenset[Link]) -> Caption:
@@ -488,12 +419,6 @@ def names(names: Sequence[str]) -> str:
     """Join names as in "A, B and C"."""
     *others, last = names or ("nobody",)
     return f"{', '.join(others)} and {last}" if others else last
-
-
-def _whose(supporters: Sequence[str], node_id: str) -> str:
-    """Say whose promises or votes a node has, its own first."""
-    others = [f"{name}'s" for name in sorted(supporters) if name != node_id]
-    return names(["its own", *others] if node_id in supporters else others)
 
 
 def have(nodes: Sequence[str]) -> str:

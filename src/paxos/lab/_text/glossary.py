@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from paxos.lab._html.markup import Html, el
+from paxos.lab._model.recording import Recording
 from paxos.lab._text.log_words import say_entry
 from paxos.log import messages as log
 from paxos.messages import NOTHING_ACCEPTED, Accept, Accepted, Chosen, Nack, Prepare, Promise
 from paxos.proof.scenario.diagram.picture import LEGEND
-
-if TYPE_CHECKING:
-    from paxos.lab._model.recording import Recording
 
 WORDS = (
     ("node, computer", "an acceptor when it votes, a proposer when it asks", "server"),
@@ -105,7 +103,7 @@ def table() -> Html:
     """Return the glossary as a table."""
     head = el("tr", *(el("th", title) for title in ("On this page", "In papers on Paxos", "Raft")))
     rows = [
-        el("tr", el("th", here), el("td", paxos), el("td", raft)) for here, paxos, raft in WORDS
+        el("tr", el("th", ours), el("td", paxos), el("td", raft)) for ours, paxos, raft in WORDS
     ]
     about = (
         "Raft elects only a node with an up-to-date log. In Paxos, any node may lead: it learns"

@@ -2,19 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from itertools import pairwise
 from typing import Any
 
-from paxos.lab._html import board
-from paxos.lab._html.markup import Child, Html, el
-from paxos.lab._model.ballot_status import advice, current, needs, needs_of
-from paxos.lab._model.outlook import why_lost_by
+from paxos.lab._html.markup import Child, Html, button, el
+from paxos.lab._model.ballot_status import (
+    Needs,
+    current,
+    needs,
+    needs_of,
+    retry_command,
+    why_lost_by,
+)
 from paxos.lab._model.recording import Recording
-from paxos.lab._model.tally import enough, proposal_in
+from paxos.lab._model.tally import enough, missing, proposal_in
 from paxos.lab._text.captions import names
 from paxos.lab._text.log_words import say_call
-from paxos.messages import NOTHING_ACCEPTED, Accept
+from paxos.messages import NOTHING_ACCEPTED, Accept, Nack
 from paxos.proof.rules.table import rule_of
+from paxos.proof.scenario.cluster import has_quorums
 from paxos.proof.sim.log.commands import words_of_call
 
 WORDS = {
@@ -73,29 +79,19 @@ def _promised_before(run: Recording, at: int) -> str:
 
 def _second_promise(run: Recording, at: int) -> str:
     """Explain why a node may promise a second ballot, the first time that one does."""
-    name = _promises_more(run, at)
-    if not name or any(_promises_more(run, earlier) for earlier in range(1, at)):
-        return ""
-    return f"{run.beats[at].nodes[name].promised} is higher, so {name} may promise it, too."
-
-
-def _promises_more(run: Recording, at: int) -> str:
-    """Return the node, if any, that replaces an earlier promise with a higher one in this beat."""
-    before, beat = run.beats[at - 1].nodes, run.beats[at]
-    more = (
-        name
-        for name, mark in beat.marks.items()
-        if mark == "promises" and before[name].promised.number > 0
-        if before[name].promised < beat.nodes[name].promised
-    )
-    return next(more, "")
+    for step, (before, beat) in enumerate(pairwise(run.beats[: at + 1]), 1):
+        for name, mark in beat.marks.items():
+            old, new = before.nodes[name].promised, beat.nodes[name].promised
+            if mark == "promises" and old.number > 0 and old < new:
+                return f"{new} is higher, so {name} may promise it, too." * (step == at)
+    return ""
 
 
 def _old_ballot(run: Recording, at: int) -> str:
     """Explain that a Nack rejects the ballot, if the node has voted for the same value."""
     for name, mark in run.beats[at].marks.items():
         vote = run.beats[at].nodes[name].vote
-        asked = [proposal_in(m.envelope.message) for m in run.letters if at in m.arrived]
+        asked = [proposal_in(m.message) for m in run.letters if at in m.arrived]
         if mark == "says no" and vote and vote.value in {c.value for c in asked if c}:
             return f"It says no to the old ballot, not to {vote.value}."
     return ""
@@ -117,7 +113,7 @@ def _vote_without_promise(run: Recording, at: int) -> str:
 def _ignored_vote(run: Recording, at: int) -> str:
     """Explain why a proposer may ignore a vote that a late promise reports."""
     for letter in run.letters:
-        vote: Any = getattr(letter.envelope.message, "accepted", NOTHING_ACCEPTED)
+        vote: Any = getattr(letter.message, "accepted", NOTHING_ACCEPTED)
         proposed = run.beats[at].nodes[letter.ends[1]].proposes
         if at in letter.arrived and proposed and vote is not NOTHING_ACCEPTED:
             return why_lost_by(run, at, vote.id) if vote.value != proposed.value else ""
@@ -127,8 +123,7 @@ def _ignored_vote(run: Recording, at: int) -> str:
 def _late_own_vote(run: Recording, at: int) -> str:
     """Explain why the first proposer has not voted for its own proposal yet."""
     for letter in run.letters if run.words.get("proposes") == at else ():
-        is_accept = isinstance(letter.envelope.message, Accept)
-        if is_accept and letter.is_own and letter.is_in_flight(at):
+        if isinstance(letter.message, Accept) and letter.is_own and letter.is_in_flight(at):
             return f"{letter.ends[0]} has not voted yet: its message to itself is on the way, too."
     return ""
 
@@ -145,16 +140,15 @@ def next_letters(run: Recording) -> frozenset[int]:
 
 def _is_chosen(run: Recording) -> bool:
     """Whether the newest ballot has chosen something."""
-    newest = max(run.tally.ballots, default=None)
-    return newest in {c.id for c in run.tally.chosen}
+    return max(run.tally.ballots, default=None) in {c.id for c in run.tally.chosen}
 
 
 def what_to_try(run: Recording, at: int) -> Child:
     """Suggest the next click."""
-    if at == run.last and run.is_log and not run.broken:
-        return _in_a_log(run)
     if at < run.last:
         return None
+    if run.is_log and not run.broken:
+        return _in_a_log(run)
     if at == 0 and not run.deliverable():
         return [el("b", "Click Propose"), " at any node to start a ballot."]
     if at == 1 and run.deliverable():
@@ -165,12 +159,12 @@ def what_to_try(run: Recording, at: int) -> Child:
         return None
     up = [view for view in run.beats[at].nodes.values() if view.is_up]
     if up and all(view.knows for view in up):
-        lessons = el("button", "Take lesson 2", data_do="lesson 1")
-        rules = el("button", "Break a rule", data_do="open rules", cls="danger")
+        lessons = button("Take lesson 2", "lesson 1")
+        rules = button("Break a rule", "open rules", cls="danger")
         return ["Nothing can change it anymore. That was lesson 1. ", lessons, " ", rules]
     if not _is_chosen(run) and (found := needs(run)) is not None:
         if "knows" in run.beats[at].marks.values() and not (found.is_stuck or found.why_lost):
-            return f"{found.node_id} does not know it yet, and goes on with its ballot."
+            return f"{found.ballot.node_id} does not know it yet, and goes on with its ballot."
         return advice(run, found)
     return _suggest_ballot(run)
 
@@ -183,52 +177,88 @@ def after_a_loss(run: Recording) -> Child:
     return advice(run, found) if found and found.is_stuck else None
 
 
+def advice(run: Recording, found: Needs) -> Child:
+    """Describe what a ballot needs after the last beat. If it is stuck, offer a remedy.
+
+    If the last step belongs to another ballot that can no longer succeed, say that first.
+    """
+    last, text = needs_of(run, run.last, current(run)), found.why_lost or _progress(run, found)
+    if last and last.why_lost and not found.why_lost:
+        nacks = [m for m in run.letters if isinstance(m.message, Nack) and m.ballot == last.ballot]
+        said_no = sorted({nack.ends[0] for nack in nacks})
+        refusal = f"{names(said_no)} said no to {last.ballot.node_id}."
+        is_refused = run.cluster.real_quorums.blocks_phase2(said_no)
+        text = f"{refusal if is_refused else last.why_lost} {text}"
+    return [text, " ", _remedy(run, found)] if found.is_stuck else text
+
+
+def _progress(run: Recording, found: Needs) -> str:
+    """Say what a ballot has, and what it still needs."""
+    name, what = found.ballot.node_id, "yes" if found.is_phase1 else "vote"
+    size = enough(run.cluster.real_quorums, is_phase1=found.is_phase1)
+    whose = [f"{sender}'s" for sender in sorted({letter.ends[0] for letter in found.answers})]
+    if len(whose) >= found.lacks and size:
+        are = "is" if len(whose) == 1 else "are"
+        return f"{name} can go on: {names(whose)} {what} {are} on the way." if whose else ""
+    own = f"Besides its own {what}, " * (name in found.has)
+    number = {1: "one", 2: "two", 3: "three"}.get(found.lacks, found.lacks)
+    rule = f": {size} are enough" if size else ": they must form a quorum"
+    more = f"{own}{name} still needs {number} more"
+    return f"{more}, but none is coming." if found.is_stuck else f"{more}{rule}."
+
+
+def _remedy(run: Recording, found: Needs) -> Child:
+    """Offer a retry for a stuck ballot, or a repair if too few nodes are reachable."""
+    name, nodes, quorums = found.ballot.node_id, run.beats[-1].nodes, run.cluster.real_quorums
+    near = found.has | {
+        other
+        for other, view in nodes.items()
+        if view.is_up and view.is_first_disk and not {(name, other), (other, name)} & run.player.cut
+    }
+    if not missing(quorums, near, is_phase1=found.is_phase1):
+        return button(f"Let {name} retry", f"act {retry_command(run, run.last, name)}")
+    down = [other for other, view in nodes.items() if not view.is_up]
+    return button(f"Restart {down[0]}", f"act restart {down[0]}") if down else "Reconnect a link."
+
+
 def _suggest_ballot(run: Recording) -> Child:
     """Suggest a second ballot. After that, suggest letting all nodes learn the decision."""
-    others = [name for name in run.cluster.node_ids if _may_ask(run, name)]
+    name, wish = _next_proposer(run)
     if not _is_chosen(run):
         newest = max(run.tally.ballots)
-        over = f"{newest.node_id} has left ballot {newest}, but others can start one. "
-        return [over, _wish(run, others[-1])] if others else None
-    if others and len(run.tally.ballots) == 1:
-        size = enough(run.cluster.real_quorums, is_phase1=False) or "A quorum of"
-        return [
-            f"{size} votes in one ballot decide. Can that still change? ",
-            _wish(run, others[-1]),
+        return wish and [
+            f"{newest.node_id} has left ballot {newest}, but others can start one. ",
+            wish,
         ]
+    if wish and len(run.tally.ballots) == 1:
+        size = enough(run.cluster.real_quorums, is_phase1=False) or "A quorum of"
+        return [f"{size} votes in one ballot decide. Can that still change? ", wish]
     if run.deliverable():
-        return ["Let them find out. ", el("button", "Deliver everything", data_do="play")]
-    if stuck := after_a_loss(run):
-        return stuck
-    if not others:
-        return None
-    told = f"{others[-1]} does not know it, and finds out if it asks for a value. "
-    return [told, _wish(run, others[-1])]
+        return ["Let them find out. ", button("Deliver everything", "play")]
+    told = f"{name} does not know it, and finds out if it asks for a value. "
+    return after_a_loss(run) or (wish and [told, wish])
 
 
-def _may_ask(run: Recording, name: str) -> bool:
-    """Whether a node can start a ballot, and has not started one yet."""
-    view = run.beats[-1].nodes[name]
-    return view.is_up and not view.knows and name not in {id.node_id for id in run.tally.ballots}
-
-
-def _wish(run: Recording, name: str) -> Html:
-    """Return a button that makes a node propose its default value."""
-    drink = board.drink(run, name)
-    return el("button", f"Let {name} ask for {drink}", data_do=f"act propose {name} {drink}")
+def _next_proposer(run: Recording) -> tuple[str, Html | None]:
+    """Return a node that can start its first ballot, and a button that makes it propose."""
+    begun = {ballot.node_id for ballot in run.tally.ballots}
+    for name in reversed(run.cluster.node_ids):
+        view, drink = run.beats[-1].nodes[name], run.drink(name)
+        if view.is_up and not view.knows and name not in begun:
+            return name, button(f"Let {name} ask for {drink}", f"act propose {name} {drink}")
+    return "", None
 
 
 def _without_a_rule(run: Recording) -> Child:
     """Guide the reader from a removed rule to a violation, and then to the comparison."""
     what = "our code" if run.own_code else "the rule"
-    again = el("button", f"See the same steps with {what}", data_do="beside")
+    again = button(f"See the same steps with {what}", "beside")
     if run.own_code:
         return again
     if rule_of(run.cluster.breaks).breaks == "agreement" and "agreement" not in run.broken:
         if run.broken:
             return "That is not allowed. Now get two values chosen."
-        others = [name for name in run.cluster.node_ids if not run.has_time and _may_ask(run, name)]
-        wish = _wish(run, others[-1]) if others and _is_chosen(run) else None
+        wish = _next_proposer(run)[1] if not run.has_time and _is_chosen(run) else None
         if not run.has_time and all(view.knows for view in run.beats[-1].nodes.values()):
             return "Too late: all nodes know the decision. Go back, and propose earlier."
         return ["Now get another value chosen, too. ", wish] if run.tally.chosen else None
@@ -238,54 +268,44 @@ def _without_a_rule(run: Recording) -> Child:
 
 def _in_a_log(run: Recording) -> Child:
     """Guide the reader from the first entry to a leader crash and a client retry."""
-    lost = [question for question, since in run.unanswered.items() if since is not None]
+    lost = [question for question, is_lost in run.unanswered.items() if is_lost]
     led = [name for name, view in run.beats[-1].nodes.items() if view.is_up and view.leads]
     if lost and led:
         asked = " ".join(words_of_call(lost[-1].call))
-        again = el("button", f"Let it ask {led[0]}", data_do=f"act ask {led[0]} {asked}")
+        again = button(f"Let it ask {led[0]}", f"act ask {led[0]} {asked}")
         client = f"The client of \u201c{say_call(lost[-1].call)}\u201d"
         return [f"{client} still has no answer, so it asks again. ", again]
     if twice := _written_twice(run):
-        return _explain_duplicate(run, *twice)
+        return twice
     up = {name for name, view in run.beats[-1].nodes.items() if view.is_up}
     down = sorted({*run.visible_nodes} - up)
-    back = el("button", f"Restart {down[0]}", data_do=f"act restart {down[0]}") if down else None
-    if not _can_decide(run, up):
+    back = button(f"Restart {down[0]}", f"act restart {down[0]}") if down else None
+    quorums = run.tally.quorums_at(max(run.tally.configurations))
+    if not has_quorums(quorums, up):
         return ["Too few nodes are up, so nothing can be chosen. ", back]
     if not led:
         return "There is no leader. Let time pass: another node will take over."
     if run.deliverable():
         return "Click a message to deliver it, or let time pass."
-    if not _can_decide(run, up - {led[0]}):
+    if not has_quorums(quorums, up - {led[0]}):
         return ["Write more. If another node crashes, nothing can be chosen. ", back]
     if run.tally.proposed:
         return f"Write more, or crash {led[0]} and let time pass."
     return f"Each place in the log is a slot. You are the client: write something at {led[0]}."
 
 
-def _can_decide(run: Recording, names: set[str]) -> bool:
-    """Whether these nodes form both quorums of the newest membership."""
-    quorums = run.tally.quorums_at(max(run.tally.configurations))
-    return bool(quorums.has_phase1(names) and quorums.has_phase2(names))
-
-
-def _written_twice(run: Recording) -> tuple[str, Sequence[int]] | None:
-    """Return the newest command and its slots, if it only repeats the one before."""
+def _written_twice(run: Recording) -> Child:
+    """If the newest command repeats the one before, explain why that is harmless."""
     entries = {c.slot: c.value for c in sorted(run.tally.proposed)}
-    slots = [slot for slot in sorted(entries) if entries[slot] != "a no-op"]
-    if len(slots) < 2 or entries[slots[-1]] != entries[slots[-2]]:
+    slots = [slot for slot in sorted(entries) if entries[slot] != "a no-op"][-2:]
+    if len(slots) < 2 or (command := entries[slots[0]]) != entries[slots[1]]:
         return None
-    newest = entries[slots[-1]]
-    is_whole = " = " in newest and not newest.endswith(("\u2026", ")"))
-    return (newest, slots[-2:]) if is_whole else None
-
-
-def _explain_duplicate(run: Recording, command: str, slots: Sequence[int]) -> Child:
-    """Explain why a duplicate write is harmless, and which slot answers the client."""
+    key, is_write, value = command.partition(" = ")
+    if not is_write or command.endswith(("\u2026", ")")):
+        return None
     waits = any(say_call(request.call) == command for request in run.unanswered)
     client = "The client waits for slot" if waits else "The client has its answer, from slot"
     same = f"Slots {slots[0]} and {slots[1]} hold the same command."
-    key, _, value = command.partition(" = ")
     harmless = f"That does no harm: written twice, {key} is still {value}."
-    how = el("button", "What if it did harm?", data_do=f"start {HARM}")
+    how = button("What if it did harm?", f"start {HARM}")
     return [f"{client} {slots[1]}. {same} {harmless} ", how]

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any
 
 from paxos.engine import rpc as calls
-from paxos.lab._model.tally import Choice
 from paxos.lab._text.captions import (
     Caption,
     StepFacts,
@@ -19,169 +17,150 @@ from paxos.lab._text.log_words import say_call, say_entry, say_request
 from paxos.log import messages as log
 from paxos.log.events import EntryChosen, MembersChanged
 from paxos.messages import LeadershipAcquired, LeadershipLost, Nack
-from paxos.proof.scenario.happenings import Crashed, Left, Replied, Restarted, StayedDown
+from paxos.proof.scenario.happenings import Crashed, Replied, Restarted, StayedDown
 from paxos.proof.scenario.words import says
-from paxos.proof.sim.log.cluster import LogCluster
 from paxos.proof.sim.log.commands import Applied, CallNode, TookOn
 from paxos.proof.sim.log.key_value import decode_answer
 from paxos.state_machine.sessions import Verdict
 
+PRECEDENCE: tuple[type[Any], ...] = (
+    *(StayedDown, Restarted, Crashed, TookOn),
+    *(LeadershipLost, LeadershipAcquired, MembersChanged, EntryChosen, Replied),
+    *(log.PrepareFrom, log.PromiseFrom, log.AcceptIn, log.AcceptedIn, Nack),
+    *(log.ReadFrom, log.Learn, log.Decisions),
+)
+"""The events and messages that a caption can be about, most important first."""
+
 
 def log_caption(facts: StepFacts) -> Caption:
     """Return the sentence of a step."""
-    if facts.chosen is not None:
-        return _chosen(facts.chosen)
+    if (choice := facts.chosen) is not None:
+        _, value, slot = choice.candidate
+        so = "was chosen before, and keeps its entry" if choice.earlier else "is chosen"
+        text = f"{have(choice.voters)} voted. Slot {slot} {so}: {value}."
+        return Caption(text, 3, f"votes for slot {slot}")
     if facts.broke is not None:
-        return Caption(text_of_broken(facts.broke, is_log=True), 3, facts.node_id, "breaks a rule")
-    if facts.unanswered and facts.first(Crashed):
-        writes = [request for request in facts.unanswered if not isinstance(request, calls.Ask)]
-        client = f"The client of \u201c{say_call([*writes, *facts.unanswered][0])}\u201d"
-        so = "cannot know whether it is written" if writes else "gets no answer"
-        text = f"{facts.node_id} has crashed. {client} {so}."
-        return Caption(text, 3, facts.node_id, "crashes")
-    for kind, describe in CAPTIONS.items():
-        found = facts.first(kind)
-        if kind is log.PrepareFrom and found and facts.before[facts.node_id].leads:
-            continue  # a leader is only collecting the remaining promises
-        if found is not None and (told := describe(facts.node_id, found)) is not None:
-            return told._replace(text=_with_reason(facts, kind, told.text))
+        return Caption(text_of_broken(facts.broke, is_log=True), 3, "breaks a rule")
+    for found in map(facts.first, PRECEDENCE):
+        if found is not None and (told := _event(facts, found) or _message(facts, found)):
+            return told
     if isinstance(facts.command, CallNode):
         return _asked(facts, facts.command.call)
     return caption_of_fault(facts)
 
 
-def _with_reason(facts: StepFacts, kind: type[Any], text: str) -> str:
-    """Extend a caption with the step's cause, or with the consequences of a decision."""
-    if kind is log.PrepareFrom and not facts.has_leader:
-        return f"{facts.node_id} sees no leader. So it{text.removeprefix(facts.node_id)}"
-    if kind is log.AcceptIn and isinstance(facts.command, CallNode):
-        asked = f"A client asks {facts.node_id}: {say_request(facts.command.call)}"
-        slot = facts.first(log.AcceptIn).slot
-        return f"{asked} So {facts.node_id} asks for votes for slot {slot}."
-    if kind is log.ReadFrom:
-        return f"{text} {_allows(facts, facts.first(log.ReadFrom).slot)}"
-    if kind is not EntryChosen:
-        return text
-    replied, applied = facts.first(Replied), facts.first(Applied)
-    answers = replied is not None and isinstance(replied.reply, calls.Answered)
-    if applied is not None and applied.outcomes and all(o.repeated for o in applied.outcomes):
-        so = "and only answers" if answers else "so nothing changes"
-        return f"{text} {facts.node_id} has done this before, {so}."
-    return f"{text.removesuffix('.')}, and answers its client." if answers else text
-
-
-def _allows(facts: StepFacts, slot: int) -> str:
-    """Say when a node may serve a read that must see all slots below this one."""
-    left = [e.envelope for e in facts.happenings if isinstance(e, Left)]
-    reader = next(e.recipient for e in left if isinstance(e.message, log.ReadFrom))
-    if not slot:
-        return f"{reader} may answer at once."
-    does = "It does." if facts.after[reader].below >= slot else "It does not yet."
-    return f"{reader} may answer if it knows slot {slot - 1}. {does}"
-
-
-def _asked(facts: StepFacts, asked: calls.LogCall) -> Caption:
-    """Describe a client's request, and why it does not get a slot now."""
-    node_id, view = facts.node_id, facts.after[facts.node_id]
-    taken, why = sum(not cell.is_known for cell in view.cells), ""
-    if isinstance(reply := getattr(facts.first(Replied), "reply", None), calls.Declined):
-        why = f" {node_id} declines: {reply.reason}."
-    elif asked in facts.unanswered:
-        why = " Another client has just asked for the same, so one slot is enough."
-    elif facts.first(log.AskToRead):
-        leader = next(e.envelope.recipient for e in facts.happenings if isinstance(e, Left))
-        why = f" {node_id} first asks {leader}, the leader, which slots it must know."
-    elif facts.first(log.Confirm):
-        why = f" {node_id} first makes sure that it still leads."
-    elif view.leads and isinstance(facts.cluster, LogCluster) and taken >= facts.cluster.window:
-        why = f" It waits: {taken} slots are open, and the pipeline is full."
-    return Caption(f"A client asks {node_id}: {say_request(asked)}{why}", 2, node_id, "is asked")
-
-
-def _chosen(choice: Choice) -> Caption:
-    _, value, slot = choice.candidate
-    so = "was chosen before, and keeps its entry" if choice.earlier else "is chosen"
-    text = f"{have(choice.voters)} voted. Slot {slot} {so}: {value}."
-    return Caption(text, 3, choice.voter, f"votes for slot {slot}")
-
-
-def _promises(node_id: str, promise: log.PromiseFrom[bytes]) -> Caption:
-    votes = [f"{say_entry(vote.value)} in slot {slot}" for slot, vote in promise.accepted]
-    told = f", and reports its votes: {names(votes)}" if votes else ""
-    text = (
-        f"{node_id} says yes to ballot {promise.id}, for every slot from {promise.slot} on{told}."
-    )
-    return Caption(text, 2, node_id, "promises")
-
-
-def _asks_for_votes(node_id: str, accept: log.AcceptIn[bytes]) -> Caption:
-    value = say_entry(accept.proposal.value)
-    text = f"{node_id} asks for votes for slot {accept.slot}: {value}."
-    return Caption(text, 2, node_id, f"proposes slot {accept.slot}")
-
-
-def _knows(node_id: str, event: Any) -> Caption:
-    value = say_entry(event.proposal.value)
-    return Caption(f"Now {node_id} knows slot {event.slot}: {value}.", 2, node_id, "knows")
-
-
-def _replies(node_id: str, replied: Replied[calls.LogCall, calls.LogReply]) -> Caption | None:
-    match replied.reply:
-        case calls.Answered(_, outcome) if outcome.verdict is Verdict.ANSWERED:
-            answer = decode_answer(outcome.answer)
+def _event(facts: StepFacts, event: Any) -> Caption | None:  # noqa: C901, PLR0912 - a long match
+    node = facts.node_id
+    match event:
+        case StayedDown(_, error):
+            return Caption(f"{node} cannot start: {error}", 3, "stops")
+        case Restarted():
+            return Caption(f"{node} is back, with what its disk has kept.", 3, "restarts")
+        case Crashed() if pending := _pending(facts):
+            writes = [request for request in pending if not isinstance(request, calls.Ask)]
+            client = f"The client of “{say_call([*writes, *pending][0])}”"
+            so = "cannot know whether it is written" if writes else "gets no answer"
+            return Caption(f"{node} has crashed. {client} {so}.", 3, "crashes")
+        case Crashed(_, "stop"):
+            return Caption(f"{node} has stopped.", 3, "stops")
+        case Crashed():
+            return Caption(f"{node} has crashed.", 3, "crashes")
+        case TookOn(applied_below=end):
+            return Caption(
+                f"{node} loads a snapshot of all slots below {end}.", 3, "loads snapshot"
+            )
+        case LeadershipLost(_, reason):
+            return Caption(f"{node} no longer leads: {reason}.", 3, "resigns")
+        case LeadershipAcquired(id):
+            return Caption(f"{node} leads with ballot {id}.", 3, "leads")
+        case MembersChanged(slot=slot, configuration=configuration):
+            who = names([member.node_id for member in configuration.members])
+            return Caption(
+                f"{node} knows the members from slot {slot} on: {who}.", 2, "new members"
+            )
+        case EntryChosen(slot, proposal):
+            text = f"Now {node} knows slot {slot}: {say_entry(proposal.value)}"
+            return Caption(text + _after_applying(facts), 2, "knows")
+        case Replied(_, calls.Answered(_, outcome)):
+            answer = decode_answer(outcome.answer) if outcome.verdict is Verdict.ANSWERED else None
             what = "" if answer is None else f": {answer}"
-            return Caption(f"{node_id} answers its client{what}.", 2, node_id, "answers")
-        case calls.Answered():
-            return Caption(f"{node_id} answers its client.", 2, node_id, "answers")
-        case calls.NotLeader(_, leader):
+            return Caption(f"{node} answers its client{what}.", 2, "answers")
+        case Replied(_, calls.NotLeader(_, leader)):
             who = f"ask {leader}" if leader else "nobody leads"
-            return Caption(f"{node_id} tells its client: {who}.", 2, node_id, "answers")
+            return Caption(f"{node} tells its client: {who}.", 2, "answers")
         case _:
             return None
 
 
-CAPTIONS: dict[type[Any], Callable[[str, Any], Caption | None]] = {
-    StayedDown: lambda n, e: Caption(f"{n} cannot start: {e.error}", 3, n, "stops"),
-    Restarted: lambda n, _: Caption(f"{n} is back, with what its disk has kept.", 3, n, "restarts"),
-    Crashed: lambda n, e: (
-        Caption(f"{n} has stopped.", 3, n, "stops")
-        if e.how == "stop"
-        else Caption(f"{n} has crashed.", 3, n, "crashes")
-    ),
-    TookOn: lambda n, e: Caption(
-        f"{n} loads a snapshot of all slots below {e.applied_below}.", 3, n, "loads snapshot"
-    ),
-    LeadershipLost: lambda n, e: Caption(f"{n} no longer leads: {e.reason}.", 3, n, "resigns"),
-    LeadershipAcquired: lambda n, e: Caption(f"{n} leads with ballot {e.id}.", 3, n, "leads"),
-    MembersChanged: lambda n, e: Caption(
-        f"{n} knows the members from slot {e.slot} on:"
-        f" {names([member.node_id for member in e.configuration.members])}.",
-        2,
-        n,
-        "new members",
-    ),
-    EntryChosen: _knows,
-    Replied: _replies,
-    log.PrepareFrom: lambda n, e: Caption(
-        f"{n} asks, for every slot from {e.slot} on: may I begin ballot {e.id}?", 2, n, "asks"
-    ),
-    log.PromiseFrom: _promises,
-    log.AcceptIn: _asks_for_votes,
-    log.AcceptedIn: lambda n, e: Caption(
-        f"{n} votes for slot {e.slot}.", 2, n, f"votes for slot {e.slot}"
-    ),
-    Nack: lambda n, e: Caption(
-        f"{n} says no to ballot {e.id}: it has promised {e.promised}.", 2, n, "says no"
-    ),
-    log.ReadFrom: lambda n, _: Caption(f"{n} still leads.", 2, n, "allows a read"),
-    log.Learn: lambda n, e: Caption(
-        f"{n} does not know slot {e.slot}, and asks for it.", 2, n, f"lacks slot {e.slot}"
-    ),
-    log.Decisions: lambda n, _: Caption(
-        f"{n} sends what another node has missed.", 2, n, "sends entries"
-    ),
-}
-"""The caption for each type of message or event, in order of precedence."""
+def _message(facts: StepFacts, message: Any) -> Caption | None:
+    node = facts.node_id
+    match message:
+        case log.PrepareFrom(id, slot) if not facts.before[node].leads:
+            who = node if facts.run.has_leader.get(node) else f"{node} sees no leader. So it"
+            text = f"{who} asks, for every slot from {slot} on: may I begin ballot {id}?"
+            return Caption(text, 2, "asks")
+        case log.PromiseFrom(id, first, _, _, accepted):
+            votes = [f"{say_entry(vote.value)} in slot {slot}" for slot, vote in accepted]
+            told = f", and reports its votes: {names(votes)}" if votes else ""
+            text = f"{node} says yes to ballot {id}, for every slot from {first} on{told}."
+            return Caption(text, 2, "promises")
+        case log.AcceptIn(slot, proposal):
+            asks, mark = f"{node} asks for votes for slot {slot}", f"proposes slot {slot}"
+            if isinstance(facts.command, CallNode):
+                request = say_request(facts.command.call)
+                return Caption(f"A client asks {node}: {request} So {asks}.", 2, mark)
+            return Caption(f"{asks}: {say_entry(proposal.value)}.", 2, mark)
+        case log.AcceptedIn(slot):
+            return Caption(f"{node} votes for slot {slot}.", 2, f"votes for slot {slot}")
+        case Nack(id, promise):
+            return Caption(
+                f"{node} says no to ballot {id}: it has promised {promise}.", 2, "says no"
+            )
+        case log.ReadFrom(_, slot):
+            reader = next(sent.recipient for sent in facts.left if sent.message == message)
+            does = "It does" if facts.after[reader].below >= slot else "It does not yet"
+            when = f"if it knows slot {slot - 1}. {does}" if slot else "at once"
+            return Caption(f"{node} still leads. {reader} may answer {when}.", 2, "allows a read")
+        case log.Learn(slot):
+            text = f"{node} does not know slot {slot}, and asks for it."
+            return Caption(text, 2, f"lacks slot {slot}")
+        case log.Decisions():
+            return Caption(f"{node} sends what another node has missed.", 2, "sends entries")
+        case _:
+            return None
+
+
+def _pending(facts: StepFacts) -> list[calls.LogCall]:
+    """Return the client requests that were pending at the node before its step."""
+    requests = facts.run.unanswered.items()
+    return [q.call for q, is_lost in requests if q.node_id == facts.node_id and not is_lost]
+
+
+def _after_applying(facts: StepFacts) -> str:
+    """Finish the sentence about a learned slot with what the node did next."""
+    replied, applied = facts.first(Replied), facts.first(Applied)
+    answers = replied is not None and isinstance(replied.reply, calls.Answered)
+    if applied is not None and applied.outcomes and all(o.repeated for o in applied.outcomes):
+        so = "and only answers" if answers else "so nothing changes"
+        return f". {facts.node_id} has done this before, {so}."
+    return ", and answers its client." if answers else "."
+
+
+def _asked(facts: StepFacts, asked: calls.LogCall) -> Caption:
+    """Describe a client's request, and why it does not get a slot now."""
+    node, view = facts.node_id, facts.after[facts.node_id]
+    taken, why = sum(not cell.is_known for cell in view.cells), ""
+    if isinstance(reply := getattr(facts.first(Replied), "reply", None), calls.Declined):
+        why = f" {node} declines: {reply.reason}."
+    elif asked in _pending(facts):
+        why = " Another client has just asked for the same, so one slot is enough."
+    elif facts.first(log.AskToRead):
+        why = f" {node} first asks {facts.left[0].recipient}, the leader, which slots it must know."
+    elif facts.first(log.Confirm):
+        why = f" {node} first makes sure that it still leads."
+    elif view.leads and taken >= facts.run.cluster.window:
+        why = f" It waits: {taken} slots are open, and the pipeline is full."
+    return Caption(f"A client asks {node}: {say_request(asked)}{why}", 2, "is asked")
 
 
 def log_says(message: Any) -> str:  # noqa: C901, PLR0912 - one line for each message
@@ -200,7 +179,8 @@ def log_says(message: Any) -> str:  # noqa: C901, PLR0912 - one line for each me
         case log.AcceptedIn(slot):
             return f"Slot {slot}: I vote for it."
         case log.ChosenBelow(_, slot):
-            return _chosen_below(slot)
+            few = {0: "Nothing is chosen yet.", 1: "Slot 0 is chosen."}
+            return few.get(slot, f"Slots 0 to {slot - 1} are chosen.")
         case log.Decisions(slot):
             return f"Here is slot {slot}, and more."
         case log.Learn(slot):
@@ -227,10 +207,3 @@ def log_says(message: Any) -> str:  # noqa: C901, PLR0912 - one line for each me
             return f"Here is a part of the state below slot {slot}."
         case _:
             return says(message)
-
-
-def _chosen_below(slot: int) -> str:
-    """Name the slots below this one, all of which are chosen."""
-    if slot < 2:
-        return "Slot 0 is chosen." if slot else "Nothing is chosen yet."
-    return f"Slots 0 to {slot - 1} are chosen."

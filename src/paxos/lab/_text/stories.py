@@ -35,6 +35,13 @@ DROPPED = "Dropped:"
 EXERCISE = "Exercise: "
 """Starts the first comment of a run that somebody has shared with a question."""
 
+WITHOUT_A_RULE = {
+    id: text.replace("under one ID", "in one ballot") for text, id in OUTCOMES.items()
+}
+"""What goes wrong without a rule, by the ID of the failure. Empty if a run cannot show it."""
+
+WITHOUT_A_RULE["nothing"] = ""
+
 NUMBERS = {1: "One", 2: "Two", 3: "Three", 4: "Four", 5: "Five", 6: "Six", 7: "Seven"}
 
 
@@ -52,19 +59,13 @@ def is_story(name: str) -> bool:
     return name in titles() or name == "agreement"
 
 
-def following(name: str) -> str | None:
-    """Return the next introductory story, or None if there is none."""
-    place = FIRST.index(name) + 1 if name in FIRST else len(FIRST)
-    return FIRST[place] if place < len(FIRST) else None
-
-
 def headline_of(run: Recording, at: int) -> str:
     """Return the caption of a beat, or the title for beat 0."""
     if at:
         return run.beats[at].caption.text
     story = run.beats[0].story or ""
     if run.cluster.breaks and not run.own_code and not is_simulated(run):
-        outcome = _outcome_without(run.cluster.breaks)
+        outcome = WITHOUT_A_RULE[rule_of(run.cluster.breaks).breaks]
         if story.startswith(DROPPED):
             return f"Without this rule, {outcome}. Watch how." if outcome else "Watch what happens."
         return f"Without this rule, {outcome or 'little changes'}. Can you make that happen?"
@@ -73,15 +74,6 @@ def headline_of(run: Recording, at: int) -> str:
     many = len(run.visible_nodes)
     what = "write one log" if run.is_log else "must agree on one value"
     return f"{NUMBERS.get(many, many)} nodes {what}."
-
-
-def _outcome_without(rule_id: str) -> str:
-    """Say what goes wrong without a rule. Empty if a run cannot show it."""
-    breaks = rule_of(rule_id).breaks
-    outcome = next(words for words, outcome_id in OUTCOMES.items() if outcome_id == breaks)
-    if breaks == "nothing":
-        return ""
-    return outcome.replace("under one ID", "in one ballot")
 
 
 def verdict(run: Recording) -> str:
@@ -141,8 +133,3 @@ def story_of(run: Recording, at: int) -> str:
     if first.startswith(DROPPED) and at < 2:
         return " ".join(sentences(first)) if at else ""
     return " ".join(sentences(here)[0 if at else 1 :])
-
-
-def goes_on(run: Recording, at: int) -> bool:
-    """Whether this beat's comment also covers the following beats."""
-    return 0 < at < run.last and run.beats[at + 1].story is None

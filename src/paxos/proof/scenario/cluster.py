@@ -195,3 +195,8 @@ def options_of(cluster: Any, *others: str) -> Iterator[str]:
 
 Cluster = ClusterModel
 """The former name of `ClusterModel`."""
+
+
+def plain_node(node: AnyNode) -> Node[str]:
+    """Return the node without its heartbeats."""
+    return node.node if isinstance(node, HeartbeatNode) else node

@@ -39,6 +39,7 @@ from paxos.proof.scenario.cluster import (
     ClusterModel,
     Kind,
     has_quorums,
+    plain_node,
 )
 from paxos.proof.scenario.invariants import INVARIANTS, NO_CONFLICT, Learned, Proposed
 from paxos.proof.verify.log_bare import CrashTorn
@@ -332,11 +333,6 @@ class DecisionModel(NodeModel):
     def _must_learn(self, node: Node[str]) -> bool:
         """Whether a node receives each decision, or asks for it by beginning a ballot."""
         return node.node_id in self.bounds.cluster.members or node.proposer.ballot != NO_PROPOSAL
-
-
-def plain_node(node: AnyNode) -> Node[str]:
-    """Return the node without its heartbeats."""
-    return node.node if isinstance(node, HeartbeatNode) else node
 
 
 def _newest_ballot(node_id: str, local: Local) -> ProposalID:

@@ -11,14 +11,14 @@ from paxos.errors import MisuseError
 from paxos.immutable import Immutable
 from paxos.proof.rules.rule import FoundBy, Rule
 from paxos.proof.scenario.cluster import ClusterModel
-from paxos.proof.scenario.invariants import NO_CONFLICT
+from paxos.proof.scenario.invariants import INVARIANTS, NO_CONFLICT
 from paxos.proof.verify.counterexample import Counterexample, counterexample
 from paxos.proof.verify.decision_model import Bounds, DecisionModel
 from paxos.proof.verify.model import Action, NodeModel
 from paxos.proof.verify.search import Progress, Search, Watch
 from paxos.proof.verify.symmetry import NamesMatterError, Symmetry
 from paxos.proof.verify.table import Table
-from paxos.proof.verify.verdicts import NO_ERROR, Violation
+from paxos.proof.verify.verdicts import DECIDES, NO_ERROR, Violation
 
 AnyBounds = TypeVar("AnyBounds")
 AnyCounterexample = TypeVar("AnyCounterexample")
@@ -187,3 +187,10 @@ def bounds_of(rule: Rule, *, broken: bool = True) -> Bounds:
     members, proposers = named.pop("members"), named.pop("proposers")
     cluster = ClusterModel(members, proposers=proposers, breaks=rule.id if broken else None)
     return Bounds(cluster, **named)
+
+
+def invariant_of(rule: Rule) -> str | None:
+    """Return the invariant that a rule's mutant must violate, or None if any will do."""
+    if rule.breaks == "progress":
+        return DECIDES
+    return rule.breaks if rule.breaks in {invariant.id for invariant in INVARIANTS} else None
