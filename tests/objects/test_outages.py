@@ -64,6 +64,7 @@ def public_calls(cluster: Any) -> Iterator[tuple[str, Callable[[], Any]]]:
             if name.startswith("_") or name in LOCAL:
                 continue
             known = {"name": "lock", "lock": "lock", "claim": Claim(1, 1, "", 1)}
+            known["function"] = lambda tx: tx.queue[int]("queue").put(1)
             known["call"] = Tally.add.call() if name == "call" else Tally.get.call()
             _, *parameters = inspect.signature(function).parameters.values()
             required = [known.get(it.name, 1) for it in parameters if it.default is it.empty]

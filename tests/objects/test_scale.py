@@ -90,6 +90,7 @@ def operations(cluster: ObjectCluster, size: int) -> dict[str, Any]:
         "set iteration": lambda: drain(aiter(seen), size),
         "set.watch": lambda: drain(seen.watch(), size),
         "counter.add": hits.add,
+        "transact": lambda: cluster.transact(lambda tx: tx.dict[int, int]("stock").pop(-1)),
         "counter.get": hits.get,
         "put": lambda: jobs.put(1),
         "queue.pop": jobs.pop,

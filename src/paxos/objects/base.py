@@ -26,9 +26,7 @@ from paxos.objects.reader import (
 )
 from paxos.objects.records import Watched
 from paxos.objects.serializers import Coder, check_text
-from paxos.runtime.log_client import UnknownOutcomeError
 from paxos.state_machine.application import Call
-from paxos.state_machine.sessions import RequestError
 
 __all__ = ["MAX_TRIES", "RETRY_DELAY", "Entries", "MissedError", "Shared", "applied", "paced"]
 
@@ -102,23 +100,9 @@ class Shared:
         removes: bool = False,
         sized_as: Call[Any] | None = None,
     ) -> R:
-        """Change one key, or the whole object if `key` is None.
-
-        This client stops maintaining the affected ephemeral keys, unless the write has no effect.
-        """
-        locks = self._cluster.locks
-        ephemerals, is_unchanged = await locks.forget(self.name, key), True
-        try:
-            result = await self._cluster.change(call, holding, sized_as=sized_as)
-            known: object = result
-            is_unchanged = key is not None and known is False
-        except (asyncio.CancelledError, UnknownOutcomeError, RequestError):
-            is_unchanged = not removes  # a removed key must not be set again
-            raise
-        finally:
-            if is_unchanged:
-                locks.remember(ephemerals)
-        return result
+        """Change one key, or the whole object if `key` is None."""
+        places = [(self.name, key)]
+        return await self._cluster.overwrite(call, holding, places, removes, sized_as=sized_as)
 
     async def _stored_key(
         self, key: object, *, to_store: bool = False, stale: bool = False

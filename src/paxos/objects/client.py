@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Iterable
+from copy import copy
 from dataclasses import replace
 from datetime import timedelta
 from functools import partial
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, TypeAlias, TypeVar, cast
 
 from msgspec.msgpack import encode
 
@@ -16,6 +17,7 @@ from paxos._compat import compatible
 from paxos.errors import FaultError, MisuseError, PaxosError
 from paxos.objects.combined import MARK, Nothing
 from paxos.objects.contexts import timed
+from paxos.objects.lease_client import Ephemeral
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.locks import Locks
 from paxos.objects.machine import Objects
@@ -23,10 +25,14 @@ from paxos.objects.records import RawChange, Watched
 from paxos.objects.watch import ChangePoller
 from paxos.runtime.client import RefusedError, UnreachableError
 from paxos.runtime.cluster_file import LARGEST_COMMAND_BYTES, Cluster
-from paxos.runtime.log_client import DEFAULT_TIMEOUT, LogClient
+from paxos.runtime.log_client import DEFAULT_TIMEOUT, LogClient, UnknownOutcomeError
 from paxos.runtime.log_server import LogServer
 from paxos.state_machine._typed.schemas import version_of, version_text
 from paxos.state_machine.application import Call, MalformedCommandError, UnknownCommandError
+from paxos.state_machine.sessions import RequestError
+
+Place: TypeAlias = tuple[str, bytes | None]
+"""The name of an object and one of its keys, or None for all of them."""
 
 R = TypeVar("R")
 
@@ -153,6 +159,45 @@ class Calling:
             await self._activate_objects(max(getattr(Objects, call.name).newest, 2))
             result = sent.decode(await submit(self.timeout))
         return cast("R", result) if holding is None else call.decode(result)
+
+    async def overwrite(
+        self,
+        call: Call[R],
+        holding: HeldLock | None,
+        places: Iterable[Place],
+        removes: bool,
+        sized_as: Call[Any] | None = None,
+    ) -> R:
+        """Run a command that changes these keys.
+
+        This client stops maintaining the affected ephemeral keys, unless the write has no effect.
+
+        :meta private:
+        """
+        ephemerals, is_unchanged = list[Ephemeral](), True
+        try:
+            for name, key in places:
+                ephemerals += await self.locks.forget(name, key)
+            try:
+                result = await self.change(call, holding, sized_as=sized_as)
+            except (asyncio.CancelledError, UnknownOutcomeError, RequestError):
+                is_unchanged = not removes  # a removed key must not be set again
+                raise
+            is_unchanged = result is False and call.name != Objects.delete.name
+            return result
+        finally:
+            if is_unchanged:
+                self.locks.remember(ephemerals)
+
+    async def with_timeout(self, timeout: float | None) -> Calling:
+        """Return a copy with its own `timeout`, whose stale reads go to the connected node.
+
+        :meta private:
+        """
+        own = copy(self)
+        own.timeout = await self._call_timeout() if timeout is None else timeout
+        own.server, own._awaits_leader = None, False
+        return own
 
     def fits(self, call: Call[Any], holding: HeldLock | None) -> bool:
         """Whether this command is within the size limit of all releases.

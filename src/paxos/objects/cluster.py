@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from datetime import timedelta
 from functools import cached_property, partial
+from inspect import isawaitable
 from pathlib import Path
-from typing import Any, Never, TypeVar
+from typing import Any, Never, TypeVar, cast
 
 from paxos._compat import compatible
 from paxos.errors import MisuseError
+from paxos.objects.attempts import Attempt
 from paxos.objects.base import Shared
 from paxos.objects.client import Calling
 from paxos.objects.combined import Nothing, with_objects
@@ -92,6 +95,27 @@ class QueueMaker(Maker):
         return self._make(item)
 
 
+class Transaction:
+    """The objects as one run of a transaction sees them. `ObjectCluster.transact` creates this.
+
+    They can read and write single keys of dicts and sets, `add` to and `get` counters, and `put`
+    items into queues. Their other methods raise `MisuseError`.
+
+    Attributes:
+        dict: Provides dicts, as in `tx.dict[str, int]("accounts")`.
+        set: Provides sets.
+        queue: Provides queues.
+    """
+
+    def __init__(self, attempt: Attempt) -> None:
+        self._calls = calls = cast("Calling", attempt)
+        self.dict, self.set, self.queue = DictMaker(calls), SetMaker(calls), QueueMaker(calls)
+
+    def counter(self, name: str) -> Counter:
+        """Return the counter with this name."""
+        return Counter(self._calls, name)
+
+
 @compatible
 class ObjectCluster(Calling):
     """An open cluster, as `join` and `connect` provide it.
@@ -125,6 +149,45 @@ class ObjectCluster(Calling):
     def counter(self, name: str) -> Counter:
         """Return the counter with this name."""
         return Counter(self, name)
+
+    async def transact(
+        self,
+        function: Callable[[Transaction], Awaitable[V]],
+        *,
+        timeout: float | timedelta | None = None,
+        holding: HeldLock | None = None,
+    ) -> V:
+        """Run a function as a serializable transaction, and return its result.
+
+        All its writes are applied together, and only if no key that it has read has changed.
+        Otherwise it runs again, so it must have no other side effects. If it raises, nothing is
+        written, and the exception propagates unless its reads were inconsistent.
+
+        Args:
+            function: Gets a `Transaction`, and reads and writes its objects.
+            timeout: For how many seconds to retry. The default is the timeout of a call. With 0,
+                the function runs once. A call to the cluster may take one more second.
+            holding: Commit only if this lock is still held.
+
+        Raises:
+            TimeoutError: There were conflicts until the timeout. Nothing was written.
+            UnknownOutcomeError: The commit timed out and may have taken effect. It is not retried.
+            MisuseError: There are more than 1,000 reads and writes, or together they exceed the
+                size limit of a call. Nothing was written.
+        """
+        attempt = await Attempt.first(self, function, timeout, holding)
+        while True:
+            try:
+                if not isawaitable(running := function(Transaction(attempt))):
+                    raise MisuseError("`transact` takes an async function")
+                result = await running
+            except Exception as error:
+                if await attempt.end(error):
+                    raise
+            else:
+                if await attempt.end():
+                    return result
+            attempt = attempt.next()
 
     def lock(
         self, name: str, *, note: str | None = None, timeout: float | None = None

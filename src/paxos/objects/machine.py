@@ -23,6 +23,7 @@ from paxos.objects._machine.store import (
     PAGE_BYTES,
     digest_of,
 )
+from paxos.objects._machine.transactions import TransactionStore
 
 __all__ = [
     "ITEM_BYTES",
@@ -40,7 +41,7 @@ __all__ = [
 ]
 
 
-class Objects(JobStore, ExpiryStore, ProcessStore, Topics):
+class Objects(JobStore, ExpiryStore, ProcessStore, TransactionStore, Topics):
     """Dicts, counters, sets, queues and locks, by name.
 
     A command with `since` requires that version on all nodes. Its first use activates the version.

@@ -1,0 +1,45 @@
+"""Optimistic transactions: one command validates what a client has read, and applies its writes."""
+
+from typing import TypeAlias  # no future annotations: evaluating strings slows the import
+
+from paxos.objects._machine.store import ObjectStore, digest_of, new_query
+from paxos.state_machine.application import CommandError, command
+
+Reads: TypeAlias = dict[str, tuple[str, dict[bytes, bytes | None]]]
+"""By object: its declared type, and the `fingerprint` of each key that a transaction has read."""
+
+
+class TransactionStore(ObjectStore):
+    """Adds transactions. Their writes are ordinary commands, so they behave as they do outside."""
+
+    @new_query
+    def is_current(self, reads: Reads) -> bool:
+        """Return whether all these keys still have the values that were read."""
+        return all(
+            fingerprint(self.get(name, kind, key)) == seen
+            for name, (kind, keys) in reads.items()
+            for key, seen in keys.items()
+        )
+
+    @command(since=3)
+    def transact(self, reads: Reads, writes: list[bytes]) -> bool:
+        """Apply all these commands if the reads are current, or else none. Return which.
+
+        `reads` also lists the objects that are only written, so that their types are checked first.
+        The client has already run the commands on the values that it read, so no counter overflows.
+        """
+        if not self.is_current(reads):
+            return False
+        for name, (kind, _) in reads.items():
+            self._lookup(name, kind)
+        try:
+            for write in writes:
+                self.apply(write)
+        except CommandError as error:  # a faulty client. Any other error undoes the earlier writes
+            raise ValueError(f"a transaction contains an invalid write: {error}") from None
+        return True
+
+
+def fingerprint(value: bytes | None) -> bytes | None:
+    """Return the hash of a value, or None for a missing key."""
+    return None if value is None else digest_of(value)

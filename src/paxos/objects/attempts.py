@@ -1,0 +1,121 @@
+"""The I/O of a transaction: its reads, its commit, and its retries. Both APIs share this."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from typing import Any, Final, NoReturn, TypeVar
+
+from paxos.errors import MisuseError
+from paxos.objects.client import Calling, Place
+from paxos.objects.draft import UNSUPPORTED, Draft
+from paxos.objects.lock_handle import HeldLock
+from paxos.objects.machine import Objects
+from paxos.objects.serializers import milliseconds
+from paxos.runtime.log_client import UnknownOutcomeError
+from paxos.state_machine.application import Call
+
+R = TypeVar("R")
+
+FIRST_BACKOFF: Final = 0.005
+MAX_BACKOFF: Final = 0.2
+"""The bounds of the longest delay before a retry, in seconds. It doubles with each conflict."""
+
+GRACE: Final = 1.0
+"""Seconds that each call may take at least. A commit that is cut short has an unknown outcome."""
+
+
+class Attempt:
+    """One run of a transaction's function. For its objects, this takes the place of `Calling`."""
+
+    def __init__(
+        self, cluster: Calling, holding: HeldLock | None, deadline: float, backoff: float
+    ) -> None:
+        self._cluster, self._holding = cluster, holding
+        self._deadline, self._backoff = deadline, backoff
+        self._draft = Draft()
+        self._overwritten: list[Place] = []
+        self._has_read = self._has_ended = False
+
+    @classmethod
+    async def first(
+        cls, cluster: Calling, function: object, timeout: object, holding: HeldLock | None
+    ) -> Attempt:
+        """Check the arguments of `transact`, and start its timeout."""
+        if not callable(function):
+            raise MisuseError(f"`transact` takes a function, not {function!r:.100}")
+        limit = None if timeout is None else milliseconds("timeout", timeout, may_be_zero=True)
+        own = await cluster.with_timeout(None if limit is None else limit / 1000)
+        return cls(own, holding, asyncio.get_running_loop().time() + own.timeout, FIRST_BACKOFF)
+
+    async def end(self, error: Exception | None = None) -> bool:
+        """Commit, or only validate if the function raised. On a conflict, wait and return False.
+
+        Raises:
+            TimeoutError: There was a conflict, and no time is left.
+        """
+        cluster, draft, self._has_ended = self._timed(), self._draft, True
+        if error is None and (draft.writes or self._holding is not None):
+            is_valid = await cluster.overwrite(
+                draft.commit(), self._holding, self._overwritten, removes=True
+            )
+        else:
+            is_final = isinstance(error, UnknownOutcomeError) or not self._has_read
+            is_valid = is_final or await cluster.read(draft.validation())
+        if is_valid:
+            return True
+        left = self._deadline - asyncio.get_running_loop().time()
+        if left <= 0:
+            raise TimeoutError("the transaction timed out after conflicts: nothing was written")
+        await asyncio.sleep(min(left, cluster.client.rng.random() * self._backoff))
+        return False
+
+    def next(self) -> Attempt:
+        """Return the run that follows a conflict."""
+        backoff = min(2 * self._backoff, MAX_BACKOFF)
+        return Attempt(self._cluster, self._holding, self._deadline, backoff)
+
+    def _timed(self) -> Calling:
+        """Return the cluster, with the remaining time as its timeout."""
+        self._cluster.timeout = max(GRACE, self._deadline - asyncio.get_running_loop().time())
+        return self._cluster
+
+    # What objects use of `Calling`.
+
+    async def change(self, call: Call[R], holding: HeldLock | None = None, **_: object) -> R:
+        """Run a call in the draft.
+
+        Only the first read needs a quorum. It brings the connected node up to date for the others,
+        and the commit validates them all.
+        """
+        if holding is not None:
+            raise MisuseError("pass `holding` to `transact`, not to a write of the transaction")
+        if not self._has_ended and (place := self._draft.missing(call)):
+            value = await self._timed().read(Objects.get.call(*place), stale=self._has_read)
+            self._draft.load(*place, value)
+            self._has_read = True
+        if self._has_ended:
+            raise MisuseError("this transaction has ended: use its objects only in its function")
+        return self._draft.run(call)
+
+    read = change
+
+    async def overwrite(
+        self,
+        call: Call[R],
+        holding: HeldLock | None,
+        places: Sequence[Place],
+        *_: object,
+        **__: object,
+    ) -> R:
+        """Like `change`, but the commit will also take these keys from their ephemeral owner."""
+        result = await self.change(call, holding)
+        self._overwritten += places if result is not False else ()
+        return result
+
+    def fits(self, *_: Any) -> bool:
+        """Make `compare_and_set` use a hash."""
+        return False
+
+    def __getattr__(self, name: str) -> NoReturn:
+        raise (AttributeError(name) if name.startswith("_") else MisuseError(UNSUPPORTED))

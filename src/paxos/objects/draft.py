@@ -1,0 +1,95 @@
+"""The read set and the write buffer of a transaction, without I/O.
+
+A draft copies each key that the transaction reads into a private `Objects`, and runs the
+transaction's calls there. So it sees its own writes, and gets the results and errors that the
+cluster will get, as long as the keys that it has read do not change. The commit checks that.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final, TypeVar
+
+from msgspec.msgpack import decode
+
+from paxos.errors import MisuseError
+from paxos.objects._machine.transactions import Reads, fingerprint
+from paxos.objects.machine import ONLY, Objects
+from paxos.state_machine.application import Call
+
+R = TypeVar("R")
+
+MAX_OPERATIONS: Final = 1000
+"""How many keys a transaction may read, plus how many writes it may make."""
+
+UNSUPPORTED: Final = (
+    "a transaction can only read and write single keys of dicts and sets, `add` to and `get` "
+    "counters, and `put` items into queues, all without `ephemeral` and `holding`"
+)
+
+_OF_A_KEY: Final = {"get", "put", "put_for", "replace", "swap", "swap_for", "remove"}
+_OF_A_COUNTER: Final = {"add", "add_for"}
+_OF_A_QUEUE: Final = {"append", "append_later"}
+
+
+class Draft:
+    """One run of a transaction. For each call, `load` the key that is `missing`, then `run` it."""
+
+    def __init__(self) -> None:
+        self.writes: list[bytes] = []
+        self._reads: Reads = {}
+        self._known = set[tuple[str, bytes | None]]()
+        """The keys that were read or written, so that `_copy` has their values."""
+
+        self._operations = 0
+        self._copy = Objects()
+        self._copy.active_version = Objects.version
+
+    def missing(self, call: Call[Any]) -> tuple[str, str, bytes] | None:
+        """Return the arguments of the `get` query whose result this call needs, if there is one."""
+        name, kind, key, is_blind = _target_of(call)
+        return None if key is None or is_blind or (name, key) in self._known else (name, kind, key)
+
+    def load(self, name: str, kind: str, key: bytes, value: bytes | None) -> None:
+        """Record the value of a key, unless a concurrent call has read or written it meanwhile."""
+        if (name, key) not in self._known:
+            self._admit(name, kind, key)[key] = fingerprint(value)
+            if value is not None:
+                self._copy.put(name, kind, key, value)
+
+    def run(self, call: Call[R]) -> R:
+        """Return the result of a call, and buffer it if it is a write."""
+        if call.kind == "query":
+            return call.decode(self._copy.query(call.payload))
+        self._admit(*_target_of(call)[:3])
+        result = self._copy.apply(call.payload)
+        self.writes.append(call.payload)
+        return call.decode(result)
+
+    def validation(self) -> Call[bool]:
+        """Return the query that checks whether all reads are current, and thus consistent."""
+        return Objects.is_current.call(self._reads)
+
+    def commit(self) -> Call[bool]:
+        """Return the command that validates the reads and applies the writes."""
+        return Objects.transact.call(self._reads, self.writes)
+
+    def _admit(self, name: str, kind: str, key: bytes | None) -> dict[bytes, bytes | None]:
+        """Count one more read or write of a key, and return the reads of its object."""
+        if self._operations >= MAX_OPERATIONS:
+            raise MisuseError(f"a transaction has at most {MAX_OPERATIONS} reads and writes")
+        declared, keys = self._reads.setdefault(name, (kind, {}))
+        if declared != kind:
+            raise MisuseError(f"this transaction uses {name!r} as a {declared} and as a {kind}")
+        self._operations += 1
+        self._known.add((name, key))
+        return keys
+
+
+def _target_of(call: Call[Any]) -> tuple[str, str, bytes | None, bool]:
+    """Return a call's object, type and key, and whether it ignores the key's current value."""
+    if call.name not in _OF_A_KEY | _OF_A_COUNTER | _OF_A_QUEUE:
+        raise MisuseError(UNSUPPORTED)
+    _, name, kind, key, *rest = decode(call.payload)
+    if call.name in _OF_A_KEY:  # adding to a set returns whether the item is new
+        return name, kind, key, call.name.startswith("put") and bool(rest[0])
+    return name, kind, ONLY if call.name in _OF_A_COUNTER else None, False
