@@ -13,7 +13,7 @@ from paxos.objects._machine.leases import LeaseStore
 from paxos.objects._machine.store import ObjectStore
 from paxos.objects.lease_client import Holder, Order
 from paxos.objects.machine import Objects
-from paxos.objects.records import RawChange, Taken
+from paxos.objects.records import QueuedClaim, RawChange, Taken
 from paxos.objects.ticking import Ticker
 from paxos.state_machine.application import Call, command, query
 
@@ -82,6 +82,20 @@ class GrantsOneTokenForAll(Objects):
     def _grant(self, lock: str) -> None:
         self.token = 0
         super()._grant(lock)
+
+
+class GrantsAPermitTooMany(Objects):
+    """Does not count the new holder against the limit of a semaphore."""
+
+    def _has_room(self, line: list[QueuedClaim], holders: int) -> bool:
+        return super()._has_room(line, holders) or holders == line[0].limit > 1
+
+
+class LetsReadersJoinAWriter(Objects):
+    """Asks only the waiter how many holders it tolerates."""
+
+    def _has_room(self, line: list[QueuedClaim], holders: int) -> bool:
+        return holders < line[holders].limit
 
 
 class HeedsOldTokens(Objects):
