@@ -13,13 +13,14 @@ from objects.local import on_local_nodes, programs
 from objects.test_cluster import joined
 from paxos import MisuseError
 from paxos.engine import requests
-from paxos.engine.identity import NodeInfo
+from paxos.engine.identity import KNOWS_ORIGINS, NodeInfo
 from paxos.engine.rpc import Answered, Unclear
 from paxos.log.entries import Commands
 from paxos.objects import connect, with_objects
 from paxos.objects.combined import MARK
 from paxos.objects.machine import Objects
-from paxos.runtime import RefusedError, log_server, read_cluster_file, write_cluster_file
+from paxos.runtime import LogServer, RefusedError, log_server, read_cluster_file, write_cluster_file
+from paxos.runtime._net.log_protocol import encode_part
 from paxos.state_machine import Replica
 from paxos.state_machine._typed.versions import version_of
 from paxos.state_machine.sessions import (
@@ -30,7 +31,7 @@ from paxos.state_machine.sessions import (
     encode_request,
 )
 from paxos.testing import AsyncLocalCluster
-from runtime.event_loop import in_event_loop
+from runtime.event_loop import in_event_loop, until
 from runtime.log_loopback import LogLoopback
 
 LARGE = bytes(260_000)
@@ -134,6 +135,25 @@ def test_large_commands_in_flight_are_bounded(monkeypatch: pytest.MonkeyPatch) -
     on_local_nodes(flood, nodes="A", seed=1)()
     assert WINDOW_BYTES <= peaks["client"] < WINDOW_BYTES + (256 << 10)
     assert 31 << 20 < peaks["node"] < 33 << 20
+
+
+@in_event_loop
+async def test_large_values_are_refused_until_the_last_member_is_upgraded(
+    three: LogLoopback, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with joined(three, "AB", timeout=60) as (a, b):
+        pages = a.dict[str, bytes]("pages")
+        await pages.set("small", b"")
+        with monkeypatch.context() as earlier:
+            handshake, mark = LogServer._handshake_to, encode_part(KNOWS_ORIGINS)
+            earlier.setattr(LogServer, "_handshake_to", lambda *it: handshake(*it)[: -len(mark)])
+            async with joined(three, "C"):
+                await until(lambda: all(it.server._service.is_connected("C") for it in (a, b)))
+        with pytest.raises(RefusedError, match=r"more than 3000 bytes .*: upgrade C$"):
+            await pages.set("large", LARGE)
+        async with joined(three, "C"):
+            await until(lambda: not (a.server._older or b.server._older))
+        await pages.set("large", LARGE)
 
 
 @in_event_loop

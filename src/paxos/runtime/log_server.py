@@ -73,7 +73,13 @@ from paxos.runtime.log_client import DEFAULT_TIMEOUT, LogClient
 from paxos.runtime.tls import TLS, first_expiry
 from paxos.state_machine.application import StateMachine
 from paxos.state_machine.replica import Make, Replica, WithObjects, adapted
-from paxos.state_machine.sessions import DEFAULT_LIMITS, Outcome, SessionLimits, Verdict
+from paxos.state_machine.sessions import (
+    DEFAULT_LIMITS,
+    REQUEST_OVERHEAD,
+    Outcome,
+    SessionLimits,
+    Verdict,
+)
 from paxos.state_machine.snapshots import APPLIED_BELOW
 from paxos.store.jobs import CloseStore, KeepNote
 
@@ -193,6 +199,9 @@ class LogServer:
             thrifty=Thrifty(node.log),
         )
         self._disputes = Disputes(owner.node_id)
+        self._older = set[str]()
+        """The peers that ran a release before 0.4.0 when they last connected."""
+
         self._settings = wire.SharedSettings.of(
             self._store.machine, self._store.window, replica.limits
         )
@@ -407,6 +416,7 @@ class LogServer:
                 f"{node_id} and {own} differ: {differs}. "
                 "Run the same program with the same limits on all nodes"
             )
+        self._older.add(node_id)  # until `KNOWS_ORIGINS`, which comes with the handshake
         self.world.peers.meet(node_id, peer.address)
         self.world.feed_soon(PeerConnected(node_id, peer.version))
 
@@ -419,6 +429,8 @@ class LogServer:
                 inputs.append(envelope)
             elif body[:1] == wire.PIECE:
                 part = wire.decode_part(body[1:])
+                if part == KNOWS_ORIGINS:
+                    self._older.discard(peer.node_id)
                 if isinstance(part, rpc.Piece) and is_report(part):
                     self._compare_disks(peer, part)
                 else:
@@ -462,13 +474,25 @@ class LogServer:
         elif isinstance(call, rpc.Ask) and call.stale:
             # Reply immediately, so that a client that does not read is detected early.
             self.world.feed(Called(client, call))
-        elif isinstance(call, rpc.AskForMembers) and (problem := self._why_invalid(call)):
+        elif problem := self._why_declined(call):
             client.reply(rpc.Declined(call.number, problem))
         elif isinstance(call, rpc.Submit | rpc.Ask) and (dispute := self._dispute()):
             elsewhere = rpc.NotLeader(call.number, "", "")
             client.reply(rpc.Declined(call.number, dispute) if self.leads else elsewhere)
         else:
             self.world.feed_soon(Called(client, call), is_alone=client.has_sent_one)
+
+    def _why_declined(self, call: rpc.LogCall) -> str:
+        """Return why a call is invalid, or too large for an older member, or an empty string.
+
+        Followers check the size too, so that they never redirect such a command to an older leader.
+        """
+        if self._older and isinstance(call, rpc.Submit):
+            older = self._older.intersection(self.node.log.voters)
+            size = len(call.request) - REQUEST_OVERHEAD
+            if older and self.cluster.older_value_bytes < size <= self.cluster.value_bytes:
+                return self.cluster.needs_upgrade(older)
+        return self._why_invalid(call) if isinstance(call, rpc.AskForMembers) else ""
 
     def _identify(self, client: Connection, call: rpc.Ask) -> None:
         """Describe this node. Raises `MalformedError` if the client expects another cluster."""
