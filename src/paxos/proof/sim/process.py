@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple, Protocol, TypeAlias
+from typing import Any, Protocol, TypeAlias
 
-from paxos.engine.events import AnyJob
+from paxos.engine.events import AnyJob, JobDone
 from paxos.log.slots import LogState
 from paxos.node import DurableState
 from paxos.proof.scenario.happenings import TraceEvent
@@ -43,14 +43,6 @@ class Memory(Protocol):
         ...
 
 
-class Finished(NamedTuple):
-    """Completed disk work, with its result or error."""
-
-    work: Work
-    result: Any = None
-    error: Exception | None = None
-
-
 @dataclass(slots=True, eq=False)
 class Process:
     """One lifetime of a node's process, from a start to the next crash."""
@@ -59,8 +51,8 @@ class Process:
     works: deque[Work] = field(default_factory=deque[Work])
     """The queued disk work. The first item is in progress."""
 
-    unreported: deque[Finished] = field(default_factory=deque[Finished])
-    """Completed disk work that has not been reported to the node yet."""
+    unreported: deque[JobDone] = field(default_factory=deque[JobDone])
+    """Completed disk work, including saves, that has not been reported to the node yet."""
 
     asked_to_save_at: float | None = None
     """When the node requested its pending save, on its own clock. The disk may have started it

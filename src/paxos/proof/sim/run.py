@@ -26,7 +26,6 @@ from paxos.proof.sim.judge import CheckedStage
 from paxos.proof.sim.log.commands import SetHandles, StopNode
 from paxos.proof.sim.log.plan import LogPlan
 from paxos.proof.sim.process import Process
-from paxos.proof.sim.server import Server
 from paxos.proof.sim.swarm import Injection, Outage, Plan, between, rng_for
 from paxos.proof.sim.timeline import Action, Timeline
 from paxos.store.jobs import FinishSnapshot, InstallFetched
@@ -108,16 +107,15 @@ class Run:
         self.stage = CheckedStage(cluster, self.verdicts, *driver.observers, self, listen=listen)
         for period in self.plan.periods:
             self.time.put(period.at, self.time.begin_period, period)
-        self._fault_actions = (
-            self._inject, self.restart, self.time.free, self._regain_handles, *driver.begin()
-        )  # fmt: skip
+        own = self._inject, self.restart, self.time.free, self._regain_handles
+        self._fault_actions = (*own, *driver.begin())
         for node_id in cluster.node_ids:
             self.do(node_id, commands.Hang(node_id))  # persists then take a random time
         for planned in self.plan.injections:
             if planned.at is not None:
                 self.time.put(planned.at, self._inject, planned)
-        at_effects = [planned for planned in self.plan.injections if planned.at is None]
-        self._at_effects = sorted(at_effects, key=lambda planned: -planned.effect)
+        at_effects = [planned for planned in reversed(self.plan.injections) if planned.at is None]
+        self._at_effects = sorted(at_effects, key=lambda planned: planned.effect)
         for node_id in cluster.node_ids:
             self._wake(node_id)
         self.stage.around.ring = self._interrupt
@@ -186,9 +184,8 @@ class Run:
         self.time.put_in(seconds, self._happen, node_id, starts, action, *args)
 
     def _happen(self, node_id: str, starts: int, action: Action, *args: Any) -> None:
-        if starts == self.time.schedules[node_id].starts and not self.time.waits(
-            node_id, self._happen, node_id, starts, action, *args
-        ):
+        is_same = starts == self.time.schedules[node_id].starts
+        if is_same and not self.time.waits(node_id, self._happen, node_id, starts, action, *args):
             action(*args)
 
     # Events.
@@ -221,10 +218,8 @@ class Run:
 
     def deliver(self, envelope: AnyEnvelope) -> None:
         """Deliver a message, if its recipient is up."""
-        if self.process(envelope.recipient) is not None:
-            command = self._driver.arrival(envelope)
-            if command is not None:
-                self.do(envelope.recipient, command)
+        if self.process(envelope.recipient) and (command := self._driver.arrival(envelope)):
+            self.do(envelope.recipient, command)
 
     def tick(self, node_id: str) -> None:
         """Tick a node, if it is up."""
@@ -255,15 +250,12 @@ class Run:
 
         If `faults` is not empty, only those kinds are considered.
         """
-        effects, waiting = self.stage.effects, self._at_effects
-        for place in range(len(waiting) - 1, -1, -1):
-            planned = waiting[place]
-            if planned.effect > effects:
-                return None
-            if (not faults or planned.fault in faults) and self._can_inject(
-                planned, self.stage.servers[node_id]
-            ):
-                return waiting.pop(place)
+        for planned in self._at_effects:
+            if planned.effect > self.stage.effects:
+                break
+            if (not faults or planned.fault in faults) and self._can_inject(planned, node_id):
+                self._at_effects.remove(planned)
+                return planned
         return None
 
     # Interrupts between effects.
@@ -273,7 +265,7 @@ class Run:
         if self._next_interrupt <= effects:
             self._next_interrupt = effects + self._interrupt_interval * self._rng.uniform(0.1, 1.9)
         later = [planned.effect for planned in self._at_effects if planned.effect > effects]
-        self.stage.around.alarm = min([self._next_interrupt, *later[-1:]])
+        self.stage.around.alarm = min([self._next_interrupt, *later])
 
     def _interrupt(self, node_id: str) -> None:
         """Interrupt a node between two effects with a crash, a tick or an incoming message."""
@@ -297,16 +289,15 @@ class Run:
         self._began = place + 1, effects
         self.stage.perform(command)
 
-    def _can_inject(self, planned: Injection, server: Server) -> bool:
+    def _can_inject(self, planned: Injection, node_id: str) -> bool:
         """Whether a fault applies now. Only in-flight writes can fail, and unsynced ones tear."""
+        server = self.stage.servers[node_id]
         if planned.amid_a_job:
             works = [] if server.process is None else list(server.process.works)[:1]
             return any(isinstance(work, FinishSnapshot | InstallFetched) for work in works)
         if planned.fault is Fault.TEAR:
             return server.can_be_torn
-        if planned.fault in FAILURES:
-            return server.is_saving
-        return server.is_up
+        return server.is_saving if planned.fault in FAILURES else server.is_up
 
     def _inject(self, planned: Injection, at_node: str | None = None) -> None:
         """Inject a fault at its planned node, or at `at_node` if an effect triggered it."""
@@ -317,12 +308,10 @@ class Run:
         schedule = self.time.schedules[node_id]
         if fault is Fault.PAUSE:
             schedule.paused_until = max(schedule.paused_until, over_at)
-            return
-        if fault is Fault.HANG:
+        elif fault is Fault.HANG:
             schedule.hangs = True
             self.time.put(over_at, self.time.free, node_id)
-            return
-        if fault is Fault.NO_HANDLES:
+        elif fault is Fault.NO_HANDLES:
             self.do(node_id, SetHandles(node_id, "none"))
             self.time.put(over_at, self._regain_handles, node_id)
         elif fault is Fault.DRIFT:
@@ -419,14 +408,12 @@ class Run:
 
     def do(self, node_id: str, command: Instruction) -> None:
         """Perform and record a command for this node, at the current time."""
-        stage = self.stage
-        if self.time.now > stage.now:
-            at = commands.At(self.time.now)
-            self.commands.append(at)
-            stage.perform(at)
-        self._began = len(self.commands), stage.effects
+        if self.time.now > self.stage.now:
+            self.commands.append(commands.At(self.time.now))
+            self.stage.perform(self.commands[-1])
+        self._began = len(self.commands), self.stage.effects
         self.commands.append(command)
-        stage.perform(command)
+        self.stage.perform(command)
         self._wake(node_id)
         planned = self._pop_due_fault(node_id)
         if planned is not None:

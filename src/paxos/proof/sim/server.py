@@ -12,7 +12,7 @@ from collections.abc import Callable, Generator, Iterable, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from random import Random
-from typing import Any, NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol, cast
 
 from paxos.durable.errors import StorageError
 from paxos.engine.events import JobDone, Restore
@@ -24,20 +24,12 @@ from paxos.proof.scenario import happenings
 from paxos.proof.scenario.cluster import ClusterModel
 from paxos.proof.scenario.commands import Ending, Instruction
 from paxos.proof.scenario.happenings import AnyEnvelope, TraceEvent
+from paxos.proof.sim import disk_state
 from paxos.proof.sim.clock import Clock
-from paxos.proof.sim.disk_state import (
-    SECTOR_BYTES,
-    TORN,
-    DiskState,
-    Drawn,
-    Mixture,
-    Survivor,
-    new,
-    old,
-)
+from paxos.proof.sim.disk_state import SECTOR_BYTES, DiskState
 from paxos.proof.sim.log.cluster import LogCluster
-from paxos.proof.sim.process import Finished, Memory, Process, Serving, State, Work
-from paxos.proof.sim.simulated_disk import SimulatedDisk, nth_call_fails
+from paxos.proof.sim.process import Memory, Process, Serving, State, Work
+from paxos.proof.sim.simulated_disk import Record, SimulatedDisk, nth_call_fails
 from paxos.service import Save, World
 from paxos.store.jobs import CloseStore
 
@@ -153,7 +145,6 @@ class Server(World[State]):
         self.copy = 0
         """The number of the stale copy that the node runs from, or 0 for its own data directory."""
 
-        self._copies = 0
         self._own_data_dir: tuple[Identity, DiskState, Any, tuple[Work, ...]]
         """The node's own data directory, while it runs from a copy."""
 
@@ -216,11 +207,6 @@ class Server(World[State]):
         self.process = Process(self.memory.start(self.now(), self.watch))
         self.feed()
 
-    def deliver(self, envelope: AnyEnvelope) -> None:
-        """Deliver a message to the node, if it is up."""
-        if self.process is not None:
-            self.feed(self._around.nodes.inputs(self, self.process, envelope))
-
     def tick(self) -> None:
         """Tick the node."""
         self.watch(happenings.Ticked(self.node_id, self.now()))
@@ -276,12 +262,18 @@ class Server(World[State]):
         if process is None:
             return
         self._around.effects += 1
-        work, result, failure = process.works.popleft(), None, None
+        work: Any = process.works.popleft()
         try:
-            result = self._do(work)
+            done = JobDone(work, self._do(work))
+            if isinstance(work, Save):  # a save supersedes all interrupted earlier work
+                self.cut_off = ()
         except FaultError as error:
-            failure = error
-        process.unreported.append(Finished(work, result, failure))
+            done = JobDone(work, error=error)
+        if done.error or isinstance(work, CloseStore):  # neither reports how much it has saved
+            self.cut_off += (work,)
+        self.acknowledged = self.memory.state
+        self.repair_disk()
+        process.unreported.append(done)
         process.has_begun = False
         self._begin_work(process)
         if process.is_closed and not process.works:
@@ -320,11 +312,14 @@ class Server(World[State]):
         self._count()
         if self.process is None:
             return
-        if isinstance(job, Restore):  # this job needs no disk
-            self.process.unreported.append(_restored(job))
-            self.watch(happenings.JobBegan(self.node_id, job))
-        else:
+        if not isinstance(job, Restore):
             self.process.works.append(job)
+            return
+        try:  # this job needs no disk
+            self.process.unreported.append(JobDone(job, job.perform()))
+        except Exception as error:  # noqa: BLE001 - the service handles it
+            self.process.unreported.append(JobDone(job, error=error))
+        self.watch(happenings.JobBegan(self.node_id, job))
 
     def answer(self, client: Any, reply: Any) -> None:
         self._count()
@@ -352,11 +347,10 @@ class Server(World[State]):
         if process.works and not process.has_begun:
             process.has_begun = True
             work = process.works[0]
-            self.watch(
-                happenings.SaveBegan(self.node_id, work.state)
-                if isinstance(work, Save)
-                else happenings.JobBegan(self.node_id, work)
-            )
+            if isinstance(work, Save):
+                self.watch(happenings.SaveBegan(self.node_id, work.state))
+            else:
+                self.watch(happenings.JobBegan(self.node_id, work))
 
     def _report_work(self, process: Process) -> Save[State] | None:
         """Report the oldest completed disk work to the node. Return it if it is a save."""
@@ -365,39 +359,26 @@ class Server(World[State]):
         if process.is_closed:
             process.unreported.clear()
             return None
-        node_id, watch = self.node_id, self.watch
-        work, result, error = process.unreported.popleft()
+        done = process.unreported.popleft()
+        work = cast("Work", done.job)
         if not isinstance(work, Save):
-            done = JobDone(work, result, error)
-            watch(happenings.JobEnded(node_id, done))
+            self.watch(happenings.JobEnded(self.node_id, done))
             self._around.effects += 1
             process.machine.receive(done, self.now())
-        elif isinstance(error, FaultError):
-            watch(happenings.SaveFailed(node_id, error))
+        elif isinstance(done.error, FaultError):
+            self.watch(happenings.SaveFailed(self.node_id, done.error))
             process.asked_to_save_at = None
-            process.machine.failed(error)
+            process.machine.failed(done.error)
         else:
-            watch(happenings.SaveEnded(node_id, work.state))
+            self.watch(happenings.SaveEnded(self.node_id, work.state))
             process.asked_to_save_at = None
-            self.send(tuple(self._around.nodes.reports(self)))
+            self.route(tuple(self._around.nodes.reports(self)))
             return work
         return None
 
     def _do(self, work: Work) -> Any:
         """Perform one save or job on the disk. Raises `FaultError` if it fails."""
-        try:
-            result = self.memory.perform(work.state if isinstance(work, Save) else work)
-        except FaultError:
-            self.cut_off += (work,)
-            raise
-        finally:
-            self.acknowledged = self.memory.state
-            self.repair_disk()
-        if isinstance(work, Save):  # a save supersedes all interrupted earlier work
-            self.cut_off = ()
-        elif isinstance(work, CloseStore):  # it does not report how much it saved
-            self.cut_off += (work,)
-        return result
+        return self.memory.perform(work.state if isinstance(work, Save) else work)
 
     # Process exit.
 
@@ -438,18 +419,15 @@ class Server(World[State]):
 
         Raises `FaultError`, without writing anything, if the store is damaged.
         """
-        with self._without_failures(), self.disk.recorded() as record:
+        with self._rehearsal() as record:
             self._open()
-        is_write = [method == "write_at" for method in record.methods]
-        places = [place for place, yes in enumerate(is_write) if yes]
+        places = [place for place, method in enumerate(record.methods) if method == "write_at"]
         if write <= len(places):
             calls = places[write - 1] + (ending is not Ending.KILL_UNWRITTEN)
             moments = zip(record.moments, record.after, strict=True)
             self.disk.state = [moment for moment, after in moments if after <= calls][-1]
-        if ending.is_power_cut:
-            self.disk.power_cut(_survivor(ending))
         self.cut_off += (Save(self.acknowledged, ()),)  # opening rewrites the state that it read
-        self._lose_process(why)
+        self.end(ending, why)
 
     def end(self, ending: Ending, why: str, step: int | None = None) -> None:
         """Kill the process or cut the power, and update the disk accordingly.
@@ -464,22 +442,21 @@ class Server(World[State]):
                 self._do_partly(work, step)
         if ending.is_power_cut:
             self.disk.power_cut(_survivor(ending, step))
-        self._lose_process(why)
+        self.disk.kill()
+        self.process, self.why_down = None, why
 
     def break_disk(self, failure: str) -> None:
         """Make the next disk call fail. `Fail` describes the kinds of failure."""
-        match failure:
-            case "io":
-                self.disk.fault = nth_call_fails(0, errno.EIO, ["sync"])
-            case "full":
-                self.disk.fault = nth_call_fails(0, errno.ENOSPC, ["create_file", "write_at"])
-            case _:
-                self.disk.taken_by_a_write = SECTOR_BYTES
+        if failure == "io":
+            self.disk.fault = nth_call_fails(0, errno.EIO, ["sync"])
+        elif failure == "full":
+            self.disk.fault = nth_call_fails(0, errno.ENOSPC, ["create_file", "write_at"])
+        else:
+            self.disk.taken_by_a_write = SECTOR_BYTES
 
     def repair_disk(self) -> None:
         """Clear any injected disk failure."""
-        self.disk.fault = None
-        self.disk.taken_by_a_write = None
+        self.disk.fault = self.disk.taken_by_a_write = None
 
     def replace_disk(self, identity: Identity) -> None:
         """Replace the disk with a new one, for a new incarnation of the same node."""
@@ -491,55 +468,42 @@ class Server(World[State]):
         """Restore the data directory as it was at the given start (from 1). 0 undoes this."""
         if not self.copy:
             self._own_data_dir = self.identity, self.disk.state, self.acknowledged, self.cut_off
+        self.copy = len(self.backups) if start else 0  # unique, because each start adds a backup
         if start:
-            self._copies += 1
-            self.copy = self._copies
             self.identity, self.disk.state, _, self.acknowledged = self.backups[start - 1]
             self.cut_off = ()
         else:
-            self.copy = 0
             self.identity, self.disk.state, self.acknowledged, self.cut_off = self._own_data_dir
 
     def _open(self) -> Memory:
         try:
             return self._around.nodes.open(self.identity, self.disk)
         except FaultError as error:
-            self._lose_process(str(error))
+            self.end(Ending.KILL_UNWRITTEN, str(error))
             raise
 
     def _do_partly(self, work: Work, step: int | None) -> None:
         # A job may run out of file handles. Only mutants keep using a failed store, or never sync.
-        with self._without_failures(), self.disk.recorded() as record, suppress(FaultError):
-            self.memory.perform(work.state if isinstance(work, Save) else work)
+        with self._rehearsal() as record, suppress(FaultError):
+            self._do(work)
         if step is None:  # written, but not synced yet
             step = -2 if record.methods[-1:] == ["sync"] else -1
         self.disk.state = record.moments[step % len(record.moments)]
 
     @contextmanager
-    def _without_failures(self) -> Generator[None]:
-        """Suspend injected failures during a block whose disk calls will be rolled back."""
+    def _rehearsal(self) -> Generator[Record]:
+        """Record a block whose disk calls will be rolled back, with injected failures suspended."""
         disk = self.disk
-        newest, fault, taken = disk.newest, disk.fault, disk.taken_by_a_write
+        before = disk.newest, disk.fault, disk.taken_by_a_write
         self.repair_disk()
         try:
-            yield
+            with disk.recorded() as record:
+                yield record
         finally:
-            disk.newest, disk.fault, disk.taken_by_a_write = newest, fault, taken
-
-    def _lose_process(self, why: str) -> None:
-        self.disk.kill()
-        self.process = None
-        self.why_down = why
+            disk.newest, disk.fault, disk.taken_by_a_write = before
 
 
-def _survivor(ending: Ending, step: int | None = None) -> Survivor:
-    whole: Survivor | None = {Ending.POWER_OLD: old, Ending.POWER_NEW: new}.get(ending)
-    return whole or (Mixture(TORN) if step is None else Drawn(Random(step)))  # noqa: S311 - it must be reproducible
-
-
-def _restored(job: Restore[Any]) -> Finished:
-    """Run a job that needs no disk."""
-    try:
-        return Finished(job, job.perform())
-    except Exception as error:  # noqa: BLE001 - the service handles it
-        return Finished(job, error=error)
+def _survivor(ending: Ending, step: int | None) -> disk_state.Survivor:
+    if ending is not Ending.POWER_TORN:
+        return disk_state.old if ending is Ending.POWER_OLD else disk_state.new
+    return disk_state.Mixture(disk_state.TORN) if step is None else disk_state.Drawn(Random(step))  # noqa: S311 - it must be reproducible

@@ -10,13 +10,14 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Any, get_args
 
 from paxos import machine, service
 from paxos.engine import events as outbox
 from paxos.errors import FaultError, MisuseError
 from paxos.proof.scenario import abstract_time, commands, happenings
-from paxos.proof.scenario.commands import Ending, Instruction, OfNode
+from paxos.proof.scenario.commands import Ending, Instruction, OfLink, OfNode
 from paxos.proof.scenario.happenings import TraceEvent
 from paxos.proof.sim.log import commands as of_a_log
 from paxos.proof.sim.process import Process
@@ -33,20 +34,17 @@ class Stage:
 
         With abstract time, the clock never advances, and timers fire only by `commands.Timer`.
         """
-        self.nodes = nodes
-        self.cluster = nodes.cluster
+        self.nodes, self.cluster, self._watch = nodes, nodes.cluster, watch
         self.around = Surroundings(nodes, self.cluster.breakage.perform, watch)
-        self._watch = watch
         self._due: list[tuple[int, Instruction]] = []
         """The pending `amid` commands, each with the effect count at which it is due."""
 
         self._handlers: dict[type, Callable[[Any], None]] = {
             kind: getattr(self, f"_{kind.form.split()[0].replace('-', '_')}") for kind in KINDS
         }
-        self.servers = {
-            node_id: Server(self.cluster.identity(node_id), self.around)
-            for node_id in self.cluster.node_ids
-        }
+        self.servers: dict[str, Server] = {}
+        for node_id in self.cluster.node_ids:
+            self.servers[node_id] = Server(self.cluster.identity(node_id), self.around)
         for server in self.servers.values():
             server.open()
             server.start()
@@ -73,7 +71,7 @@ class Stage:
 
     # Each command is handled by the method named after its keyword.
 
-    def _begin(self, command: OfNode) -> Server:
+    def _begin(self, command: OfNode | OfLink) -> Server:
         """Emit the `Commanded` event, and return the server that the command addresses."""
         server = self.known(command.node_id)
         self._watch(happenings.Commanded(command))
@@ -107,9 +105,9 @@ class Stage:
 
     def _deliver(self, command: commands.Deliver | of_a_log.Arrive) -> None:
         envelope = self.nodes.find(command)
-        server, _ = self._up(envelope.recipient)
+        server, process = self._up(envelope.recipient)
         self._watch(happenings.Commanded(command))
-        server.deliver(envelope)
+        server.feed(self.nodes.inputs(server, process, envelope))
 
     _arrive = _deliver
 
@@ -148,12 +146,11 @@ class Stage:
 
     def _hang_up(self, command: of_a_log.HangUp) -> None:
         sender, recipient = command.link
-        server, process = self._up(recipient)
+        _, process = self._up(recipient)
         if sender not in process.connected:
             raise MisuseError(f"{sender} has no connection to {recipient}")
-        self._watch(happenings.Commanded(command))
         process.connected.discard(sender)
-        server.feed((outbox.PeerLost(sender),))
+        self._begin(command).feed((outbox.PeerLost(sender),))
 
     def _stop(self, command: of_a_log.StopNode) -> None:
         _, process = self._up(command.node_id)
@@ -191,10 +188,8 @@ class Stage:
         node_id = command.node_id
         process = self.known(node_id).process or self._up(node_id)[1]
         if not (process.works or process.unreported):
-            raise MisuseError(
-                f"{node_id} has no persist in flight: hang it first, since persists otherwise"
-                " complete immediately"
-            )
+            remedy = "hang it first, since persists otherwise complete immediately"
+            raise MisuseError(f"{node_id} has no persist in flight: {remedy}")
         if isinstance(command, commands.Persist):
             self._begin(command).feed(from_disk=True)
         elif not process.works:
@@ -228,36 +223,35 @@ class Stage:
     # The process.
 
     def _crash(self, command: commands.Crash) -> None:
-        server, ending = self.known(command.node_id), command.ending
+        node_id, server, ending = command.node_id, self.known(command.node_id), command.ending
         if command.opening is not None:
-            self._crash_while_opening(server, command, command.opening)
+            if server.is_up:
+                raise MisuseError(
+                    f"{node_id} is up, so it is not opening its store: crash it first"
+                )
+            crash = partial(server.crash_while_opening, ending, command.opening, str(command))
+            if self._opens(command, crash):
+                self._watch(happenings.Crashed(node_id, command.how))
             return
         if not ending.is_power_cut and not server.is_up:
-            raise MisuseError(
-                f"{command.node_id} is down already ({server.why_down}): restart it first"
-            )
+            raise MisuseError(f"{node_id} is down already ({server.why_down}): restart it first")
         if ending is Ending.POWER_TORN and not server.can_be_torn:
-            raise MisuseError(
-                f"nothing on the disk of {command.node_id} is unsynced, so nothing can be torn:"
-                " hang it, and let it save first"
-            )
+            problem = f"nothing on the disk of {node_id} is unsynced, so nothing can be torn"
+            raise MisuseError(f"{problem}: hang it, and let it save first")
         self._begin(command).end(ending, str(command), command.step)
         self.around.effects += 1
-        self._watch(happenings.Crashed(command.node_id, command.how))
+        self._watch(happenings.Crashed(node_id, command.how))
 
-    def _crash_while_opening(self, server: Server, command: commands.Crash, write: int) -> None:
-        if server.is_up:
-            raise MisuseError(
-                f"{server.node_id} is up, so it is not opening its store: crash it first"
-            )
+    def _opens(self, command: OfNode, open_store: Callable[[], None]) -> bool:
+        """Begin a command that opens a store, and return False if the store is unusable."""
         self._begin(command)
         self.around.effects += 1
         try:
-            server.crash_while_opening(command.ending, write, str(command))
+            open_store()
         except FaultError as error:
-            self._watch(happenings.StayedDown(server.node_id, error))
-            return
-        self._watch(happenings.Crashed(server.node_id, command.how))
+            self._watch(happenings.StayedDown(command.node_id, error))
+            return False
+        return True
 
     def _wipe(self, command: commands.Wipe) -> None:
         server = self._take_down(command)
@@ -283,14 +277,9 @@ class Stage:
         return server
 
     def _restart(self, command: commands.Restart) -> None:
-        if self.known(command.node_id).is_up:
+        server = self.known(command.node_id)
+        if server.is_up:
             raise MisuseError(f"{command.node_id} is up: crash it first")
-        server = self._begin(command)
-        self.around.effects += 1
-        try:
-            server.open()
-        except FaultError as error:
-            self._watch(happenings.StayedDown(command.node_id, error))
-            return
-        self._watch(happenings.Restarted(command.node_id, server.acknowledged))
-        server.start()
+        if self._opens(command, server.open):
+            self._watch(happenings.Restarted(command.node_id, server.acknowledged))
+            server.start()

@@ -48,22 +48,20 @@ class Schedule:
         self.is_held = False
 
 
+@dataclass(eq=False)
 class Timeline:
-    """The virtual clock and the event queue of one run."""
+    """The virtual clock and the event queue of one run. It starts at 0 with a healthy network."""
 
-    def __init__(
-        self,
-        rng: random.Random,
-        is_over: Callable[[], bool],
-        deliver: Callable[[AnyEnvelope], None],
-        tick: Callable[[str], None],
-        end_work: Callable[[str], None],
-    ) -> None:
-        """Start at time 0 with a healthy network. `rng` generates all durations.
+    rng: random.Random
+    """Generates all durations."""
 
-        The run stops once `is_over()` is true. The other callbacks deliver a message, tick a node,
-        and complete a node's disk work.
-        """
+    _is_over: Callable[[], bool]
+    _deliver: Callable[[AnyEnvelope], None]
+    _tick_node: Callable[[str], None]
+    _end_work_of: Callable[[str], None]
+    """The callbacks: whether to stop, deliver a message, tick a node, complete its disk work."""
+
+    def __post_init__(self) -> None:
         self.now = 0.0
         self.happened: Counter[Fault] = Counter()
         """How many faults of each kind occurred."""
@@ -71,13 +69,8 @@ class Timeline:
         self.changes = 0
         """Incremented after anything that could satisfy the `done` predicate of `run_until`."""
 
-        self.rng = rng
-        self.network = Network(CALM, rng, self.happened)
+        self.network = Network(self.rng, self.happened)
         self.schedules: defaultdict[str, Schedule] = defaultdict(Schedule)
-        self._is_over = is_over
-        self._deliver = deliver
-        self._tick_node = tick
-        self._end_work_of = end_work
         self._queue: list[Entry] = []
         self._serial = 0
         self._is_calm = False
@@ -116,8 +109,8 @@ class Timeline:
         """
         self._is_calm = True
         self.network.set_conditions(CALM)
-        self.network.forget_order()
-        old, self._queue[:] = sorted(self._queue, key=lambda entry: entry[:2]), []
+        self.network.latest.clear()  # new messages may overtake those in flight
+        old, self._queue[:] = sorted(self._queue), []
         pauses = {schedule.paused_until for schedule in self.schedules.values()}
         for planned, _, action, args in old:
             at = self.now if planned in pauses else planned
@@ -143,24 +136,19 @@ class Timeline:
 
     def arrive(self, envelope: AnyEnvelope) -> None:
         """Deliver a message, unless its link is cut."""
-        recipient = envelope.recipient
-        if not self.waits(recipient, self.arrive, envelope) and self.network.is_connected(
-            (envelope.sender.node_id, recipient)
-        ):
+        waits = self.waits(envelope.recipient, self.arrive, envelope)
+        if not waits and self.network.carries(envelope):
             self._deliver(envelope)
 
     def take_arrival(self, recipient: str) -> AnyEnvelope | None:
         """Remove the next message in flight to this node. Return it unless its link is cut."""
-        coming = [entry for entry in self._queue if entry[2] == self.arrive]
-        coming = [entry for entry in coming if entry[3][0].recipient == recipient]
+        coming = [e for e in self._queue if e[2] == self.arrive and e[3][0].recipient == recipient]
         if not coming:
             return None
-        first = min(coming, key=lambda entry: entry[:2])
-        self._queue.remove(first)
+        self._queue.remove(min(coming))
         heapq.heapify(self._queue)
-        envelope: AnyEnvelope = first[3][0]
-        is_through = self.network.is_connected((envelope.sender.node_id, recipient))
-        return envelope if is_through else None
+        envelope: AnyEnvelope = min(coming)[3][0]
+        return envelope if self.network.carries(envelope) else None
 
     # Processes.
 
@@ -227,36 +215,29 @@ class Timeline:
 class Network:
     """Decides when each message arrives. A message is lost if its link is cut at that time."""
 
-    def __init__(
-        self, conditions: Conditions, rng: random.Random, happened: Counter[Fault]
-    ) -> None:
+    def __init__(self, rng: random.Random, happened: Counter[Fault]) -> None:
         """Each injected fault is counted in `happened`."""
-        self.conditions = conditions
-        self._rng = rng
-        self._happened = happened
+        self.conditions, self._rng, self._happened = CALM, rng, happened
         self.partitioned: set[Link] = set()
         """Links that stay cut across periods, until they are removed from this set."""
 
         self._cuts: dict[Link, list[Fault | None]] = {}
-        self._latest: dict[Link, float] = {}
+        self.latest: dict[Link, float] = {}
+        """The latest arrival time on each link."""
 
     def arrivals(self, envelope: AnyEnvelope, now: float) -> list[float]:
         """Return a message's arrival times: none if it is lost, and two if it is duplicated."""
         conditions, rng = self.conditions, self._rng
         kind = type(cast("object", envelope.message))
         link = (envelope.sender.node_id, envelope.recipient)
-        loss, late = conditions.loss.get(kind, 0.0), conditions.late.get(kind, 0.0)
-        if conditions.bad_links:
-            loss = max(loss, conditions.bad_links.get(link, 0.0))
-        copies = 1
-        if conditions.repeats and rng.random() < conditions.repeats:
-            copies = 2
+        loss = max(conditions.loss.get(kind, 0.0), conditions.bad_links.get(link, 0.0))
+        copies = 2 if conditions.repeats and rng.random() < conditions.repeats else 1
         arrivals: list[float] = []
         for _ in range(copies):
             if loss and rng.random() < loss:
                 self._happened[Fault.LOSS] += 1
             else:
-                arrivals.append(self._arrival(link, now, late))
+                arrivals.append(self._arrival(link, now, conditions.late.get(kind, 0.0)))
         if len(arrivals) > 1:
             self._happened[Fault.REPEAT] += 1
         return arrivals
@@ -265,27 +246,24 @@ class Network:
         conditions, rng = self.conditions, self._rng
         low, high = conditions.latency
         at: float = now + low * (high / low) ** rng.random()
-        latest = self._latest.get(link, 0.0)
+        latest = self.latest.get(link, 0.0)
         if conditions.in_order:
             at = max(at, latest)
         elif at < latest:
             self._happened[Fault.REORDER] += 1
-        self._latest[link] = max(at, latest)
+        self.latest[link] = max(at, latest)
         if late and rng.random() < late:
             # A delayed message does not hold up later ones, as if it took another route.
             at += rng.uniform(*conditions.delay)
             self._happened[Fault.LATE] += 1
         return round(at, 6)
 
-    def is_connected(self, link: Link) -> bool:
-        """Whether a message that arrives on this link now gets through."""
-        cuts = self._cuts.get(link)
-        if not cuts:
-            return link not in self.partitioned
-        for fault in cuts:
-            if fault is not None:
-                self._happened[fault] += 1
-        return False
+    def carries(self, envelope: AnyEnvelope) -> bool:
+        """Whether a message that arrives now gets through."""
+        link = envelope.sender.node_id, envelope.recipient
+        for fault in filter(None, self._cuts.get(link, ())):
+            self._happened[fault] += 1
+        return link not in self._cuts and link not in self.partitioned
 
     def set_conditions(self, conditions: Conditions) -> None:
         """Change the conditions, and restore all links."""
@@ -296,7 +274,3 @@ class Network:
         """Cut these links because of `fault`. Several faults may cut the same link."""
         for link in links:
             self._cuts.setdefault(link, []).append(fault)
-
-    def forget_order(self) -> None:
-        """Allow new messages to overtake those in flight."""
-        self._latest.clear()

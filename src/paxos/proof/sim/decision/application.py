@@ -11,22 +11,12 @@ from __future__ import annotations
 from functools import partial
 
 from paxos.heartbeat import HeartbeatNode
-from paxos.messages import (
-    NO_PROPOSAL,
-    NOTHING_CHOSEN,
-    BallotLost,
-    Envelope,
-    Event,
-    LeaderChanged,
-    Message,
-    ProposalID,
-    ValueChosen,
-)
+from paxos.messages import NO_PROPOSAL, NOTHING_CHOSEN, BallotLost, LeaderChanged, ValueChosen
 from paxos.node import Node, Phase
 from paxos.proof.rules.breakage import AnyNode
 from paxos.proof.scenario.cluster import Kind
 from paxos.proof.scenario.commands import Deliver, ProposeValue
-from paxos.proof.scenario.happenings import Restarted, Told
+from paxos.proof.scenario.happenings import AnyEnvelope, Restarted, Told
 from paxos.proof.sim.faults import Fault
 from paxos.proof.sim.run import Run
 from paxos.proof.sim.swarm import Outage, Plan, ValueRequest
@@ -93,7 +83,7 @@ class Application:
             self._run.time.put(request.at, self._request, request)
         return self._request, self._resend
 
-    def arrival(self, envelope: Envelope[Message[str]]) -> Deliver:
+    def arrival(self, envelope: AnyEnvelope) -> Deliver:
         return Deliver(envelope)
 
     def may_lose(self, node_id: str) -> bool:
@@ -104,11 +94,13 @@ class Application:
         self._resending.discard(restarted.node_id)
 
     def on_told(self, told: Told) -> None:
-        event: Event[str] = told.event
-        if isinstance(event, ValueChosen | LeaderChanged | BallotLost):
-            self._run.time.changes += 1
-        if isinstance(event, BallotLost):
-            self._lost_ballot(told.node_id)
+        """Propose again after a lost ballot. Without heartbeats, this causes dueling proposers."""
+        plan, time = self.plan, self._run.time
+        time.changes += isinstance(told.event, ValueChosen | LeaderChanged | BallotLost)
+        retries = plan.retry and plan.cluster.kind is Kind.NODE and time.now < plan.lasts
+        if retries and isinstance(told.event, BallotLost):
+            at = round(time.now + time.rng.uniform(0.0, plan.retry), 6)
+            time.put(at, self._request, ValueRequest(at, told.node_id, "again"))
 
     # Scheduled actions.
 
@@ -123,13 +115,6 @@ class Application:
         if self.plan.cluster.kind is Kind.NODE and node_id not in self._resending:
             self._resending.add(node_id)
             run.time.put_in(self.plan.resend_interval, self._resend, node_id)
-
-    def _lost_ballot(self, node_id: str) -> None:
-        """Propose again after a lost ballot. Without heartbeats, this causes dueling proposers."""
-        retry, time = self.plan.retry, self._run.time
-        if retry and self.plan.cluster.kind is Kind.NODE and time.now < self.plan.lasts:
-            at = round(time.now + time.rng.uniform(0.0, retry), 6)
-            time.put(at, self._request, ValueRequest(at, node_id, "again"))
 
     def _resend(self, node_id: str) -> None:
         run = self._run
@@ -218,15 +203,11 @@ class Application:
         run.time.run_until(run.time.now + WINDOWS_TO_DRAIN * self._window)
         before = run.messages
         run.time.run_until(run.time.now + WINDOWS_OF_SILENCE * self._window)
-        if not (run.messages == before and self._is_quiet()):
+        machines = [server.machine for server in run.stage.servers.values()]
+        if run.messages != before or any(m and m.deadline is not None for m in machines):
             sentence = f"{run.messages - before} messages were sent after all nodes had decided"
             run.verdicts.report("silence", sentence)
         run.verdicts.reach("silence")
-
-    def _is_quiet(self) -> bool:
-        """Whether no node has a timer set."""
-        machines = [server.machine for server in self._run.stage.servers.values()]
-        return all(machine is None or machine.deadline is None for machine in machines)
 
     def _all_know(self) -> bool:
         return all(self.knows(node_id) for node_id in self._healed)
@@ -253,6 +234,6 @@ class Application:
             if leading.leads
         )
 
-    def _promised(self, node_id: str) -> ProposalID:
+    def _promised(self, node_id: str) -> tuple[int, str]:
         node: AnyNode | None = self._run.node(node_id)
         return node.acceptor.promised if isinstance(node, Node) else NO_PROPOSAL

@@ -40,11 +40,9 @@ class DecisionNodes(Nodes):
         return _fresh_disk(identity)
 
     def open(self, identity: Identity, disk: SimulatedDisk) -> StateFile:
+        directory, proxy = data_dir_of(identity.node_id), self._own.breakage.disk(disk)
         store = durable.open(
-            data_dir_of(identity.node_id),
-            cluster=identity.cluster,
-            node_id=identity.node_id,
-            disk=self._own.breakage.disk(disk),
+            directory, cluster=identity.cluster, node_id=identity.node_id, disk=proxy
         )
         state = _with_value(decode_state(store.state), bytes.decode)
         return StateFile(self._own, identity, store, state)

@@ -95,11 +95,8 @@ class PutBack(OfNode):
 
 OfALog: TypeAlias = Arrive | CallNode | HangUp | StopNode | SetHandles | PutBack
 
-FORMS = {
-    verb: kind
-    for verb, kind in commands.FORMS.items()
-    if verb not in ("propose", "deliver", "timer")
-} | {kind.form.split()[0]: kind for kind in (*get_args(OfALog), LoseNewest)}
+FORMS = {v: kind for v, kind in commands.FORMS.items() if v not in ("propose", "deliver", "timer")}
+FORMS |= {kind.form.split()[0]: kind for kind in (*get_args(OfALog), LoseNewest)}
 """The commands and macros for a log, by keyword."""
 
 
@@ -164,16 +161,11 @@ def _words_of_payload(payload: bytes, of_objects: str) -> list[str]:
     """Format a command or query. An object call appears as its method name, then its hex bytes."""
     if payload.startswith(WATCHED):
         return ["look", "when-changed", payload.hex()]
-    if payload[:1] != MARK:
-        return _words_of_ask(decode_ask(payload))
-    return [of_objects, str(msgpack.decode(payload[1:])[0]), payload.hex()]
-
-
-def _words_of_ask(ask: KeyValueAsk) -> list[str]:
-    values = [ask.value, ask.expected] if ask.f == "cas" else [ask.value]
-    if ask.f in ("get", "delete"):
-        values = []
-    return [ask.f, ask.key, *(NONE if v is None else text_of_value(v) for v in values)]
+    if payload[:1] == MARK:
+        return [of_objects, str(msgpack.decode(payload[1:])[0]), payload.hex()]
+    f, key, value, expected = decode_ask(payload)
+    values = {"get": [], "delete": [], "cas": [value, expected]}.get(f, [value])
+    return [f, key, *(NONE if each is None else text_of_value(each) for each in values)]
 
 
 def words_of_request(data: bytes) -> list[str]:
@@ -181,9 +173,7 @@ def words_of_request(data: bytes) -> list[str]:
     match sessions.decode_request(data):
         case sessions.ClientRequest(session, sequence, below, command):
             of = NONE if session is None else f"{session.slot}.{session.place}"
-            numbered = (
-                [] if session is None and not sequence else ["in", of, f"{sequence}", f"{below}"]
-            )
+            numbered = ["in", of, f"{sequence}", f"{below}"] if of != NONE or sequence else []
             return [*_words_of_payload(command, "object"), *numbered]
         case sessions.OpenSession(number):
             return ["open", str(number)]
@@ -239,11 +229,9 @@ def _parse_members(words: Sequence[str]) -> LogCall:
     sizes = dict(word.split("=") for word in words if "=" in word)
     names = [word for word in words if "=" not in word]
     at = names.index("instead-of") if "instead-of" in names else len(names)
-    members = [(*f"{name}:".split(":")[:2], "") for name in names if name != "instead-of"]
-    found: Any = tuple(members)
-    return calls.AskForMembers(
-        0, found[:at], found[at:], int(sizes.get("phase1", 0)), int(sizes.get("phase2", 0))
-    )
+    found: Any = tuple((*f"{name}:".split(":")[:2], "") for name in names if name != "instead-of")
+    phase1, phase2 = int(sizes.get("phase1", 0)), int(sizes.get("phase2", 0))
+    return calls.AskForMembers(0, found[:at], found[at:], phase1, phase2)
 
 
 def _session(word: str) -> sessions.SessionID:

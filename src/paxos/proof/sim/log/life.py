@@ -10,7 +10,7 @@ from contextlib import suppress
 from typing import Any
 
 from paxos.engine import rpc as calls
-from paxos.engine.rpc import Answered, LogCall, LogReply
+from paxos.engine.rpc import Answered, LogReply
 from paxos.errors import MisuseError
 from paxos.log.events import EntryChosen, Removed
 from paxos.log.reads import WINDOWS_TO_READ
@@ -83,12 +83,9 @@ class LogWorkload:
 
     def arrival(self, envelope: AnyEnvelope) -> Instruction | None:
         """Return the command that delivers a message, or occasionally breaks its connection."""
-        sender, recipient = envelope.sender.node_id, envelope.recipient
-        if not self.hang_ups or self.time.rng.random() >= self.hang_ups:
-            return self.run.stage.nodes.delivery_of(envelope)
-        process = self.run.process(recipient)
-        is_connected = process is not None and sender in process.connected
-        return commands.HangUp((sender, recipient)) if is_connected else None
+        if self.hang_ups and self.time.rng.random() < self.hang_ups:
+            return self._hang_up_command(envelope.sender.node_id, envelope.recipient)
+        return self.run.stage.nodes.delivery_of(envelope)
 
     def check_progress(self) -> None:
         """End all faults, check that the log makes progress, and check the histories."""
@@ -99,26 +96,20 @@ class LogWorkload:
 
     def on_told(self, told: Told) -> None:
         event: Any = told.event
-        match event:
-            case EntryChosen(proposal=proposal):
-                self.time.changes += 1
-                for deposed in self.run.stage.leaders.below(proposal.id):
-                    self._probe(deposed)
-            case LeadershipAcquired() | LeadershipLost() | LeaderChanged():
-                self.time.changes += 1
-                if isinstance(event, LeadershipAcquired):
-                    self._probe(told.node_id)
-            case Removed():
-                self.time.put(self.time.now, self._retire, told.node_id)
-            case _:
-                pass
+        if isinstance(event, EntryChosen | LeadershipAcquired | LeadershipLost | LeaderChanged):
+            self.time.changes += 1
+        if isinstance(event, EntryChosen):
+            for deposed in self.run.stage.leaders.below(event.proposal.id):
+                self._probe(deposed)
+        elif isinstance(event, LeadershipAcquired):
+            self._probe(told.node_id)
+        elif isinstance(event, Removed):
+            self.time.put(self.time.now, self._retire, told.node_id)
 
     def _retire(self, node_id: str) -> None:
         """Shut down a removed node for good, unless a pending change adds it again."""
         deciding = self.members.deciding_from(self.members.checker.witness.chosen_below)
-        if self.plan.retires and not any(
-            config.incarnation_of(node_id) is not None for config in deciding
-        ):
+        if self.plan.retires and all(config.incarnation_of(node_id) is None for config in deciding):
             self.run.crash(node_id)
             self.run.lost.add(node_id)
             self.time.changes += 1
@@ -127,18 +118,21 @@ class LogWorkload:
         """Break the node's connections to its clients and peers."""
         node_id, run = crashed.node_id, self.run
         run.time.schedules[node_id].invalidate()
-        users = [*self.clients, *(() if self.sharing is None else self.sharing.programs)]
-        for user in users:
+        for user in (*self.clients, *(() if self.sharing is None else self.sharing.programs)):
             user.line.node_ended(node_id)
         for other, server in run.stage.servers.items():
             if server.process is not None and node_id in server.process.connected:
                 late = self.time.rng.uniform(*CALM.latency)
-                run.put_for(other, late, self._hang_up, commands.HangUp((node_id, other)))
+                run.put_for(other, late, self._hang_up, node_id, other)
 
-    def _hang_up(self, command: commands.HangUp) -> None:
-        process = self.run.process(command.link[1])
-        if process is not None and command.link[0] in process.connected:
-            self.run.do(command.link[1], command)
+    def _hang_up(self, sender: str, recipient: str) -> None:
+        if (command := self._hang_up_command(sender, recipient)) is not None:
+            self.run.do(recipient, command)
+
+    def _hang_up_command(self, sender: str, recipient: str) -> commands.HangUp | None:
+        process = self.run.process(recipient)
+        is_connected = process is not None and sender in process.connected
+        return commands.HangUp((sender, recipient)) if is_connected else None
 
     def on_job_ended(self, _: JobEnded) -> None:
         self.time.changes += 1
@@ -149,11 +143,10 @@ class LogWorkload:
         If the leader is paused, the query is the first input that it handles on resuming.
         """
         at = max(self.time.now, self.time.schedules[node_id].paused_until)
-        probes: list[LogCall] = [calls.Ask(0, encode_ask(KeyValueAsk("get", "k0")), False)]
+        query = calls.Ask(0, encode_ask(KeyValueAsk("get", "k0")), False)
+        self.time.put(at, self.calls.ask, node_id, query, first=True)
         if self.time.rng.random() < 0.1:
-            probes.append(calls.AskForTransfer(0, node_id))
-        for call in probes:
-            self.time.put(at, self.calls.ask, node_id, call, first=True)
+            self.time.put(at, self.calls.ask, node_id, calls.AskForTransfer(0, node_id), first=True)
 
 
 class LogHealing:
@@ -162,9 +155,7 @@ class LogHealing:
     def __init__(self, driver: LogWorkload) -> None:
         self.healthy: list[str] = []
         self.unhealthy: dict[str, Outage] = {}
-        self._run = driver.run
-        self._driver = driver
-        self._checker = driver.members.checker
+        self._driver, self._run, self._checker = driver, driver.run, driver.members.checker
         self._window = driver.plan.cluster.timing.window
         self._writes = 0
         self._written: int | None = None
@@ -216,10 +207,9 @@ class LogHealing:
     def _are_quorums(self, nodes: list[str]) -> bool:
         """Whether these nodes contain quorums of all current and future configurations."""
         logs = [node.log for n in nodes if (node := self._run.node(n)) is not None]
-        if not logs:
-            return False
-        deciding = self._driver.members.deciding_from(max(log.chosen_below for log in logs))
-        return all(has_quorums(config.quorums, nodes) for config in deciding)
+        slot = max((log.chosen_below for log in logs), default=0)
+        deciding = self._driver.members.deciding_from(slot)
+        return bool(logs) and all(has_quorums(config.quorums, nodes) for config in deciding)
 
     # Liveness goals.
 
@@ -285,11 +275,10 @@ class LogHealing:
         """Compare the full states of all healthy nodes that have applied the same slots."""
         for node_id in self.healthy:
             service = service_of(self._run.stage.servers[node_id])
-            if service is None:
-                continue
-            with suppress(MisuseError):  # a snapshot is in progress, and is compared when done
-                digest = service.replica.state_digest()
-                self._checker.ledger.whole_state(node_id, service.replica.applied_below, digest)
+            if service is not None:
+                below, ledger = service.replica.applied_below, self._checker.ledger
+                with suppress(MisuseError):  # a snapshot is in progress, and is compared when done
+                    ledger.whole_state(node_id, below, service.replica.state_digest())
 
     def _miss(self, what: str) -> None:
         self._run.verdicts.report("progress", f"{what} (healthy: {', '.join(self.healthy)})")

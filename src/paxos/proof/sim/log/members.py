@@ -21,7 +21,6 @@ from paxos.engine import rpc as calls
 from paxos.engine.rollback_detection import PeerDisks
 from paxos.errors import MisuseError
 from paxos.log.entries import Configuration, Member
-from paxos.log.log import Log
 from paxos.proof.scenario.cluster import has_quorums
 from paxos.proof.scenario.commands import Restart
 from paxos.proof.scenario.happenings import JobEnded
@@ -48,9 +47,7 @@ class Administrator:
         self.asked: list[Configuration] = []
         """All configurations requested so far."""
 
-        self._run = run
-        self._plan = plan
-        self._ask = calls.ask
+        self._run, self._plan, self._ask = run, plan, calls.ask
         self._rng = rng_for(plan.seed, "members")
         self._notes: dict[str, bytes] = {}
         """The peer disk positions that each node has saved in its own data directory."""
@@ -84,9 +81,7 @@ class Administrator:
             for question in self.checker.waiting
             if isinstance(question.call, calls.AskForMembers)
         ]
-        return deciding + [
-            config for config in self.asked if [m.node_id for m in config.members] in wanted
-        ]
+        return deciding + [c for c in self.asked if [m.node_id for m in c.members] in wanted]
 
     def leaves_quorum(self, configuration: Configuration, without: str | None = None) -> bool:
         """Whether the members with intact disks, excluding `without`, still form quorums."""
@@ -110,40 +105,29 @@ class Administrator:
         if not up:
             return
         node_id = leader or rng.choice(up)
+        node = self._run.node(node_id)
         if what in PUT_BACK:
             count = min(PUT_BACK.index(what) + 1, len(self._plan.node_ids))
             if not self._put_back(rng.sample(self._plan.node_ids, count)):
                 self._run.time.put_in(0.1, self.act, what)
-            return
-        if what == "transfer":
-            self._transfer(node_id)
-            return
-        if what == "activate":
-            self._activate(node_id)
-            return
-        for _ in range(rng.randint(2, 3) if what == "several" else 1):
-            self._change(node_id, "shuffle" if what == "several" else what)
-
-    def _transfer(self, node_id: str) -> None:
-        node = self._run.node(node_id)
-        if node is not None:
-            self._ask(node_id, calls.AskForTransfer(0, self._rng.choice(node.log.voters)))
-
-    def _activate(self, node_id: str) -> None:
-        """Try to activate an unsupported version, by an admin request and by a client command."""
-        version = KeyValueMachine.version + 1
-        self._ask(node_id, calls.AskToActivate(0, version))
-        self._ask(node_id, calls.Submit(0, encode_request(ActivateVersion(version, 0))))
+        elif what == "transfer":
+            if node is not None:
+                self._ask(node_id, calls.AskForTransfer(0, rng.choice(node.log.voters)))
+        elif what == "activate":  # an unsupported version, by admin request and by client command
+            version = KeyValueMachine.version + 1
+            self._ask(node_id, calls.AskToActivate(0, version))
+            self._ask(node_id, calls.Submit(0, encode_request(ActivateVersion(version, 0))))
+        else:
+            for _ in range(rng.randint(2, 3) if what == "several" else 1):
+                self._change(node_id, "shuffle" if what == "several" else what)
 
     def _change(self, node_id: str, what: str) -> None:
         """Request a membership change, unless the new members might never form a quorum."""
         node = self._run.node(node_id)
         if node is None:
             return
-        log: Log[bytes] = node.log
-        latest = [log.configurations.newest, *log.open_changes][-1]
-        present = [member.node_id for member in latest.members]
-        names = self._draw(present, what)
+        latest: Configuration = [node.log.configurations.newest, *node.log.open_changes][-1]
+        names = self._draw([member.node_id for member in latest.members], what)
         if not names:
             return
         total, phase1, phase2 = len(names), 0, 0
@@ -152,10 +136,9 @@ class Administrator:
             phase2 = self._rng.randint(total + 1 - phase1, total)
         servers = self._run.stage.servers
         members = tuple((name, servers[name].identity.incarnation, "") for name in sorted(names))
+        wanted = [Member(*member) for member in members]
         try:
-            configuration = latest.with_members(
-                [Member(*member) for member in members], phase1=phase1, phase2=phase2
-            )
+            configuration = latest.with_members(wanted, phase1=phase1, phase2=phase2)
         except MisuseError:
             return
         if self.runs_a_stale_node or not self.leaves_quorum(configuration):
@@ -197,10 +180,9 @@ class Administrator:
 
     def on_job_ended(self, ended: JobEnded) -> None:
         """Record the disk positions that a node has saved, unless it runs from a stale copy."""
-        if self._run.stage.servers[ended.node_id].copy:
-            return
-        if isinstance(ended.done.job, KeepNote) and ended.done.error is None:
-            self._notes[ended.node_id] = ended.done.job.note
+        job, is_stale = ended.done.job, self._run.stage.servers[ended.node_id].copy
+        if isinstance(job, KeepNote) and ended.done.error is None and not is_stale:
+            self._notes[ended.node_id] = job.note
 
     def _put_back(self, nodes: Sequence[str]) -> bool:
         """Run nodes from stale data directories for a while. Return False if that is unsafe now.
@@ -255,22 +237,16 @@ class Administrator:
         """
         members = {m.node_id for config in self.configurations for m in config.members}
         others = members - self._run.lost - {node_id}
-        if not others:
-            return []
-        return [
-            start
-            for start, backup in enumerate(self._run.stage.servers[node_id].backups, start=1)
-            if all(self._would_notice(other, backup) for other in others)
-        ]
+        backups = enumerate(self._run.stage.servers[node_id].backups if others else (), start=1)
+        return [n for n, backup in backups if all(self._would_notice(o, backup) for o in others)]
 
     def _would_notice(self, node_id: str, backup: Backup) -> bool:
         if node_id in self._run.rotten:  # its saved positions may be corrupt
             return False
         sender, known = backup.identity, PeerDisks(self._notes.get(node_id, b""))
+        position = cast("LogMemory", backup.memory).report(run=0)
         try:
-            known.check(
-                sender.node_id, sender.incarnation, cast("LogMemory", backup.memory).report(run=0)
-            )
+            known.check(sender.node_id, sender.incarnation, position)
         except MalformedError:
             return True
         return False

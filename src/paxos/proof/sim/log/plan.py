@@ -9,17 +9,21 @@ from __future__ import annotations
 
 import random
 import string
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
-from typing import get_args
+from typing import Annotated, Any, TypeAlias, TypeVar, get_args, get_type_hints
 
 from paxos.engine.rpc import Part
 from paxos.log.messages import LOG_MESSAGES
 from paxos.proof.rules.breakage import UNBROKEN, Breakage
 from paxos.proof.sim import swarm
+from paxos.proof.sim.claims import OF_A_LOG
 from paxos.proof.sim.faults import CRASHES, FAILURES, LOG_FAULTS, Fault
 from paxos.proof.sim.log.cluster import LogCluster, mutants_of_a_log
 from paxos.proof.sim.log.key_value import WITH_OBJECTS
 from paxos.proof.sim.swarm import WINDOW
+
+T = TypeVar("T")
 
 MESSAGE_TYPES: tuple[type, ...] = (*LOG_MESSAGES, *get_args(Part))
 """The message types. Each can have its own probability of loss."""
@@ -55,6 +59,8 @@ class LogSimOptions(swarm.SimOptions):
     parts: tuple[int, ...] | None = None
     """The 1-based indexes of the `LogPlan.parts` to keep, or None for all."""
 
+    claims = OF_A_LOG
+
     def __post_init__(self) -> None:
         super().__post_init__()
         if self.breaks is not None:
@@ -72,32 +78,32 @@ class Turn:
 
 @dataclass(frozen=True, slots=True)
 class ClientProfile:
-    """The behavior of the clients in one run."""
+    """The behavior of the clients in one run. The seed picks one of each field's listed values."""
 
-    clients: int
-    pipeline: int
+    clients: Annotated[int, 2, 3, 4]
+    pipeline: Annotated[int, 1, 2, 3]
     """The maximum number of requests that a client has in flight."""
 
-    keys: int
-    padding: int
+    keys: Annotated[int, 1, 2, 3]
+    padding: Annotated[int, 0, 300, 1000]
     """Characters added to each value, so that logs are trimmed sooner."""
 
-    pace: float
+    pace: Annotated[float, 0.01, 0.03, 0.1]
     """The mean time between a client's requests, in seconds."""
 
-    silence: float
+    silence: Annotated[float, 0.1, 0.3, 0.6]
     """How long a client waits for a reply before it tries another node, in seconds."""
 
-    timeout: float
+    timeout: Annotated[float, 0.3, 1.0, 3.0]
     """How long a client waits before it abandons an operation, in seconds."""
 
-    reads: float
+    reads: Annotated[float, 0.3, 0.7]
     """The fraction of gets that are queries, which add no entry to the log."""
 
-    loss: float
+    loss: Annotated[float, 0.0, 0.01, 0.1]
     """The probability that a call breaks its connection."""
 
-    unread: float
+    unread: Annotated[float, 0.0, 0.0, 0.1]
     """The probability that a client is too slow to read a reply, and must retry."""
 
     bad_commands: float
@@ -108,17 +114,20 @@ class ClientProfile:
 class Sharing:
     """The behavior of the client processes that share objects and compete for locks."""
 
-    programs: int
-    locks: int
-    length: float
+    programs: Annotated[int, 2, 3, 4]
+    locks: Annotated[int, 1, 1, 2]
+    length: Annotated[float, 0.4, 0.4, 1.0]
     """The lease TTL in seconds: a process that is silent for this long loses its locks."""
 
     rates: tuple[float, ...]
     """The rates of the processes' clocks."""
 
-    pauses: float
-    deaths: float
+    pauses: Annotated[float, 0.0, 0.05, 0.1]
+    deaths: Annotated[float, 0.0, 0.02, 0.05]
     """The probabilities that a process pauses or dies in each step."""
+
+
+PlanPart: TypeAlias = swarm.Period | swarm.Injection | Turn
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -146,7 +155,7 @@ class LogPlan(swarm.AnyPlan):
         return self.cluster.node_ids
 
     @property
-    def parts(self) -> tuple[swarm.Period | swarm.Injection | Turn, ...]:
+    def parts(self) -> tuple[PlanPart, ...]:
         """The faults and operations that shrinking can remove. The first period is always kept."""
         return (*self.periods[1:], *self.injections, *self.turns)
 
@@ -154,9 +163,11 @@ class LogPlan(swarm.AnyPlan):
 def draw_log_plan(seed: int, options: LogSimOptions, mutants: Breakage = UNBROKEN) -> LogPlan:
     """Generate the plan for a seed. The same seed and options always give the same plan."""
     rng = swarm.rng_for(seed, "log")
-    faults = _draw_kinds(rng, seed, options.faults)
-    profile = _draw_profile(rng, faults)
-    cluster = _draw_cluster(rng, seed, options, profile.clients, faults, mutants)
+    share = rng.choice((0.05, 0.2, 0.4, 0.6))
+    own = {fault: swarm.rng_for(seed, fault.label) for fault in WITH_OWN_RNG}
+    faults = tuple(fault for fault in options.faults if own.get(fault, rng).random() < share)
+    profile = _draw(ClientProfile, rng, bad_commands=0.1 if Fault.BAD_COMMAND in faults else 0.0)
+    cluster = _draw_cluster(rng, seed, replace(options, faults=faults), profile.clients, mutants)
     lasts = swarm.instant(WINDOW * rng.choice((4, 8, 12)) * rng.uniform(0.5, 1.5))
     plan = LogPlan(
         seed=seed,
@@ -166,61 +177,46 @@ def draw_log_plan(seed: int, options: LogSimOptions, mutants: Breakage = UNBROKE
         retires=rng.random() < 0.5,
         faults=faults,
         periods=swarm.draw_periods(rng, cluster.node_ids, faults, lasts, MESSAGE_TYPES),
-        injections=(
-            *_draw_faults(rng, cluster, faults, lasts),
-            *_draw_handle_shortages(swarm.rng_for(seed, "handles"), cluster, faults, lasts),
-        ),
-        turns=(
-            *_draw_turns(rng, lasts),
-            *_draw_stale_data_dirs(swarm.rng_for(seed, "folders"), faults, lasts),
-        ),
+        injections=tuple(_draw_faults(rng, cluster, faults, lasts)),
+        turns=tuple(_draw_turns(rng, seed, faults, lasts)),
         profile=profile,
         lasts=lasts,
     )
-    sharing = _draw_sharing(swarm.rng_for(seed, "sharing"))
-    if sharing is not None:
-        plan = _with_objects(plan, sharing)
-    return plan if options.parts is None else _with_parts(plan, options.parts)
+    rng = swarm.rng_for(seed, "sharing")
+    if rng.random() <= SHARE_WITH_OBJECTS:
+        plan = _with_objects(rng, plan)
+    if options.parts is None:
+        return plan
+    return _with_parts(plan, [part for n, part in enumerate(plan.parts, 1) if n in options.parts])
 
 
-def _draw_sharing(rng: random.Random) -> Sharing | None:
-    """Decide whether the log has objects. Client clocks are often exact, and sometimes fast."""
-    if rng.random() > SHARE_WITH_OBJECTS:
-        return None
+def _draw(kind: type[T], rng: random.Random, **given: Any) -> T:
+    """Create a dataclass. Each field that is not `given` gets a value from its annotation."""
+    hints = get_type_hints(kind, include_extras=True)
+    drawn = {name: rng.choice(hints[name].__metadata__) for name in hints if name not in given}
+    return kind(**given, **drawn)
+
+
+def _with_objects(rng: random.Random, plan: LogPlan) -> LogPlan:
+    """Add shared objects. Leases are long, so stretch the run and slow down the clients.
+
+    The clocks of client processes are often exact, and sometimes fast.
+    """
     usual = rng.choice((1.0, 2.0))
     rates = [rng.choice((usual, usual, round(rng.uniform(0.3, 3.0), 3))) for _ in range(4)]
-    return Sharing(
-        programs=rng.randint(2, 4),
-        locks=rng.choice((1, 1, 2)),
-        length=rng.choice((0.4, 0.4, 1.0)),
-        rates=tuple(rates),
-        pauses=rng.choice((0.0, 0.05, 0.1)),
-        deaths=rng.choice((0.0, 0.02, 0.05)),
-    )
-
-
-def _with_objects(plan: LogPlan, sharing: Sharing) -> LogPlan:
-    """Add shared objects. Leases are long, so stretch the run and slow down the clients."""
+    sharing = _draw(Sharing, rng, rates=tuple(rates))
     longer = STRETCH if sharing.length > 0.5 else STRETCH / 2
-    periods = [replace(period, at=swarm.instant(longer * period.at)) for period in plan.periods]
-    injections = [
-        planned if planned.at is None else replace(planned, at=swarm.instant(longer * planned.at))
-        for planned in plan.injections
-    ]
+    parts = [p if p.at is None else replace(p, at=swarm.instant(longer * p.at)) for p in plan.parts]
     return replace(
-        plan,
+        _with_parts(plan, parts),
         cluster=replace(plan.cluster, typed=WITH_OBJECTS, changes=(0, 2, 4, 16)[plan.seed % 4]),
         profile=replace(plan.profile, pace=PACE_WITH_OBJECTS),
-        periods=tuple(periods),
-        injections=tuple(injections),
-        turns=tuple(replace(turn, at=swarm.instant(longer * turn.at)) for turn in plan.turns),
         lasts=swarm.instant(longer * plan.lasts),
         sharing=sharing,
     )
 
 
-def _with_parts(plan: LogPlan, parts: tuple[int, ...]) -> LogPlan:
-    kept = [part for number, part in enumerate(plan.parts, start=1) if number in parts]
+def _with_parts(plan: LogPlan, kept: Sequence[PlanPart]) -> LogPlan:
     return replace(
         plan,
         periods=(plan.periods[0], *(part for part in kept if isinstance(part, swarm.Period))),
@@ -230,12 +226,7 @@ def _with_parts(plan: LogPlan, parts: tuple[int, ...]) -> LogPlan:
 
 
 def _draw_cluster(
-    rng: random.Random,
-    seed: int,
-    options: LogSimOptions,
-    clients: int,
-    faults: tuple[Fault, ...],
-    mutants: Breakage,
+    rng: random.Random, seed: int, options: LogSimOptions, clients: int, mutants: Breakage
 ) -> LogCluster:
     """Choose small limits so that all are reached, sometimes with fewer sessions than clients.
 
@@ -243,7 +234,7 @@ def _draw_cluster(
     run at half to double speed, and all others are within 10%. So no clock is more than (1 + drift)
     / (1 - drift) times as fast as another.
     """
-    total = rng.randint(options.fewest, options.most)
+    total, faults = rng.randint(options.fewest, options.most), options.faults
     phase1 = 0 if rng.random() < 0.7 else rng.randint(1, total)
     lease = WINDOW * rng.choice((0.5, 0.9, 1.0)) if rng.random() < 0.3 else 0.0
     spares = max(rng.choice((0, 1, 2, 3)), Fault.WIPE in faults)
@@ -274,79 +265,41 @@ def _draw_cluster(
     )
 
 
-def _draw_kinds(rng: random.Random, seed: int, faults: tuple[Fault, ...]) -> tuple[Fault, ...]:
-    share = rng.choice((0.05, 0.2, 0.4, 0.6))
-    own = {fault: swarm.rng_for(seed, fault.label) for fault in WITH_OWN_RNG}
-    return tuple(fault for fault in faults if own.get(fault, rng).random() < share)
-
-
-def _draw_profile(rng: random.Random, faults: tuple[Fault, ...]) -> ClientProfile:
-    return ClientProfile(
-        clients=rng.randint(2, 4),
-        pipeline=rng.choice((1, 2, 3)),
-        keys=rng.randint(1, 3),
-        padding=rng.choice((0, 300, 1000)),
-        pace=rng.choice((0.01, 0.03, 0.1)),
-        silence=rng.choice((0.1, 0.3, 0.6)),
-        timeout=rng.choice((0.3, 1.0, 3.0)),
-        reads=rng.choice((0.3, 0.7)),
-        loss=rng.choice((0.0, 0.01, 0.1)),
-        unread=rng.choice((0.0, 0.0, 0.1)),
-        bad_commands=0.1 if Fault.BAD_COMMAND in faults else 0.0,
-    )
-
-
 def _draw_faults(
     rng: random.Random, cluster: LogCluster, faults: tuple[Fault, ...], lasts: float
-) -> tuple[swarm.Injection, ...]:
+) -> Iterator[swarm.Injection]:
     """Generate the faults. A crash can follow any disk step, and some wait for a snapshot job.
 
     Pauses target the leader, which may then resume without knowing that it was deposed.
     """
-    injections = swarm.draw_drifts(rng, cluster.node_ids, faults)
+    nodes = cluster.node_ids
+    injections = swarm.draw_drifts(rng, nodes, faults)
     for fault in (Fault.ROT, Fault.WIPE):
         for _ in range(rng.randint(1, 2) if fault in faults else 0):
-            at = swarm.instant(rng.uniform(0.0, lasts))
-            injections.append(swarm.Injection(fault, rng.choice(cluster.node_ids), at, 0, 0.0))
-    injections += swarm.draw_transient_faults(rng, cluster.node_ids, faults, lasts, (1.0, 3.5))
+            at = swarm.draw_time(rng, lasts)
+            injections.append(swarm.Injection(fault, rng.choice(nodes), at))
+    injections += swarm.draw_transient_faults(rng, nodes, faults, lasts, (1.0, 3.5))
     if Fault.OPENING in faults:
-        injections += swarm.draw_crashes_in_openings(rng, cluster.node_ids, lasts)
-    return tuple(
-        replace(
-            planned,
-            step=rng.randrange(1 << 16),
-            at_leader=planned.fault is Fault.PAUSE,
-            amid_a_job=planned.at is None
-            and planned.fault in DURING_INSTALL
-            and rng.random() < 0.5,
-        )
-        for planned in injections
-        if not (cluster.lease and planned.fault is Fault.JUMP)  # a jump exceeds any drift bound
-    )
+        injections += swarm.draw_crashes_in_openings(rng, nodes, lasts)
+    for planned in injections:
+        if not (cluster.lease and planned.fault is Fault.JUMP):  # a jump exceeds any drift bound
+            step, at_leader = rng.randrange(1 << 16), planned.fault is Fault.PAUSE
+            waits = planned.at is None and planned.fault in DURING_INSTALL and rng.random() < 0.5
+            yield replace(planned, step=step, at_leader=at_leader, amid_a_job=waits)
+    rng = swarm.rng_for(cluster.seed, "handles")
+    for _ in range(rng.randint(1, 4) if Fault.NO_HANDLES in faults else 0):
+        yield swarm.draw_fault(rng, Fault.NO_HANDLES, nodes, lasts, (0.2, 1.0, 4.0))
 
 
-def _draw_handle_shortages(
-    rng: random.Random, cluster: LogCluster, faults: tuple[Fault, ...], lasts: float
-) -> tuple[swarm.Injection, ...]:
-    return tuple(
-        swarm.draw_fault(rng, Fault.NO_HANDLES, cluster.node_ids, lasts, (0.2, 1.0, 4.0))
-        for _ in range(rng.randint(1, 4) if Fault.NO_HANDLES in faults else 0)
-    )
-
-
-def _draw_turns(rng: random.Random, lasts: float) -> tuple[Turn, ...]:
+def _draw_turns(
+    rng: random.Random, seed: int, faults: tuple[Fault, ...], lasts: float
+) -> Iterator[Turn]:
+    """Generate the administrator's operations."""
     total = int(lasts / WINDOW * rng.choice((0.0, 0.5, 1.0, 3.0)))
     wanted = rng.sample(CHANGES, rng.randint(1, len(CHANGES)))
     wanted += ["transfer"] * rng.choice((0, 1, 3))
-    return tuple(
-        Turn(swarm.instant(rng.uniform(0.0, lasts)), rng.choice(wanted)) for _ in range(total)
-    )
-
-
-def _draw_stale_data_dirs(
-    rng: random.Random, faults: tuple[Fault, ...], lasts: float
-) -> tuple[Turn, ...]:
-    total = rng.randint(1, 2) if Fault.STALE_DATA_DIR in faults else 0
-    return tuple(
-        Turn(swarm.instant(rng.uniform(0.0, lasts)), rng.choice(PUT_BACK)) for _ in range(total)
-    )
+    for _ in range(total):
+        yield Turn(swarm.draw_time(rng, lasts), rng.choice(wanted))
+    rng = swarm.rng_for(seed, "folders")
+    for _ in range(rng.randint(1, 2) if Fault.STALE_DATA_DIR in faults else 0):
+        yield Turn(swarm.draw_time(rng, lasts), rng.choice(PUT_BACK))

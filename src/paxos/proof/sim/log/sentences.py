@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, cast
+from typing import Any
 
 from msgspec import msgpack
 
@@ -40,26 +40,24 @@ class LogNarrator(Narrator):
 
     def __call__(self, event: object) -> None:
         """Record an event."""
-        if isinstance(event, happenings.Arrived):
-            envelope = event.envelope
-            if envelope.sender.node_id != envelope.recipient:
+        match event:
+            case happenings.Arrived(envelope) if envelope.sender.node_id != envelope.recipient:
                 self._arrival = _text_of_message(envelope.message)
-        elif isinstance(event, CopyRefused):
-            if event not in self._refusals:  # report each once, as a node's log does
-                self._refusals.add(event)
-                self._lines.append(f"{event.node_id} refuses the older copy of {event.other}")
-        elif isinstance(event, happenings.Replied):
-            if self._has_explained:
-                self._end_answers()
-            replied = cast("happenings.Replied[calls.LogCall, calls.LogReply]", event)
-            self._results.append(_text_of_answer(replied))
-        else:
-            if isinstance(event, happenings.Told):
+            case CopyRefused(node_id, other) if event not in self._refusals:
+                self._refusals.add(event)  # report each once, as a node's log does
+                self._lines.append(f"{node_id} refuses the older copy of {other}")
+            case happenings.Replied():
+                if self._has_explained:
+                    self._end_answers()
+                self._results.append(_text_of_answer(event))
+            case happenings.Told(node_id, told):
                 self._has_explained = bool(self._results)
-            elif type(event) in _LINES:
+                self._lines += _text_of_event(node_id, told).splitlines()
+            case _ if type(event) in _LINES:
                 self._end_answers()
-            text = _LINES.get(type(event))
-            self._lines += text(event).splitlines() if text else []
+                self._lines += _LINES[type(event)](event).splitlines()
+            case _:
+                pass
 
     def take(self) -> list[str]:
         """Return the new lines since the last call."""
@@ -78,24 +76,19 @@ class LogNarrator(Narrator):
         return self._is_notable
 
 
-def _text_of_event(told: happenings.Told) -> str:
-    event: Any = told.event
-    whole: Any = event  # type checkers cannot infer the entry type
-    if isinstance(event, ReadReady | EntriesWanted):
-        return ""
-    if isinstance(event, EntryChosen):
-        return f"{told.node_id} knows slot {whole.slot}: {_text_of_proposal(whole.proposal)}"
-    return f"{told.node_id} {event}"
+def _text_of_event(node_id: str, event: Any) -> str:
+    if type(event) is EntryChosen:
+        return f"{node_id} knows slot {event.slot}: {_text_of_proposal(event.proposal)}"
+    return "" if isinstance(event, ReadReady | EntriesWanted) else f"{node_id} {event}"
 
 
-def _text_of_answer(replied: happenings.Replied[calls.LogCall, calls.LogReply]) -> str:
+def _text_of_answer(replied: Any) -> str:
     question = replied.question
     asked = " ".join(map(_short, words_of_call(question.call)))
     return f"{question.node_id} answers {asked}: {_text_of_reply(question.call, replied.reply)}"
 
 
 _LINES: dict[type[Any], Callable[[Any], str]] = {
-    happenings.Told: _text_of_event,
     TookOn: lambda on: f"{on.node_id} takes on a snapshot of all below slot {on.applied_below}",
     happenings.Crashed: lambda crashed: f"{crashed.node_id} is down",
     happenings.Ended: lambda ended: (
