@@ -53,7 +53,7 @@ from paxos.objects.errors import (
     UnreachableError,
 )
 from paxos.objects.lock_handle import HeldLock
-from paxos.objects.records import Claim, ObjectInfo
+from paxos.objects.records import Claim, ObjectInfo, QueueStats
 from paxos.runtime.cluster_file import Cluster
 from paxos.runtime.log_client import DEFAULT_TIMEOUT
 from paxos.state_machine.application import Call, TypedStateMachine
@@ -82,6 +82,7 @@ __all__ = [
     "PaxosError",
     "Queue",
     "QueueMaker",
+    "QueueStats",
     "RefusedError",
     "RequestError",
     "SessionExpiredError",
@@ -415,20 +416,32 @@ class Queue(Shared, Generic[V]):
 
     _async_class = containers.Queue
 
-    def put(self, item: V, *, holding: HeldLock | None = None) -> None:
+    def put(
+        self, item: V, *, delay: float | timedelta = 0, holding: HeldLock | None = None
+    ) -> None:
         """Append an item."""
-        self._wait(self._inner.put(item, holding=holding))
+        self._wait(self._inner.put(item, delay=delay, holding=holding))
 
     def pop(self, *, holding: HeldLock | None = None) -> V | None:
         """Remove and return the first item, or return None if the queue is empty."""
         return self._wait(self._inner.pop(holding=holding))
 
-    def take(self, *, timeout: float | None = None) -> ThreadBlock[V]:
+    def take(self, *, timeout: float | timedelta | None = None) -> ThreadBlock[V]:
         """Return a context manager that waits for the first item and holds it for the block."""
         return self._block(self._inner.take(timeout=timeout))
 
+    def take_with_attempt(
+        self, *, timeout: float | timedelta | None = None
+    ) -> ThreadBlock[tuple[V, int]]:
+        """Like `take`, but the block gets the item and the number of this attempt, from 1."""
+        return self._block(self._inner.take_with_attempt(timeout=timeout))
+
+    def stats(self, *, stale: bool = False) -> QueueStats:
+        """Return how many items are ready, delayed and in progress. `size` is the first."""
+        return self._wait(self._inner.stats(stale=stale))
+
     def copy(self, *, stale: bool = False) -> list[V]:
-        """Return the waiting items at one point in time, in order. Taken items are not included."""
+        """Return the ready items at one point in time, in order, without delayed or taken ones."""
         return self._wait(self._inner.copy(stale=stale))
 
 

@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING
 from paxos._lazy import lazy_exports
 from paxos.objects.combined import with_objects
 from paxos.objects.lock_handle import HeldLock, LockLostError, UnavailableError
-from paxos.objects.records import Claim, ObjectInfo
+from paxos.objects.records import Claim, ObjectInfo, QueueStats
 from paxos.objects.ticking import ticking
 
 if TYPE_CHECKING:
@@ -75,6 +75,7 @@ __all__ = [
     "OverloadedError",
     "PaxosError",
     "Queue",
+    "QueueStats",
     "RefusedError",
     "RequestError",
     "SessionExpiredError",

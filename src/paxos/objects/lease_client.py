@@ -21,6 +21,7 @@ from typing import Any, Final, NamedTuple
 
 from paxos.heartbeat import NEVER
 from paxos.objects.machine import LARGEST, Objects
+from paxos.objects.records import Retry
 from paxos.state_machine.application import Call
 
 RETRY_DELAY: Final = 0.1
@@ -92,6 +93,9 @@ class LockRequest:
 
     is_busy: bool = False
     """Whether the log has confirmed that the claim was still waiting after `deadline`."""
+
+    is_refundable: bool = False
+    """Whether releasing the item refunds its attempt."""
 
     @property
     def is_there(self) -> bool:
@@ -168,8 +172,8 @@ class Holder:
 
         self._requests: dict[int, LockRequest] = {}
         self._next_claim = 1
-        self._releases: list[tuple[int, int]] = []
-        """The lease and the number of each claim to release."""
+        self._releases: list[tuple[int, int, bool]] = []
+        """The lease and the number of each claim to release, and whether to refund it."""
 
         self._polled_under = 0
         """The lease of the long poll that is in flight, or 0. One poll covers all claims."""
@@ -203,9 +207,11 @@ class Holder:
         """Request a lock. The request gets a token when the lock is granted."""
         return self._add_request(lock, partial(claim_of, lock, note, terms))
 
-    def take(self, queue: str, kind: str) -> LockRequest:
+    def take(self, queue: str, kind: str, retry: Retry | None = None) -> LockRequest:
         """Request an item of a queue. The request gets a token when it has an item."""
-        return self._add_request(queue, partial(Objects.take.call, queue, kind))
+        if retry is None:
+            return self._add_request(queue, partial(Objects.take.call, queue, kind))
+        return self._add_request(queue, partial(Objects.take_job.call, queue, kind, retry))
 
     def finished(self, request: LockRequest) -> None:
         """Forget a request whose item has been acknowledged."""
@@ -242,7 +248,7 @@ class Holder:
         """Release a lock, or stop waiting for it."""
         request.token = 0
         if self._requests.pop(request.number, None) is not None and self._lease:
-            self._releases.append((self._lease, request.number))
+            self._releases.append((self._lease, request.number, request.is_refundable))
 
     def orders(self, now: float) -> list[Order]:
         """Return the calls to send now. Call this every `RETRY_DELAY`."""
@@ -325,7 +331,7 @@ class Holder:
                 if before not in {0, token}:  # it was force-released
                     self._lose(number)
                     if token is not None:  # a repeated claim has arrived since
-                        self._releases.append((lease, number))
+                        self._releases.append((lease, number, False))
 
         def failed(received_at: float) -> None:
             if lease == self._lease:
@@ -361,7 +367,7 @@ class Holder:
             if lease != self._lease:
                 return  # that lease will expire, along with its claims
             if request.number not in self._requests:
-                self._releases.append((lease, request.number))
+                self._releases.append((lease, request.number, False))
             elif token is None:
                 self._end_lease()
             else:
@@ -416,13 +422,14 @@ class Holder:
         self._requests[request.number] = request
         return request
 
-    def _release(self, lease: int, number: int) -> Order:
+    def _release(self, lease: int, number: int, refunds: bool) -> Order:
         def answered(_was_there: bool, _now: float) -> None: ...
 
         def failed(_now: float) -> None:
-            self._releases.append((lease, number))
+            self._releases.append((lease, number, refunds))
 
-        return Order(Objects.release.call(lease, number), answered, failed)
+        command = Objects.refund if refunds else Objects.release
+        return Order(command.call(lease, number), answered, failed)
 
     # Ephemeral keys.
 

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
 from inspect import isawaitable
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
 from paxos._compat import compatible
 from paxos.errors import FaultError, MisuseError, PaxosError
@@ -33,14 +33,17 @@ from paxos.objects.lease_client import (
 )
 from paxos.objects.lock_handle import HeldLock, LockLostError, UnavailableError
 from paxos.objects.machine import LARGEST, Objects
-from paxos.objects.records import Claim
+from paxos.objects.records import Claim, Retry
 from paxos.objects.serializers import check_seconds, check_text, milliseconds
+from paxos.objects.signals import is_shutdown
 from paxos.runtime.log_client import answers
 from paxos.state_machine._typed.versions import version_of
 from paxos.state_machine.application import Call, UnknownCommandError
 
 if TYPE_CHECKING:
     from paxos.objects.client import Calling
+
+R = TypeVar("R")
 
 LEASE_DURATION: Final = 10.0
 """How many seconds after its last successful renewal a client loses its locks, by default."""
@@ -156,22 +159,34 @@ class Locks:
             yield held
 
     @asynccontextmanager
-    async def take(self, queue: str, kind: str, timeout: float | None) -> AsyncGenerator[bytes]:
-        """Wait for an item of a queue, and acknowledge it if the block exits normally."""
+    async def take(
+        self, queue: str, kind: str, timeout: float | None, retry: Retry | None = None
+    ) -> AsyncGenerator[tuple[bytes, int | None]]:
+        """Wait for an item of a queue, and acknowledge it if the block exits normally.
+
+        With `retry`, this first commits an attempt. The block gets the item and the result of
+        `attempt`, or else 0.
+        """
         self._check_usable()
-        check_seconds(timeout)
-        make_request = partial(self._holder.take, queue, kind)
+        make_request = partial(self._holder.take, queue, kind, retry)
         async with self._holding(make_request, timeout, ITEM) as (request, _):
-            lease = self._holder.lease
-            item = await self._cluster.read(Objects.item.call(lease, request.number))
+            claim = self._holder.lease, request.number
+            item = await self._cluster.read(Objects.item.call(*claim))
             if item is None:
                 raise self._report_loss(request)
-            yield item  # an exception of any kind skips the acknowledgment
-            if not await self._call_until_answered(Objects.finish.call(lease, request.number)):
-                raise self._report_loss(request)
+            request.is_refundable = retry is not None  # unless the block starts and fails
+            begin = None if retry is None else Objects.attempt.call(*claim, retry)
+            attempt = await self._call_until_answered(begin) if begin else 0
+            try:
+                yield item, attempt  # any exception skips the acknowledgment
+                if not await self._call_until_answered(Objects.finish.call(*claim)):
+                    raise self._report_loss(request)
+            except BaseException as error:
+                request.is_refundable &= self._is_closing or is_shutdown(error)
+                raise
             self._holder.finished(request)
 
-    async def _call_until_answered(self, call: Call[bool]) -> bool:
+    async def _call_until_answered(self, call: Call[R]) -> R:
         """Retry this command until it has a result. Losing the lease cancels this.
 
         The client resends the command under the same sequence number, and so gets the first result.

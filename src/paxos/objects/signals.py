@@ -16,6 +16,8 @@ from collections.abc import Generator
 from contextlib import contextmanager, suppress
 from typing import Any, Final
 
+from paxos.state_machine.errors import is_from_signal
+
 DELAY: Final = 0.05
 """Seconds that a cancelled task has to cancel other tasks itself."""
 
@@ -42,6 +44,18 @@ def cancel_on_sigterm() -> Generator[None]:
         raise
     finally:
         handler.leave(task)
+
+
+def is_shutdown(error: BaseException) -> bool:
+    """Whether SIGTERM or SIGINT caused this exception, as far as one can tell."""
+    if not isinstance(error, asyncio.CancelledError):
+        return is_from_signal(error.__cause__ or error, signal.SIGINT, signal.SIGTERM)
+    on_sigint: Any = signal.getsignal(signal.SIGINT)
+    with suppress(AttributeError):  # `asyncio.run` has no public way to report Ctrl-C
+        if on_sigint.func.__self__._interrupt_count:
+            return True
+    handler = signal.getsignal(signal.SIGTERM)
+    return isinstance(handler, _Handler) and handler.was_called
 
 
 class _Handler:

@@ -124,10 +124,12 @@ def with_deeper_stack(run: Callable[[], R]) -> R:
         setrecursionlimit(limit)
 
 
-def is_from_signal(error: BaseException) -> bool:
-    """Whether a signal may have caused this exception."""
+def is_from_signal(error: BaseException, *numbers: int) -> bool:
+    """Whether one of these signals, by default any, may have caused this exception."""
     is_default = signal.getsignal(signal.SIGINT) is signal.default_int_handler
-    return (is_default and isinstance(error, KeyboardInterrupt)) or _is_from_handler(error)
+    return (is_default and isinstance(error, KeyboardInterrupt)) or _is_from_handler(
+        error, *numbers
+    )
 
 
 @contextmanager
@@ -145,9 +147,9 @@ def _interrupt(*_: object) -> None:
     raise KeyboardInterrupt
 
 
-def _is_from_handler(error: BaseException) -> bool:
+def _is_from_handler(error: BaseException, *numbers: int) -> bool:
     """Whether one of the installed signal handlers is in the traceback."""
-    handlers = filter(callable, map(signal.getsignal, signal.valid_signals()))
+    handlers = filter(callable, map(signal.getsignal, numbers or signal.valid_signals()))
     frames = [frame for frame, _ in walk_tb(error.__traceback__)]
     return any(_is_call_of(handler, frame) for handler in handlers for frame in frames)
 
