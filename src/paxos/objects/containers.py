@@ -1,38 +1,28 @@
-"""Replicated dicts, sets, counters and queues."""
+"""Replicated dicts, sets and counters."""
 
 from __future__ import annotations
 
-import asyncio
-import logging
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass
 from datetime import timedelta
 from functools import cached_property, partial
-from typing import Any, ClassVar, Final, Generic, TypeVar, overload
+from typing import Any, ClassVar, Generic, TypeVar, overload
 
 from paxos._compat import compatible
 from paxos.errors import MisuseError
-from paxos.heartbeat import NEVER
 from paxos.objects._machine.expiry import THERE
 from paxos.objects.base import Shared, paced
-from paxos.objects.client import Calling
-from paxos.objects.contexts import ReusableContext, timed
+from paxos.objects.contexts import timed
 from paxos.objects.equality import are_equal
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.machine import LARGEST, ONLY, Objects, digest_of
-from paxos.objects.records import QueueStats, Retry
-from paxos.objects.serializers import Coder, check_seconds, check_text, milliseconds
+from paxos.objects.queues import Queue as Queue  # noqa: PLC0414 - 0.3.0 had it here
+from paxos.objects.serializers import Coder, milliseconds
 from paxos.state_machine.application import Call
 
 K = TypeVar("K")
 V = TypeVar("V")
 D = TypeVar("D")
-
-UNREADABLE_DELAY: Final = 1.0
-"""Seconds that `take` waits after it has failed to decode every item of a queue."""
-
-log = logging.getLogger("paxos.objects")
 
 
 @dataclass(frozen=True, slots=True)
@@ -425,203 +415,6 @@ class Counter(Shared):
         """
         async for _, value in timed(self._updates(), timeout):
             yield 0 if value is None else self._number.decode(value)
-
-
-class _SkipError(Exception):
-    """Ends the attempt at an item that cannot run, without acknowledging it."""
-
-
-@compatible
-class Queue(Shared, Generic[V]):
-    """A replicated first-in, first-out queue. Get one with `cluster.queue[str]("jobs")`.
-
-    Items can have any type that msgspec supports.
-    """
-
-    word: ClassVar[str] = "queue"
-
-    def __init__(
-        self,
-        cluster: Calling,
-        name: str,
-        *,
-        max_attempts: int | None = None,
-        retry_delay: float | timedelta | None = None,
-        dead_letters: str | None = None,
-    ) -> None:
-        """Refer to the queue with this name. The options apply to what this handle takes.
-
-        Args:
-            cluster: An open cluster.
-            name: The name of the queue.
-            max_attempts: How often an item is attempted before it moves to `dead_letters`.
-            retry_delay: Seconds until a failed item is ready again. This doubles with each attempt,
-                up to one day. The default is 0.
-            dead_letters: The name of another queue of the same type. Requires `max_attempts`, and
-                is required by it.
-        """
-        super().__init__(cluster, name)
-        if (max_attempts is None) != (dead_letters is None) or dead_letters == name:
-            raise MisuseError(
-                "`max_attempts` and `dead_letters`, the name of another queue, require each other, "
-                "so that no item is dropped"
-            )
-        if dead_letters is not None:
-            check_text("`dead_letters`", dead_letters)
-            if type(max_attempts) is not int or not 0 < max_attempts <= LARGEST:
-                raise MisuseError(
-                    f"`max_attempts` must be a positive int, not {max_attempts!r:.99}"
-                )
-        self._retry = None if max_attempts is None else Retry(0, max_attempts, dead_letters)
-        if retry_delay is not None:
-            delay = milliseconds("retry_delay", retry_delay, may_be_zero=True)
-            self._retry = Retry(delay, max_attempts, dead_letters)
-
-    async def put(
-        self, item: V, *, delay: float | timedelta = 0, holding: HeldLock | None = None
-    ) -> None:
-        """Append an item.
-
-        This is not idempotent: a retry after `UnknownOutcomeError` may append the item twice.
-
-        Args:
-            item: The item to append.
-            delay: Append it only after at least this many seconds.
-            holding: Write only if this lock is still held.
-
-        Raises:
-            MisuseError: The item is too large, or would not be read back intact.
-        """
-        data, wait = self._item.encode(item), milliseconds("delay", delay, may_be_zero=True)
-        call = Objects.append.call(self.name, self.kind, data)
-        later = Objects.append_later.call(self.name, self.kind, data, wait) if wait else call
-        await self._cluster.change(later, holding, sized_as=call)
-
-    async def pop(self, *, holding: HeldLock | None = None) -> V | None:
-        """Remove and return the first item, or return None if the queue is empty.
-
-        Delivery is at most once: the item is lost if this process crashes before it has handled it.
-        Use `take` to avoid that.
-
-        Args:
-            holding: Write only if this lock is still held.
-
-        Raises:
-            MisuseError: This client cannot decode the item. It is moved to the end of the queue.
-        """
-        found = await self._cluster.change(Objects.pop_first.call(self.name, self.kind), holding)
-        if found is None:
-            return None
-        try:
-            return self._item.decode(found)
-        except MisuseError as error:
-            await self._requeue(found, error)
-            raise
-
-    def take(self, *, timeout: float | timedelta | None = None) -> AbstractAsyncContextManager[V]:
-        """Return a context manager that waits for the first item and holds it for the block.
-
-        Only a normal exit of the block acknowledges the item. After an exception, a cancellation or
-        a crash, the item returns to the front of the queue. Delivery is at least once, so make the
-        work idempotent. An item can be lost to another worker in the same way as a lock: see
-        `ObjectCluster.lock`.
-
-        An item that this client cannot decode is logged and moved to the end of the queue.
-
-        If the queue has options, an attempt is committed just before the block starts. A failed
-        item goes to the end of the queue after `retry_delay`, or to `dead_letters`. Only SIGTERM,
-        SIGINT and closing the cluster refund the attempt. With `max_attempts`, an item that cannot
-        be decoded fails too.
-
-        Args:
-            timeout: How many seconds to wait for an item. By default, there is no limit.
-
-        Raises:
-            TimeoutError: A quorum confirmed that the queue was still empty after `timeout`.
-            UnavailableError: The cluster did not respond within one more second. This is a subclass
-                of `TimeoutError`.
-            LockLostError: The item was returned to the queue while the block was running.
-            CommandError: The queue or its dead-letter queue has another type.
-        """
-        return ReusableContext(partial(self._take, timeout), "queue.take(...) as item")
-
-    def take_with_attempt(
-        self, *, timeout: float | timedelta | None = None
-    ) -> AbstractAsyncContextManager[tuple[V, int]]:
-        """Like `take`, but the block gets the item and the number of this attempt, from 1.
-
-        This counts attempts even if the queue has no options.
-        """
-        take = partial(self._attempt, timeout, self._retry or Retry())
-        return ReusableContext(take, "queue.take_with_attempt(...) as (item, attempt)")
-
-    @asynccontextmanager
-    async def _take(self, timeout: float | timedelta | None) -> AsyncGenerator[V]:
-        async with self._attempt(timeout, self._retry) as (item, _):
-            yield item
-
-    @asynccontextmanager
-    async def _attempt(
-        self, timeout: float | timedelta | None, retry: Retry | None
-    ) -> AsyncGenerator[tuple[V, int]]:
-        timeout = timeout.total_seconds() if isinstance(timeout, timedelta) else timeout
-        check_seconds(timeout)
-        now = asyncio.get_running_loop().time
-        deadline = NEVER if timeout is None else now() + timeout
-        skipped, logged = 0, set[int]()
-        while True:
-            take = self._cluster.locks.take
-            left = None if timeout is None else max(0.0, deadline - now())
-            try:
-                async with take(self.name, self.kind, left, retry) as (data, attempt):
-                    if attempt is None:
-                        raise _SkipError
-                    try:
-                        item = self._item.decode(data)
-                    except MisuseError as error:
-                        if retry and retry.max_attempts:
-                            log.warning("%r: attempt at %.200r failed: %s", self, data, error)
-                            raise _SkipError from None
-                        await self._requeue(data, None if hash(data) in logged else error)
-                        logged.add(hash(data))
-                    else:
-                        yield item, attempt
-                        return
-            except _SkipError:
-                continue
-            skipped += 1
-            if skipped >= await self.size():
-                if now() >= deadline:
-                    raise TimeoutError(f"the queue {self.name!r} has no item that can be decoded")
-                skipped = 0
-                await asyncio.sleep(min(UNREADABLE_DELAY, deadline - now()))
-
-    async def _requeue(self, data: bytes, error: MisuseError | None) -> None:
-        """Append an item that this client cannot decode, and log `error`, if given."""
-        if error is not None:
-            log.warning("%r: moving the item %.200r to the end: %s", self, data, error)
-        await self._cluster.change(Objects.append.call(self.name, self.kind, data))
-
-    async def copy(self, *, stale: bool = False) -> list[V]:
-        """Return the ready items at one point in time, in order, without delayed or taken ones.
-
-        Args:
-            stale: Allow a result that misses recent writes. This needs no quorum.
-        """
-        entries = await self._read(stale=stale)
-        return [self._item.decode(entries[key]) async for key in paced(sorted(entries))]
-
-    async def stats(self, *, stale: bool = False) -> QueueStats:
-        """Return how many items are ready, delayed and in progress. `size` is the first.
-
-        Args:
-            stale: Allow a result that misses recent writes. This needs no quorum.
-        """
-        return await self._cluster.read(Objects.stats.call(self.name, self.kind), stale=stale)
-
-    @cached_property
-    def _item(self) -> Coder[V]:
-        return self._coders[0]
 
 
 def _lifetime(ttl: object, holding: object = None, *, ephemeral: bool = False) -> int | None:
