@@ -44,7 +44,7 @@ OUTAGES: dict[str, Callable[[str], list[str]]] = {
     "only a follower runs": lambda leader: [leader, "B" if leader == "A" else "A"],
     "no node runs": lambda _: [*"ABC"],
 }
-WAITS = {"lock", "lead", "take"}
+WAITS = {"lock", "lead", "take", "take_with_attempt"}
 LOCAL = {"check", "close", "counter", "election", "around", "opened"}
 """The methods that need no node."""
 
