@@ -219,7 +219,7 @@ class LeaseStore(ObjectStore):
         if lock is None:
             return None
         line = self.locks[lock]  # a plain lock has one holder, and its claims may have no tickets
-        claim = line[0 if line[0].limit == 1 else self._place_of(line, lease, number) or 0]
+        claim = line[0 if line[0].kind == "lock" else self._place_of(line, lease, number) or 0]
         return claim.token if (claim.lease, claim.number) == (lease, number) else 0
 
     @query

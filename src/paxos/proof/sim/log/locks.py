@@ -22,7 +22,7 @@ from paxos.state_machine.sessions import Verdict
 if TYPE_CHECKING:
     from paxos.proof.sim.log.programs import Program
 
-SHARED = (READ, READ, WRITE, semaphore_of(2), semaphore_of(2))
+SHARED = (WRITE, READ, READ, *[semaphore_of(2)] * 3)
 """The terms that `SharedLocks` chooses from. Each lock is named after its kind."""
 
 
@@ -121,12 +121,16 @@ class SharedLocks(Activity):
 
     claim = "locks-come-free"
 
+    _last_round_ends = math.inf
+
     def act(self, program: Program) -> None:
-        """Request a permit, or the lock as a reader or as a writer."""
-        if self.rng.random() < 0.25:
-            terms = self.rng.choice(SHARED)
-            program.want(terms.kind, self.rng.random(), terms)
+        """Request permits and locks for several tasks at once, because runs are short."""
+        for terms in self.rng.choices(SHARED, k=3 if self.rng.random() < 0.25 else 0):
+            program.want(terms.kind, self.rng.uniform(0.5, 2.0), terms)
 
     def unmet(self, program: Program, objects: Objects) -> str | None:
-        """Check that no claim outlives its block."""
-        return next((f"{it.kind} is still held" for it in SHARED if it.kind in objects.locks), None)
+        """Compete once more without faults, and check that no claim outlives its block."""
+        if self._last_round_ends == math.inf:
+            self._last_round_ends = max(program.want(it.kind, 1.5, it).leave_at for it in SHARED)
+        is_held = any(it.kind in objects.locks for it in SHARED)
+        return "a shared lock is held" if is_held or self.time.now < self._last_round_ends else None
