@@ -155,7 +155,7 @@ def test_ctrl_c_ends_a_call(paxos_cluster: LocalCluster) -> None:
     assert paxos_cluster.counter("hits").add() == 1
 
 
-def test_a_forked_child_must_open_the_cluster_again(paxos_cluster: LocalCluster) -> None:
+def test_a_forked_child_cannot_use_a_test_cluster(paxos_cluster: LocalCluster) -> None:
     hits = paxos_cluster.counter("hits")
     reading, writing = os.pipe()
     child = os.fork()
@@ -168,7 +168,7 @@ def test_a_forked_child_must_open_the_cluster_again(paxos_cluster: LocalCluster)
         os._exit(0)
     os.close(writing)
     with os.fdopen(reading) as told:
-        assert "forked: open it again" in told.read()
+        assert "belongs to the process from which this one was forked" in told.read()
     assert os.waitpid(child, 0)[1] == 0
     assert hits.add() == 1
 

@@ -57,7 +57,7 @@ class Wakeup:
         """End the wait. This is idempotent."""
         with suppress(RuntimeError, OSError):  # already set, or the waiter is gone
             if self._sockets is not None:
-                self._sockets[1].send(b"\0", getattr(socket, "MSG_NOSIGNAL", 0))
+                self._sockets[1].shutdown(socket.SHUT_WR)  # a forked child could steal a byte
             elif self._lock is not None:
                 self._lock.release()
         if self._sockets is not None:
@@ -133,6 +133,8 @@ class NativeThread:
                 time.sleep(POLL_INTERVAL)
         for logger in loggers:
             logger.filters = [other for other in logger.filters if other != self._divert]
+        if os.getpid() != process:  # `threading` has forgotten this thread, and fails if it exits
+            threading.Event().wait()
 
     def _divert(self, record: logging.LogRecord) -> bool:
         if self.is_current:

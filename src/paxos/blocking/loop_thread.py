@@ -12,18 +12,34 @@ import threading
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from typing import Any, Generic, Protocol, TypeVar
+from weakref import WeakSet
 
 from paxos.blocking.green import NativeThread, Wakeup
+from paxos.durable.forks import keep_from_children
 from paxos.errors import MisuseError
 
 T = TypeVar("T")
 
 CLOSED = "the cluster is closed: open it again"
 INTERRUPTED = "the cluster was closed during this call, which may have taken effect"
+FORKED = "this call or test cluster belongs to the process from which this one was forked"
+
+
+_loops: WeakSet[asyncio.AbstractEventLoop] = WeakSet()
+
+
+def _handles_of_loops() -> list[int]:
+    """Return the epoll and wakeup descriptors of running loops. asyncio has no API for this."""
+    names = "_selector", "_ssock", "_csock"
+    parts = [getattr(loop, name, None) for loop in _loops if loop.is_running() for name in names]
+    return [part.fileno() for part in parts if part is not None and hasattr(part, "fileno")]
+
+
+keep_from_children(_handles_of_loops)
 
 
 class ClosedError(MisuseError):
-    """The cluster is closed, or was opened by the parent of this forked process."""
+    """The cluster is closed, or the call was started by the parent of this forked process."""
 
 
 class Gate(Protocol):
@@ -64,6 +80,9 @@ class LoopThread:
         self._calls: dict[ThreadCall[Any], None] = {}
         """The unfinished calls. The thread that removes a call from here completes it."""
 
+        self.kept: list[object] = []
+        """What a forked child must not free. The frames of its lost thread keep this alive."""
+
         self._is_ending = False
         self._ending = asyncio.Event()
         self._failure: BaseException | None = None
@@ -83,6 +102,7 @@ class LoopThread:
                 loop_factory=self._new_loop
             ) as runner:  # its exit cancels all tasks
                 self._loop = runner.get_loop()
+                _loops.add(self._loop)
                 self._started.set()
                 if not self._is_ending:
                     runner.run(self._ending.wait())
@@ -114,6 +134,8 @@ class LoopThread:
         except BaseException:
             self._post(call.cancel)
             raise
+        if self.is_forked:  # a waiting greenlet survives a fork, but the outcome is the parent's
+            raise ClosedError(FORKED)
         if call.error is not None:
             raise call.error
         return call.value
@@ -125,7 +147,7 @@ class LoopThread:
     def _submit(self, call: ThreadCall[Any]) -> None:
         self._calls[call] = None  # first, so that an exiting thread finds it
         if self.is_forked:
-            self._end(call, "the cluster was opened before this process was forked: open it again")
+            self._end(call, FORKED)
         elif self._is_ending or not self._post(lambda: self._begin(call)):
             self._end(call, CLOSED)
 

@@ -3,12 +3,16 @@
 Two rules make this safe against interrupts. First, only a normal exit of a `with` block
 acknowledges an item, and anything else aborts the block. Second, the portal registers every block
 before entering it, so closing also ends the blocks that an interrupt has orphaned.
+
+In a forked child, the first call starts a new thread and reconnects. Blocks that were entered
+before the fork remain the parent's, so leaving them does nothing.
 """
 
 from __future__ import annotations
 
 import asyncio
 import atexit
+import os
 import threading
 from collections.abc import Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, suppress
@@ -16,10 +20,12 @@ from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Never, TypeVar
 
+from paxos.blocking.forks import reconnected
 from paxos.blocking.loop_thread import ClosedError, LoopThread
 from paxos.blocking.task_block import TaskBlock
 from paxos.objects.cluster import ObjectCluster
 from paxos.objects.contexts import OpenBlocks
+from paxos.objects.lock_handle import LockLostError
 from paxos.objects.locks import CALLING_THREAD
 
 T = TypeVar("T")
@@ -41,18 +47,47 @@ class Portal:
         """The thread that entered each block. Only the loop's thread changes this."""
 
         self._is_closed = False
+        self._reconnecting: dict[int, threading.Lock] = {}
+        """A lock for each process. The parent's may be held, or predate gevent's patches."""
 
     def open(self) -> ObjectCluster:
         """Open the cluster. If this raises, call `abort`."""
         atexit.register(self.abort)
         if self._owns_thread:
+            self._thread.kept += self.root, self._blocks
             self._thread.start()
         self._cluster = self.run(self.root.enter())
         return self._cluster
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Return the result of a coroutine. Raises `ClosedError` once the cluster is closing."""
+        if self._thread.is_forked:
+            try:
+                with self._reconnecting.setdefault(os.getpid(), threading.Lock()):
+                    self._reconnect()
+            except BaseException:
+                coroutine.close()
+                raise
         return self._thread.run(coroutine, self)
+
+    def _reconnect(self) -> None:
+        """Replace what a forked child has inherited, unless another thread has just done so."""
+        inherited, cluster = self._thread, self._cluster
+        if self.is_closing or not inherited.is_forked or cluster is None:
+            return
+        if type(inherited) is not LoopThread:
+            return  # the nodes of a test cluster exist only in the parent
+        thread, root = LoopThread(), TaskBlock(reconnected(cluster, inherited.kept))
+        try:
+            thread.start()
+            thread.run(root.enter())
+        except BaseException:
+            thread.close()
+            raise
+        self.root, self._blocks = root, {}
+        thread.kept += self.root, self._blocks
+        self._thread = thread  # last, because other threads test it without the lock
+        atexit.register(self.abort)  # `multiprocessing` may have dropped the parent's handlers
 
     def soon(self, coroutine: Coroutine[Any, Any, object]) -> None:
         """Run cleanup code without waiting for it."""
@@ -71,6 +106,8 @@ class Portal:
 
     def leave(self, block: TaskBlock[Any], error: BaseException | None) -> bool:
         """Exit a block as a `with` statement does. Return whether the error is suppressed."""
+        if block.is_inherited:
+            return False
         forwarded, traceback = _forwardable(error), None if error is None else error.__traceback__
 
         async def leave() -> bool:
@@ -201,7 +238,10 @@ class ThreadBlock(AbstractContextManager[T], Generic[T]):
 
     def check(self) -> None:
         """Raise `LockLostError` if this thread's block has lost its lock or item."""
-        for block in self._entered.of(threading.get_ident()):
+        blocks = self._entered.of(threading.get_ident())
+        if blocks and blocks[-1].is_inherited:  # earlier ones may be a lost thread's, with our ID
+            raise LockLostError("a forked child does not inherit locks or queue items")
+        for block in blocks:
             block.check()
 
     if not TYPE_CHECKING:  # a type checker reports this mistake itself

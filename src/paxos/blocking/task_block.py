@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 from contextlib import AbstractAsyncContextManager
 from typing import Any, Generic, TypeVar
 
@@ -21,6 +22,12 @@ class TaskBlock(Generic[T]):
         self._inner = inner
         self._left: asyncio.Future[BaseException | None]
         self.task: asyncio.Task[bool] | None = None
+        self._process = os.getpid()
+
+    @property
+    def is_inherited(self) -> bool:
+        """Whether the block belongs to a process from which this one was forked."""
+        return os.getpid() != self._process
 
     @property
     def is_ending(self) -> bool:
@@ -70,7 +77,7 @@ class TaskBlock(Generic[T]):
 
     def check(self) -> None:
         """Raise the error that ended the block, if there was one."""
-        if self.task is not None and self.task.done() and not self.task.cancelled():
+        if self.task and self.task.done() and not (self.task.cancelled() or self.is_inherited):
             self.task.result()
 
     async def _hold(self, entered: asyncio.Future[T]) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
@@ -35,14 +36,15 @@ class HeldLock:
 
     _is_lost: Callable[[], bool] = field(default=lambda: False, repr=False, compare=False)
     _what: str = field(default="the lock", repr=False, compare=False)
+    _process: int = field(default_factory=os.getpid, repr=False, compare=False)
 
     def check(self) -> None:
-        """Raise `LockLostError` if the lock has been lost.
+        """Raise `LockLostError` if the lock has been lost, or this is a forked child.
 
         This sends nothing, and is safe to call from any thread. Call it where a cancellation cannot
         reach you: in a thread, or after a long computation.
         """
-        if self._is_lost():
+        if self._is_lost() or os.getpid() != self._process:
             raise self.lost()
 
     def lost(self) -> LockLostError:

@@ -5,11 +5,13 @@ A `Relay` connects to the leader on behalf of a client that can reach only this 
 
 from __future__ import annotations
 
+import _thread
 import asyncio
 import errno
 import os
 import socket
 import ssl
+import sys
 import threading
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
@@ -49,6 +51,20 @@ P = TypeVar("P", bound=asyncio.BaseProtocol)
 
 _lookups: dict[Address, Future[Sequence[AddressInfo]]] = {}
 """DNS lookups in progress. Tasks that resolve the same name share one lookup."""
+
+_creating = _thread.RLock()
+"""Keeps a fork from happening between the creation of a socket and its entry in `_sockets`.
+
+gevent does not patch this kind of lock, so it works between native threads.
+"""
+
+if sys.platform != "win32":
+    os.register_at_fork(
+        before=_creating.acquire,
+        after_in_parent=_creating.release,
+        after_in_child=_creating.release,
+    )
+    os.register_at_fork(after_in_child=_lookups.clear)  # their threads do not survive
 
 
 async def connect(
@@ -117,12 +133,19 @@ def reason_of(error: OSError) -> str:
     return error.strerror or str(error)  # for example, a DNS error
 
 
+def _new_socket(info: tuple[int, int, int, str, object]) -> socket.socket:
+    """Create a socket that no child inherits, even if it is forked while the socket connects."""
+    with _creating:
+        _sockets.add(sock := socket.socket(*info[:3]))
+    return sock
+
+
 async def _connected_socket(address: Address) -> socket.socket:
     found = await look_up(address)
     try:
-        sock = await start_connection(found, happy_eyeballs_delay=NEXT_ADDRESS_DELAY)
-        _sockets.add(sock)
-        return sock
+        return await start_connection(
+            found, happy_eyeballs_delay=NEXT_ADDRESS_DELAY, socket_factory=_new_socket
+        )
     except RuntimeError as error:  # uvloop raises it for some addresses
         raise OSError(str(error)) from error
 

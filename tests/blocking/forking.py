@@ -1,0 +1,213 @@
+"""Programs that fork with an open cluster. `test_forks.py` runs each in a process of its own.
+
+    python forking.py connect|join SCENARIO [gevent-first|gevent-in-child]
+
+A program that passes prints nothing. Children exit normally, so that their finalizers run.
+"""
+
+import sys
+
+if "gevent" in sys.argv[-1]:
+    from gevent import monkey
+if "gevent-first" in sys.argv:
+    monkey.patch_all()
+
+import gc
+import multiprocessing
+import os
+import random
+import signal
+import threading
+import time
+import warnings
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from paxos import blocking
+
+
+def fork():
+    """Fork. A child that hangs is killed."""
+    child = os.fork()
+    if not child:
+        signal.alarm(60)
+        if "gevent-in-child" in sys.argv:  # as gunicorn's gevent worker does
+            warnings.simplefilter("ignore", monkey.MonkeyPatchWarning)  # ssl is already imported
+            monkey.patch_all()
+    return child
+
+
+def wait_for(*children):
+    for child in children:
+        assert os.waitpid(child, 0)[1] == 0
+
+
+def in_child(function):
+    """Start a child that calls the function, and then exits through all enclosing blocks."""
+    if child := fork():
+        return child
+    function()
+    gc.collect()
+    sys.exit()
+
+
+@contextmanager
+def raises(kind):
+    with suppress(kind):
+        yield
+        raise AssertionError(f"no {kind.__name__}")
+
+
+def objects_from_before_the_fork_work(cluster):
+    hits, jobs = cluster.counter("hits"), cluster.queue[int]("jobs")
+    lock, lead, take = cluster.lock("a"), cluster.election("b").lead(), jobs.take()
+    hits.add()
+    started, unstarted = hits.watch(), hits.watch()
+    assert next(started) == 1
+
+    def use():
+        with lock as held, lead:
+            held.check()
+            assert hits.add(holding=held) == next(started) == next(unstarted) == 2
+        jobs.put(7)
+        with take as job:
+            assert job == 7
+        assert hits.get(stale=True) == 2
+        cluster.check()
+
+    wait_for(in_child(use))
+    assert (next(started), hits.add(), jobs.size()) == (2, 3, 0)
+
+
+def children_have_their_own_sessions(cluster):
+    hits = cluster.counter("hits")
+    hits.add()
+
+    def add_in_threads():  # they race to reconnect
+        threads = [threading.Thread(target=hits.add) for _ in range(5)]
+        for thread in threads:
+            thread.start()
+        for thread in threads:
+            thread.join()
+
+    wait_for(*[in_child(add_in_threads) for _ in range(3)])
+    assert hits.add() == 17
+
+
+def a_child_inherits_no_lock_job_or_key(cluster):
+    jobs, alive = cluster.queue[int]("jobs"), cluster.dict[str, int]("alive")
+    jobs.put(7)
+    alive.set("parent", 1, ephemeral=True)
+    for uses_cluster in (False, True):
+        with suppress(InterruptedError), cluster.lock("a") as held, (take := jobs.take()) as job:
+            if child := fork():
+                wait_for(child)
+                held.check()
+                assert (len(cluster.contenders("a")), alive.copy()) == (1, {"parent": 1})
+                assert job == 7
+                raise InterruptedError  # return the job to the queue
+            if uses_cluster:
+                alive.set("child", 1, ephemeral=True)
+                with raises(TimeoutError), cluster.lock("a", timeout=0):
+                    pass
+            for inherited in (held, take):
+                with raises(blocking.LockLostError):
+                    inherited.check()
+        if not child:
+            cluster.close()
+            with raises(blocking.ClosedError):
+                alive.copy()
+            sys.exit()
+    assert jobs.pop() == 7
+
+
+def a_grandchild_reconnects_too(cluster):
+    hits, lock = cluster.counter("hits"), cluster.lock("a")
+
+    def add():
+        with lock as held:
+            hits.add(holding=held)
+
+    wait_for(in_child(lambda: (add(), wait_for(in_child(add)), add())))
+    wait_for(in_child(lambda: wait_for(in_child(add))))
+    assert hits.get() == 4
+
+
+def multiprocessing_works(cluster):
+    hits = cluster.counter("hits")
+    workers = [multiprocessing.get_context("fork").Process(target=hits.add) for _ in range(3)]
+    for worker in workers:
+        worker.start()
+    for worker in workers:
+        worker.join()
+    assert hits.get() == 3
+
+
+def a_fork_may_interrupt_calls_of_other_threads(cluster):
+    parent, stop = os.getpid(), threading.Event()
+
+    def add():
+        cluster.dict[str, list[int]]("lists").set("a", [1])
+        with cluster.lock(f"lock of {os.getpid()}"):
+            cluster.counter("hits").add()
+
+    def keep_adding():
+        count = 0
+        try:
+            while not stop.is_set() and os.getpid() == parent:
+                add()
+                count += 1
+        except blocking.ClosedError:  # greenlets survive a fork
+            assert os.getpid() != parent
+        return count
+
+    with ThreadPoolExecutor(3) as threads:
+        counts = [threads.submit(keep_adding) for _ in range(3)]
+        for _ in range(10):
+            time.sleep(random.random() / 50)
+            if not (child := fork()):
+                cluster.dict[str, list[int]]("lists").set("a", [1])
+                cluster.counter("children").add()
+                gc.collect()
+                os._exit(0)
+            wait_for(child)
+        stop.set()
+    assert cluster.counter("children").get() == 10
+    assert cluster.counter("hits").get() >= sum(count.result() for count in counts) > 0
+
+
+def a_child_has_no_descriptors_of_the_parent(cluster):
+    def check():
+        assert open_files() == FILES_AT_START, open_files() - FILES_AT_START
+
+    wait_for(in_child(check))  # while a client is still connecting
+    cluster.counter("hits").add()
+    assert open_files() > FILES_AT_START
+    wait_for(in_child(check))
+
+
+def open_files():
+    links = [path for path in Path("/proc/self/fd").iterdir() if path.exists()]
+    return {str(link.readlink()) for link in links} - {os.devnull}
+
+
+def a_child_needs_neither_the_files_nor_the_directory(cluster):
+    def use():
+        for path in [*Path().glob("*.toml"), Path("client.key")]:
+            path.unlink()
+        os.chdir("/")
+        assert cluster.counter("hits").add() == 1
+
+    wait_for(in_child(use))
+
+
+if __name__ == "__main__":
+    FILES_AT_START = open_files()
+    how, scenario = sys.argv[1:3]
+    if how == "join":
+        opened = blocking.join("cluster.toml", "A")
+    else:
+        opened = blocking.connect(rng=random.Random(1))
+    with opened:
+        globals()[scenario](opened)

@@ -1,0 +1,124 @@
+"""A cluster that was opened before a fork works in the child, and the parent is not disturbed."""
+
+import os
+import subprocess
+import sys
+from concurrent.futures import Future
+from contextlib import nullcontext
+from pathlib import Path
+
+import pytest
+
+from paxos import blocking
+from paxos.cli import main
+from paxos.objects.base import Shared
+from paxos.runtime import Address
+from paxos.runtime._net import dial
+from runtime.loopback import free_addresses
+
+PROGRAM = Path(__file__).with_name("forking.py")
+SCENARIOS = [
+    "objects_from_before_the_fork_work",
+    "children_have_their_own_sessions",
+    "a_child_inherits_no_lock_job_or_key",
+    "a_grandchild_reconnects_too",
+    "multiprocessing_works",
+    "a_fork_may_interrupt_calls_of_other_threads",
+]
+TLS = '[tls]\nauthority = "ca.pem"\ncertificate = "{node}.pem"\nkey = "{node}.key"\n'
+
+pytestmark = pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
+
+
+@pytest.fixture
+def file(tmp_path):
+    with free_addresses(1) as (address,):
+        path = tmp_path / "cluster.toml"
+        path.write_text(f'cluster = "shop"\nmode = "log"\nnodes.A.address = "{address}"\n')
+        yield path
+
+
+def run(file, how, *words):
+    command = [sys.executable, "-W", "ignore::DeprecationWarning", PROGRAM, how, *words]
+    with blocking.join(file, "A") if how == "connect" else nullcontext():
+        ran = subprocess.run(
+            command, cwd=file.parent, capture_output=True, text=True, timeout=120, check=False
+        )
+    errors = [line for line in ran.stderr.splitlines() if "bootstrapping a new" not in line]
+    assert (ran.returncode, errors) == (0, []), ran.stderr
+
+
+def status_of_child(function):
+    if not (child := os.fork()):
+        try:
+            os._exit(0 if function() else 1)
+        finally:
+            os._exit(2)
+    return os.waitpid(child, 0)[1]
+
+
+def test_a_client_reconnects_in_the_child(file):
+    with blocking.join(file, "A"), blocking.connect(file) as cluster:
+        hits = cluster.counter("hits")
+        assert hits.add() == 1
+        assert status_of_child(lambda: hits.add() == 2) == 0
+        assert hits.add() == 3
+
+
+def test_a_child_does_not_wait_for_a_dns_lookup_of_its_parent(monkeypatch):
+    monkeypatch.setitem(dial._lookups, Address("localhost", 1), Future())
+    assert status_of_child(lambda: not dial._lookups) == 0
+
+
+@pytest.mark.skipif(sys.version_info >= (3, 12), reason="cached_property has no lock")
+def test_a_child_does_not_inherit_the_lock_of_a_cached_property():
+    with Shared.kind.lock:
+        assert status_of_child(lambda: not Shared.kind.lock._is_owned()) == 0
+
+
+@pytest.mark.long
+def test_a_child_stays_with_the_cluster_id_of_its_parent(file):
+    def is_refused():
+        with pytest.raises(blocking.ClusterMismatchError):
+            cluster.counter("hits").add()
+        return True
+
+    with blocking.connect(file) as cluster:
+        with blocking.join(file, "A"):
+            cluster.counter("hits").add()
+        with blocking.join(file, "A", data_dir=file.parent / "new") as other:
+            other.counter("hits").add()
+            assert status_of_child(is_refused) == 0
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("how", ["connect", "join"])
+@pytest.mark.parametrize("scenario", SCENARIOS)
+def test_with_threads(file, how, scenario):
+    run(file, how, scenario)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("scenario", SCENARIOS)
+def test_with_greenlets(file, scenario):
+    run(file, "connect", scenario, "gevent-first")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("scenario", SCENARIOS[:2])
+def test_with_greenlets_in_the_child(file, scenario):
+    run(file, "join", scenario, "gevent-in-child")
+
+
+@pytest.mark.long
+@pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc")
+@pytest.mark.parametrize("how", ["connect", "join"])
+def test_a_child_has_no_descriptors_of_the_parent(file, how):
+    run(file, how, "a_child_has_no_descriptors_of_the_parent")
+
+
+@pytest.mark.long
+def test_the_child_of_a_node_uses_the_certificate_of_that_node(file):
+    file.write_text(file.read_text() + TLS)
+    assert main(["certs", "--cluster", str(file)]) == 0
+    run(file, "join", "a_child_needs_neither_the_files_nor_the_directory")
