@@ -1,6 +1,9 @@
 """A node of a log whose machine does what the bare processes do: it keeps values in a dict.
 
 Usage: python benchmarks/commit_node.py FOLDER CLUSTER_FILE
+
+It syncs on the event loop, like `paxos node`. With EMBEDDED=1 in the environment, it syncs on a
+thread, like `join` and `serve_log`.
 """
 
 from __future__ import annotations
@@ -18,6 +21,7 @@ import uvloop
 from bare import KEY_BYTES
 
 from paxos.runtime import read_cluster_file, serve_log
+from paxos.runtime._driver.disk_thread import DiskThread, InlineDisk
 from paxos.state_machine import StateMachine
 
 ITEMS_A_CHUNK = 1000
@@ -56,7 +60,8 @@ async def main(folder: Path, cluster_file: Path) -> None:
     """Run the node until it is told to stop."""
     stop = asyncio.Event()
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stop.set)
-    async with serve_log(read_cluster_file(cluster_file), folder, Values):
+    worker = DiskThread if "EMBEDDED" in os.environ else InlineDisk
+    async with serve_log(read_cluster_file(cluster_file), folder, Values, worker=worker):
         await stop.wait()
 
 

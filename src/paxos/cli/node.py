@@ -7,6 +7,7 @@ import asyncio
 import logging
 import signal
 from contextlib import AsyncExitStack, suppress
+from functools import partial
 from pathlib import Path
 
 from paxos import durable
@@ -39,6 +40,7 @@ from paxos.runtime._bootstrap.first_start import (
 )
 from paxos.runtime._data_dir.inspect import LogInspection, inspect_log
 from paxos.runtime._data_dir.recover import OtherMachineError
+from paxos.runtime._driver.disk_thread import InlineDisk
 from paxos.runtime._net.log_protocol import LogStatus
 from paxos.runtime.protocol import text
 
@@ -141,18 +143,17 @@ async def _serve_until_signal(
     from paxos.objects.combined import Nothing, with_objects  # noqa: PLC0415 - see above
     from paxos.objects.ticking import ticking  # noqa: PLC0415 - see above
 
+    serving = partial(serve_log, cluster, data_dir, node_id=node_id, worker=InlineDisk)
     async with AsyncExitStack() as stack:
         try:
             machine = with_objects(KeyValues)
             machine.may_be_added = False  # a user's own state machine can still be added later
-            serving = serve_log(cluster, data_dir, machine, node_id=node_id)
-            log = await stack.enter_async_context(serving)
+            log = await stack.enter_async_context(serving(machine))
         except OtherMachineError as error:
             if error.found != Nothing.machine_name:
                 raise
             # This node was created by `join`, without the key-value state machine.
-            serving = serve_log(cluster, data_dir, with_objects(), node_id=node_id)
-            log = await stack.enter_async_context(serving)
+            log = await stack.enter_async_context(serving(with_objects()))
         await stack.enter_async_context(ticking(log))
         tasks = await stack.enter_async_context(asyncio.TaskGroup())
         removal = tasks.create_task(_stop_once_removed(log, stop, out))

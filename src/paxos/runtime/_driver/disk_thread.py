@@ -1,7 +1,8 @@
 """Disk I/O on a separate thread, so that a hung disk blocks neither the event loop nor exit.
 
 Waking the event loop after each save would cost a quarter of a node's time per commit. So while the
-disk is fast, the event loop blocks until the save completes, up to a short limit.
+disk is fast, the event loop blocks until the save completes, up to a short limit. A process that
+runs nothing but a node can avoid the thread switch too: see `InlineDisk`.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from pathlib import Path
 from time import perf_counter
 from typing import Any, Generic, TypeAlias, TypeVar
 
+from paxos.durable.errors import NoHandleError
 from paxos.errors import FaultError
 from paxos.runtime._driver import watchdog
 
@@ -59,12 +61,27 @@ class _Task:
 
         self.ended = threading.Lock()
 
+    def run(self) -> float:
+        """Do the work, and return how many seconds it took."""
+        started = perf_counter()
+        try:
+            self.result = self.work()
+        except BaseException as failure:  # noqa: BLE001 - the event loop handles it
+            self.error = failure
+        return perf_counter() - started
+
 
 class DiskThread:
     """The only thread that uses a store. Used from one event loop."""
 
     took = 0.0
     """The duration of the last task, in seconds."""
+
+    is_inline = False
+    """Whether a task is running on the event loop's own thread."""
+
+    on_hang: tuple[float, Callable[[], object]] = 0.0, bool
+    """After how many seconds such a task counts as hung, and what another thread calls then."""
 
     def __init__(self, close: Callable[[], None], data_dir: Path) -> None:
         """Take ownership of the open store in `data_dir`, which `close` closes."""
@@ -74,7 +91,7 @@ class DiskThread:
         self._closed = asyncio.Event()
         self._close_error: BaseException | None = None
         self._busy_since: float | None = None
-        self._ended_at = 0.0
+        self._ended_at, self._pending = 0.0, 0
         self._tasks: queue.SimpleQueue[_Task | None] = queue.SimpleQueue()
         self._handoff = threading.Lock()
         self._is_quick = False
@@ -85,12 +102,13 @@ class DiskThread:
     def perform(self, work: Callable[[], object], done: WhenDone) -> None:
         """Run `work` after all earlier tasks, then call `done` in the event loop."""
         self._busy_since = self._busy_since or self._loop.time()
+        self._pending += 1
         self._tasks.put(_Task(work, done))
 
     @property
     def is_quick(self) -> bool:
         """Whether to use `perform_soon`: the disk is idle, and recent tasks were fast."""
-        return self._is_quick and self._busy_since is None
+        return self._is_quick and not self._pending
 
     def perform_soon(self, work: Callable[[], object], done: WhenDone) -> bool:
         """Run `work`, blocking the event loop for at most `SLOW` seconds.
@@ -99,14 +117,16 @@ class DiskThread:
         """
         task = _Task(work, done)
         task.is_awaited = task.ended.acquire()
-        self._busy_since = self._loop.time()
+        self._busy_since, self._pending = self._loop.time(), self._pending + 1
         self._tasks.put(task)
         if not task.ended.acquire(timeout=SLOW):
             with self._handoff:
                 task.is_awaited = task.seconds is not None
-        if not task.is_awaited:
-            return False
-        if task.error is None:
+        return task.is_awaited and self._has_succeeded(task)
+
+    def _has_succeeded(self, task: _Task) -> bool:
+        """Finish a task that the event loop has waited for. `done` reports errors and slowness."""
+        if task.error is None and (task.seconds or 0.0) < SLOW:
             self._note_end(task)
             return True
         self._loop.call_soon(self._ended, task)
@@ -119,7 +139,8 @@ class DiskThread:
     def _note_end(self, task: _Task) -> None:
         seconds = self.took = task.seconds or 0.0
         self._ended_at = self._loop.time()
-        self._busy_since = None if self._tasks.empty() else self._ended_at
+        self._pending -= 1
+        self._busy_since = self._ended_at if self._pending else None
         self._seen += 1
         self._spent += seconds
         if seconds >= SLOW:
@@ -161,14 +182,9 @@ class DiskThread:
 
     def _run(self) -> None:
         while (task := self._next()) is not None:
-            started = perf_counter()
-            try:
-                task.result = task.work()
-            except BaseException as failure:  # noqa: BLE001 - the event loop handles it
-                task.error = failure
+            seconds = task.run()
             with self._handoff:
-                task.seconds = perf_counter() - started
-                is_awaited = task.is_awaited
+                task.seconds, is_awaited = seconds, task.is_awaited
             if is_awaited:
                 task.ended.release()
             else:
@@ -189,6 +205,48 @@ class DiskThread:
             except queue.Empty:
                 with suppress(Exception):  # the application's log handler may raise
                     self._watchdog.check()
+
+
+class InlineDisk(DiskThread):
+    """Saves on the event loop itself while the disk is fast and writes are frequent.
+
+    A sync that hangs there blocks the whole process, so use it only if the process runs nothing but
+    a node. The other members notice the missing heartbeats, as they would if the process were
+    paused. Clients would wait much longer, so the otherwise idle thread disconnects them.
+    """
+
+    _watched_until = 0.0
+    """The thread wakes at this time to look for a hung save. After it, nobody would notice one."""
+
+    def perform_soon(self, work: Callable[[], object], done: WhenDone) -> bool:
+        """Run `work` on this thread. After a pause, use the other one, so that it starts to watch.
+
+        Return True if it succeeded quickly. Otherwise, `done` is called later.
+        """
+        with self._handoff:
+            now = perf_counter()
+            self.is_inline, self._watched_until = now < self._watched_until, now + self.on_hang[0]
+        if self.is_inline:
+            task = _Task(work, done)
+            task.seconds = task.run()
+            with self._handoff:
+                self.is_inline = False
+            if not isinstance(task.error, NoHandleError):  # only the event loop can free one
+                self._pending += 1
+                return self._has_succeeded(task)
+        return super().perform_soon(work, done)
+
+    def _next(self) -> _Task | None:
+        while True:
+            with self._handoff:  # keeps the event loop blocked during the callback
+                left = self._watched_until - perf_counter()
+                if left <= 0 and self.is_inline:
+                    with suppress(Exception):  # the log handler may raise
+                        self.on_hang[1]()
+            if left <= 0:
+                return super()._next()
+            with suppress(queue.Empty):
+                return self._tasks.get(timeout=left)
 
 
 async def run_to_completion(cleanup: Awaitable[object]) -> None:

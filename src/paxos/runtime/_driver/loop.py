@@ -109,7 +109,7 @@ class AsyncioWorld(World[D], Generic[D, E]):
         self.tls = tls
         self._service = service
         self._hooks = hooks
-        self._disk = disk
+        self._disk, disk.on_hang = disk, (cluster.timing.window, self._connections.cut_off_clients)
         self._tasks = tasks
         self._loop = asyncio.get_running_loop()
         self._failure: asyncio.Future[None] = self._loop.create_future()
@@ -324,7 +324,7 @@ class AsyncioWorld(World[D], Generic[D, E]):
                 self._hooks.save(state)
                 return
             except NoHandleError as error:
-                if self.is_closed:
+                if self.is_closed or self._disk.is_inline:
                     raise
                 self._warn(f"{self._own}: waiting for a free file descriptor: {error}")
                 time.sleep(DESCRIPTOR_RETRY_DELAY)

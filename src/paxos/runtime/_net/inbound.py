@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import socket
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from typing import Any, cast
 from weakref import WeakSet
 
@@ -106,6 +108,16 @@ class Connections:
             connection.finish()
         for task in self._relay_tasks:
             task.cancel()
+
+    def cut_off_clients(self) -> None:
+        """Make the clients try another node. Another thread calls it while the loop is blocked."""
+        for client in self._open:
+            if client.peer is None and client.transport is not None:
+                with suppress(OSError, AttributeError):  # an in-process client has no socket
+                    number = client.transport.get_extra_info("socket").fileno()
+                    with socket.fromfd(number, socket.AF_INET, socket.SOCK_STREAM) as duplicate:
+                        duplicate.shutdown(socket.SHUT_RDWR)
+        log.warning("%s: a sync hangs and blocks the node; disconnected its clients", self.name)
 
     @property
     def _is_full(self) -> bool:
