@@ -21,9 +21,16 @@ def random_calls(objects: Any, rng: random.Random) -> Iterator[Any]:
         earlier = rng.sample(LEASES, rng.randrange(3))
         if lease not in objects.leases and rng.random() < 0.7:
             yield calls.open_lease.call(lease, rng.choice([1000, 3000]))
+        timed = [
+            calls.put_for.call(name, "dict", key, value, 1000 * number),
+            calls.swap_for.call(name, "dict", key, None, value, 1000 * number),
+            calls.swap_under.call(name, "dict", key, None, value, lease),
+            calls.add_for.call("hits", "counter", 1, 1000 * number),
+        ]
         yield rng.choice(
             [
                 calls.put.call(name, "dict", key, value),
+                *(timed if objects.active_version >= 3 else ()),
                 calls.remove.call(name, "dict", key),
                 calls.delete.call(*rng.choice([*NAMES.items(), *[("c", "dict")] * 6])),
                 *[calls.put_under.call(name, "dict", key, value, lease, earlier)] * 4,

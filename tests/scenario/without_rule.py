@@ -125,7 +125,7 @@ def replace_disks() -> None:
 def run(*tests: str) -> int:
     """Pytest's exit code for these tests."""
     quiet = ("-q", "-x", "-p", "no:cacheprovider", "-p", "no:xdist", "-o", "addopts=")
-    options = ("--import-mode=importlib", "--benchmark-disable")
+    options = ("--import-mode=importlib", "--benchmark-disable", "-p", "no:asyncio")
     said = io.StringIO()
     with contextlib.redirect_stdout(said), contextlib.redirect_stderr(said):
         code = pytest.main([*quiet, *options, *tests])

@@ -11,9 +11,10 @@ from typing import Any
 from paxos.heartbeat import NEVER
 from paxos.objects._machine.leases import LeaseStore
 from paxos.objects._machine.store import ObjectStore
+from paxos.objects._machine.timers import TimerStore
 from paxos.objects.lease_client import Holder, Order
 from paxos.objects.machine import Objects
-from paxos.objects.records import QueuedClaim, RawChange, Taken
+from paxos.objects.records import QueuedClaim, RawChange, Stored, Taken
 from paxos.objects.ticking import Ticker
 from paxos.state_machine.application import Call, command, query
 
@@ -58,22 +59,37 @@ class NeverTicks(Ticker):
 
 
 class CountsTheWholeFirstTick(Objects):
-    """Measures a renewed lease from the tick before the renewal."""
+    """Measures a TTL or a renewed lease from the tick before it was set."""
 
-    @command
-    def tick(self: LeaseStore, seen: int, passed: int) -> None:
-        for lease in self.leases.values():
-            if lease.ends is None:
-                lease.ends = self.now + lease.length
-        LeaseStore.tick.function(self, seen, passed)
+    @command(since=3)
+    def elapse(self: TimerStore, seen: int, passed: int, timers_set: int) -> bool:
+        is_next = TimerStore.elapse.function(self, seen, 1, timers_set)
+        return is_next and TimerStore.elapse.function(self, seen + 1, passed - 1, timers_set)
 
 
 class CountsEveryTick(Objects):
     """Applies a tick even if another tick has already advanced from the same log time."""
 
-    @command
-    def tick(self: LeaseStore, seen: int, passed: int) -> None:
-        LeaseStore.tick.function(self, self.now, passed)
+    @command(since=3)
+    def elapse(self: TimerStore, seen: int, passed: int, timers_set: int) -> bool:
+        return TimerStore.elapse.function(self, self.now, passed, timers_set)
+
+
+class StartsUnseenTimers(Objects):
+    """Lets a tick start the timers that were set while it was in flight."""
+
+    @command(since=3)
+    def elapse(self: TimerStore, seen: int, passed: int, timers_set: int) -> bool:
+        is_next = TimerStore.elapse.function(self, seen, passed, self.timers_set)
+        self.last_tick = (seen, passed, timers_set) if is_next else self.last_tick
+        return is_next
+
+
+class KeepsOldTTLs(Objects):
+    """Leaves the TTL of a key in force when the key is overwritten."""
+
+    def _set(self, stored: Stored, name: str, key: bytes, value: bytes | None) -> None:
+        ObjectStore._set(self, stored, name, key, value)
 
 
 class GrantsOneTokenForAll(Objects):

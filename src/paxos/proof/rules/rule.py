@@ -36,6 +36,7 @@ OUTCOMES = {
     "a lock stays taken for ever": "locks-come-free",
     "an item of a queue is lost": "items-are-kept",
     "an ephemeral key does not follow its program": "ephemeral-keys",
+    "a key expires early": "keys-expire",
     "a watcher has a state that never was": "watches-follow",
 }
 """Maps each failure, as worded in a rule's `Breaks` line, to its ID."""

@@ -12,6 +12,7 @@ from paxos.objects.machine import Objects
 from paxos.proof.sim.log.activity import Activity, AppliedCall
 from paxos.proof.sim.log.commands import Applied
 from paxos.proof.sim.log.ephemeral import EphemeralKeys
+from paxos.proof.sim.log.expiring import ExpiringKeys
 from paxos.proof.sim.log.locks import LockChecker, SharedLocks
 from paxos.proof.sim.log.nodes import store_of
 from paxos.proof.sim.log.objects import Tickers
@@ -26,7 +27,7 @@ from paxos.state_machine.sessions import ClientRequest, Verdict, decode_request
 if TYPE_CHECKING:
     from paxos.proof.sim.log.life import LogWorkload
 
-ACTIVITIES: tuple[type[Activity], ...] = (EphemeralKeys, SharedLocks, Watches)
+ACTIVITIES: tuple[type[Activity], ...] = (EphemeralKeys, ExpiringKeys, SharedLocks, Watches)
 
 WINDOWS_TO_LOCK = 80.0
 """The limit for acquiring an uncontended lock, in election timeouts. A dead holder may have had a 2

@@ -1,0 +1,54 @@
+"""Client processes set keys with and without a TTL, while a model tracks each key's deadline."""
+
+from __future__ import annotations
+
+from math import inf
+
+from paxos.objects.machine import Objects
+from paxos.proof.scenario.commands import SetClock
+from paxos.proof.scenario.happenings import Commanded
+from paxos.proof.sim.log.activity import Activity, AppliedCall, entries_of
+from paxos.proof.sim.log.programs import Program
+from paxos.proof.sim.log.workloads import operation_of
+
+SEEN = "seen", "dict[bytes, bytes]"
+
+
+class ExpiringKeys(Activity):
+    """Checks that a key lives at least its TTL by the fastest node clock, and then expires."""
+
+    claim = "keys-expire"
+
+    def set_up(self) -> None:
+        self._fastest = 1.0
+        self._written: dict[bytes, tuple[float, float]] = {}
+        """When each key was last written, and its TTL in seconds."""
+
+    def on_commanded(self, commanded: Commanded) -> None:
+        if isinstance(command := commanded.command, SetClock):
+            self._fastest = max(self._fastest, command.rate if command.ahead is None else inf)
+
+    def act(self, program: Program) -> None:
+        """Sometimes write a key. The shortest TTLs end just after a later tick."""
+        if self.rng.random() < 0.2:
+            entry = *SEEN, self.rng.randbytes(1).hex()[0].encode(), b"value"
+            ttl = self.rng.choice((0, self.rng.randint(400, 600), self.rng.randint(1, 1500)))
+            call = Objects.put_for.call(*entry, ttl) if ttl else Objects.put.call(*entry)
+            program.line.begin(operation_of(call))
+
+    def applied(self, calls: list[AppliedCall], objects: Objects) -> None:
+        """Check the age of each key that is gone."""
+        for name, arguments, _ in calls:
+            if name in {Objects.put.name, Objects.put_for.name} and arguments[0] == SEEN[0]:
+                self._written[arguments[2]] = self.time.now, [*arguments, inf][4] / 1000
+        for key in sorted(self._written.keys() - entries_of(objects, SEEN[0]).keys()):
+            at, ttl = self._written.pop(key)
+            self.verdicts.reach(self.claim)
+            if ttl == inf or self.time.now - at < ttl / self._fastest:
+                sentence = f"{key!r} has a TTL of {ttl} s, but lives {self.time.now - at:.3f} s"
+                self.verdicts.report(self.claim, sentence)
+
+    def unmet(self, program: Program, objects: Objects) -> str | None:
+        """Check that only permanent keys are left."""
+        left = [key for key, (_, ttl) in self._written.items() if ttl < inf]
+        return f"{left[0]!r} has not expired" if left else None
