@@ -80,6 +80,16 @@ async def lead(cluster: ObjectCluster, run: Run) -> None:
         await asyncio.sleep(0)
 
 
+async def semaphore(cluster: ObjectCluster, run: Run) -> None:
+    async with cluster.semaphore(run.name, limit=2):
+        await asyncio.sleep(0)
+
+
+async def read(cluster: ObjectCluster, run: Run) -> None:
+    async with cluster.rwlock(run.name).read():
+        await asyncio.sleep(0)
+
+
 async def take(cluster: ObjectCluster, run: Run) -> None:
     async with cluster.queue[int](run.name).take():
         await asyncio.sleep(0)
@@ -113,7 +123,7 @@ async def background_tasks(cluster: ObjectCluster, run: Run) -> None:
         await entered.get()
 
 
-USES = [take, lock, lead, watch, ephemeral_key, background_tasks]
+USES = [take, lock, lead, semaphore, read, watch, ephemeral_key, background_tasks]
 
 
 async def check_nothing_is_left(cluster: ObjectCluster, run: Run) -> None:
@@ -140,7 +150,7 @@ def test_a_cancelled_client_leaves_nothing_behind(use: Any, moment: str) -> None
 
 
 @pytest.mark.parametrize("moment", first_quick(MOMENTS))
-@pytest.mark.parametrize("use", first_quick([take, lock, lead]))
+@pytest.mark.parametrize("use", first_quick([take, lock, lead, semaphore, read]))
 def test_a_cancelled_block_is_released_while_the_cluster_stays_open(use: Any, moment: str) -> None:
     async def sweep(local: AsyncLocalCluster) -> None:
         async for run in at_every_point(

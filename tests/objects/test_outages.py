@@ -44,8 +44,8 @@ OUTAGES: dict[str, Callable[[str], list[str]]] = {
     "only a follower runs": lambda leader: [leader, "B" if leader == "A" else "A"],
     "no node runs": lambda _: [*"ABC"],
 }
-WAITS = {"lock", "lead", "take", "take_with_attempt"}
-LOCAL = {"check", "close", "counter", "election", "around", "opened"}
+WAITS = {"lock", "semaphore", "read", "write", "lead", "take", "take_with_attempt"}
+LOCAL = {"rwlock", "check", "close", "counter", "election", "around", "opened"}
 """The methods that need no node."""
 
 
@@ -57,6 +57,7 @@ def public_calls(cluster: Any) -> Iterator[tuple[str, Callable[[], Any]]]:
         blocking.Dict: cluster.dict[int, int]("dict"),
         blocking.Election: cluster.election("election"),
         blocking.Queue: cluster.queue[int]("queue"),
+        blocking.ReadWriteLock: cluster.rwlock("rwlock"),
         blocking.Set: cluster.set[int]("set"),
     }
     for kind, target in targets.items():
@@ -69,6 +70,8 @@ def public_calls(cluster: Any) -> Iterator[tuple[str, Callable[[], Any]]]:
             _, *parameters = inspect.signature(function).parameters.values()
             required = [known.get(it.name, 1) for it in parameters if it.default is it.empty]
             call = partial(getattr(target, name), *required)
+            if name == "semaphore":
+                call = partial(target.semaphore, "semaphore", limit=2)
             for timeout in (0, 0.3, 20) if name in WAITS else ():
                 yield name, partial(call, timeout=timeout)
             if name not in WAITS:

@@ -16,11 +16,13 @@ their calls. After a fork, the child must open the cluster again.
 from __future__ import annotations
 
 import random
+import threading
 from collections.abc import Callable, Generator, Iterator
 from datetime import timedelta
 from functools import cached_property
+from inspect import iscoroutinefunction
 from pathlib import Path
-from typing import Generic, TypeVar, overload
+from typing import Any, Generic, TypeVar, overload
 
 from paxos._compat import compatible
 from paxos.blocking.base import Blocking, BlockingMaker, Connected
@@ -53,7 +55,8 @@ from paxos.objects.errors import (
     UnreachableError,
 )
 from paxos.objects.lock_handle import HeldLock
-from paxos.objects.records import Claim, ObjectInfo, QueueStats
+from paxos.objects.locks import OnLost, Timeout
+from paxos.objects.records import Claim, Contender, LockInfo, ObjectInfo, QueueStats
 from paxos.runtime.cluster_file import Cluster
 from paxos.runtime.log_client import DEFAULT_TIMEOUT
 from paxos.state_machine.application import Call, TypedStateMachine
@@ -66,12 +69,14 @@ __all__ = [
     "ClosedError",
     "ClusterMismatchError",
     "CommandError",
+    "Contender",
     "Counter",
     "Dict",
     "DictMaker",
     "Election",
     "FaultError",
     "HeldLock",
+    "LockInfo",
     "LockLostError",
     "MachineError",
     "MisuseError",
@@ -83,6 +88,7 @@ __all__ = [
     "Queue",
     "QueueMaker",
     "QueueStats",
+    "ReadWriteLock",
     "RefusedError",
     "RequestError",
     "SessionExpiredError",
@@ -106,8 +112,21 @@ V = TypeVar("V")
 D = TypeVar("D")
 
 
+class _Locking(Blocking):
+    def _hold(
+        self, make: Callable[..., Any], on_lost: OnLost, *args: object, **options: object
+    ) -> ThreadBlock[HeldLock]:
+        if iscoroutinefunction(on_lost):
+            raise MisuseError("`on_lost` runs in a thread here: define it without `async`")
+
+        def start() -> None:
+            threading.Thread(target=on_lost, daemon=False).start()
+
+        return self._block(make(*args, on_lost=start if callable(on_lost) else on_lost, **options))
+
+
 @compatible
-class Calling(Blocking):
+class Calling(_Locking):
     """The base class of `ObjectCluster`, with the calls of your own state machine."""
 
     _async_class = client.Calling
@@ -157,10 +176,27 @@ class ObjectCluster(Calling, Connected):
         return Counter.around(self._inner.counter(name), self._thread)
 
     def lock(
-        self, name: str, *, note: str | None = None, timeout: float | None = None
+        self, name: str, *, note: str | None = None, timeout: Timeout = None, on_lost: OnLost = None
     ) -> ThreadBlock[HeldLock]:
         """Return a context manager that acquires a lock and holds it for the block."""
-        return self._block(self._inner.lock(name, note=note, timeout=timeout))
+        return self._hold(self._inner.lock, on_lost, name, note=note, timeout=timeout)
+
+    def semaphore(
+        self,
+        name: str,
+        *,
+        limit: int,
+        note: str | None = None,
+        timeout: Timeout = None,
+        on_lost: OnLost = None,
+    ) -> ThreadBlock[HeldLock]:
+        """Return a context manager that holds one of `limit` permits for the block."""
+        make = self._inner.semaphore
+        return self._hold(make, on_lost, name, limit=limit, note=note, timeout=timeout)
+
+    def rwlock(self, name: str) -> ReadWriteLock:
+        """Return the read-write lock with this name."""
+        return ReadWriteLock.around(self._inner.rwlock(name), self._thread)
 
     def election(self, name: str) -> Election:
         """Return the election with this name. Its leader holds the lock of the same name."""
@@ -170,8 +206,12 @@ class ObjectCluster(Calling, Connected):
         """Return the name, type and size of each dict, set, counter and queue, sorted by name."""
         return self._wait(self._inner.list_objects())
 
+    def list_locks(self) -> list[LockInfo]:
+        """Return all locks that are held, sorted by name, with their holders and waiters."""
+        return self._wait(self._inner.list_locks())
+
     def contenders(self, lock: str) -> list[Claim]:
-        """Return the holder of a lock, followed by the waiters in order."""
+        """Return the holders of a lock, followed by the waiters in order."""
         return self._wait(self._inner.contenders(lock))
 
     def force_release(self, claim: Claim) -> bool:
@@ -235,8 +275,31 @@ class Counter(Shared):
         return self._iterate(self._inner.watch(timeout=timeout))
 
 
+class ReadWriteLock(_Locking):
+    """A lock for many readers or one writer. Get one with `cluster.rwlock("config")`."""
+
+    _async_class = locks.ReadWriteLock
+
+    @property
+    def name(self) -> str:
+        """The name of the lock."""
+        return self._inner.name
+
+    def read(
+        self, *, note: str | None = None, timeout: Timeout = None, on_lost: OnLost = None
+    ) -> ThreadBlock[HeldLock]:
+        """Return a context manager that holds the lock for the block, along with other readers."""
+        return self._hold(self._inner.read, on_lost, note=note, timeout=timeout)
+
+    def write(
+        self, *, note: str | None = None, timeout: Timeout = None, on_lost: OnLost = None
+    ) -> ThreadBlock[HeldLock]:
+        """Return a context manager that holds the lock exclusively for the block."""
+        return self._hold(self._inner.write, on_lost, note=note, timeout=timeout)
+
+
 @compatible
-class Election(Blocking):
+class Election(_Locking):
     """A leader election. Get one with `cluster.election("scheduler")`."""
 
     _async_class = locks.Election
@@ -251,10 +314,10 @@ class Election(Blocking):
         return self._inner.name
 
     def lead(
-        self, note: str | None = None, *, timeout: float | None = None
+        self, note: str | None = None, *, timeout: Timeout = None, on_lost: OnLost = None
     ) -> ThreadBlock[HeldLock]:
         """Return a context manager that waits for the leadership and holds it for the block."""
-        return self._block(self._inner.lead(note, timeout=timeout))
+        return self._hold(self._inner.lead, on_lost, note, timeout=timeout)
 
     def leader(self) -> str | None:
         """Return the note of the current leader, or None if there is no leader."""
@@ -450,6 +513,7 @@ def connect(
     cluster: Cluster | Path | str | None = None,
     *,
     timeout: float = DEFAULT_TIMEOUT,
+    session_ttl: float | timedelta = locks.LEASE_DURATION,
     rng: random.Random | None = None,
 ) -> ObjectCluster:
     """Connect to a cluster as a client, without running a node.
@@ -459,7 +523,9 @@ def connect(
     Returns:
         The open cluster. Use it in a `with` block, or call its `close` method when you are done.
     """
-    return ObjectCluster.opened(async_cluster.connect(cluster, timeout=timeout, rng=rng))
+    return ObjectCluster.opened(
+        async_cluster.connect(cluster, timeout=timeout, session_ttl=session_ttl, rng=rng)
+    )
 
 
 @compatible
@@ -470,6 +536,7 @@ def join(
     machine: type[TypedStateMachine] = Nothing,
     data_dir: Path | str | None = None,
     timeout: float | None = None,
+    session_ttl: float | timedelta = locks.LEASE_DURATION,
 ) -> ObjectCluster:
     """Run a node on a background thread, and use the objects of its cluster.
 
@@ -480,5 +547,12 @@ def join(
         The open cluster. Use it in a `with` block, or call its `close` method to stop the node.
     """
     return ObjectCluster.opened(
-        async_cluster.join(cluster, node, machine=machine, data_dir=data_dir, timeout=timeout)
+        async_cluster.join(
+            cluster,
+            node,
+            machine=machine,
+            data_dir=data_dir,
+            timeout=timeout,
+            session_ttl=session_ttl,
+        )
     )

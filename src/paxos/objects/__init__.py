@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING
 from paxos._lazy import lazy_exports
 from paxos.objects.combined import with_objects
 from paxos.objects.lock_handle import HeldLock, LockLostError, UnavailableError
-from paxos.objects.records import Claim, ObjectInfo, QueueStats
+from paxos.objects.records import Claim, Contender, LockInfo, ObjectInfo, QueueStats
 from paxos.objects.ticking import ticking
 
 if TYPE_CHECKING:
@@ -51,7 +51,7 @@ if TYPE_CHECKING:
         UnknownOutcomeError,
         UnreachableError,
     )
-    from paxos.objects.locks import Election
+    from paxos.objects.locks import Election, ReadWriteLock
 else:  # these import the network code, which the simulator does not need
     __getattr__ = lazy_exports(__name__, "containers", "cluster", "locks", "errors")
 
@@ -61,11 +61,13 @@ __all__ = [
     "Claim",
     "ClusterMismatchError",
     "CommandError",
+    "Contender",
     "Counter",
     "Dict",
     "Election",
     "FaultError",
     "HeldLock",
+    "LockInfo",
     "LockLostError",
     "MachineError",
     "MisuseError",
@@ -76,6 +78,7 @@ __all__ = [
     "PaxosError",
     "Queue",
     "QueueStats",
+    "ReadWriteLock",
     "RefusedError",
     "RequestError",
     "SessionExpiredError",

@@ -19,7 +19,7 @@ from paxos.objects.combined import MARK, Nothing
 from paxos.objects.contexts import timed
 from paxos.objects.lease_client import Ephemeral
 from paxos.objects.lock_handle import HeldLock
-from paxos.objects.locks import Locks
+from paxos.objects.locks import LEASE_DURATION, Locks
 from paxos.objects.machine import Objects
 from paxos.objects.records import RawChange, Watched
 from paxos.objects.watch import ChangePoller
@@ -63,6 +63,7 @@ class Calling:
         client: LogClient,
         server: LogServer | None = None,
         timeout: float | None = None,
+        session_ttl: float = LEASE_DURATION,
     ) -> None:
         """Send all calls through `client`, and serve stale reads from `server`, if given.
 
@@ -75,7 +76,8 @@ class Calling:
         self.timeout = DEFAULT_TIMEOUT if timeout is None else timeout
         self._awaits_leader = server is not None and timeout is None
         self._leader_wait = asyncio.Lock()
-        self.locks = Locks(self)
+        self._session_ttl = session_ttl
+        self.locks = Locks(self, session_ttl)
         self.poller = ChangePoller(self._changes_of)
 
     async def call(self, call: Call[R], *, timeout: float | None = None) -> R:

@@ -20,11 +20,12 @@ from paxos.objects.client import Calling
 from paxos.objects.combined import Nothing, with_objects
 from paxos.objects.containers import Counter, Dict, Queue, Set
 from paxos.objects.contexts import ReusableContext, block
+from paxos.objects.lease_client import semaphore_of
 from paxos.objects.lock_handle import HeldLock
-from paxos.objects.locks import Election
-from paxos.objects.machine import Objects
-from paxos.objects.records import Claim, ObjectInfo
-from paxos.objects.serializers import check_seconds
+from paxos.objects.locks import LEASE_DURATION, Election, OnLost, ReadWriteLock, Timeout
+from paxos.objects.machine import LARGEST, Objects
+from paxos.objects.records import Claim, LockInfo, ObjectInfo
+from paxos.objects.serializers import check_seconds, milliseconds
 from paxos.objects.signals import cancel_on_sigterm
 from paxos.objects.ticking import Ticker, ticking
 from paxos.runtime._bootstrap.first_start import data_dir_of
@@ -33,10 +34,12 @@ from paxos.runtime.cluster_file import Cluster, read_cluster_file
 from paxos.runtime.cluster_url import find_cluster
 from paxos.runtime.log_client import DEFAULT_TIMEOUT, LogClient
 from paxos.runtime.log_server import serve_log
-from paxos.state_machine.application import TypedStateMachine
+from paxos.state_machine.application import Call, TypedStateMachine
+from paxos.state_machine.errors import shown
 
 K = TypeVar("K")
 V = TypeVar("V")
+Info = TypeVar("Info", ObjectInfo, LockInfo)
 
 
 class Maker:
@@ -190,13 +193,13 @@ class ObjectCluster(Calling):
             attempt = attempt.next()
 
     def lock(
-        self, name: str, *, note: str | None = None, timeout: float | None = None
+        self, name: str, *, note: str | None = None, timeout: Timeout = None, on_lost: OnLost = None
     ) -> AbstractAsyncContextManager[HeldLock]:
         """Return a context manager that acquires a lock and holds it for the block.
 
         Waiters get the lock in the order of their requests. The lock is not reentrant. A client
-        that cannot reach a quorum for 10 seconds loses its locks. In asyncio, the block is then
-        cancelled. A thread cannot be cancelled, and should call `HeldLock.check` regularly.
+        that cannot reach a quorum for its `session_ttl` loses its locks. In asyncio, the block is
+        then cancelled. A thread cannot be: pass `on_lost`, or call `HeldLock.check` regularly.
 
         Args:
             name: The name of the lock.
@@ -204,16 +207,47 @@ class ObjectCluster(Calling):
                 node, if it runs one.
             timeout: How many seconds to wait for the lock. With 0, only a free lock is acquired. By
                 default, there is no limit.
+            on_lost: A function without arguments, called once if the lock is lost during the block.
+                In asyncio, it runs in its own task, and may be a coroutine function. In
+                `paxos.blocking`, it runs in its own thread. Either way, it may use the cluster.
 
         Raises:
+            CommandError: The name is in use as a semaphore or a read-write lock.
             TimeoutError: A quorum confirmed that the lock was still busy after `timeout`.
             UnavailableError: The cluster did not respond within one more second. This is a subclass
                 of `TimeoutError`.
             LockLostError: The lock was lost while the block was running.
         """
         return ReusableContext(
-            partial(self.locks.hold, name, note, timeout), "cluster.lock(...) as held"
+            partial(self.locks.hold, name, note, timeout, on_lost), "cluster.lock(...) as held"
         )
+
+    def semaphore(
+        self,
+        name: str,
+        *,
+        limit: int,
+        note: str | None = None,
+        timeout: Timeout = None,
+        on_lost: OnLost = None,
+    ) -> AbstractAsyncContextManager[HeldLock]:
+        """Return a context manager that holds one of `limit` permits for the block.
+
+        Waiters get permits in the order of their requests. The other arguments and errors are those
+        of `lock`.
+
+        Raises:
+            CommandError: Other contenders use the name with another limit, or as another kind of
+                lock. Once nobody holds it, any limit is accepted.
+        """
+        if type(limit) is not int or not 0 < limit < LARGEST:
+            raise MisuseError(f"`limit` must be a positive 64-bit integer, not {shown(limit)}")
+        hold = partial(self.locks.hold, name, note, timeout, on_lost, semaphore_of(limit))
+        return ReusableContext(hold, "cluster.semaphore(...) as held")
+
+    def rwlock(self, name: str) -> ReadWriteLock:
+        """Return the read-write lock with this name."""
+        return ReadWriteLock(self, name)
 
     def election(self, name: str) -> Election:
         """Return the election with this name. Its leader holds the lock of the same name."""
@@ -225,14 +259,28 @@ class ObjectCluster(Calling):
         A long list is read in pages, so it is not a snapshot. It includes every object that exists
         during the whole call.
         """
-        end, found = await self.read(Objects.catalog.call(None))
+        return await self._list(Objects.catalog.call)
+
+    async def _list(
+        self, page_of: Callable[[int | None], Call[tuple[int, list[Info]]]]
+    ) -> list[Info]:
+        end, found = await self.read(page_of(None))
         while end:
-            end, page = await self.read(Objects.catalog.call(end))
+            end, page = await self.read(page_of(end))
             found += page
         return sorted({info.name: info for info in found}.values(), key=lambda info: info.name)
 
+    async def list_locks(self) -> list[LockInfo]:
+        """Return all locks that are held, sorted by name, with their holders and waiters.
+
+        This includes semaphores, read-write locks and elections. Many locks are read in pages, so
+        the result may miss one that was acquired meanwhile. Each lock lists its first 500 kB of
+        claims, which is several thousand.
+        """
+        return await self._list(Objects.lock_page.call)
+
     async def contenders(self, lock: str) -> list[Claim]:
-        """Return the holder of a lock, followed by the waiters in order.
+        """Return the holders of a lock, followed by the waiters in order.
 
         Args:
             lock: The name of a lock or an election.
@@ -249,7 +297,7 @@ class ObjectCluster(Calling):
         `holding` and fencing tokens stop its writes.
 
         Args:
-            claim: An item of the list that `contenders` returned.
+            claim: An item of the list that `contenders` returned, or a claim from `list_locks`.
 
         Returns:
             Whether the claim still existed.
@@ -277,6 +325,7 @@ async def connect(
     cluster: Cluster | Path | str | None = None,
     *,
     timeout: float = DEFAULT_TIMEOUT,
+    session_ttl: float | timedelta = LEASE_DURATION,
     rng: random.Random | None = None,
 ) -> AsyncGenerator[ObjectCluster]:
     """Connect to a cluster as a client, without running a node.
@@ -288,19 +337,20 @@ async def connect(
             file, or the result of `read_cluster_file`. The default is the URL or path in
             `$PAXOS_CLUSTER`, or else `cluster.toml`.
         timeout: How many seconds each call on an object may take.
+        session_ttl: For how many seconds without contact this client keeps its locks, taken items
+            and ephemeral keys: from 2 seconds to 1 hour. Others wait that long if it crashes.
         rng: The source of session IDs, lease IDs and retry delays. Set it only in tests.
 
     Raises:
         MisuseError: The URL is invalid, or the cluster file is missing or invalid.
     """
     check_seconds(timeout)
-    settings = find_cluster(cluster)
+    settings, ttl = find_cluster(cluster), _checked_ttl(session_ttl)
     with cancel_on_sigterm():
-        async with (
-            LogClient(settings, rng=rng) as client,
-            _closing(ObjectCluster(settings, client, None, timeout), cancel_holders=True) as opened,
-        ):
-            yield opened
+        async with LogClient(settings, rng=rng) as client:
+            opened = ObjectCluster(settings, client, None, timeout, ttl)
+            async with _closing(opened, cancel_holders=True):
+                yield opened
 
 
 @compatible
@@ -312,6 +362,7 @@ async def join(
     machine: type[TypedStateMachine] = Nothing,
     data_dir: Path | str | None = None,
     timeout: float | None = None,
+    session_ttl: float | timedelta = LEASE_DURATION,
 ) -> AsyncGenerator[ObjectCluster]:
     """Run a node in this process, and use the objects of its cluster.
 
@@ -330,6 +381,7 @@ async def join(
             after the cluster and the node, such as `shop-A`.
         timeout: How many seconds each call on an object may take. By default, calls wait without a
             limit for the first leader after this node starts, and may then take 10 seconds.
+        session_ttl: As for `connect`.
 
     Raises:
         MisuseError: The cluster file is missing or invalid, or does not list `node`.
@@ -342,7 +394,13 @@ async def join(
     directory = data_dir_of(settings, node, parent) if data_dir is None else Path(data_dir)
     with cancel_on_sigterm():
         async with running_node(
-            settings, node, directory, machine=machine, timeout=timeout, cancel_holders=True
+            settings,
+            node,
+            directory,
+            machine=machine,
+            timeout=timeout,
+            session_ttl=_checked_ttl(session_ttl),
+            cancel_holders=True,
         ) as opened:
             yield opened
 
@@ -355,6 +413,7 @@ async def running_node(
     *,
     machine: type[TypedStateMachine] = Nothing,
     timeout: float | None = None,
+    session_ttl: float = LEASE_DURATION,
     rng: random.Random | None = None,
     cancel_holders: bool = False,
     **serving: Any,
@@ -369,7 +428,7 @@ async def running_node(
         serve_log(settings, directory, combined, node_id=node, **serving) as server,
         server.client(rng=rng) as client,
     ):
-        opened = ObjectCluster(settings, client, server, timeout)
+        opened = ObjectCluster(settings, client, server, timeout, session_ttl)
         async with (
             ticking(server) as opened.ticker,
             _closing(opened, cancel_holders=cancel_holders),
@@ -396,3 +455,12 @@ async def _close(cluster: ObjectCluster, *, cancel_holders: bool) -> None:
 
     cluster.locks.begin_closing()
     await run_to_completion(close())
+
+
+def _checked_ttl(session_ttl: float | timedelta) -> float:
+    seconds = milliseconds("session_ttl", session_ttl) / 1000
+    if not 2 <= seconds <= 3600:
+        raise MisuseError(
+            f"`session_ttl` must be from 2 seconds to 1 hour, not {seconds:g} seconds"
+        )
+    return seconds

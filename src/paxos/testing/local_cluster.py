@@ -34,6 +34,7 @@ from paxos.objects._machine.timers import RESOLUTION
 from paxos.objects.cluster import running_node
 from paxos.objects.combined import Nothing
 from paxos.objects.contexts import block
+from paxos.objects.locks import LEASE_DURATION
 from paxos.objects.machine import Objects
 from paxos.objects.serializers import milliseconds
 from paxos.proof.sim.disk_state import Drawn
@@ -308,11 +309,14 @@ class AsyncLocalCluster(ObjectCluster):
     # Clients.
 
     @block
-    async def connect(self, name: str) -> AsyncGenerator[ObjectCluster]:
+    async def connect(
+        self, name: str, *, session_ttl: float | timedelta = LEASE_DURATION
+    ) -> AsyncGenerator[ObjectCluster]:
         """Connect another client, as a separate process would.
 
         Args:
             name: A unique name for the client, which can be passed to `cut`.
+            session_ttl: As for `paxos.objects.connect`.
         """
         if name in self._hosts:
             raise MisuseError(f"the name {name} is already in use: choose another name")
@@ -320,7 +324,9 @@ class AsyncLocalCluster(ObjectCluster):
         try:
             async with AsyncExitStack() as stack:
                 with on(host):  # tasks that the caller's block starts must not inherit the host
-                    program = connect(self._own_settings, rng=self._rng(name))
+                    program = connect(
+                        self._own_settings, session_ttl=session_ttl, rng=self._rng(name)
+                    )
                     objects = await stack.enter_async_context(program)
                 yield objects
         finally:
@@ -416,9 +422,13 @@ class LocalCluster(blocking.ObjectCluster):
         """Jump the log's clock forward: see `AsyncLocalCluster.advance`."""
         self._wait(self._nodes.advance(seconds))
 
-    def connect(self, name: str) -> blocking.ObjectCluster:
+    def connect(
+        self, name: str, *, session_ttl: float | timedelta = LEASE_DURATION
+    ) -> blocking.ObjectCluster:
         """Connect another client, as a separate process would. `name` can be passed to `cut`."""
-        return blocking.ObjectCluster.opened(self._nodes.connect(name), beside=self)
+        return blocking.ObjectCluster.opened(
+            self._nodes.connect(name, session_ttl=session_ttl), beside=self
+        )
 
     def program(self, node: str) -> blocking.ObjectCluster:
         """Return the shared objects as seen by the process that runs this node."""
