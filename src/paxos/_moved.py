@@ -75,6 +75,7 @@ MOVED: dict[str, str] = {
     "paxos.objects.terminating": "paxos.objects.signals",
     "paxos.proof.rules.founding": "paxos.proof.rules.bootstrap",
     "paxos.proof.verify.founding": "paxos.proof.verify.bootstrap",
+    "paxos.proof.verify.log_explore": "paxos.proof.verify.explore",
     "paxos.proposal_id": "paxos.messages",
     "paxos.replica": "paxos.state_machine.replica",
     "paxos.runtime.backup": "paxos.runtime._backup.create",

@@ -14,13 +14,9 @@ from paxos.proof.verify.bootstrap import (
     BootstrapBounds,
     BootstrapModel,
     NodeState,
-    Point,
-    Step,
     explore_bootstrap,
     file_of,
     has_quorum,
-    path_to,
-    points,
 )
 
 ABC, BC, ABCD = ("A", "B", "C"), ("B", "C"), ("A", "B", "C", "D")
@@ -74,10 +70,10 @@ def test_once_all_files_are_equal_a_log_begins_unless_a_late_message_has_divided
     bounds: BootstrapBounds, file: tuple[str, ...]
 ) -> None:
     """A late message can let one vote in a list that another has given up at that moment."""
-    model, before = BootstrapModel(bounds), dict[Point, Step | None]()
-    for point in points(model, before):
+    model = BootstrapModel(bounds)
+    for point in (walk := model.walk()):
         end = settled(_with_file(model.nodes_of(point), file))
-        assert has_begun(end) or are_divided(end), path_to(point, before)
+        assert has_begun(end) or are_divided(end), walk.way_to(point)
 
 
 def are_divided(nodes: list[NodeState]) -> bool:

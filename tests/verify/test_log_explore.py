@@ -10,9 +10,8 @@ import pytest
 
 from paxos.errors import MisuseError
 from paxos.proof.verify.encoding import LOCAL_MASK
-from paxos.proof.verify.explore import Plan
+from paxos.proof.verify.explore import Plan, explore_log
 from paxos.proof.verify.log_bounds import LogBounds
-from paxos.proof.verify.log_explore import explore_log
 from paxos.proof.verify.log_model import LogModel, log_of
 from paxos.proof.verify.model import Down
 from paxos.proof.verify.table import Table

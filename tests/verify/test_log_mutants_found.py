@@ -10,9 +10,9 @@ from paxos.proof.rules.log import marks_first
 from paxos.proof.rules.mutants import LOG_MUTANTS
 from paxos.proof.rules.rule import Rule
 from paxos.proof.rules.table import RULES
-from paxos.proof.verify.explore import Plan
+from paxos.proof.verify.counterexample import text_of_action
+from paxos.proof.verify.explore import Plan, explore_log
 from paxos.proof.verify.log_bounds import LogBounds, LogRules
-from paxos.proof.verify.log_explore import explore_log, text_of_action
 
 ONE = LogBounds(("A",), ("P", "Q"), number=1, taught=())
 

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from paxos.proof.verify.memory import growth_ahead, peak_bytes, without_collection
+from paxos.proof.verify.search import growth_ahead, peak_bytes, without_collection
 
 
 @pytest.mark.long

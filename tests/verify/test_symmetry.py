@@ -15,8 +15,8 @@ from paxos.proof.scenario.transcript import write
 from paxos.proof.sim.player import play
 from paxos.proof.verify import Bounds, Plan, explore, separate_roles
 from paxos.proof.verify.decision_model import DecisionModel
+from paxos.proof.verify.explore import explore_log
 from paxos.proof.verify.log_bounds import LogBounds, LogRules
-from paxos.proof.verify.log_explore import explore_log
 from paxos.proof.verify.search import Search
 from paxos.proof.verify.symmetry import NamesMatterError, Symmetry
 from paxos.proof.verify.table import Table

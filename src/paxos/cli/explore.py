@@ -10,7 +10,7 @@ from typing import Any, TypeAlias
 
 from msgspec import to_builtins
 
-from paxos.cli.explore_bounds import Search, searches_of, specification_bounds, untested
+from paxos.cli.explore_bounds import Search, breaking, searches_of, specification_bounds, untested
 from paxos.cli.output import (
     FAILED,
     OK,
@@ -31,8 +31,9 @@ from paxos.proof.scenario.invariants import INVARIANTS
 from paxos.proof.scenario.transcript import lab_command, write
 from paxos.proof.sim.player import Player, play
 from paxos.proof.verify import Counterexample, Plan, Result, Sometimes, specification
+from paxos.proof.verify.counterexample import LogCounterexample
+from paxos.proof.verify.explore import LogResult, invariant_of
 from paxos.proof.verify.lamport import EXACT_COUNT
-from paxos.proof.verify.log_explore import LogCounterexample, LogResult
 from paxos.proof.verify.verdicts import DECIDES, NO_ERROR
 
 AnyResult: TypeAlias = Result | LogResult
@@ -62,19 +63,17 @@ def explore(options: argparse.Namespace, out: Output) -> Answer:
     if len(searches) > 1 and options.max_states is None:
         options.max_states = MAX_STATES_PER_SEARCH
     with ProgressLine(out) as line:
-        watch = watch_search(options, line)
-        plan = Plan(_only(rule), symmetry=not options.no_symmetry, watch=watch)
+        only, watch = invariant_of(rule) if rule else None, watch_search(options, line)
+        plan = Plan(only, symmetry=not options.no_symmetry, watch=watch)
         results = _run_searches(searches, plan, out)
     found = Exploration(results, line.seconds, rule)
     found.show(out)
     if found.played is not None:
         if options.save is not None:
             write_text(options.save, found.played.text, out)
-            out.print(
-                f"see it in the browser: {lab_command(name_of_file(options.save), options.own)}"
-            )
-        cluster = found.played.cluster
-        write_diagrams(options, out, cluster, found.happenings, found.title)
+            command = lab_command(name_of_file(options.save), options.own)
+            out.print(f"see it in the browser: {command}")
+        write_diagrams(options, out, found.played.cluster, found.happenings, found.title)
     code, error = found.conclude()
     return code, found.as_json() | error
 
@@ -100,15 +99,6 @@ def _run_searches(searches: dict[str, Search], plan: Plan, out: Output) -> list[
         if result.violation is not None or extra_states > MAX_EXTRA_STATES:
             break
     return results if results[-1].violation else results + first
-
-
-def _only(rule: Rule | None) -> str | None:
-    """Return the invariant that a rule's mutant must break. It may break others first."""
-    if rule is None:
-        return None
-    if rule.breaks == "progress":
-        return DECIDES
-    return rule.breaks if rule.breaks in {invariant.id for invariant in INVARIANTS} else None
 
 
 @dataclass(frozen=True)
@@ -164,10 +154,8 @@ class Exploration:
         violation, played = self.last.violation, self.played
         if violation is None or played is None:
             return []
-        known = {broken.invariant for broken in played.broken}
-        if violation.invariant in known or played.has_failed:
-            return list(played.happenings)
-        return [*played.happenings, Broke(*violation)]
+        is_shown = played.has_failed or violation.invariant in {b.invariant for b in played.broken}
+        return played.happenings if is_shown else [*played.happenings, Broke(*violation)]
 
     def conclude(self) -> tuple[int, dict[str, str]]:
         """Return the exit code, and the error if there is one.
@@ -216,11 +204,8 @@ class Exploration:
         """Return a verdict for each invariant of all states, or of quiet states only."""
         holds = "holds" if self.stopped is None and self.last.violation is None else "so far"
         checks = {check.id: check for result in self.results for check in result.always}
-        return [
-            asdict(check) | {"verdict": holds if check.holds else "broken"}
-            for check in checks.values()
-            if (check.id == DECIDES) is when_quiet
-        ]
+        wanted = [check for id, check in checks.items() if (id == DECIDES) is when_quiet]
+        return [asdict(check) | {"verdict": holds if check.holds else "broken"} for check in wanted]
 
     @property
     def _sometimes(self) -> list[Sometimes]:
@@ -276,8 +261,7 @@ def _count(options: argparse.Namespace, out: Output, rule: Rule | None) -> Answe
         watch = watch_search(options, line)
         right = found = specification(bounds, watch)
         if rule is not None:
-            cluster = replace(bounds.cluster, breaks=rule.id)
-            found = specification(replace(bounds, cluster=cluster), watch)
+            found = specification(breaking(rule.id, bounds), watch)
     out.print(
         f"{plural(found.distinct, 'state')} of the specification, depth {found.depth}; "
         f"{plural(found.states, 'state')} of our classes; in {line.seconds:.1f} s"
@@ -286,8 +270,7 @@ def _count(options: argparse.Namespace, out: Output, rule: Rule | None) -> Answe
     _show_end(stopped, out)
     answer = asdict(found) | {"exhausted": stopped is None, "seconds": round(line.seconds, 3)}
     if stopped is not None:
-        error = f"not exhausted: {stopped}. The count is incomplete"
-        return UNKNOWN, answer | {"error": error}
+        return UNKNOWN, answer | {"error": f"not exhausted: {stopped}. The count is incomplete"}
     if rule is None:
         return OK, answer
     answer |= {"violated": None, "steps": None, "scenario": None, "specification": right.distinct}

@@ -7,10 +7,10 @@ build bounds raise `MisuseError` for conflicting options.
 from __future__ import annotations
 
 import argparse
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from dataclasses import MISSING, fields, replace
+from collections.abc import Callable, Collection, Iterable
+from dataclasses import MISSING, Field, fields, replace
 from functools import partial
-from string import ascii_uppercase
+from string import ascii_lowercase, ascii_uppercase
 from typing import Any, TypeAlias
 
 from paxos.cli.arguments import positive_number, program, whole_number
@@ -22,9 +22,9 @@ from paxos.proof.rules.own_code import PARTS, adopt
 from paxos.proof.rules.rule import Rule
 from paxos.proof.scenario.cluster import QUORUMS_MEET, ClusterModel, Kind
 from paxos.proof.verify import Bounds, Plan, Result, bounds_of, explore, separate_roles
+from paxos.proof.verify.explore import LogResult, explore_log
 from paxos.proof.verify.lamport import compare_with_specification
 from paxos.proof.verify.log_bounds import LogBounds, LogRules
-from paxos.proof.verify.log_explore import LogResult, explore_log
 from paxos.quorum import Quorums
 
 Search: TypeAlias = Callable[[Plan], Result | LogResult]
@@ -93,8 +93,10 @@ def add_arguments(command: argparse.ArgumentParser) -> None:
     text = "count the states of Lamport's specification; with --break, compare the counts"
     nodes.add_argument("--spec", choices=["lamport"], help=text)
 
-    _add_fields(command.add_argument_group("bounds"), Bounds, skip={})
-    _add_fields(command.add_argument_group("with --kind log"), LogBounds, skip=_options_of(Bounds))
+    of_any, of_a_log = map(command.add_argument_group, ("bounds", "with --kind log"))
+    shared = _options_of(Bounds)
+    for option, field in (shared | _options_of(LogBounds) | shared).items():
+        _add_field(of_any if option in shared else of_a_log, option, field)
 
     search = command.add_argument_group("the search")
     text = "disable symmetry reduction: visit states that differ only in names"
@@ -109,32 +111,27 @@ def add_arguments(command: argparse.ArgumentParser) -> None:
         search.add_argument(name, help=argparse.SUPPRESS)
 
 
-def _options_of(kind: type[Any]) -> dict[str, str]:
-    """Map each option derived from this bounds class to its field name."""
-    named = ((field.metadata.get("option", field.name), field) for field in fields(kind))
-    return {option: field.name for option, field in named if "help" in field.metadata}
+def _options_of(kind: type[Any]) -> dict[str, Field[Any]]:
+    """Map each option derived from this bounds class to its field."""
+    return {it.metadata.get("option") or it.name: it for it in fields(kind) if it.metadata}
 
 
-def _add_fields(group: Any, kind: type[Any], skip: Mapping[str, str]) -> None:
-    """Add an option for each field that has a help text, except those in `skip`."""
-    fields_of = {field.name: field for field in fields(kind)}
-    for option, name in _options_of(kind).items():
-        if option in skip:
-            continue
-        default, text = fields_of[name].default, fields_of[name].metadata["help"]
-        action = "append" if default == () else "store"
-        settings: dict[str, Any] = {"metavar": "NODES", "action": action}
-        if isinstance(default, bool):
-            is_on = default  # allow both forms, since a rule's bounds may turn it off
-            settings = {"action": argparse.BooleanOptionalAction if is_on else "store_true"}
-        elif isinstance(default, int) or default is MISSING:
-            settings = {"metavar": "N", "type": whole_number(0 if default == 0 else 1)}
-        group.add_argument(f"--{option.replace('_', '-')}", default=None, help=text, **settings)
+def _add_field(group: Any, option: str, field: Field[Any]) -> None:
+    default, flag = field.default, f"--{option.replace('_', '-')}"
+    settings: dict[str, Any] = {
+        "metavar": "NODES",
+        "action": "append" if default == () else "store",
+    }
+    if isinstance(default, bool):  # allow both forms if it is on: a rule's bounds may turn it off
+        settings = {"action": argparse.BooleanOptionalAction if default else "store_true"}
+    elif isinstance(default, int) or default is MISSING:
+        settings = {"metavar": "N", "type": whole_number(0 if default == 0 else 1)}
+    group.add_argument(flag, default=None, help=field.metadata["help"], **settings)
 
 
 def _given(options: argparse.Namespace, kind: type[Any]) -> dict[str, Any]:
     """Return the fields of these bounds that were given as options."""
-    given = {name: getattr(options, option) for option, name in _options_of(kind).items()}
+    given = {field.name: getattr(options, option) for option, field in _options_of(kind).items()}
     return {name: value for name, value in given.items() if value is not None}
 
 
@@ -177,12 +174,13 @@ def _search(options: argparse.Namespace, rule: Rule | None, mutant: str | None) 
         rules = LogRules() if mutant is None else LogRules(LOG_MUTANTS[mutant])
         return partial(explore_log, replace(log_bounds(options), rules=rules))
     if options.spec is not None:
-        bounds, search = specification_bounds(options), compare_with_specification
-    else:
-        bounds, search = decision_bounds(options, rule), explore
-    if mutant is not None:
-        bounds = replace(bounds, cluster=replace(bounds.cluster, breaks=mutant))
-    return partial(search, bounds)
+        return partial(compare_with_specification, breaking(mutant, specification_bounds(options)))
+    return partial(explore, breaking(mutant, decision_bounds(options, rule)))
+
+
+def breaking(rule: str | None, bounds: Bounds) -> Bounds:
+    """Return the bounds for nodes that run this mutant, if one is given."""
+    return replace(bounds, cluster=replace(bounds.cluster, breaks=rule)) if rule else bounds
 
 
 def untested(bounds: Collection[Bounds | LogBounds]) -> list[str]:
@@ -205,7 +203,11 @@ def untested(bounds: Collection[Bounds | LogBounds]) -> list[str]:
 def decision_bounds(options: argparse.Namespace, rule: Rule | None) -> Bounds:
     """Return the bounds for a single decision. The nodes ignore `rule`, if it is given."""
     _refuse(options, _options_of(LogBounds).keys() - _options_of(Bounds), "needs --kind log")
-    bounds = _named_bounds(options, rule)
+    named = rule if options.like is None else rule_named(options.like)
+    if named is not None and all(getattr(options, name) is None for name in CLUSTER_OPTIONS):
+        bounds = bounds_of(named, broken=rule is not None)
+    else:
+        bounds = breaking(rule.id if rule else None, _bounds_of_cluster(options))
     if bounds.cluster.kind is not Kind.HEARTBEAT:
         _refuse(options, ("timeouts", "slow_disks"), "needs --kind heartbeat")
     return replace(bounds, cluster=_with_quorums(bounds, options), **_given(options, Bounds))
@@ -222,17 +224,6 @@ def _with_quorums(bounds: Bounds, options: argparse.Namespace) -> ClusterModel:
         return sized(breaks=QUORUMS_MEET)
 
 
-def _named_bounds(options: argparse.Namespace, rule: Rule | None) -> Bounds:
-    """The bounds of a rule, or of the cluster that the options describe."""
-    named = rule if options.like is None else rule_named(options.like)
-    if named is not None and all(getattr(options, name) is None for name in CLUSTER_OPTIONS):
-        return bounds_of(named, broken=rule is not None)
-    bounds = _bounds_of_cluster(options)
-    if rule is None:
-        return bounds
-    return replace(bounds, cluster=replace(bounds.cluster, breaks=rule.id))
-
-
 def _bounds_of_cluster(options: argparse.Namespace) -> Bounds:
     if options.kind == "roles" or (options.kind is None and options.acceptors is not None):
         return _bounds_of_roles(options)
@@ -245,21 +236,13 @@ def _bounds_of_cluster(options: argparse.Namespace) -> Bounds:
             f"{proposers} proposers and {nodes} nodes: there may be no more proposers than nodes, "
             f"and at most {len(ascii_uppercase)} nodes"
         )
-    members = tuple(ascii_uppercase[:nodes])
-    proposals = _assign_values(members[:proposers], options.values or proposers)
+    members, values = tuple(ascii_uppercase[:nodes]), options.values or proposers
+    if values > len(ascii_lowercase):
+        raise MisuseError(f"there may be at most {len(ascii_lowercase)} values")
+    pairs = range(max(proposers, values))  # cycle through the shorter list
+    proposals = tuple((members[i % proposers], ascii_lowercase[i % values]) for i in pairs)
     timeouts = 2 if kind is Kind.HEARTBEAT else 0
     return Bounds(ClusterModel(members, kind), proposals, ballots=2, timeouts=timeouts)
-
-
-def _assign_values(proposers: Sequence[str], values: int) -> tuple[tuple[str, str], ...]:
-    """Pair proposers with values, cycling through the shorter list."""
-    wanted = [name.lower() for name in ascii_uppercase[:values]]
-    if len(wanted) < values:
-        raise MisuseError(f"there may be at most {len(ascii_uppercase)} values")
-    return tuple(
-        (proposers[index % len(proposers)], wanted[index % values])
-        for index in range(max(len(proposers), values))
-    )
 
 
 def _bounds_of_roles(options: argparse.Namespace) -> Bounds:

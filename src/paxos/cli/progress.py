@@ -84,12 +84,9 @@ def watch_search(
     def watch(progress: Progress) -> str | None:
         seconds, used = line.seconds, progress.bytes / GIB
         rate = progress.states / max(seconds, 0.001)
-        line.update(
-            lambda: (
-                f"{progress.states:,} states, {rate:,.0f} per second, frontier "
-                f"{progress.frontier:,}, depth {progress.depth}, {used:.2f} GiB"
-            )
-        )
+        done = f"{progress.states:,} states, {rate:,.0f} per second"
+        ahead = f"frontier {progress.frontier:,}, depth {progress.depth}"
+        line.update(lambda: f"{done}, {ahead}, {used:.2f} GiB")
         for limit, reached, what in (
             (options.max_states, progress.states, "{:,} states"),
             (options.seconds, seconds, "{:g} seconds"),

@@ -28,8 +28,8 @@ if TYPE_CHECKING:
         separate_roles,
         specification,
     )
+    from paxos.proof.verify.explore import explore_log
     from paxos.proof.verify.log_bounds import LogBounds
-    from paxos.proof.verify.log_explore import explore_log
 else:
     __getattr__ = lazy_exports(
         __name__,
@@ -38,7 +38,7 @@ else:
         "sim.player",
         "verify",
         "verify.log_bounds",
-        "verify.log_explore",
+        "verify.explore",
     )
 
 __all__ = [

@@ -13,7 +13,7 @@ To see how it works, read these modules in order:
 3. `search`: how each state is visited once, and a shortest path to a violation is found.
 
 Single decisions and logs share these modules; `decision_model` and `log_model` add the differences.
-`verdicts` checks the invariants at each step, and `explore` and `log_explore` are the entry points.
+`verdicts` checks the invariants at each step, and `explore` has the entry points.
 `symmetry` makes large searches feasible. `lamport` compares the states with the published
 specification.
 

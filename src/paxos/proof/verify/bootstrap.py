@@ -13,18 +13,18 @@ one still exists. Such a disk shows that there is data to lose.
 
 from __future__ import annotations
 
-from collections import defaultdict, deque
+from collections import defaultdict
 from collections.abc import Iterator
 from functools import cache
 from itertools import product
-from typing import Final, NamedTuple, TypeAlias
+from typing import NamedTuple, TypeAlias
 
 from paxos.engine.bootstrap import Answer, Bootstrapper, BootstrapPlan, BootstrapRecord, Voter
 from paxos.errors import MisuseError
 from paxos.immutable import Immutable, replace
 from paxos.log.entries import Configuration, Member
-
-BROKEN: Final = "a second log decides something, while {} still has a disk of the first one"
+from paxos.proof.scenario.cluster import has_quorums
+from paxos.proof.verify.memory import Numbered, Walk, WalkResult, bits_of
 
 
 class BootstrapBounds(Immutable):
@@ -40,14 +40,6 @@ class BootstrapBounds(Immutable):
     """The last round in which a node may join a plan."""
 
     members: tuple[str, ...] = ("A", "B", "C")
-
-
-class BootstrapResult(Immutable):
-    """The result of an exploration."""
-
-    states: int
-    way: tuple[str, ...] = ()
-    """A shortest path to a second log. Empty if there is none within the bounds."""
 
 
 class NodeState(NamedTuple):
@@ -87,9 +79,6 @@ Point: TypeAlias = tuple[State, Sent]
 Step: TypeAlias = tuple[str, Point]
 """An event, and the point that it leads to."""
 
-Before: TypeAlias = dict[Point, Step | None]
-"""The step that led to each point, or None for the start."""
-
 
 class BootstrapModel:
     """The possible events of the initial members, within bounds."""
@@ -100,21 +89,31 @@ class BootstrapModel:
         """`bootstrapper` is the class under test: the real one, or a mutant."""
         self._bounds = bounds
         self._bootstrapper = bootstrapper
-        self._nodes = list[NodeState]()
-        self._numbers = dict[NodeState, int]()
+        self._nodes = Numbered[NodeState]()
+        self._seen = defaultdict[State, list[Sent]](list)
         self._changes = cache(self._possible_steps)
         self._after = cache(self._after_answers)
 
-    def start(self) -> Point:
-        """Return the initial point, at which each disk has its ID."""
+    def walk(self) -> Walk[Point]:
+        """Return a search from the initial point, at which each disk has its ID."""
         members, edited = self._bounds.members, self._bounds.edited
-        names = sorted({*members, *edited})
-        files = [members if name in members else edited for name in names]
-        nodes = tuple(
-            self._number(NodeState(BootstrapRecord(name, f"{name}0", file)))
-            for name, file in zip(names, files, strict=True)
-        )
-        return State(nodes), tuple(1 << node for node in nodes)
+        files = dict.fromkeys(edited, edited) | dict.fromkeys(members, members)
+        records = (BootstrapRecord(name, f"{name}0", files[name]) for name in sorted(files))
+        state = State(tuple(self._nodes.number(NodeState(record)) for record in records))
+        self._seen[state] = [tuple(1 << node for node in state.nodes)]
+        return Walk((state, self._seen[state][0]), self._new_steps)
+
+    def _new_steps(self, point: Point) -> Iterator[Step]:
+        """Yield the steps that lead to something new.
+
+        A point is skipped if another one has the same node states and at least the same sent
+        replies, because everything that can follow this one can follow the other.
+        """
+        for event, (state, sent) in self.steps(point) if point[1] in self._seen[point[0]] else ():
+            known = self._seen[state]
+            if not any(_covers(other, sent) for other in known):
+                known[:] = [*(other for other in known if not _covers(sent, other)), sent]
+                yield event, (state, sent)
 
     def nodes_of(self, point: Point) -> list[NodeState]:
         """Return the node states at a point."""
@@ -134,16 +133,10 @@ class BootstrapModel:
                 state = point[0]._replace(decided=(*decided, plan))
                 yield f"the log of {disks_in(plan)} decides something", (state, sent)
 
-    def _number(self, node: NodeState) -> int:
-        if node not in self._numbers:
-            self._numbers[node] = len(self._nodes)
-            self._nodes.append(node)
-        return self._numbers[node]
-
     def _with(self, point: Point, at: int, node: NodeState) -> Point:
         """Return the point after a node has changed, with its new reply marked as sent."""
         (nodes, decided), sent = point
-        number = self._number(node)
+        number = self._nodes.number(node)
         state = State((*nodes[:at], number, *nodes[at + 1 :]), decided)
         return state, (*sent[:at], sent[at] | 1 << number, *sent[at + 1 :])
 
@@ -178,12 +171,8 @@ class BootstrapModel:
         name, bounds = node.record.node_id, self._bounds
         if sum(peer.lost for peer in nodes) < bounds.lost:
             lost = node.lost + 1
-            yield (
-                f"{name} loses its disk",
-                NodeState(
-                    BootstrapRecord(name, f"{name}{lost}", node.record.initial_members), lost=lost
-                ),
-            )
+            blank = BootstrapRecord(name, f"{name}{lost}", node.record.initial_members)
+            yield f"{name} loses its disk", NodeState(blank, lost=lost)
         with_old_file = [peer for peer in nodes if peer.record.initial_members == bounds.members]
         if bounds.edited and len(with_old_file) == len(bounds.members) and node in with_old_file:
             record = replace(node.record, initial_members=bounds.edited)
@@ -192,70 +181,26 @@ class BootstrapModel:
 
 def explore_bootstrap(
     bounds: BootstrapBounds, bootstrapper: type[Bootstrapper] = Bootstrapper
-) -> BootstrapResult:
+) -> WalkResult:
     """Visit every point within the bounds, or stop at the first violation."""
-    model, before = BootstrapModel(bounds, bootstrapper), dict[Point, Step | None]()
-    for point in points(model, before):
-        witness = forgotten(model.nodes_of(point), point[0].decided)
-        if witness:
-            return BootstrapResult(len(before), (*path_to(point, before), BROKEN.format(witness)))
-    return BootstrapResult(len(before))
-
-
-def points(model: BootstrapModel, before: Before) -> Iterator[Point]:
-    """Yield all points breadth first, and record the path to each in `before`.
-
-    A point is skipped if another one has the same node states and at least the same sent replies,
-    because everything that can follow this one can follow the other.
-    """
-    seen, start = defaultdict[State, list[Sent]](list), model.start()
-    before[start], seen[start[0]] = None, [start[1]]
-    waiting = deque([start])
-    while waiting:
-        point = waiting.popleft()
-        if point[1] not in seen[point[0]]:
-            continue
-        yield point
-        for what, after in model.steps(point):
-            if add_if_new(seen[after[0]], after[1]):
-                before[after] = what, point
-                waiting.append(after)
-
-
-def add_if_new(known: list[Sent], sent: Sent) -> bool:
-    """Add `sent` to `known` unless an entry covers it, and return whether it was added."""
-    if any(all(new & ~old == 0 for new, old in zip(sent, other, strict=True)) for other in known):
-        return False
-    known[:] = [
-        other for other in known if any(old & ~new for new, old in zip(sent, other, strict=True))
-    ]
-    known.append(sent)
-    return True
-
-
-def path_to(point: Point, before: Before) -> list[str]:
-    """Return the events from the start to this point."""
-    way = list[str]()
-    while (step := before[point]) is not None:
-        what, point = step
-        way.append(what)
-    return way[::-1]
-
-
-def forgotten(nodes: list[NodeState], decided: tuple[BootstrapPlan, ...]) -> str:
-    """Return a node that still has a disk of an earlier log, although a later one has decided."""
-    for plan in decided[:-1]:
-        for node in nodes:
+    model = BootstrapModel(bounds, bootstrapper)
+    for point in (walk := model.walk()):
+        for plan, node in product(point[0].decided[:-1], model.nodes_of(point)):
             if node.record.is_in(plan):
-                return node.record.node_id
-    return ""
+                why = f"{node.record.node_id} still has a disk of the first one"
+                way = (*walk.way_to(point), f"a second log decides something, while {why}")
+                return WalkResult(len(walk.before), way)
+    return WalkResult(len(walk.before))
+
+
+def _covers(sent: Sent, other: Sent) -> bool:
+    return not any(theirs & ~mine for mine, theirs in zip(sent, other, strict=True))
 
 
 def has_quorum(nodes: list[NodeState], plan: BootstrapPlan) -> bool:
     """Whether enough nodes vote in this log."""
     voters = {peer.record.node_id for peer in nodes if peer.votes and peer.record.plan == plan}
-    quorums = plan.configuration.quorums
-    return quorums.has_phase1(voters) and quorums.has_phase2(voters)
+    return has_quorums(plan.configuration.quorums, voters)
 
 
 @cache
@@ -273,14 +218,4 @@ def change_in(record: BootstrapRecord) -> str:
     """Describe the record that a node has just saved."""
     if record.plan is None:
         return f"goes on to round {record.round}"
-    if record.joined is None:
-        return f"gives up {disks_in(record.plan)}"
-    return f"joins {disks_in(record.plan)}"
-
-
-def bits_of(mask: int) -> Iterator[int]:
-    """Yield the index of each bit that is set."""
-    while mask:
-        bit = mask & -mask
-        yield bit.bit_length() - 1
-        mask ^= bit
+    return f"{'gives up' if record.joined is None else 'joins'} {disks_in(record.plan)}"

@@ -1,20 +1,17 @@
-"""Turns a path to a violation into the commands of a scenario."""
+"""Turns a path to a violation into the commands of a scenario or, for a log, into sentences."""
 
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import TypeAlias
 
 from paxos.immutable import Immutable
+from paxos.messages import Nack
 from paxos.proof.scenario.cluster import ClusterModel, Kind
-from paxos.proof.scenario.commands import Command, Deliver, Hang, Persist
+from paxos.proof.scenario.commands import Command, Deliver, Hang, Persist, Restart
 from paxos.proof.verify.model import CRASHES, Action, is_saving
 from paxos.proof.verify.search import BrokenStep, Search
 from paxos.proof.verify.table import Move, Table
 from paxos.proof.verify.verdicts import Violation
-
-TakenStep: TypeAlias = tuple[Action, list[Deliver] | None]
-"""An action on the path and, if it only sends a reply, the messages that it sends."""
 
 
 class Counterexample(Immutable):
@@ -45,33 +42,31 @@ def counterexample(search: Search, broken: BrokenStep) -> Counterexample:
 
 def actions_to(search: Search, broken: BrokenStep) -> tuple[list[Action], Violation]:
     """Return a shortest path to a violation, and the violation with this path's node names."""
-    table, violation = search.table, None
-    steps, state = _steps_to(search, broken.state)
-    if broken.move is not None:
-        move = _same_move(search, state, broken)
-        steps += [(action, None) for action in move.actions]
-        if move.judgement is not None:
-            violation = table.judge.violation(move.judgement, state)
-    else:
-        silent = (number for end in table.quiet_ends(state) for number in end.actions)
-        steps += [(table.encoding.actions[number], None) for number in silent]
-        violation = table.undecided(state)
-    return _without_idle_replies(steps), violation or broken.violation
+    table, state = search.table, search.table.start()
+    moves: list[Move] = []
+    for wanted in path_to(search, broken.state)[1:]:
+        after, move = next(it for it in table.successors(state) if search.named(it[0]) == wanted)
+        moves += [move, *_replies(table, state + move.delta | move.sent)]
+        state = after
+    actions, violation = _last_steps(table, state, broken)
+    for move in reversed(moves):  # leave out replies that are never delivered on this path
+        if not move.is_reply or any(sent in actions for sent in table.encoding.sent(move.sent)):
+            actions[:0] = move.actions
+    return actions, violation
 
 
-def _steps_to(search: Search, state: int) -> tuple[list[TakenStep], int]:
-    """Return the steps to `state`, and the state they reach, which may differ in node names."""
-    table, here = search.table, search.table.start()
-    steps: list[TakenStep] = []
-    for wanted in path_to(search, state)[1:]:
-        there, move = next(
-            (new, move) for new, move in table.successors(here) if search.named(new) == wanted
-        )
-        steps += [(action, None) for action in move.actions]
-        for reply in _replies(table, here + move.delta | move.sent):
-            steps += [(action, table.encoding.sent(reply.sent)) for action in reply.actions]
-        here = there
-    return steps, here
+def _last_steps(table: Table, state: int, broken: BrokenStep) -> tuple[list[Action], Violation]:
+    """Return the steps that cause the same violation from `state`, whose node names may differ."""
+    if broken.move is None:
+        silent = [table.encoding.actions[n] for end in table.quiet_ends(state) for n in end.actions]
+        return silent, table.undecided(state) or broken.violation
+    if state == broken.state:
+        return list(broken.move.actions), broken.violation
+    for _, move in table.successors(state):
+        found = move.judgement and table.judge.violation(move.judgement, state)
+        if found and found.invariant == broken.violation.invariant:
+            return list(move.actions), found
+    raise AssertionError(f"no step from a symmetric state violates {broken.violation.invariant}")
 
 
 def path_to(search: Search, state: int) -> list[int]:
@@ -100,28 +95,6 @@ def _replies(table: Table, state: int) -> list[Move]:
             return given
 
 
-def _without_idle_replies(steps: list[TakenStep]) -> list[Action]:
-    """Leave out replies that are never delivered on this path."""
-    kept: list[Action] = []
-    for action, reply in reversed(steps):
-        if reply is None or any(sent in kept for sent in reply):
-            kept.append(action)
-    return kept[::-1]
-
-
-def _same_move(search: Search, state: int, broken: BrokenStep) -> Move:
-    """Return the move that causes the same violation from `state`, whose node names may differ."""
-    if state == broken.state and broken.move is not None:
-        return broken.move
-    return next(
-        move
-        for _, move in search.table.successors(state)
-        if move.judgement is not None
-        and (found := search.table.judge.violation(move.judgement, state)) is not None
-        and found.invariant == broken.violation.invariant
-    )
-
-
 def _with_persists(table: Table, actions: list[Action]) -> list[Action]:
     """Add an explicit command for each persist that the search completed immediately."""
     model, encoding, start = table.model, table.encoding, table.start()
@@ -139,3 +112,37 @@ def _with_persists(table: Table, actions: list[Action]) -> list[Action]:
                 break
             step = Persist(node_id)
     return commands
+
+
+class LogCounterexample(Immutable):
+    """A shortest path to a violation in a log."""
+
+    actions: tuple[Action, ...]
+    violation: Violation
+
+    @property
+    def steps(self) -> int:
+        """How many steps the path has."""
+        return len(self.actions)
+
+    @property
+    def text(self) -> str:
+        """The steps, one per line, followed by the violation."""
+        lines = [f"{at:3}  {text_of_action(action)}" for at, action in enumerate(self.actions, 1)]
+        return "\n".join([*lines, f"BROKEN {self.violation.invariant}: {self.violation.sentence}"])
+
+
+def text_of_action(action: Action) -> str:
+    """Return a step as a sentence."""
+    match action:
+        case Deliver(envelope):
+            message: object = envelope.message
+            if isinstance(message, Nack):
+                message = f"nack {message.id}: promised {message.promised}"
+            return f"{envelope.sender.node_id} -> {envelope.recipient}: {message}"
+        case Persist(node_id):
+            return f"{node_id}'s persist is done"
+        case Restart(node_id):
+            return f"{node_id} starts again"
+        case _:
+            return str(action)

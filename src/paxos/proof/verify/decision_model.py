@@ -24,12 +24,11 @@ from paxos.messages import (
     Message,
     Nack,
     Prepare,
-    Proposal,
     ProposalID,
     Stopped,
     ValueChosen,
 )
-from paxos.node import DurableState, Node, Phase
+from paxos.node import DurableState, Node, Phase, Proposer
 from paxos.proof.rules.breakage import AnyNode
 from paxos.proof.scenario import abstract_time, commands
 from paxos.proof.scenario.abstract_time import NOW
@@ -41,10 +40,9 @@ from paxos.proof.scenario.cluster import (
     has_quorums,
     plain_node,
 )
-from paxos.proof.scenario.invariants import INVARIANTS, NO_CONFLICT, Learned, Proposed
+from paxos.proof.scenario.invariants import INVARIANTS, Learned, Proposed
 from paxos.proof.verify.log_bare import CrashTorn
 from paxos.proof.verify.model import (
-    MAX_COUNT,
     Action,
     AnyEnvelope,
     Down,
@@ -54,8 +52,10 @@ from paxos.proof.verify.model import (
     NodeModel,
     Running,
     State,
+    check_counts,
     in_order,
     option,
+    stopped,
 )
 from paxos.proof.verify.verdicts import DECIDES, Rulebook, Violation
 
@@ -90,9 +90,7 @@ class Bounds:
     every_step: bool = option(False, "include states that no node can tell from others")
 
     def __post_init__(self) -> None:
-        limits = (self.ballots, self.crashes, self.timeouts, self.number or 0)
-        if min(limits) < 0 or max(limits) > MAX_COUNT:
-            raise MisuseError(f"each bound must be between 0 and {MAX_COUNT}")
+        check_counts(self.ballots, self.crashes, self.timeouts, self.number or 0)
         for node_id, _ in self.proposals:
             if node_id not in self.cluster.node_ids:
                 raise MisuseError(f"{node_id} is not one of {self.cluster.node_ids}")
@@ -130,6 +128,9 @@ SOMETIMES = {
 }
 """Situations that a good exploration reaches, in addition to those of the invariants."""
 
+SHOWN_BY: dict[type, str] = {BallotLost: "ballot-lost", LeadershipLost: "leadership-lost"}
+"""Situations that a single event shows."""
+
 ALWAYS_WHEN_QUIET = (
     "Once the cluster is quiet, the highest ballot has decided, unless its proposer crashed; "
     "and if any node knows a decision, every member and every proposer does."
@@ -142,49 +143,35 @@ class DecisionModel(NodeModel):
     bounds: Bounds
 
     def __init__(self, bounds: Bounds) -> None:
-        super().__init__(bounds)
+        self.bounds, cluster = bounds, bounds.cluster
+        is_plain, self._disjoint = cluster.kind is Kind.NODE, cluster.disjoint_quorums
+        self._incarnations = tuple(sorted((name, FIRST_INCARNATION) for name in cluster.members))
+        self.may_reply = bounds.hints or not is_plain
+        self.machine = type(cluster.start(cluster.identity(bounds.node_ids[0])))
+
         # Assume that the applications proposed their values before anything else happened.
-        given = [Proposed(*proposal) for proposal in bounds.proposals]
-        self.rules = Rulebook(bounds.cluster.real_quorums, given)
-        self._disjoint = bounds.cluster.disjoint_quorums
-        self.may_reply = bounds.hints or bounds.cluster.kind is Kind.HEARTBEAT
-        known = sorted((member, FIRST_INCARNATION) for member in bounds.cluster.members)
-        self._incarnations = tuple(known)
-        self.machine = type(bounds.cluster.start(bounds.cluster.identity(bounds.node_ids[0])))
+        self.rules = Rulebook(cluster.real_quorums, [Proposed(*it) for it in bounds.proposals])
 
-    @property
-    def alike(self) -> tuple[str, ...]:
-        """The members that never propose.
+        # Members that never propose are alike, but a node with heartbeats may propose by itself.
+        # With only two such members, symmetry costs as much as it saves.
+        voters = tuple(member for member in cluster.members if member not in dict(bounds.proposals))
+        words = {CLUSTER_NAME, FIRST_INCARNATION, *(value for _, value in bounds.proposals)}
+        are_alike = is_plain and words.isdisjoint(voters) and not cluster.own_quorums
+        self.alike = voters if are_alike and len(voters) > 2 else ()
 
-        A node with heartbeats may propose even if its application never does. Symmetry is used only
-        for three or more nodes: with two, it costs as much as it saves.
-        """
-        proposing = {node_id for node_id, _ in self.bounds.proposals}
-        names = tuple(member for member in self.bounds.cluster.members if member not in proposing)
-        words = {CLUSTER_NAME, FIRST_INCARNATION, *(value for _, value in self.bounds.proposals)}
-        is_plain = self.bounds.cluster.kind is Kind.NODE and words.isdisjoint(names)
-        return names if is_plain and len(names) > 2 and not self.bounds.cluster.own_quorums else ()
-
-    @property
-    def always(self) -> dict[str, str]:
-        always = {invariant.id: invariant.always for invariant in INVARIANTS}
-        if self.bounds.cluster.kind is Kind.NODE and self._disjoint is None:
-            always[DECIDES] = ALWAYS_WHEN_QUIET
-        return always
-
-    @property
-    def sometimes(self) -> dict[str, str]:
-        bounds = self.bounds
+        self.always = {invariant.id: invariant.always for invariant in INVARIANTS}
+        if is_plain and self._disjoint is None:
+            self.always[DECIDES] = ALWAYS_WHEN_QUIET
         impossible = {
             "ballot-lost": not bounds.hints or bounds.ballots < 2,
             "persist-lost": not bounds.crashes,
             "group-commit": not (bounds.crashes or bounds.slow_disks),
             "adopted": bounds.ballots < 2,
-            "leadership-lost": bounds.cluster.kind is not Kind.HEARTBEAT,
+            "leadership-lost": is_plain,
             "vote-kept": not (bounds.crashes and bounds.restarts),
         }
         known = {invariant.id: invariant.sometimes for invariant in INVARIANTS} | SOMETIMES
-        return {id: sentence for id, sentence in known.items() if not impossible.get(id)}
+        self.sometimes = {id: sentence for id, sentence in known.items() if not impossible.get(id)}
 
     def choices(self, node_id: str, local: Running) -> list[Action]:
         node: AnyNode = local.snapshot.node
@@ -208,19 +195,15 @@ class DecisionModel(NodeModel):
     def started(self, node_id: str, durable: DurableState[str] | None = None) -> Effect:
         cluster = self.bounds.cluster
         machine = cluster.start(cluster.identity(node_id), durable, NOW)
-        snapshot = machine.snapshot()
-        fresh = Running(self.normalised(snapshot), snapshot.saved)
-        effect = self.performed(machine, fresh, fresh, commands.Restart(node_id))
+        effect = self.start(node_id, machine, machine.snapshot().saved)
         has_vote = durable is not None and durable.accepted is not NOTHING_ACCEPTED
         return effect._replace(reached=("vote-kept",) if has_vote else ())
 
     def is_delivered(self, envelope: AnyEnvelope) -> bool:
         """If two quorums are disjoint, use only those: that leads straight to two chosen values."""
-        if self._disjoint is not None:
-            quorum_for: dict[type, tuple[str, ...]]
-            quorum_for = dict(zip((Prepare, Accept), self._disjoint, strict=True))
-            if type(envelope.message) in quorum_for:
-                return envelope.recipient in quorum_for[type(envelope.message)]
+        if self._disjoint is not None and type(envelope.message) in (Prepare, Accept):
+            promisers, voters = self._disjoint
+            return envelope.recipient in (voters if type(envelope.message) is Accept else promisers)
         has_hints = self.bounds.hints and self._disjoint is None
         return has_hints or not isinstance(envelope.message, Nack | Chosen)
 
@@ -264,22 +247,11 @@ class DecisionModel(NodeModel):
         """
         node, events = plain_node(step.node), cast("list[Event[str]]", step.events)
         messages: list[Message[str]] = [sending.envelope.message for sending in step.sent]
-        claimed, reached, wrong = list[Proposal[str]](), list[str](), list[Violation]()
-        for event in events:
-            match event:
-                case ValueChosen(proposal):
-                    claimed.append(proposal)
-                case BallotLost():
-                    reached.append("ballot-lost")
-                case LeadershipLost():
-                    reached.append("leadership-lost")
-                case Stopped(error):
-                    wrong.append(Violation(NO_CONFLICT.id, f"{node.node_id} has stopped: {error}"))
-                case _:
-                    pass
-        for message in messages:
-            if isinstance(message, Accept) and message.proposal.value != node.proposer.value:
-                reached.append("adopted")
+        claimed = [event.proposal for event in events if isinstance(event, ValueChosen)]
+        reached = [SHOWN_BY[type(event)] for event in events if type(event) in SHOWN_BY]
+        wrong = [stopped(node.node_id, event) for event in events if isinstance(event, Stopped)]
+        if any(isinstance(m, Accept) and m.proposal.value != node.proposer.value for m in messages):
+            reached.append("adopted")
         believed, before = node.chosen, plain_node(step.before.snapshot.node).chosen
         facts = dict.fromkeys(Learned(node.node_id, proposal) for proposal in claimed)
         if believed is not NOTHING_CHOSEN and believed != before:
@@ -290,65 +262,43 @@ class DecisionModel(NodeModel):
             case _:
                 pass
         claimed += [message.proposal for message in messages if isinstance(message, Chosen)]
-        wrong += [
-            Violation(
-                "learns-what-is-chosen",
-                f"{node.node_id} says that {claim.value!r} is chosen under {claim.id}"
-                ", and has not learned that itself",
-            )
-            for claim in claimed
-            if claim != believed
-        ]
-        return Effect(
-            step.after,
-            tuple(step.sent),
-            tuple(facts),
-            reached=tuple(reached),
-            wrong=tuple(wrong),
-        )
+        for claim in claimed:
+            if claim != believed:
+                said = f"{node.node_id} says that {claim.value!r} is chosen under {claim.id}"
+                sentence = f"{said}, and has not learned that itself"
+                wrong.append(Violation("learns-what-is-chosen", sentence))
+        return Effect(step.after, tuple(step.sent), tuple(facts), tuple(reached), tuple(wrong))
 
     # Liveness. Paxos guarantees none for dueling proposers. But if no node starts a higher ballot,
     # the highest one must finish. And once any node knows a decision, all members learn it, as does
     # each node that started a ballot, because it has asked.
 
     def undecided(self, nodes: list[Local]) -> str | None:
-        bounds = self.bounds
-        running = [node for local in nodes if (node := _taking_part(local)) is not None]
-        highest = max(map(_newest_ballot, bounds.node_ids, nodes))
-        owner = next((node for node in running if node.proposer.ballot == highest), None)
+        bounds, cluster = self.bounds, self.bounds.cluster
+        if cluster.kind is Kind.HEARTBEAT or self._disjoint:
+            return None  # progress depends on timers, or on messages that are never delivered
+        highest, running = NO_PROPOSAL, list[Node[str]]()
+        for node_id, local in zip(bounds.node_ids, nodes, strict=True):
+            if isinstance(local, Running):
+                highest = max(highest, self.ballot_of(local))
+                running += [local.snapshot.node] if local.snapshot.stopped is None else []
+            elif local.durable.ballot:
+                highest = max(highest, ProposalID(local.durable.ballot, node_id))
         is_known = any(node.chosen is not NOTHING_CHOSEN for node in running)
-        are_enough = has_quorums(bounds.cluster.real_quorums, [node.node_id for node in running])
-        may_fail = owner is None or _has_crashed_since(owner) or not are_enough
-        if highest == NO_PROPOSAL or self._disjoint or (may_fail and not is_known):
-            return None
-        if bounds.hints:
-            must_know = [node for node in running if self._must_learn(node)]
-        else:  # the proposer counts votes itself, but a node that has decided sends none
-            must_know = [] if owner is None or may_fail or is_known else [owner]
+        must_know: list[Node[str]] = []
+        if has_quorums(cluster.real_quorums, [node.node_id for node in running]) and not is_known:
+            # The proposer counts votes itself, but a node that has decided sends none.
+            must_know = [node for node in running if _still_runs(node.proposer, highest)]
+        if bounds.hints and (must_know or is_known):
+            begun = {node.node_id for node in running if node.proposer.ballot != NO_PROPOSAL}
+            must_know = [node for node in running if node.node_id in {*cluster.members, *begun}]
         for node in must_know:
-            if node.chosen is NOTHING_CHOSEN:
+            if highest != NO_PROPOSAL and node.chosen is NOTHING_CHOSEN:
                 return f"nobody outbids {highest}, and {node.node_id} knows of no decision"
         return None
 
-    def _must_learn(self, node: Node[str]) -> bool:
-        """Whether a node receives each decision, or asks for it by beginning a ballot."""
-        return node.node_id in self.bounds.cluster.members or node.proposer.ballot != NO_PROPOSAL
 
-
-def _newest_ballot(node_id: str, local: Local) -> ProposalID:
-    if isinstance(local, Down):
-        return ProposalID(local.durable.ballot, node_id) if local.durable.ballot else NO_PROPOSAL
-    return plain_node(local.snapshot.node).proposer.ballot
-
-
-def _has_crashed_since(owner: Node[str]) -> bool:
-    """Whether a node has restarted since it began its newest ballot, for which it had a value."""
-    return owner.proposer.phase is Phase.IDLE and owner.proposer.value is NO_VALUE
-
-
-def _taking_part(local: Local) -> Node[str] | None:
-    """Return the node if it is running and makes progress without timers, or else None."""
-    if isinstance(local, Down) or local.snapshot.stopped is not None:
-        return None
-    node = local.snapshot.node
-    return None if isinstance(node, HeartbeatNode) else node
+def _still_runs(proposer: Proposer[str], ballot: ProposalID) -> bool:
+    """Whether a proposer began this ballot, and has not lost its value in a crash since."""
+    has_restarted = proposer.phase is Phase.IDLE and proposer.value is NO_VALUE
+    return proposer.ballot == ballot and not has_restarted

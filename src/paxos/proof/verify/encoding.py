@@ -16,6 +16,7 @@ from collections.abc import Callable
 from paxos.errors import MisuseError
 from paxos.proof.scenario.commands import Deliver
 from paxos.proof.scenario.invariants import Fact
+from paxos.proof.verify.memory import Numbered, bits_of
 from paxos.proof.verify.model import MAX_COUNT, Action, Local
 
 LOCAL_BITS = 22
@@ -50,40 +51,28 @@ class StateEncoding:
         self.messages: list[list[tuple[int, int]]] = [[] for _ in nodes]
         """For each node, the bit and the delivery action number of each message sent to it."""
 
-        self.actions: list[Action] = []
-        self.bits: dict[Deliver | Fact, int] = {}
-        self.locals: list[list[Local]] = [[] for _ in nodes]
+        self.actions = Numbered[Action]()
+        self.bits = Numbered[Deliver | Fact]()
+        self.locals = [Numbered[Local]() for _ in nodes]
         self._remember = remember
-        self._number_of_local: list[dict[Local, int]] = [{} for _ in nodes]
-        self._number_of_action: dict[Action, int] = {}
 
     def number_of(self, node: int, local: Local) -> int:
         """Return the number of a local state. A new state gets a new number."""
-        known = self._number_of_local[node]
-        number = known.setdefault(local, len(known))
-        if number == len(self.locals[node]):
-            if number >> LOCAL_BITS:
-                raise MisuseError("too many local states: lower the bounds")
-            self.locals[node].append(local)
+        unused, number = len(self.locals[node]), self.locals[node].number(local)
+        if number >> LOCAL_BITS:
+            raise MisuseError("too many local states: lower the bounds")
+        if number == unused:
             self.met_local(node, number)
-        return number
-
-    def number_of_action(self, action: Action) -> int:
-        """Return the number of an action. A new action gets a new number."""
-        number = self._number_of_action.setdefault(action, len(self.actions))
-        if number == len(self.actions):
-            self.actions.append(action)
         return number
 
     def bit_of(self, of: Deliver | Fact) -> int:
         """Return the bit of a message or fact. A new one gets a new bit."""
-        bit = self.bits.get(of)
-        if bit is not None:
+        known, bit = len(self.bits), 1 << self.base + self.bits.number(of)
+        if len(self.bits) == known:
             return bit
-        bit = self.bits[of] = 1 << self.base + len(self.bits)
         if isinstance(of, Deliver):
             recipient = self.node_ids.index(of.envelope.recipient)
-            self.messages[recipient].append((bit, self.number_of_action(of)))
+            self.messages[recipient].append((bit, self.actions.number(of)))
             self.keymasks[recipient] |= bit
         else:
             self._remember(bit, of)
@@ -98,7 +87,8 @@ class StateEncoding:
 
     def sent(self, state: int) -> list[Deliver]:
         """Return the deliveries of all messages ever sent."""
-        return [of for of, bit in self.bits.items() if state & bit and isinstance(of, Deliver)]
+        held = (self.bits[number] for number in bits_of(state >> self.base))
+        return [of for of in held if isinstance(of, Deliver)]
 
     def counters(self, state: int) -> list[int]:
         """Return the number of ballots, crashes and timeouts so far."""

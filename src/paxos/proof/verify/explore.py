@@ -1,19 +1,26 @@
-"""Explores a single-decree cluster within bounds: `explore`, its options and its result."""
+"""The entry points of the explorer, with their options and results."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any, Generic, Self, TypeVar
+from typing import Generic, Self, TypeVar
 
 from paxos.errors import MisuseError
 from paxos.immutable import Immutable
 from paxos.proof.rules.rule import FoundBy, Rule
 from paxos.proof.scenario.cluster import ClusterModel
 from paxos.proof.scenario.invariants import INVARIANTS, NO_CONFLICT
-from paxos.proof.verify.counterexample import Counterexample, counterexample
+from paxos.proof.verify.counterexample import (
+    Counterexample,
+    LogCounterexample,
+    actions_to,
+    counterexample,
+)
 from paxos.proof.verify.decision_model import Bounds, DecisionModel
+from paxos.proof.verify.log_bounds import LogBounds
+from paxos.proof.verify.log_model import LogModel
 from paxos.proof.verify.model import Action, NodeModel
 from paxos.proof.verify.search import Progress, Search, Watch
 from paxos.proof.verify.symmetry import NamesMatterError, Symmetry
@@ -176,15 +183,9 @@ def bounds_of(rule: Rule, *, broken: bool = True) -> Bounds:
             f"the explorer cannot detect a violation of {rule.id}: "
             f"it is found by {rule.found_by.value} ({rule.test})"
         )
-    named: dict[str, Any] = {
-        "members": ("A", "B", "C"),
-        "proposers": (),
-        "proposals": (("A", "a"), ("B", "b")),
-        "ballots": 2,
-        "hints": False,  # most mutants are found without hints, and sooner
-        **rule.bounds,
-    }
-    members, proposers = named.pop("members"), named.pop("proposers")
+    # Most mutants are found without hints, and sooner.
+    named = {"proposals": (("A", "a"), ("B", "b")), "ballots": 2, "hints": False, **rule.bounds}
+    members, proposers = named.pop("members", ("A", "B", "C")), named.pop("proposers", ())
     cluster = ClusterModel(members, proposers=proposers, breaks=rule.id if broken else None)
     return Bounds(cluster, **named)
 
@@ -194,3 +195,14 @@ def invariant_of(rule: Rule) -> str | None:
     if rule.breaks == "progress":
         return DECIDES
     return rule.breaks if rule.breaks in {invariant.id for invariant in INVARIANTS} else None
+
+
+class LogResult(Explored[LogBounds, LogCounterexample]):
+    """The result of `explore_log`."""
+
+
+def explore_log(bounds: LogBounds, plan: SearchPlan | None = None) -> LogResult:
+    """Visit every state of a log within the bounds, or stop at the first violation."""
+    search = run(lambda: LogModel(bounds), plan or SearchPlan())
+    way = search.broken and actions_to(search, search.broken)
+    return LogResult.by(search, counterexample=way and LogCounterexample(tuple(way[0]), way[1]))

@@ -14,6 +14,7 @@ them out.
 from __future__ import annotations
 
 from dataclasses import replace
+from itertools import product
 from typing import TypeAlias
 
 from paxos.immutable import Immutable
@@ -23,11 +24,12 @@ from paxos.messages import (
     Accepted,
     Envelope,
     Message,
+    NothingAccepted,
     Prepare,
     Promise,
+    Proposal,
     ProposalID,
 )
-from paxos.node import DurableState
 from paxos.proof.scenario.cluster import ClusterModel
 from paxos.proof.verify.decision_model import Bounds, DecisionModel
 from paxos.proof.verify.explore import Result, SearchPlan, explore
@@ -57,16 +59,10 @@ def separate_roles(
     """Return bounds with acceptors that never propose, and one proposer per ballot."""
     proposers = tuple(f"P{number}" for number in range(1, ballots + 1))
     wanted = tuple(f"v{number}" for number in range(1, values + 1))
-    return Bounds(
-        ClusterModel(
-            tuple(f"A{number}" for number in range(1, acceptors + 1)), proposers=proposers
-        ),
-        tuple((proposer, value) for proposer in proposers for value in wanted),
-        ballots,
-        number=1,
-        crashes=crashes,
-        hints=hints,
-    )
+    members = tuple(f"A{number}" for number in range(1, acceptors + 1))
+    cluster = ClusterModel(members, proposers=proposers)
+    proposals = tuple(product(proposers, wanted))
+    return Bounds(cluster, proposals, ballots, number=1, crashes=crashes, hints=hints)
 
 
 class Specification(Immutable):
@@ -145,10 +141,12 @@ def _state(table: Table, state: int) -> SpecState:
 
 
 def _acceptor(local: Local) -> tuple[int, int, str]:
-    durable: DurableState[str] = local.durable if isinstance(local, Down) else local.disk
-    if durable.accepted is NOTHING_ACCEPTED:
-        return _ballot(durable.promised), NO_BALLOT, ""
-    return _ballot(durable.promised), _ballot(durable.accepted.id), durable.accepted.value
+    durable = local.durable if isinstance(local, Down) else local.disk
+    return _ballot(durable.promised), *_vote(durable.accepted)
+
+
+def _vote(vote: Proposal[str] | NothingAccepted) -> tuple[int, str]:
+    return (NO_BALLOT, "") if vote is NOTHING_ACCEPTED else (_ballot(vote.id), vote.value)
 
 
 def spec_message(envelope: Envelope[Message[str]]) -> SpecMessage | None:
@@ -157,14 +155,12 @@ def spec_message(envelope: Envelope[Message[str]]) -> SpecMessage | None:
     match envelope.message:
         case Prepare(id):
             return ("1a", _ballot(id))
-        case Promise(id, accepted) if accepted is NOTHING_ACCEPTED:
-            return ("1b", sender, _ballot(id), NO_BALLOT, "")
-        case Promise(id, accepted) if accepted is not NOTHING_ACCEPTED:
-            return ("1b", sender, _ballot(id), _ballot(accepted.id), accepted.value)
+        case Promise(id, accepted):
+            return ("1b", sender, _ballot(id), *_vote(accepted))
         case Accept(proposal):
-            return ("2a", _ballot(proposal.id), proposal.value)
+            return ("2a", *_vote(proposal))
         case Accepted(proposal):
-            return ("2b", sender, _ballot(proposal.id), proposal.value)
+            return ("2b", sender, *_vote(proposal))
         case _:
             return None
 

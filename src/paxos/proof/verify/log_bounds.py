@@ -11,7 +11,7 @@ from paxos.log.entries import Configuration, Configurations, Limits, Member
 from paxos.log.slots import LogState, Record, records_since
 from paxos.messages import Identity
 from paxos.proof.rules.breakage import UNBROKEN, Breakage
-from paxos.proof.verify.model import MAX_COUNT, option
+from paxos.proof.verify.model import check_counts, option
 
 CLUSTER_NAME = "explored"
 FIRST_INCARNATION = "first"
@@ -98,9 +98,7 @@ class LogBounds:
     has_needless_promises: ClassVar[bool] = False
 
     def __post_init__(self) -> None:
-        counts = (self.ballots, self.crashes, self.number or 0)
-        if min(counts) < 0 or max(counts) > MAX_COUNT:
-            raise MisuseError(f"each bound must be between 0 and {MAX_COUNT}")
+        check_counts(self.ballots, self.crashes, self.number or 0)
         if self.slots < 1 or not self.proposers:
             raise MisuseError("a log needs at least one slot and one proposer")
         if self.once and self.ballots < len(self.proposers):

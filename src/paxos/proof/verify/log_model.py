@@ -41,7 +41,6 @@ from paxos.messages import (
     NOTHING_CHOSEN,
     Envelope,
     EnvelopeRefused,
-    Identity,
     Nack,
     Proposal,
     ProposalID,
@@ -50,8 +49,8 @@ from paxos.messages import (
 from paxos.node import Node, Phase
 from paxos.proof.rules.mutants import log_without
 from paxos.proof.scenario.abstract_time import NOW
-from paxos.proof.scenario.commands import Crash, Restart
-from paxos.proof.scenario.invariants import IN_ORDER, NO_CONFLICT
+from paxos.proof.scenario.commands import Crash
+from paxos.proof.scenario.invariants import IN_ORDER
 from paxos.proof.verify.log_bare import AskNode, BareLog, BeginBallot, CrashTorn, LogDisk
 from paxos.proof.verify.log_bounds import LogBounds, configuration, identity_of
 from paxos.proof.verify.log_invariants import BELIEVED, OF_A_LOG, LearnedIn, LogRulebook
@@ -67,6 +66,7 @@ from paxos.proof.verify.model import (
     Sending,
     State,
     in_order,
+    stopped,
 )
 from paxos.proof.verify.verdicts import DECIDES, Judgement, Violation
 
@@ -86,7 +86,11 @@ SOMETIMES = {
 }
 """Situations that a good exploration reaches, in addition to those of the invariants."""
 
-SHOWN_BY = {MembersChanged: "changed", EntriesWanted: "from-disk", Removed: "released"}
+SHOWN_BY: dict[type, str] = {
+    MembersChanged: "changed",
+    EntriesWanted: "from-disk",
+    Removed: "released",
+}
 """Situations that a single event shows."""
 
 
@@ -103,28 +107,20 @@ class LogModel(NodeModel):
     machine = Machine
 
     def __init__(self, bounds: LogBounds) -> None:
-        super().__init__(bounds)
-        self.rules = LogRulebook(bounds)
-        self.steps_wait = bounds.steps_wait
+        self.bounds, self.rules, self.steps_wait = bounds, LogRulebook(bounds), bounds.steps_wait
         self._is_last_number_known = bounds.number == 1 or bounds.ballots <= 2
 
-    @property
-    def alike(self) -> tuple[str, ...]:
-        """The members that only vote, provided that the membership never changes."""
-        bounds = self.bounds
+        # Members that only vote are alike, provided that the membership never changes.
         apart = (*bounds.proposers, *(bounds.crashing or ()), *(bounds.taught or ()))
-        free = tuple(member for member in bounds.members if member not in apart)
-        return free if len(free) > 1 and not bounds.changes else ()
+        voters = tuple(member for member in bounds.members if member not in apart)
+        self.alike = voters if len(voters) > 1 and not bounds.changes else ()
 
-    @property
-    def always(self) -> dict[str, str]:
-        always = {invariant.id: invariant.always for invariant in (*OF_A_LOG, IN_ORDER, BELIEVED)}
-        if self._is_progress_checked:
-            always[DECIDES] = ALWAYS_WHEN_QUIET
-        return always
+        self.sometimes = self._situations()
+        self.always = {it.id: it.always for it in (*OF_A_LOG, IN_ORDER, BELIEVED)}
+        if not bounds.changes or bounds.again:  # a ballot reaches new members only by resending
+            self.always[DECIDES] = ALWAYS_WHEN_QUIET
 
-    @property
-    def sometimes(self) -> dict[str, str]:
+    def _situations(self) -> dict[str, str]:
         bounds, are_taught = self.bounds, bool(self.bounds.who_is_taught)
         before, after = set(bounds.members), [set(members) for members in bounds.changes]
         is_one, is_narrow = bounds.ballots < 2, min(bounds.slots, bounds.window) < 2
@@ -201,10 +197,8 @@ class LogModel(NodeModel):
             facts.append(LearnedIn(node_id, slot, held))
         state = disk.state(bounds.initial, bounds.window)
         real = Log[str].recover(identity_of(node_id), state, bounds.limits)
-        log = log_without(bounds.rules.breakage, real)
-        machine = self.machine(BareLog(log), NOW)
-        fresh = Running(self.normalised(machine.snapshot()), disk)
-        effect = self.performed(machine, fresh, fresh, Restart(node_id))
+        machine = self.machine(BareLog(log_without(bounds.rules.breakage, real)), NOW)
+        effect = self.start(node_id, machine, disk)
         reached = ("vote-kept",) if disk.votes else ()
         return effect._replace(reached=reached, facts=(*facts, *effect.facts))
 
@@ -280,24 +274,24 @@ class LogModel(NodeModel):
     def observed(self, step: ModelStep) -> Effect:
         old, log, disk = log_of(step.before), step.node.log, step.after.disk
         events: list[LogEvent[str]] = step.events
-        taught = (self._taught(log.identity, event, disk) for event in events)
-        sent = (*step.sent, *(reply for reply in taught if reply is not None))
-        known = _known(old)
+        sent, known = list(step.sent), _known(old)
         new = {slot: p for slot, p in _known(log).items() if known.get(slot) != p}
         new |= {event.slot: event.proposal for event in events if isinstance(event, EntryChosen)}
         facts = tuple(LearnedIn(log.node_id, slot, new[slot]) for slot in sorted(new))
         is_taught = any(fact.proposal.id.node_id != log.node_id for fact in facts)
-        reached = ["taught"] if is_taught else []
+        reached = [SHOWN_BY[type(event)] for event in events if type(event) in SHOWN_BY]
+        reached += ["taught"] if is_taught else []
         wrong, reported = list[Violation](), old.chosen_below
         for event in events:
             match event:
                 case EntryChosen():
                     wrong += _out_of_order(log, reported, event)
                     reported = event.slot + 1
-                case MembersChanged() | EntriesWanted() | Removed():
-                    reached.append(SHOWN_BY[type(event)])
-                case Stopped(error):
-                    wrong.append(Violation(NO_CONFLICT.id, f"{log.node_id} has stopped: {error}"))
+                case EntriesWanted() if reply := disk.decisions(event.slot, self.bounds.page):
+                    # Reply from the disk, as a server does if the slots are no longer in memory.
+                    sent.append(Sending(Envelope(log.identity, event.recipient, reply), disk))
+                case Stopped():
+                    wrong.append(stopped(log.node_id, event))
                 case EnvelopeRefused(sender, reason):
                     raise MisuseError(f"{log.node_id} refuses {sender}: {reason}")
                 case _:
@@ -308,16 +302,7 @@ class LogModel(NodeModel):
         for envelope, held in sent:
             wrong += _unbelieved(log, held, envelope)
             reached += self._shown_by(log, envelope.message)
-        return Effect(step.after, sent, facts, reached=tuple(reached), wrong=tuple(wrong))
-
-    def _taught(self, identity: Identity, event: LogEvent[str], disk: LogDisk) -> Sending | None:
-        """Reply from the disk, as a server does, if the slots are no longer in memory."""
-        if not isinstance(event, EntriesWanted):
-            return None
-        decisions: Any = disk.decisions(event.slot, self.bounds.page)
-        if decisions is None:
-            return None
-        return Sending(Envelope(identity, event.recipient, decisions), disk)
+        return Effect(step.after, tuple(sent), facts, tuple(reached), tuple(wrong))
 
     def _shown_by(self, log: Log[str], message: LogMessage[str]) -> list[str]:
         match message:
@@ -335,15 +320,11 @@ class LogModel(NodeModel):
 
     # Progress.
 
-    @property
-    def _is_progress_checked(self) -> bool:
-        """After a membership change, a running ballot reaches new members only by resending."""
-        return not self.bounds.changes or self.bounds.again
-
     def undecided(self, nodes: list[Local]) -> str | None:
-        if not self._is_progress_checked or any(map(_is_held_up, nodes)):
-            return None
-        bounds, logs = self.bounds, [log_of(local) for local in nodes if isinstance(local, Running)]
+        bounds, up = self.bounds, [local for local in nodes if isinstance(local, Running)]
+        logs = [log_of(it) for it in up if it.writing is None and it.snapshot.stopped is None]
+        if DECIDES not in self.always or len(logs) < len(nodes):
+            return None  # a node is down, has stopped, or waits for its disk forever
         owner = max(logs, key=lambda log: log.ballot)
         if owner.ballot == NO_PROPOSAL or owner.phase is Phase.IDLE:
             return None
@@ -363,13 +344,6 @@ class LogModel(NodeModel):
         return None
 
 
-def _is_held_up(local: Local) -> bool:
-    """Whether a node is down, stopped, or blocked on its disk forever."""
-    if isinstance(local, Down) or local.writing is not None:
-        return True
-    return local.snapshot.stopped is not None
-
-
 def log_of(local: Running) -> Log[str]:
     """Return the log of a running node."""
     log: Log[str] = local.snapshot.node.log
@@ -378,12 +352,8 @@ def log_of(local: Running) -> Log[str]:
 
 def _known(log: Log[str]) -> dict[int, Proposal[Entry[str]]]:
     """Return the chosen entries that a log remembers, by slot."""
-    known: dict[int, Proposal[Entry[str]]] = {}
-    for slot, node in enumerate(log.slots.nodes, log.slots.first):
-        chosen = node.learner.chosen
-        if chosen is not NOTHING_CHOSEN:
-            known[slot] = chosen
-    return known
+    learned = enumerate((node.learner.chosen for node in log.slots.nodes), log.slots.first)
+    return {slot: chosen for slot, chosen in learned if chosen is not NOTHING_CHOSEN}
 
 
 def _out_of_order(log: Log[str], next_slot: int, event: EntryChosen[str]) -> list[Violation]:

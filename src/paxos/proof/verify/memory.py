@@ -1,64 +1,19 @@
-"""Memory accounting and memoization for searches."""
+"""What all searches remember: computed values, numbered values, and the paths to states."""
 
 from __future__ import annotations
 
-import gc
-import sys
-from collections.abc import Callable, Generator
-from contextlib import contextmanager
-from typing import TypeVar
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from typing import Generic, TypeVar
+
+from paxos.immutable import Immutable
 
 K = TypeVar("K")
 T = TypeVar("T")
 
-MAXRSS_UNIT_BYTES = 1 if sys.platform == "darwin" else 1024
-"""`ru_maxrss` counts in bytes on macOS, and in KiB elsewhere."""
-
-SLOT_BYTES = 16
-"""The size of one slot in a set: a hash and a pointer."""
-
-
-def peak_bytes() -> int:
-    """Return this process's peak memory in bytes, or 0 if the system does not report it.
-
-    The peak never decreases, so it includes memory used before the search.
-    """
-    try:
-        import resource  # noqa: PLC0415 - Windows has no such module
-    except ImportError:
-        return 0
-    return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * MAXRSS_UNIT_BYTES
-
-
-def growth_ahead(states: set[int], more: int) -> int:
-    """Return the extra bytes that a set needs if adding `more` elements resizes it, or else 0.
-
-    When a set is three-fifths full, CPython allocates a table twice as large next to the old one.
-    """
-    empty: set[int] = set()
-    table = sys.getsizeof(states) - sys.getsizeof(empty)
-    is_near = (len(states) + more) * 5 >= (table // SLOT_BYTES - 1) * 3
-    return 2 * table if is_near else 0
-
-
-@contextmanager
-def without_collection() -> Generator[None]:
-    """Disable the garbage collector inside the block.
-
-    A search creates no cycles, but millions of long-lived objects. Scanning them repeatedly would
-    take a third of its time.
-    """
-    was_enabled = gc.isenabled()
-    gc.disable()
-    try:
-        yield
-    finally:
-        if was_enabled:
-            gc.enable()
-
 
 class Computed(dict[K, T]):
-    """A dictionary that computes each missing value, once."""
+    """A dictionary that computes each missing value, once. It is faster than `functools.cache`."""
 
     def __init__(self, compute: Callable[[K], T]) -> None:
         super().__init__()
@@ -67,3 +22,60 @@ class Computed(dict[K, T]):
     def __missing__(self, key: K) -> T:
         value = self[key] = self._compute(key)
         return value
+
+
+class Numbered(list[T]):
+    """A list of distinct values. Searches store their indexes, which are faster to compare."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._numbers: dict[T, int] = {}
+
+    def number(self, value: T) -> int:
+        """Return the index of a value. A new value is appended."""
+        number = self._numbers.setdefault(value, len(self))
+        if number == len(self):
+            self.append(value)
+        return number
+
+
+def bits_of(mask: int) -> Iterator[int]:
+    """Yield the index of each bit that is set, lowest first."""
+    while mask:
+        bit = mask & -mask
+        yield bit.bit_length() - 1
+        mask ^= bit
+
+
+class Walk(Generic[T]):
+    """A plain breadth-first search, for models that are too small to need `table` and `search`."""
+
+    def __init__(self, start: T, steps: Callable[[T], Iterable[tuple[str, T]]]) -> None:
+        """`steps` returns each possible event in a state, and the state that it leads to."""
+        self.before: dict[T, tuple[str, T] | None] = {start: None}
+        self._steps = steps
+
+    def __iter__(self) -> Iterator[T]:
+        """Yield each reachable state as soon as it is found."""
+        waiting = deque(self.before)
+        yield waiting[0]
+        while waiting:
+            state = waiting.popleft()
+            for event, after in self._steps(state):
+                if after not in self.before:
+                    self.before[after] = event, state
+                    waiting.append(after)
+                    yield after
+
+    def way_to(self, state: T) -> tuple[str, ...]:
+        """Return the events on a shortest path to a state that was found."""
+        step = self.before[state]
+        return () if step is None else (*self.way_to(step[1]), step[0])
+
+
+class WalkResult(Immutable):
+    """The result of exploring a small model."""
+
+    states: int
+    way: tuple[str, ...] = ()
+    """A shortest path to a violation, and the violation. Empty if there is none."""

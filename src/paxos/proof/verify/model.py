@@ -18,16 +18,18 @@ completed first, and its messages never arrive.
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import field
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
+from paxos.errors import MisuseError
 from paxos.immutable import Encodable
 from paxos.machine import Machine, Propose, Snapshot, Tick
-from paxos.messages import Envelope, ProposalID, flaw_in
+from paxos.messages import Envelope, ProposalID, Stopped, flaw_in
 from paxos.proof.rules.own_code import text_of_error
 from paxos.proof.scenario import commands
 from paxos.proof.scenario.abstract_time import NOW, fired
+from paxos.proof.scenario.invariants import NO_CONFLICT
 from paxos.proof.verify.log_bare import AskNode, CrashTorn
 from paxos.proof.verify.verdicts import NO_ERROR, Judgement, Rulebook, Violation
 from paxos.service import Save, World, perform
@@ -65,9 +67,14 @@ MAX_SAVES = 100
 
 def option(default: T, what: str, name: str | None = None) -> T:
     """Return a bounds field that `paxos explore` exposes as an option, called `name` if given."""
-    metadata = {"help": what} | ({} if name is None else {"option": name})
-    made: T = field(default=default, metadata=metadata)
+    made: T = field(default=default, metadata={"help": what, "option": name})
     return made
+
+
+def check_counts(*counts: int) -> None:
+    """Raise `MisuseError` unless the counters of a state can reach these bounds."""
+    if min(counts) < 0 or max(counts) > MAX_COUNT:
+        raise MisuseError(f"each bound must be between 0 and {MAX_COUNT}")
 
 
 class Running(NamedTuple):
@@ -125,10 +132,16 @@ class Effect(NamedTuple):
     facts: tuple[Any, ...] = ()
     """Decisions that the node has just learned, or reported to its application."""
 
-    ballots: int = 0
     reached: tuple[str, ...] = ()
     wrong: tuple[Violation, ...] = ()
     """Violations that do not depend on earlier events."""
+
+    ballots: int = 0
+
+
+def stopped(node_id: str, event: Stopped) -> Violation:
+    """Return the violation of a node that has stopped itself."""
+    return Violation(NO_CONFLICT.id, f"{node_id} has stopped: {event.error}")
 
 
 class NodeModel(ABC):
@@ -141,6 +154,16 @@ class NodeModel(ABC):
     machine: type[AnyMachine]
     rules: Rulebook
 
+    bounds: Any
+    alike: tuple[str, ...]
+    """The nodes that differ only in their names."""
+
+    always: dict[str, str]
+    """The invariants that are checked: their IDs and sentences."""
+
+    sometimes: dict[str, str]
+    """The situations that are possible within the bounds: their IDs and sentences."""
+
     may_reply = True
     """Whether a node may send something without changing its own state."""
 
@@ -148,24 +171,6 @@ class NodeModel(ABC):
     """Whether every step that sends nothing is deferred, even if it saves state. If so, a crash may
     follow any of them.
     """
-
-    def __init__(self, bounds: Any) -> None:
-        self.bounds = bounds
-
-    @property
-    @abstractmethod
-    def alike(self) -> tuple[str, ...]:
-        """The nodes that differ only in their names."""
-
-    @property
-    @abstractmethod
-    def always(self) -> dict[str, str]:
-        """The invariants that are checked: their IDs and sentences."""
-
-    @property
-    @abstractmethod
-    def sometimes(self) -> Mapping[str, str]:
-        """The situations that are possible within the bounds: their IDs and sentences."""
 
     @abstractmethod
     def undecided(self, nodes: list[Local]) -> str | None:
@@ -194,9 +199,7 @@ class NodeModel(ABC):
     @staticmethod
     def node_of(action: Action) -> str:
         """Return the node to which the action happens."""
-        if isinstance(action, commands.Deliver):
-            return action.envelope.recipient
-        return action.node_id
+        return action.envelope.recipient if isinstance(action, commands.Deliver) else action.node_id
 
     def speeds(self, node_id: str, *, can_crash: bool) -> tuple[bool, ...]:
         """Return the values of `at_once` to explore. See `effect`."""
@@ -238,12 +241,10 @@ class NodeModel(ABC):
         return Effect(local, wrong=(Violation(NO_ERROR.id, wrong),))
 
     def _effect(self, local: Local, action: Action, *, at_once: bool) -> Effect | None:
-        if isinstance(local, Down):
-            if isinstance(action, commands.Restart):
-                return self.started(action.node_id, local.durable)
-            return Effect(local)
-        if local.snapshot.stopped is not None:
-            return Effect(local)  # permanent: not even a restart repairs it
+        if isinstance(local, Down) and isinstance(action, commands.Restart):
+            return self.started(action.node_id, local.durable)
+        if isinstance(local, Down) or local.snapshot.stopped is not None:
+            return Effect(local)  # a node that has stopped itself does not even crash or restart
         if isinstance(action, CRASHES):
             return self.crashed(local, action)
         effect = self._stepped(local, action, at_once=at_once)
@@ -284,22 +285,24 @@ class NodeModel(ABC):
 
         `saved` holds the messages that waited for a persist that has just completed.
         """
-        world = _World(self, machine, local, at_once=at_once)
+        world = _World(self, machine, local, at_once)
         perform(machine, world, None if saved is None else Save(None, saved))
         snapshot, after = machine.snapshot(), world.node
         if after is not local or snapshot != local.snapshot:
             leaving = in_order(after.leaving)
             after = after._replace(snapshot=self.normalised(snapshot), leaving=leaving)
-        return self.observed(
-            ModelStep(before, action, after, snapshot.node, world.events, world.sent)
-        )
+        step = ModelStep(before, action, after, snapshot.node, world.events, world.sent)
+        return self.observed(step)
 
     def saved(self, local: Running) -> Running:
         """Return the node after its pending write has reached the disk."""
-        disk = local.disk
-        if local.writing is not None:
-            disk = self.on_disk(disk, local.writing)
-        return local._replace(disk=disk, writing=None, leaving=())
+        disk = local.disk if local.writing is None else self.on_disk(local.disk, local.writing)
+        return Running(local.snapshot, disk)
+
+    def start(self, node_id: str, machine: AnyMachine, disk: Disk) -> Effect:
+        """Perform the first effects of a machine that has just recovered from this disk."""
+        fresh = Running(self.normalised(machine.snapshot()), disk)
+        return self.performed(machine, fresh, fresh, commands.Restart(node_id))
 
     @abstractmethod
     def started(self, node_id: str, durable: Disk = None) -> Effect:
@@ -359,9 +362,7 @@ def _check_hashable(effect: Effect | None) -> None:
 class _World(World[Any]):
     """Collects what a machine does in one step, with the contents of its disk at that time."""
 
-    def __init__(
-        self, model: NodeModel, machine: AnyMachine, node: Running, *, at_once: bool
-    ) -> None:
+    def __init__(self, model: NodeModel, machine: AnyMachine, node: Running, at_once: bool) -> None:
         self.node, self.sent, self.events = node, list[Sending](), list[Any]()
         self._model, self._machine, self._at_once = model, machine, at_once
         self._saves = 0

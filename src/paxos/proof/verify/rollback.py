@@ -19,15 +19,15 @@ Unlike a node, the model knows which run wrote every batch. With that, it checks
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Iterator
 from functools import cache
 from itertools import permutations
-from typing import NamedTuple, TypeAlias
+from typing import Any, NamedTuple, TypeAlias
 
 from paxos.codec.decision import MalformedError
 from paxos.engine.rollback_detection import PeerDisks
 from paxos.immutable import Immutable
+from paxos.proof.verify.memory import Numbered, Walk, WalkResult
 
 Batches: TypeAlias = tuple[int, ...]
 """The run that wrote each batch of a directory."""
@@ -40,14 +40,6 @@ class RollbackBounds(Immutable):
     writes: int = 2
     restarts: int = 1
     nodes: str = "ABC"
-
-
-class RollbackResult(Immutable):
-    """The result of an exploration."""
-
-    states: int
-    way: tuple[str, ...] = ()
-    """A shortest path to a violation, and the violation. Empty if there is none."""
 
 
 class Knowledge(NamedTuple):
@@ -94,8 +86,8 @@ class RollbackModel:
         self._runs = bounds.restarts + 1
         """How many numbers are reserved for the runs of each directory."""
 
-        self._directories = list[DataDir]()
-        self._number = cache(self._new_number)
+        self._directories = Numbered[DataDir]()
+        self._number = self._directories.number
         self._contact, self._start = cache(self._after_contact), cache(self._after_start)
 
     def start(self) -> RollbackState:
@@ -125,10 +117,8 @@ class RollbackModel:
         active = min(max(active, it.node + 2), nodes)
         if writes and not it.memory.is_retired:
             after = self._number(it._replace(batches=(*it.batches, it.run)))
-            yield (
-                f"{it.name} writes",
-                _with(RollbackState(found, writes - 1, restarts, active), at, after),
-            )
+            left = RollbackState(found, writes - 1, restarts, active)
+            yield f"{it.name} writes", _with(left, at, after)
         for saved in dict.fromkeys((it.saved, it.memory)):
             who = it.name if saved == it.saved else f"{it.name} saves its records, and"
             if restarts:
@@ -140,10 +130,6 @@ class RollbackModel:
                 grown = RollbackState((*found, copy), writes, restarts, active)
                 after = self._number(it._replace(saved=saved))
                 yield f"{who} is copied to {name}", _with(grown, at, after)
-
-    def _new_number(self, directory: DataDir) -> int:
-        self._directories.append(directory)
-        return len(self._directories) - 1
 
     def _load(self, directory: DataDir, knowledge: Knowledge) -> PeerDisks:
         return self._detector(knowledge.note, (directory.name[0], "disk"))
@@ -211,23 +197,9 @@ def _with(state: RollbackState, at: int, directory: int) -> RollbackState:
     return RollbackState((*found[:at], directory, *found[at + 1 :]), writes, restarts, active)
 
 
-def explore_rollback(
-    bounds: RollbackBounds, detector: type[PeerDisks] = PeerDisks
-) -> RollbackResult:
+def explore_rollback(bounds: RollbackBounds, detector: type[PeerDisks] = PeerDisks) -> WalkResult:
     """Visit every state within the bounds, breadth first, or stop at the first violation."""
     model = RollbackModel(bounds, detector)
-    waiting = deque([model.start()])
-    before: dict[RollbackState, tuple[str, RollbackState] | None] = {waiting[0]: None}
-    while waiting:
-        state = waiting.popleft()
-        for event, after in model.steps(state):
-            if isinstance(after, str):
-                way = [after, event]
-                while (step := before[state]) is not None:
-                    way.append(step[0])
-                    state = step[1]
-                return RollbackResult(len(before), tuple(reversed(way)))
-            if after not in before:
-                before[after] = event, state
-                waiting.append(after)
-    return RollbackResult(len(before))
+    walk = Walk[Any](model.start(), model.steps)
+    violation = next((state for state in walk if isinstance(state, str)), None)
+    return WalkResult(len(walk.before), (*walk.way_to(violation), violation) if violation else ())

@@ -6,11 +6,13 @@ path to a state, the search looks for a predecessor in the previous level.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+import gc
+import sys
+from collections.abc import Callable, Generator, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import NamedTuple, TypeAlias
 
-from paxos.proof.verify.memory import growth_ahead, peak_bytes, without_collection
 from paxos.proof.verify.symmetry import Symmetry
 from paxos.proof.verify.table import Move, Table
 from paxos.proof.verify.verdicts import Violation
@@ -81,14 +83,17 @@ class Search:
 
     def parts(self) -> Iterator[None]:
         """Search like `run`, but yield after every `look_after` states."""
-        start = self.stored(self.table.start())
+        start = self.named(self.table.with_replies(self.table.start()))
         self.seen, self.levels = {start}, [[start]]
         while self.levels[-1]:
             self.progress.depth = len(self.levels) - 1
             level, found = self.levels[-1], list[int]()
             self.levels.append(found)
             for at in range(0, len(level), self.look_after):
-                self._look(len(level) - at + len(found))
+                memory = peak_bytes() + growth_ahead(self.seen, NEW_PER_STATE * self.look_after)
+                self.progress.frontier = len(level) - at + len(found)
+                self.progress.bytes = max(self.progress.bytes, memory)
+                self.stopped = self.watch(self.progress)
                 if self.stopped is not None:
                     return
                 found += self._expand(level[at : at + self.look_after])
@@ -97,13 +102,6 @@ class Search:
                 yield
         self.levels.pop()
         self.progress.frontier = 0
-
-    def _look(self, frontier: int) -> None:
-        """Report the progress to `watch`, which may stop the search."""
-        memory = peak_bytes() + growth_ahead(self.seen, NEW_PER_STATE * self.look_after)
-        self.progress.frontier = frontier
-        self.progress.bytes = max(self.progress.bytes, memory)
-        self.stopped = self.watch(self.progress)
 
     def _expand(self, states: list[int]) -> list[int]:  # noqa: C901 - inlined for speed
         """Compute all successors of these states; return the new ones. This is the hot loop."""
@@ -124,8 +122,7 @@ class Search:
                     ):
                         continue
                     transitions += 1
-                    if is_duty:
-                        is_quiet = False
+                    is_quiet = is_quiet and not is_duty
                     if judgement is not None and state & judgement.concern not in judgement.sound:
                         violation = table.judge.violation(judgement, state)
                         if violation is not None:
@@ -140,8 +137,7 @@ class Search:
                         seen.add(new)
                         found.append(new)
             if is_quiet:
-                violation = table.undecided(state)
-                if violation is not None:
+                if (violation := table.undecided(state)) is not None:
                     self.broken = BrokenStep(state, None, violation)
                     return found
                 self.progress.quiet += 1
@@ -149,10 +145,52 @@ class Search:
         self.progress.states = len(seen)
         return found
 
-    def stored(self, state: int) -> int:
-        """Return the state as a search stores it: with all replies, and under canonical names."""
-        return self.named(self.table.with_replies(state))
-
     def named(self, state: int) -> int:
         """Return the canonical form of `state`, which is the same under any renaming of nodes."""
         return state if self.symmetry is None else self.symmetry.canonical(state)
+
+
+MAXRSS_UNIT_BYTES = 1 if sys.platform == "darwin" else 1024
+"""`ru_maxrss` counts in bytes on macOS, and in KiB elsewhere."""
+
+
+SLOT_BYTES = 16
+"""The size of one slot in a set: a hash and a pointer."""
+
+
+def peak_bytes() -> int:
+    """Return this process's peak memory in bytes, or 0 if the system does not report it.
+
+    The peak never decreases, so it includes memory used before the search.
+    """
+    try:
+        import resource  # noqa: PLC0415 - Windows has no such module
+    except ImportError:
+        return 0
+    return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * MAXRSS_UNIT_BYTES
+
+
+def growth_ahead(states: set[int], more: int) -> int:
+    """Return the extra bytes that a set needs if adding `more` elements resizes it, or else 0.
+
+    When a set is three-fifths full, CPython allocates a table twice as large next to the old one.
+    """
+    table = sys.getsizeof(states) - sys.getsizeof(set[int]())
+    is_near = (len(states) + more) * 5 >= (table // SLOT_BYTES - 1) * 3
+    return 2 * table if is_near else 0
+
+
+@contextmanager
+def without_collection() -> Generator[None]:
+    """Disable the garbage collector inside the block.
+
+    A search creates no cycles, but millions of long-lived objects. Scanning them repeatedly would
+    take a third of its time.
+    """
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        yield
+    finally:
+        if was_enabled:
+            gc.enable()

@@ -14,9 +14,9 @@ and that the library's classes do not depend on node names (`check_no_flaw`).
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import fields, is_dataclass
-from functools import partial
+from functools import cache, partial
 from itertools import permutations
 from math import factorial
 from typing import Any, TypeAlias, cast
@@ -26,16 +26,13 @@ from paxos.messages import Envelope
 from paxos.proof.scenario.commands import Deliver
 from paxos.proof.scenario.invariants import Fact
 from paxos.proof.verify.encoding import LOCAL_MASK
-from paxos.proof.verify.memory import Computed
+from paxos.proof.verify.memory import Computed, bits_of
 from paxos.proof.verify.model import in_order
-from paxos.proof.verify.table import Table
+from paxos.proof.verify.table import Question, Table
 from paxos.quorum import Quorums
 
 Order: TypeAlias = tuple[int, ...]
 """A renaming: for each interchangeable node, the index of the node whose name it gets."""
-
-Question: TypeAlias = tuple[int, int, int, bool]
-"""A step, as numbers: a node, its local state, an action, and `at_once`."""
 
 
 class NamesMatterError(Exception):
@@ -53,7 +50,6 @@ class Renaming:
         """`names` maps old names to new ones, and `node_ids` lists all nodes."""
         self._names = dict(names)
         self._node_ids = frozenset(node_ids)
-        self._fields = Computed(_fields_of)
 
     def __call__(self, thing: Any) -> Any:
         """Return the value with nodes renamed, or the same object if it names none of them."""
@@ -65,28 +61,24 @@ class Renaming:
             return items if _are_same(renamed, items) else self._in_order(items, renamed)
         if not is_dataclass(thing) or isinstance(thing, Quorums | Configuration):
             return thing  # unchanged: quorums contain all interchangeable nodes
-        before = {name: getattr(thing, name) for name in self._fields[type(thing)]}
+        before = {name: getattr(thing, name) for name in _FIELDS[type(thing)]}
         after = {name: self(part) for name, part in before.items()}
         is_same = _are_same(after.values(), before.values())
         return thing if is_same else cast("Any", type(thing))(**after)
 
-    def _in_order(self, items: tuple[Any, ...], renamed: tuple[Any, ...]) -> tuple[object, ...]:
+    def _in_order(self, items: tuple[Any, ...], renamed: tuple[Any, ...]) -> Any:
         if type(items) is not tuple:
-            named: tuple[object, ...] = cast("Any", type(items))(*renamed)
-            return named
+            return cast("Any", type(items))(*renamed)
         if isinstance(items[0], Envelope):
             return in_order(renamed)
         if all(isinstance(item, tuple) or item in self._node_ids for item in items):
-            return tuple(sorted(renamed, key=_name_in))
+            return tuple(sorted(renamed, key=lambda it: it if isinstance(it, str) else it[0]))
         return renamed  # one fact about one node
 
 
-def _name_in(item: Any) -> str:
-    return item if isinstance(item, str) else item[0]
-
-
-def _fields_of(kind: Any) -> tuple[str, ...]:
-    return tuple(field.name for field in fields(kind) if field.init)
+_FIELDS = Computed[Any, list[str]](
+    lambda kind: [field.name for field in fields(kind) if field.init]
+)
 
 
 def _are_same(some: Iterable[object], others: Iterable[object]) -> bool:
@@ -107,16 +99,10 @@ class Symmetry:
         """The swap of each node with its neighbor. These generate every permutation."""
 
         self._renamings = Computed(partial(self._renaming, names))
-        self._locals = Computed[Order, Computed[tuple[int, int], tuple[int, int]]](
-            lambda order: Computed(partial(self._image_of_local, order))
-        )
-        self._bits = Computed[Order, Computed[int, int]](
-            lambda order: Computed(partial(self._image_of_bit, order))
-        )
+        self._local_image, self._bit_image = cache(self._image_of_local), cache(self._image_of_bit)
         """The images of local states, and of messages and facts, by the order of the names."""
 
         self._removals = [Renaming({name: ""}, node_ids) for name in names]
-        self._meanings: dict[int, Deliver | Fact] = {}
         self._fixed_mask = sum(LOCAL_MASK << encoding.shifts[node] for node in self._fixed)
         self._piece_masks = [LOCAL_MASK << encoding.shifts[node] for node in self._free]
         self._as_first = [Computed(partial(self._moved, place, 0)) for place in places]
@@ -148,7 +134,6 @@ class Symmetry:
 
     def _met_bit(self, bit: int, of: Deliver | Fact) -> None:
         """Add a new message or fact to the piece of the node that it names."""
-        self._meanings[bit] = of
         named = [at for at, without in enumerate(self._removals) if without(of) is not of]
         if len(named) > 1:
             raise NamesMatterError("a message refers to more than one interchangeable node")
@@ -184,26 +169,24 @@ class Symmetry:
 
     def _image_of(self, part: int, nodes: Iterable[int], order: Order) -> int:
         """Rename a part of a state, which holds the local states of these nodes."""
-        encoding, image = self._encoding, 0
+        encoding = self._encoding
+        image = sum(self._bit_image(order, number) for number in bits_of(part >> encoding.base))
         for node in nodes:
-            local = part >> encoding.shifts[node] & LOCAL_MASK
-            renamed, number = self._locals[order][node, local]
-            image |= number << encoding.shifts[renamed]
-        for bit in _bits(part >> encoding.base << encoding.base):
-            image |= self._bits[order][bit]
+            to, number = self._local_image(order, node, part >> encoding.shifts[node] & LOCAL_MASK)
+            image |= number << encoding.shifts[to]
         return image
+
+    def _image_of_local(self, order: Order, node: int, number: int) -> tuple[int, int]:
+        encoding, renaming = self._encoding, self._renamings[order]
+        renamed = encoding.node_ids.index(renaming(encoding.node_ids[node]))
+        return renamed, encoding.number_of(renamed, renaming(encoding.locals[node][number]))
+
+    def _image_of_bit(self, order: Order, number: int) -> int:
+        return self._encoding.bit_of(self._renamings[order](self._encoding.bits[number]))
 
     def _renaming(self, names: tuple[str, ...], order: Order) -> Renaming:
         renamed = {name: names[to] for name, to in zip(names, order, strict=True)}
         return Renaming(renamed, self._encoding.node_ids)
-
-    def _image_of_local(self, order: Order, of: tuple[int, int]) -> tuple[int, int]:
-        encoding, renaming, (node, number) = self._encoding, self._renamings[order], of
-        renamed = encoding.node_ids.index(renaming(encoding.node_ids[node]))
-        return renamed, encoding.number_of(renamed, renaming(encoding.locals[node][number]))
-
-    def _image_of_bit(self, order: Order, bit: int) -> int:
-        return self._encoding.bit_of(self._renamings[order](self._meanings[bit]))
 
     # Checking the assumptions.
 
@@ -214,36 +197,27 @@ class Symmetry:
         renaming. That proves that the visited states represent all others. It takes no more steps
         than a search without symmetry would.
         """
-        known: Iterable[tuple[int, Iterable[tuple[int, int, bool]]]] = enumerate(
-            self._table.results
-        )
-        todo: list[Question] = [(node, *asked) for node, results in known for asked in results]
+        actions, todo = self._encoding.actions, list(self._table.results)
         seen = set(todo)
         while todo:
-            asked = todo.pop()
+            node, local, number, at_once = asked = todo.pop()
             for order in self._exchanges:
-                image = self._renamed_question(order, asked)
+                action = actions.number(self._renamings[order](actions[number]))
+                image = (*self._local_image(order, node, local), action, at_once)
                 if self._answer(asked, order) != self._answer(image):
-                    node_id = self._encoding.node_ids[asked[0]]
+                    node_id = self._encoding.node_ids[node]
                     raise NamesMatterError(f"{node_id} behaves differently when nodes are renamed")
                 if image not in seen:
                     seen.add(image)
                     todo.append(image)
 
-    def _renamed_question(self, order: Order, asked: Question) -> Question:
-        encoding, (node, local, number, at_once) = self._encoding, asked
-        action = self._renamings[order](encoding.actions[number])
-        return *self._locals[order][node, local], encoding.number_of_action(action), at_once
-
     def _answer(self, asked: Question, order: Order | None = None) -> object:
         """Return the result of a step, perhaps under other names."""
-        node, local, number, at_once = asked
-        result = self._table.result(node, local, number, at_once=at_once)
-        if result is None:
+        if (result := self._table.result(asked)) is None:
             return None
-        after, sent = (node, result.local), result.sent
+        after, sent = (asked[0], result.local), result.sent
         if order is not None:
-            after, sent = self._locals[order][after], self._image_of(sent, [], order)
+            after, sent = self._local_image(order, *after), self._image_of(sent, [], order)
         return after, sent, result.counted, result.is_unnoticed
 
 
@@ -251,10 +225,3 @@ def _exchange(places: range, one: int, other: int) -> Order:
     """Return the order in which two nodes have exchanged their names."""
     swapped = {one: other, other: one}
     return tuple(swapped.get(place, place) for place in places)
-
-
-def _bits(mask: int) -> Iterator[int]:
-    while mask:
-        bit = mask & -mask
-        yield bit
-        mask ^= bit

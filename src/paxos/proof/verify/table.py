@@ -10,9 +10,10 @@ replies that do not change their sender are sent immediately (`with_replies`).
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
-from functools import partial
-from typing import Any, NamedTuple, TypeAlias
+from collections.abc import Iterator, Sequence
+from functools import cache, partial, reduce
+from operator import or_
+from typing import NamedTuple, TypeAlias
 
 from paxos.errors import MisuseError
 from paxos.proof.scenario.commands import Deliver, Restart, Timer
@@ -78,7 +79,8 @@ class Move(NamedTuple):
         return self.delta, self.sent, self.is_wrong, judged
 
 
-Moves: TypeAlias = tuple[Move, ...]
+Question: TypeAlias = tuple[int, int, int, bool]
+"""A step, as numbers: a node, its local state, an action, and `at_once`."""
 
 
 class BoundsLeft(NamedTuple):
@@ -128,20 +130,19 @@ class Table:
         self.moves = [Computed(partial(self.build, node)) for node in nodes]
         """For each node, its moves by the part of the state on which they depend."""
 
-        self.own_actions = Computed(self._own_actions)
+        self.own_actions = cache(self._own_actions)
         """The possible events of a node (by its index) in a local state, besides messages."""
 
-        self._unnoticed = Computed(self._unnoticed_from)
+        self._unnoticed = cache(lambda *where: Computed(partial(self._unnoticed_by, *where)))
         """The unnoticed steps of a node from a local state, by the number of their action."""
 
-        self._ends = Computed(self._moves_from)
+        self._ends = cache(lambda *where: Computed(partial(self._moves_by, *where)))
         """The moves of a node at the end of a path, by the number of their last action."""
 
-        self._ends_from = Computed(self._ends_after)
+        self._ends_from = cache(self._ends_after)
         """The local states that a node can reach unnoticed, by its part of a state."""
 
-        self.results: list[dict[tuple[int, int, bool], StepResult | None]] = [{} for _ in nodes]
-        """For each node, the result of each local state, action and speed."""
+        self.results: dict[Question, StepResult | None] = {}
 
         self._replies = [Computed(partial(self._sent_at_once, node)) for node in nodes]
         self._may_reply = model.may_reply and not model.bounds.every_step
@@ -154,12 +155,11 @@ class Table:
             if effect is None or effect.wrong:
                 why = "" if effect is None else f": {effect.wrong[0].sentence}"
                 raise MisuseError(f"{node_id} does not start{why}")
-            local = encoding.number_of(node, effect.local)
-            state += local << encoding.shifts[node]
+            state += encoding.number_of(node, effect.local) << encoding.shifts[node]
         for action in self._after:
             node = encoding.node_ids.index(self.model.node_of(action))
             local = self._local(node, state)
-            result = self.result(node, local, encoding.number_of_action(action), at_once=True)
+            result = self.result((node, local, encoding.actions.number(action), True))
             if result is None:
                 raise MisuseError(f"the bounds do not allow {action}")
             state += (result.local - local << encoding.shifts[node]) + result.counted
@@ -169,64 +169,56 @@ class Table:
     def successors(self, state: int) -> Iterator[tuple[int, Move]]:
         """Yield each successor and its move. Self-loops appear only if they need checking."""
         for node, keymask in enumerate(self.encoding.keymasks):
-            key = state & keymask
-            for move in self.moves[node][key]:
+            for move in self.moves[node][state & keymask]:
                 successor = state + move.delta | move.sent
                 if successor != state or move.is_wrong or move.only_tells:
                     yield self.with_replies(successor), move
 
-    def build(self, node: int, key: int) -> Moves:
+    def build(self, node: int, key: int) -> tuple[Move, ...]:
         """Compute the moves of a node for this part of a state."""
         local, left = self._local(node, key), self.bounds_left(key)
-        moves: dict[Any, Move] = {}
-        arriving = self.arriving(node, key)
+        moves, arriving = dict[object, Move](), self.arriving(node, key)
         for path in self.paths(node, local, key):
             for move in self._moves_at(node, local, path, left, arriving):
-                known = moves.get(move.what)
-                if known is None or (move.is_duty and not known.is_duty):
+                known = moves.setdefault(move.what, move)
+                if move.is_duty and not known.is_duty:
                     moves[move.what] = move
-        found = tuple(move for move in moves.values() if not move.is_reply)
-        return self._least(node, key, found) if self.model.steps_wait else found
+        found = [move for move in moves.values() if not move.is_reply]
+        left_out = self._redundant(node, key, found) if self.model.steps_wait else ()
+        return tuple(move for move in found if not left_out or move.what not in left_out)
 
     def bounds_left(self, key: int) -> BoundsLeft:
         """Return the events that are still allowed after those counted in this key."""
-        bounds = self.model.bounds
-        ballots, crashes, timeouts = self.encoding.counters(key)
+        limit, (ballots, crashes, timeouts) = self.model.bounds, self.encoding.counters(key)
         return BoundsLeft(
-            ballots < bounds.ballots, crashes < bounds.crashes, timeouts < bounds.timeouts
+            ballots < limit.ballots, crashes < limit.crashes, timeouts < limit.timeouts
         )
 
-    def _local(self, node: int, key: int) -> int:
-        return key >> self.encoding.shifts[node] & LOCAL_MASK
-
-    def _least(self, node: int, key: int, moves: Moves) -> Moves:
-        """Leave out moves whose result the node can also reach unnoticed after another move.
+    def _redundant(self, node: int, key: int, moves: list[Move]) -> set[object]:
+        """Return the moves whose result the node can also reach unnoticed after another move.
 
         If both moves send the same messages and check the same facts, everything that is possible
         after the omitted move is possible after the other.
         """
-        alike: dict[tuple[object, ...], list[Move]] = {}
+        alike: dict[object, list[tuple[int, Move]]] = {}
         for move in moves:
             if not (move.only_tells or move.is_wrong):
                 after = self._local(node, key + move.delta)
                 counted = move.delta - (after << self.encoding.shifts[node])
-                alike.setdefault((move.sent, counted, move.judgement), []).append(move)
-        left_out = set[object]()
+                alike.setdefault((move.sent, counted, move.judgement), []).append((after, move))
+        left_out, keymasks = set[object](), self.encoding.keymasks
         for some in alike.values():
-            for move in some if len(some) > 1 else ():
+            for _, move in some if len(some) > 1 else ():
                 if move.what not in left_out:
-                    after = key + move.delta | move.sent
-                    ends = self._ends_from[node, after & self.encoding.keymasks[node]]
-                    left_out |= {
-                        other.what
-                        for other in some
-                        if other is not move and self._local(node, key + other.delta) in ends
-                    }
-        return tuple(move for move in moves if move.what not in left_out)
+                    ends = self._ends_from(node, (key + move.delta | move.sent) & keymasks[node])
+                    left_out |= {m.what for after, m in some if m is not move and after in ends}
+        return left_out
 
-    def _ends_after(self, of: tuple[int, int]) -> frozenset[int]:
-        node, key = of
+    def _ends_after(self, node: int, key: int) -> frozenset[int]:
         return frozenset(path.local for path in self.paths(node, self._local(node, key), key))
+
+    def _local(self, node: int, key: int) -> int:
+        return key >> self.encoding.shifts[node] & LOCAL_MASK
 
     # Deferring unnoticed steps.
 
@@ -240,7 +232,7 @@ class Table:
         paths, left = {local: Path(local, ())}, self.bounds_left(key)
         todo, arriving = [] if self.model.bounds.every_step else [local], self.arriving(node, key)
         for before in todo:
-            own, steps = self.own_actions[node, before], self._unnoticed[node, before, left]
+            own, steps = self.own_actions(node, before), self._unnoticed(node, before, left)
             for number in (*sorted(own.duties + own.asks), *arriving):
                 for after in steps[number]:
                     if after not in paths:
@@ -248,15 +240,11 @@ class Table:
                         todo.append(after)
         return list(paths.values())
 
-    def _unnoticed_from(self, of: tuple[int, int, BoundsLeft]) -> Computed[int, list[int]]:
-        return Computed(partial(self._unnoticed_by, *of))
-
     def _unnoticed_by(self, node: int, local: int, left: BoundsLeft, number: int) -> list[int]:
         """Return the local states after an action, if it is unnoticed."""
         found = list[int]()
-        for at_once in self._speeds(node, left):
-            result = self.result(node, local, number, at_once=at_once)
-            if result is not None and result.is_unnoticed and result.local != local:
+        for result in self._results(node, local, left, number):
+            if result.is_unnoticed and result.local != local:
                 self.reached.update(result.effect.reached)
                 found.append(result.local)
         return found
@@ -273,7 +261,7 @@ class Table:
         self, node: int, local: int, path: Path, left: BoundsLeft, arriving: list[int]
     ) -> list[Move]:
         """Return the moves at the end of a path, deliveries first."""
-        own, moves = self.own_actions[node, path.local], self._ends[node, local, path, left]
+        own, moves = self.own_actions(node, path.local), self._ends(node, local, path, left)
         numbers = [*arriving, *own.duties, *own.asks]
         if left.timeout:
             numbers += own.timers
@@ -281,49 +269,38 @@ class Table:
             numbers += own.crashes
         return [move for number in numbers for move in moves[number]]
 
-    def _moves_from(self, of: tuple[int, int, Path, BoundsLeft]) -> Computed[int, list[Move]]:
-        return Computed(partial(self._moves_by, *of))
-
     def _moves_by(
         self, node: int, local: int, path: Path, left: BoundsLeft, number: int
     ) -> list[Move]:
-        moves = [
-            self.move(node, local, path, left, number, at_once=at_once)
-            for at_once in self._speeds(node, left)
-        ]
-        return [move for move in moves if move is not None]
+        """Return the moves of an action at the end of a path, relative to the start of the path."""
+        encoding, moves = self.encoding, list[Move]()
+        for result in self._results(node, path.local, left, number):
+            is_deferred = result.is_unnoticed and not self.model.bounds.every_step
+            is_allowed = left.ballot or not result.effect.ballots
+            if not is_allowed or (is_deferred and result.judgement is None):
+                continue
+            actions = tuple(encoding.actions[index] for index in (*path.actions, number))
+            if is_deferred:
+                move = Move(0, 0, result.judgement, is_duty=False, actions=actions, is_reply=False)
+            else:
+                delta = (result.local - local << encoding.shifts[node]) + result.counted
+                is_duty = not any(isinstance(action, CHOICES) for action in actions)
+                is_reply = self._may_reply and not delta and self._are_hints(result)
+                move = Move(delta, result.sent, result.judgement, is_duty, actions, is_reply)
+            if is_deferred or move.is_wrong or not move.only_tells:
+                self.reached.update(result.effect.reached)
+                moves.append(move)
+        return moves
 
-    def move(
-        self, node: int, local: int, path: Path, left: BoundsLeft, number: int, *, at_once: bool
-    ) -> Move | None:
-        """Return the move of an action at the end of a path, relative to the start of the path."""
+    def _results(self, node: int, local: int, left: BoundsLeft, number: int) -> list[StepResult]:
+        """Return the result of an action for each speed of the disk that needs exploring."""
+        speeds = self.model.speeds(self.encoding.node_ids[node], can_crash=left.crash)
+        return [found for speed in speeds if (found := self.result((node, local, number, speed)))]
+
+    def _own_actions(self, node: int, local: int) -> OwnActions:
         encoding = self.encoding
-        result = self.result(node, path.local, number, at_once=at_once)
-        if result is None or (result.effect.ballots and not left.ballot):
-            return None
-        actions = tuple(encoding.actions[index] for index in (*path.actions, number))
-        judgement = result.judgement
-        if result.is_unnoticed and not self.model.bounds.every_step:
-            if judgement is None:
-                return None
-            move = Move(0, 0, judgement, is_duty=False, actions=actions, is_reply=False)
-        else:
-            delta = (result.local - local << encoding.shifts[node]) + result.counted
-            is_duty = not any(isinstance(action, CHOICES) for action in actions)
-            is_reply = self._may_reply and not delta and self._are_hints(result)
-            move = Move(delta, result.sent, judgement, is_duty, actions, is_reply)
-            if move.only_tells and not move.is_wrong:
-                return None
-        self.reached.update(result.effect.reached)
-        return move
-
-    def _speeds(self, node: int, left: BoundsLeft) -> tuple[bool, ...]:
-        return self.model.speeds(self.encoding.node_ids[node], can_crash=left.crash)
-
-    def _own_actions(self, of: tuple[int, int]) -> OwnActions:
-        encoding, (node, local) = self.encoding, of
         events = self.model.events(encoding.node_ids[node], encoding.locals[node][local])
-        duties, choices, crashes = (tuple(map(encoding.number_of_action, kind)) for kind in events)
+        duties, choices, crashes = (tuple(map(encoding.actions.number, kind)) for kind in events)
         timers = tuple(number for number in choices if isinstance(encoding.actions[number], Timer))
         asks = tuple(number for number in choices if number not in timers)
         return OwnActions(duties, asks, timers, crashes)
@@ -346,7 +323,7 @@ class Table:
                 return state
 
     def _sent_at_once(self, node: int, key: int) -> int:
-        return _union(move.sent for move in self.replies_of(node, key))
+        return reduce(or_, (move.sent for move in self.replies_of(node, key)), 0)
 
     def replies_of(self, node: int, key: int) -> list[Move]:
         """Return the replies of one node in its present state."""
@@ -356,57 +333,53 @@ class Table:
 
     def _are_hints(self, result: StepResult) -> bool:
         """Whether none of the sent messages can cause a violation, now or later."""
-        if result.sent & self.judge.remembered:
+        judgement = result.judgement
+        if result.sent & self.judge.remembered or (judgement and judgement.wrong):
             return False
-        if result.judgement is not None:
-            if result.judgement.wrong is not None:
-                return False
-            self.judge.note_reached(result.judgement)
+        for fact in judgement.facts if judgement else ():
+            self.judge.broken_by([], fact)  # only to note the situations that it shows
         return True
 
     # The library's real step, run once per input.
 
-    def result(self, node: int, local: int, number: int, *, at_once: bool) -> StepResult | None:
+    def result(self, question: Question) -> StepResult | None:
         """Return the result of an action on a node in a local state; None if a bound forbids it."""
-        known, key = self.results[node], (local, number, at_once)
-        if key not in known and at_once:
-            later = self.result(node, local, number, at_once=False)
+        known, (node, local, number, at_once) = self.results, question
+        if question not in known and at_once:
+            later = self.result((node, local, number, False))
             if later is None or not is_saving(later.effect.local):
-                known[key] = later  # nothing in it depends on the speed
-        if key not in known:
+                known[question] = later  # nothing in it depends on the speed
+        if question not in known:
             self.steps += 1
             before, action = self.encoding.locals[node][local], self.encoding.actions[number]
             effect = self.model.effect(before, action, at_once=at_once)
-            known[key] = None if effect is None else self._encoded(node, before, action, effect)
-        return known[key]
+            known[question] = effect and self._encoded(node, before, action, effect)
+        return known[question]
 
     def _encoded(self, node: int, before: Local, action: Action, effect: Effect) -> StepResult:
         encoding, model = self.encoding, self.model
         local = encoding.number_of(node, effect.local)
         facts = (*effect.facts, *(Sent(e.sender.node_id, e.message) for e, _ in effect.sent))
         bits = [encoding.bit_of(fact) if is_remembered(fact) else 0 for fact in facts]
-        sent = _union(bits) | _union(encoding.bit_of(Deliver(e)) for e, _ in effect.sent)
+        sent = reduce(or_, [*bits, *(encoding.bit_of(Deliver(e)) for e, _ in effect.sent)], 0)
         on_disk = (Sent(e.sender.node_id, e.message, disk) for e, disk in effect.sent)
         judgement = self.judge.judgement(effect.wrong, on_disk, facts, bits)
         is_crash, is_timeout = isinstance(action, CRASHES), isinstance(action, Timer)
         counted = effect.ballots + (is_crash + (is_timeout << COUNTER_BITS) << COUNTER_BITS)
         is_unnoticed = not (sent or counted) and model.is_unnoticed(before, effect, judgement)
-        return StepResult(
-            effect, local, sent, counted << encoding.counters_at, judgement, is_unnoticed
-        )
+        counted <<= encoding.counters_at
+        return StepResult(effect, local, sent, counted, judgement, is_unnoticed)
 
     # Quiescent states: no delivery, persist or restart changes them in a way that others notice.
 
     def quiet_ends(self, state: int) -> list[Path]:
         """Return each node's remaining unnoticed steps, until all its messages are delivered."""
-        return [
-            self._end_of(node, Path(state >> shift & LOCAL_MASK, ()), self.arriving(node, state))
-            for node, shift in enumerate(self.encoding.shifts)
-        ]
+        starts = [Path(state >> shift & LOCAL_MASK, ()) for shift in self.encoding.shifts]
+        return [self._end_of(at, path, self.arriving(at, state)) for at, path in enumerate(starts)]
 
     def _end_of(self, node: int, path: Path, arriving: list[int]) -> Path:
-        for number in (*self.own_actions[node, path.local].duties, *arriving):
-            result = self.result(node, path.local, number, at_once=True)
+        for number in (*self.own_actions(node, path.local).duties, *arriving):
+            result = self.result((node, path.local, number, True))
             if result is not None and result.is_unnoticed and result.local != path.local:
                 return self._end_of(node, Path(result.local, (*path.actions, number)), arriving)
         return path
@@ -418,10 +391,3 @@ class Table:
         ends = enumerate(self.quiet_ends(state))
         why = self.model.undecided([self.encoding.locals[node][end.local] for node, end in ends])
         return None if why is None else Violation(DECIDES, f"nothing happens any more, {why}")
-
-
-def _union(masks: Iterable[int]) -> int:
-    union = 0
-    for mask in masks:
-        union |= mask
-    return union

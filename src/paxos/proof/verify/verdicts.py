@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
+from functools import reduce
+from operator import or_
 from typing import Any, NamedTuple, TypeAlias
 
 from paxos.log.messages import AcceptedIn, AcceptIn, PromiseFrom
@@ -94,7 +96,7 @@ class StepJudge:
         """The IDs of the invariants that judge a new fact."""
 
         self._facts: list[tuple[int, Fact]] = []
-        self._judgements: dict[tuple[Fact, ...], Judgement | None] = {}
+        self._judgements: dict[tuple[Fact, ...], Judgement] = {}
         self.reached: set[str] = set()
         self.remembered = 0
         """The bits of all facts on which later verdicts may depend."""
@@ -104,8 +106,7 @@ class StepJudge:
         self._facts.append((bit, fact))
         self.remembered |= bit
         for judgement in self._judgements.values():
-            if judgement is not None:
-                judgement.concern |= self._concern(judgement.facts, [(bit, fact)])
+            judgement.concern |= self._concern(judgement.facts, [(bit, fact)])
 
     def _concern(self, facts: tuple[Fact, ...], older: Iterable[tuple[int, Fact]]) -> int:
         """Return the bits of the older facts on which the verdict on new ones depends."""
@@ -130,12 +131,10 @@ class StepJudge:
             if self.only in (None, violation.invariant) or violation.invariant == NO_ERROR.id:
                 return Judgement(wrong=violation)
         if facts not in self._judgements:
-            judgement = None
-            if any(self._judging[fact] for fact in facts):
-                judgement = Judgement(facts, bits, concern=self._concern(facts, self._facts))
-                for bit in bits:
-                    judgement.concern |= bit
-            self._judgements[facts] = judgement
+            if not any(self._judging[fact] for fact in facts):
+                return None
+            concern = reduce(or_, bits, self._concern(facts, self._facts))
+            self._judgements[facts] = Judgement(facts, bits, concern=concern)
         return self._judgements[facts]
 
     def violation(self, judgement: Judgement, state: int) -> Violation | None:
@@ -146,19 +145,14 @@ class StepJudge:
         before = [fact for bit, fact in self._facts if held & bit]
         for fact, bit in zip(judgement.facts, judgement.bits, strict=True):
             if not held & bit:
-                violation = self._broken_by(before, fact)
-                if violation is not None:
+                if violation := self.broken_by(before, fact):
                     return violation
                 before += [fact] if bit else []
         judgement.sound.add(held)
         return None
 
-    def note_reached(self, judgement: Judgement) -> None:
-        """Note the situations that these facts show by themselves."""
-        for fact in judgement.facts:
-            self._broken_by([], fact)
-
-    def _broken_by(self, before: list[Fact], fact: Fact) -> Violation | None:
+    def broken_by(self, before: list[Fact], fact: Fact) -> Violation | None:
+        """Return the violation that a new fact causes, and note the situations that it shows."""
         judging = self._judging[fact]
         broken, reached = self._rules.judge(before, fact) if judging else ({}, set[str]())
         self.reached |= reached.intersection(judging)
