@@ -40,6 +40,7 @@ COMMANDS = {
     "watch": "tea --cluster {root}/log.toml",
     "members": "--cluster {root}/log.toml",
     "activate": "1 --cluster {root}/log.toml",
+    "objects": "--cluster {root}/log.toml",
     "backup": "new --cluster {root}/log.toml",
     "restore": "{root}/backup new --node A --cluster {root}/idle.toml",
     "rules": "",
@@ -105,7 +106,7 @@ def cases() -> list[tuple[str, str, str]]:
         (command, action.option_strings[0] if action.option_strings else action.metavar)
         for command, parser in parsers().items()
         for action in parser._actions
-        if action.metavar in {"FILE", "DIR", "SCENARIO", "FILE.py:CLASS"}
+        if action.metavar in {"FILE", "URL|FILE", "DIR", "SCENARIO", "FILE.py:CLASS"}
     ]
     return [
         (command, name, form)

@@ -42,6 +42,7 @@ def program() -> argparse.ArgumentParser:
         _add_demo,
         _add_node_commands,
         _add_client_commands,
+        _add_objects,
         _add_backup_commands,
         _add_rules,
         _add_replay,
@@ -329,6 +330,34 @@ def _add_client_commands(commands: Any) -> None:
     text = "how long to wait for a reply (default: 10)"
     for command in (decide, put, get, members, activate):
         _add(command, "--timeout SECONDS", text, type=positive_number, default=10.0)
+
+
+def _add_objects(commands: Any) -> None:
+    text = "list the shared objects, or get, set, delete or watch one"
+    objects = _command(commands, "objects", "objects:objects", text, "set config flags/beta true")
+    actions = objects.add_subparsers(dest="action", metavar="ACTION", title="actions")
+    for name, text in (
+        ("get", "print an object, or the value of one key, as JSON"),
+        ("set", "set the value of a key in a dict"),
+        ("delete", "delete an object, or one key"),
+        ("watch", "print each entry and then each change as a line of JSON, until Ctrl-C"),
+    ):  # without defaults, which would override the options that precede the action
+        action = actions.add_parser(name, help=text, argument_default=argparse.SUPPRESS)
+        action.takes_text = True
+        _add_flag(action, "--json", "print one JSON document instead of text")
+        _add(action, "NAME", "the name of the object")
+        if name != "watch":
+            text = "a key of a dict or an item of a set, as JSON; a string needs no quotes"
+            _add(action, "KEY", text, nargs=None if name == "set" else "?", default=None)
+    set_key = actions.choices["set"]
+    _add(set_key, "VALUE", "the value, as JSON; a string needs no quotes")
+    _add(set_key, "--type TYPE", "create the dict if needed, with a type such as 'dict[str, int]'")
+    _add(set_key, "--ttl SECONDS", "remove the key after this time", type=positive_number)
+    text = "how long to wait for a reply (default: 10)"
+    for command in (objects, *actions.choices.values()):
+        _add_connection(command)
+        _add(command, "--timeout SECONDS", text, type=positive_number)
+    objects.set_defaults(timeout=10.0, type=None, ttl=None)
 
 
 def _add_backup_commands(commands: Any) -> None:

@@ -47,13 +47,10 @@ R = TypeVar("R")
 RETRY_DELAY = 0.1
 """Seconds before a membership change is retried, while a new node catches up."""
 
-OBJECTS_HINT = (
-    "`paxos get` shows only what `paxos put` has stored. Read shared objects, such as dicts and "
-    "queues, with `connect` of paxos.objects"
-)
+OBJECTS_HINT = "`paxos get` shows only what `paxos put` has stored: see also `paxos objects`"
 
 
-def _run(request: Coroutine[object, None, R]) -> R:
+def run_request(request: Coroutine[object, None, R]) -> R:
     """Run a request to completion. Raises `InconclusiveError` if its outcome is unknown."""
     try:
         return asyncio.run(request)
@@ -73,7 +70,7 @@ def decide(options: argparse.Namespace, out: Output) -> Answer:
         raise MisuseError(f"{cluster.source} describes a log: use `paxos put` and `paxos get`")
     nodes = [options.node] if options.node else sorted(cluster.addresses)
     value = os.fsencode(options.value)
-    outcome = _run(_decide_at(cluster, nodes, value, options.timeout))
+    outcome = run_request(_decide_at(cluster, nodes, value, options.timeout))
     out.print(f"chosen: {text(outcome.value)}, in ballot {outcome.number}.{outcome.node_id}")
     return OK, {
         "chosen": json_value(outcome.value),
@@ -181,22 +178,23 @@ def activate(options: argparse.Namespace, out: Output) -> Answer:
 
 
 def _ask_log(options: argparse.Namespace, ask: Callable[[LogClient], Awaitable[R]]) -> R:
-    cluster = _read_log_cluster(options)
+    cluster = read_log_cluster(options)
 
     async def with_client() -> R:
         async with LogClient(cluster) as log_client:
             return await ask(log_client)
 
     try:
-        return _run(with_client())
+        return run_request(with_client())
     except (UnknownCommandError, MalformedCommandError) as error:
         raise MisuseError(
             "this cluster does not run the key-value state machine of `paxos node`, which `paxos "
-            f"{options.command}` needs: use `connect` of paxos.objects in Python, or LogClient"
+            f"{options.command}` needs: use `paxos objects`, or `connect` of paxos.objects"
         ) from error
 
 
-def _read_log_cluster(options: argparse.Namespace) -> Cluster:
+def read_log_cluster(options: argparse.Namespace) -> Cluster:
+    """Like `cluster_of`, but raise `MisuseError` unless the cluster runs a log."""
     cluster = cluster_of(options)
     if not cluster.is_log:
         raise MisuseError(
@@ -210,9 +208,9 @@ def _read_log_cluster(options: argparse.Namespace) -> Cluster:
 
 def members(options: argparse.Namespace, out: Output) -> Answer:
     """Apply any requested membership change, then list the members."""
-    cluster = with_node_ids(_read_log_cluster(options))
+    cluster = with_node_ids(read_log_cluster(options))
     change = options.add, options.remove, options.move, options.phase1 or 0, options.phase2 or 0
-    current = _run(change_members(cluster, options.timeout, *change))
+    current = run_request(change_members(cluster, options.timeout, *change))
     for member in current:
         out.print(f"{member.node_id}  {member.address}")
         if cluster.source and member.address != str(cluster.addresses.get(member.node_id, "")):

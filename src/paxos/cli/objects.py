@@ -1,0 +1,188 @@
+"""`paxos objects`: list, read, edit and watch shared objects, without their Python types.
+
+The cluster stores each object's declared type as text, such as `dict[str, list[int]]`. Reading
+needs no type, because values are MessagePack. Writing rebuilds the type from that text, so that a
+value from the shell is validated and encoded exactly as a program's would be.
+"""
+
+# pyright: reportPrivateUsage=false
+
+from __future__ import annotations
+
+import argparse
+import ast
+import asyncio
+from contextlib import suppress
+from datetime import date, datetime
+from decimal import Decimal
+from typing import Any, Final, cast
+from uuid import UUID
+
+import msgspec
+
+from paxos.cli.client import read_log_cluster, run_request
+from paxos.cli.output import FAILED, OK, Answer, Output, encode_json, write_line
+from paxos.errors import MisuseError
+from paxos.objects import Dict, ObjectCluster, connect
+from paxos.objects.base import Shared
+from paxos.objects.machine import Objects
+from paxos.objects.serializers import Coder
+
+_CLASSES = str, int, float, bool, bytes, list, dict, tuple, set, frozenset, UUID, Decimal, date
+TYPES: Final[dict[str, Any]] = {it.__name__.lower(): it for it in (*_CLASSES, datetime)} | {
+    "Any": Any
+}
+"""The names in a declared type that the shell can construct values for."""
+
+
+def objects(options: argparse.Namespace, out: Output) -> Answer:
+    """List all objects, or run an action on one."""
+
+    async def run() -> Answer:
+        async with connect(read_log_cluster(options), timeout=options.timeout) as cluster:
+            infos = await cluster.list_objects()
+            if options.action is None:
+                rows = [("NAME", "TYPE", "SIZE"), *map(msgspec.structs.astuple, infos)]
+                names, types = (max(len(row[column]) for row in rows) for column in (0, 1))
+                for name, kind, size in rows:
+                    out.print(f"{name:{names}}  {kind:{types}}  {size}")
+                return OK, {"objects": [*map(msgspec.structs.asdict, infos)]}
+            kind = options.type or next(
+                (info.type for info in infos if info.name == options.name), None
+            )
+            if kind is None:
+                raise MisuseError(
+                    f"there is no object {options.name!r}: list them with `paxos objects`, or "
+                    "create a dict with `set --type 'dict[str, int]'`"
+                )
+            return await ACTIONS[options.action](Untyped(cluster, options.name, kind), options)
+
+    return run_request(run())
+
+
+class Untyped(Shared):
+    """An object of which only the name and the text of the declared type are known."""
+
+    def __init__(self, cluster: ObjectCluster, name: str, kind: str) -> None:
+        super().__init__(cluster, name)
+        self.kind, self.sort = kind, kind.partition("[")[0]
+
+    def coder(self, position: int) -> Coder[Any]:
+        """Return the coder of a type parameter. Raises `MisuseError` if it involves a class."""
+        try:
+            inside = cast("ast.Subscript", ast.parse(self.kind, mode="eval").body).slice
+            return Coder(_type_of(getattr(inside, "elts", [inside])[position]))
+        except (AttributeError, LookupError, SyntaxError, TypeError, ValueError):
+            raise MisuseError(
+                f"{self.name!r} is a {self.kind}, but the shell can build values only from "
+                f"{', '.join(TYPES)}: use Python"
+            ) from None
+
+    async def key(self, text: str) -> bytes:
+        """Return the stored form of a dict's key or a set's item."""
+        if self.sort not in {"dict", "set"}:
+            raise MisuseError(f"{self.name!r} is a {self.kind}, which has no keys: omit KEY")
+        self._coders = (self.coder(0),)
+        return await self._stored_key(_parse(self._coders[0], text, "KEY"))
+
+
+def _type_of(node: ast.expr) -> Any:
+    match node:
+        case ast.Subscript(value=outer, slice=inner):
+            return _type_of(outer)[_type_of(inner)]
+        case ast.Tuple(elts=parts):
+            return tuple(map(_type_of, parts))
+        case ast.BinOp(left=left, right=right):
+            return _type_of(left) | _type_of(right)
+        case ast.Constant(value=constant):  # None, or the ellipsis of a tuple
+            return constant
+        case _:
+            return TYPES[ast.unparse(node)]
+
+
+def _parse(coder: Coder[Any], text: str, what: str) -> Any:
+    """Parse JSON of this type. A string needs no quotes, and bytes are in base64."""
+    decode = msgspec.json.Decoder(coder._decoder.type).decode
+    try:
+        with suppress(msgspec.MsgspecError):
+            return decode(text)
+        return decode(msgspec.json.encode(text))
+    except (msgspec.MsgspecError, UnicodeError):
+        raise MisuseError(f"{what} must be JSON of the type {coder.kind}, not {text!r}") from None
+
+
+def _plain(data: bytes) -> Any:
+    """Decode a value into what JSON can express."""
+    try:
+        return _with_text_keys(msgspec.msgpack.decode(data))
+    except (msgspec.MsgspecError, TypeError) as error:  # for example, a dict with classes as keys
+        raise MisuseError(f"a value cannot be read without its type: {error}; use Python") from None
+
+
+def _with_text_keys(value: Any) -> Any:
+    known: object = value
+    if isinstance(known, dict):
+        return {_as_text(key): _with_text_keys(value[key]) for key in value}
+    if isinstance(known, list | tuple):
+        return [*map(_with_text_keys, value)]
+    return msgspec.to_builtins(value)
+
+
+def _as_text(key: object) -> str:
+    plain = _with_text_keys(key)
+    return plain if isinstance(plain, str) else encode_json(plain)
+
+
+async def _get(shared: Untyped, options: argparse.Namespace) -> Answer:
+    value: object
+    if options.key is not None:
+        if (found := await shared._get(await shared.key(options.key))) is None:
+            return FAILED, {"error": f"{shared.name!r} has no key {options.key!r}"}
+        value = shared.sort == "set" or _plain(found)
+    elif shared.sort == "dict":
+        entries = (await shared._read()).items()
+        value = {_as_text(_plain(key)): _plain(data) for key, data in entries}
+    elif shared.sort == "set":
+        value = [*map(_plain, await shared._read())]
+    else:
+        items = [_plain(data) for _, data in sorted((await shared._read()).items())]
+        value = items if shared.sort == "queue" else sum(items)
+    if not options.json:
+        write_line(encode_json(value))
+    return OK, {"value": value}
+
+
+async def _set(shared: Untyped, options: argparse.Namespace) -> Answer:
+    if shared.sort != "dict":
+        raise MisuseError(f"{shared.name!r} is a {shared.kind}: `set` changes only dicts")
+    keys, values = shared.coder(0), shared.coder(1)
+    typed = Dict[Any, Any](shared._cluster, shared.name)
+    typed._coders = keys, values
+    key, value = _parse(keys, options.key, "KEY"), _parse(values, options.value, "VALUE")
+    await typed.set(key, value, ttl=options.ttl)
+    return OK, {}
+
+
+async def _delete(shared: Untyped, options: argparse.Namespace) -> Answer:
+    if options.key is None:
+        await shared.delete()
+        return OK, {}
+    remove = Objects.remove.call(shared.name, shared.kind, await shared.key(options.key))
+    if await shared._cluster.change(remove) is None:
+        return FAILED, {"error": f"{shared.name!r} has no key {options.key!r}"}
+    return OK, {}
+
+
+async def _watch(shared: Untyped, _: argparse.Namespace) -> Answer:
+    if shared.sort == "queue":
+        raise MisuseError(f"{shared.name!r} is a queue, which cannot be watched: use `get`")
+    with suppress(asyncio.CancelledError):  # by Ctrl-C
+        async for key, data in shared._updates():
+            change = {} if shared.sort == "counter" else {"key": _plain(key)}
+            change["value"] = None if data is None else shared.sort == "set" or _plain(data)
+            if not write_line(encode_json(change)):
+                break
+    return OK, None
+
+
+ACTIONS: Final = {"get": _get, "set": _set, "delete": _delete, "watch": _watch}
