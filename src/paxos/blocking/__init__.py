@@ -20,17 +20,18 @@ import threading
 from collections.abc import Callable, Generator, Iterator
 from datetime import timedelta
 from functools import cached_property
-from inspect import iscoroutinefunction
+from inspect import iscoroutine, iscoroutinefunction
 from pathlib import Path
 from typing import Any, Generic, TypeVar, overload
 
 from paxos._compat import compatible
 from paxos.blocking.base import Blocking, BlockingMaker, Connected
 from paxos.blocking.loop_thread import ClosedError
-from paxos.blocking.portal import ThreadBlock
+from paxos.blocking.portal import Portal, ThreadBlock
 from paxos.objects import base as async_base
 from paxos.objects import client, containers, locks
 from paxos.objects import cluster as async_cluster
+from paxos.objects.attempts import Attempt
 from paxos.objects.combined import Nothing
 from paxos.objects.containers import Changed
 from paxos.objects.errors import (
@@ -98,6 +99,7 @@ __all__ = [
     "StorageError",
     "SyncHungError",
     "ThreadBlock",
+    "Transaction",
     "UnavailableError",
     "UnknownCommandError",
     "UnknownOutcomeError",
@@ -123,6 +125,20 @@ class _Locking(Blocking):
             threading.Thread(target=on_lost, daemon=False).start()
 
         return self._block(make(*args, on_lost=start if callable(on_lost) else on_lost, **options))
+
+
+class Transaction(Blocking):
+    """Provides `dict`, `set`, `queue` and `counter`, as `paxos.objects.Transaction` does."""
+
+    def __init__(self, attempt: Attempt, thread: Portal) -> None:
+        self._inner, self._thread = async_cluster.Transaction(attempt), thread
+        self.dict = DictMaker.around(self._inner.dict, thread)
+        self.set = SetMaker.around(self._inner.set, thread)
+        self.queue = QueueMaker.around(self._inner.queue, thread)
+
+    def counter(self, name: str) -> Counter:
+        """Return the counter with this name."""
+        return Counter.around(self._inner.counter(name), self._thread)
 
 
 @compatible
@@ -174,6 +190,29 @@ class ObjectCluster(Calling, Connected):
     def counter(self, name: str) -> Counter:
         """Return the counter with this name."""
         return Counter.around(self._inner.counter(name), self._thread)
+
+    def transact(
+        self,
+        function: Callable[[Transaction], R],
+        *,
+        timeout: float | timedelta | None = None,
+        holding: HeldLock | None = None,
+    ) -> R:
+        """Run a function as a serializable transaction, and return its result."""
+        attempt = self._wait(Attempt.first(self._inner, function, timeout, holding))
+        while True:
+            try:
+                result = function(Transaction(attempt, self._thread))
+            except Exception as error:
+                if self._wait(attempt.end(error)):
+                    raise
+            else:
+                if iscoroutine(result):
+                    result.close()
+                    raise MisuseError("a blocking `transact` cannot run an async function")
+                if self._wait(attempt.end()):
+                    return result
+            attempt = attempt.next()
 
     def lock(
         self, name: str, *, note: str | None = None, timeout: Timeout = None, on_lost: OnLost = None

@@ -30,7 +30,7 @@ from paxos.objects.records import Claim, Contender, LockInfo, ObjectInfo, QueueS
 from paxos.objects.ticking import ticking
 
 if TYPE_CHECKING:
-    from paxos.objects.cluster import ObjectCluster, connect, join
+    from paxos.objects.cluster import ObjectCluster, Transaction, connect, join
     from paxos.objects.containers import Changed, Counter, Dict, Queue, Set
     from paxos.objects.errors import (
         AddressTakenError,
@@ -85,6 +85,7 @@ __all__ = [
     "Set",
     "StorageError",
     "SyncHungError",
+    "Transaction",
     "UnavailableError",
     "UnknownCommandError",
     "UnknownOutcomeError",
