@@ -169,6 +169,7 @@ async def check_values(
             assert await anext(changes) == Changed("key", value)
         for old in good:
             assert await values.compare_and_set("key", old, value) == (old == value), (old, value)
+            assert await values.compare_and_set("key", old, value, ttl=60) == (old == value), old
         assert await values.pop("key") == value
         await queue.put(value)
         await queue.put(value)
@@ -180,7 +181,9 @@ async def check_values(
         for write in (
             values.set("key", value),
             values.set("key", value, ephemeral=True),
+            values.set("key", value, ttl=60),
             values.compare_and_set("key", None, value),
+            values.compare_and_set("key", None, value, ephemeral=True),
             queue.put(value),
         ):
             with pytest.raises(MisuseError):
@@ -197,7 +200,8 @@ async def check_keys(local: AsyncLocalCluster, kind: Any, good: list[Any], bad: 
         assert await items.add(key) == (key not in model), key
         assert await keys.get(key) == model.get(key), key
         assert await keys.compare_and_set(key, model.get(key), -1), key
-        await keys.set(key, number)
+        await keys.set(key, number, ttl=60)
+        assert await keys.ttl(key) == 60, key
         model[key] = number
     for key in bad:
         for write in (items.add(key), keys.set(key, 1), keys.compare_and_set(key, None, 1)):

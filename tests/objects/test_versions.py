@@ -27,6 +27,9 @@ async def test_a_new_version_is_activated_once_all_nodes_support_it(
         a.timeout = 0.5
         with pytest.raises(RefusedError, match=r"version 1 with objects \d .* C is not connected"):
             await a.dict[str, int]("alive").set("a", 1, ephemeral=True)
+        for new in (a.counter("hits").add(ttl=60), a.counter("hits").ttl(), a.list_objects()):
+            with pytest.raises(RefusedError, match=r"objects 3 .* C is not connected"):
+                await new
         async with joined(three, "C") as (c,):
             await until(lambda: version_in(a) == version_in(c) == Objects.version)
 
