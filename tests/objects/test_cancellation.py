@@ -108,6 +108,12 @@ async def ephemeral_key(cluster: ObjectCluster, run: Run) -> None:
     await cluster.dict[str, int]("alive").set(run.name, 1, ephemeral=True)
 
 
+async def ephemeral_swap(cluster: ObjectCluster, run: Run) -> None:
+    alive = cluster.dict[str, int]("alive")
+    for old in (None, 2):
+        await alive.compare_and_set(run.name, old, 1, ephemeral=True)
+
+
 async def background_tasks(cluster: ObjectCluster, run: Run) -> None:
     """Leave behind a task that holds a lock, and one that works on an item."""
 
@@ -123,7 +129,7 @@ async def background_tasks(cluster: ObjectCluster, run: Run) -> None:
         await entered.get()
 
 
-USES = [take, lock, lead, semaphore, read, watch, ephemeral_key, background_tasks]
+USES = [take, lock, lead, semaphore, read, watch, ephemeral_key, ephemeral_swap, background_tasks]
 
 
 async def check_nothing_is_left(cluster: ObjectCluster, run: Run) -> None:

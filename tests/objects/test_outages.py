@@ -77,6 +77,7 @@ def public_calls(cluster: Any) -> Iterator[tuple[str, Callable[[], Any]]]:
             if name not in WAITS:
                 yield name, call
     yield "set", partial(targets[blocking.Dict].set, 2, 2, ephemeral=True)
+    yield "swap", partial(targets[blocking.Dict].compare_and_set, 3, None, 3, ephemeral=True)
 
 
 def check(name: str, error: BaseException) -> None:
