@@ -5,23 +5,16 @@ from __future__ import annotations
 import argparse
 import time
 from collections.abc import Sequence
-from pathlib import Path
-from typing import Any, BinaryIO, cast
+from typing import Any, cast
 
 from msgspec.structs import asdict
 
 from paxos.cli.output import FAILED, MISUSED, OK, UNKNOWN, Answer, Output, name_of_file, plural
 from paxos.errors import MisuseError, PaxosError
-from paxos.proof.histories.linearizability import MAX_STATES, check_history
+from paxos.proof.histories.conflict import Conflict
+from paxos.proof.histories.history import Missing, Operation, read_history
+from paxos.proof.histories.linearizability import MAX_STATES, Linearizability, check_history
 from paxos.proof.histories.sequential import MODELS, Hint
-from paxos.proof.verify import (
-    Conflict,
-    History,
-    Linearizability,
-    Missing,
-    Operation,
-    read_history,
-)
 
 MAX_TIMELINE_WIDTH = 60
 MAX_SHOWN = 30
@@ -35,15 +28,16 @@ def check(options: argparse.Namespace, out: Output) -> Answer:
         over = options.seconds is not None and time.monotonic() - started > options.seconds
         return f"the limit of {options.seconds:g} seconds was reached" if over else None
 
+    model, name = MODELS[options.model](), name_of_file(options.history)
     try:
-        history = _read(options.history)
-        result = check_history(
-            history, MODELS[options.model](), options.states or MAX_STATES, watch
-        )
+        history = read_history(options.history)
+        result = check_history(history, model, options.states or MAX_STATES, watch)
         if not any(operation.known for operation in history.operations):
             raise MisuseError("nothing to check: no operation has a result. Did the recorder run?")
     except PaxosError as error:
-        return MISUSED, {"error": f"{name_of_file(options.history)}: {error}"}
+        return MISUSED, {"error": f"{name}: {error}"}
+    except OSError as error:
+        return MISUSED, {"error": f"{name}: cannot be read: {error.strerror}"}
     elapsed = time.monotonic() - started
     if history.ignored:
         out.print(f"ignored fields: {', '.join(history.ignored)}")
@@ -52,42 +46,23 @@ def check(options: argparse.Namespace, out: Output) -> Answer:
             f"line {history.back_in_time} has an earlier time than the event before it. Events "
             "are ordered by line: if you merged several files, sort them by time first"
         )
-    _show(result, elapsed, out)
-    verdict = {True: OK, False: FAILED, None: UNKNOWN}[result.linearizable]
-    return verdict, _as_json(result, elapsed) | _error(result)
-
-
-def _read(file: Path | BinaryIO) -> History:
-    try:
-        return read_history(file)
-    except OSError as error:
-        raise MisuseError(f"cannot be read: {error.strerror}") from error
-
-
-def _error(result: Linearizability) -> dict[str, str]:
+    verdict = {True: "linearizable", False: "not linearizable", None: "unknown"}
+    size = f"{plural(result.operations, 'operation')} in {plural(result.partitions, 'partition')}"
+    effort = f"{plural(result.states, 'configuration')}, {elapsed:.2f} s"
+    out.print(f"{verdict[result.linearizable]}: {size}, {effort}")
+    answer = asdict(result) | {"seconds": round(elapsed, 3)}
     if result.conflict is not None:
-        blamed = len(result.conflict.operations)
-        return {"error": f"not linearizable: no order explains {plural(blamed, 'operation')}"}
+        _show_conflict(result, result.conflict, out)
+        blamed = plural(len(result.conflict.operations), "operation")
+        answer["conflict"] = _conflict_as_json(result.conflict)
+        return FAILED, answer | {"error": f"not linearizable: no order explains {blamed}"}
     if result.unknown:
-        return {
-            "error": f"unknown: {result.stopped}. This proves nothing: raise --states or "
-            "--seconds, or use more keys"
-        }
-    return {}
+        remedy = "This proves nothing: raise --states or --seconds, or use more keys"
+        return UNKNOWN, answer | {"error": f"unknown: {result.stopped}. {remedy}"}
+    return OK, answer
 
 
 # Text output.
-
-
-def _show(result: Linearizability, elapsed: float, out: Output) -> None:
-    verdict = {True: "linearizable", False: "not linearizable", None: "unknown"}
-    out.print(
-        f"{verdict[result.linearizable]}: {plural(result.operations, 'operation')} in "
-        f"{plural(result.partitions, 'partition')}, {plural(result.states, 'configuration')}, "
-        f"{elapsed:.2f} s"
-    )
-    if result.conflict is not None:
-        _show_conflict(result, result.conflict, out)
 
 
 def _show_conflict(result: Linearizability, conflict: Conflict, out: Output) -> None:
@@ -112,11 +87,9 @@ def _show_conflict(result: Linearizability, conflict: Conflict, out: Output) -> 
     if not conflict.minimal:
         out.print("\nFewer of them may be enough: the search for a minimal set was stopped.")
     if conflict.state is not Hint.VARIES:
-        out.print(
-            f"\n{plural(conflict.prefix, 'operation')} returned before line "
-            f"{conflict.impossible.returned}. They have a valid order, which ends with the value "
-            f"{_text(conflict.state)}."
-        )
+        before = f"{plural(conflict.prefix, 'operation')} returned before line"
+        order = f"They have a valid order, which ends with the value {_text(conflict.state)}."
+        out.print(f"\n{before} {conflict.impossible.returned}. {order}")
 
 
 def timeline(operations: Sequence[Operation]) -> list[str]:
@@ -158,11 +131,6 @@ def _text(value: object) -> str:
 
 
 # JSON output.
-
-
-def _as_json(result: Linearizability, elapsed: float) -> dict[str, Any]:
-    conflict = None if result.conflict is None else _conflict_as_json(result.conflict)
-    return asdict(result) | {"seconds": round(elapsed, 3), "conflict": conflict}
 
 
 def _conflict_as_json(conflict: Conflict) -> dict[str, Any]:

@@ -8,17 +8,11 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
+from msgspec.structs import asdict
+
+from paxos.cli import output
 from paxos.cli.arguments import name_in
-from paxos.cli.output import (
-    FAILED,
-    OK,
-    Answer,
-    Output,
-    plural,
-    print_transcript,
-    write_diagrams,
-    write_text,
-)
+from paxos.cli.output import FAILED, OK, Answer, Output, plural, print_transcript
 from paxos.errors import FaultError, MisuseError
 from paxos.proof.rules.own_code import with_own_code
 from paxos.proof.scenario.commands import Hang
@@ -42,9 +36,9 @@ def replay(options: argparse.Namespace, out: Output) -> Answer:
         played = play(text)
     except MisuseError as error:
         return _show_until(error, text, out)
-    write_diagrams(options, out, played.cluster, played.happenings, _about(text))
+    output.write_diagrams(options, out, played.cluster, played.happenings, _about(text))
     if options.rewrite and path is not None:
-        write_text(path, played.text, out)
+        output.write_text(path, played.text, out)
     return _compare(options, out, text, played)
 
 
@@ -84,11 +78,7 @@ def _compare(options: argparse.Namespace, out: Output, text: str, played: Player
         "steps": steps,
         "same": not differs,
         "broken": [
-            {
-                "invariant": broken.invariant,
-                "sentence": broken.sentence,
-                "step": _steps(played.commands[: broken.step + 1]),
-            }
+            asdict(broken) | {"step": _steps(played.commands[: broken.step + 1])}
             for broken in played.broken
         ],
         "difference": differs,
@@ -97,9 +87,8 @@ def _compare(options: argparse.Namespace, out: Output, text: str, played: Player
     if unexpected:
         return FAILED, answer | {"error": f"broken unexpectedly: {'; '.join(unexpected)}"}
     if differs:
-        return FAILED, answer | {
-            "error": "the output differs from the file: - is the file, + is the output"
-        }
+        error = "the output differs from the file: - is the file, + is the output"
+        return FAILED, answer | {"error": error}
     verdict = "the output matches the file" if has_output else "the file has no output to compare"
     if options.rewrite:
         verdict = "the file was updated"
@@ -128,12 +117,11 @@ def _read(file: Path | None) -> str:
     try:
         with file.open("rb") if file else open(0, "rb", closefd=False) as opened:
             content = opened.read(MAX_SCENARIO_BYTES + 1)
+        if len(content) <= MAX_SCENARIO_BYTES:
+            return content.decode("utf-8-sig")
+        raise FaultError(f"{path} is not a scenario: it has more than {MAX_SCENARIO_BYTES:,} bytes")
     except OSError as error:
         raise MisuseError(f"cannot read {path}: {error.strerror}") from error
-    if len(content) > MAX_SCENARIO_BYTES:
-        raise FaultError(f"{path} is not a scenario: it has more than {MAX_SCENARIO_BYTES:,} bytes")
-    try:
-        return content.decode("utf-8-sig")
     except UnicodeDecodeError as error:
         raise FaultError(f"{path} is not a scenario: byte {error.start} is not UTF-8") from error
 

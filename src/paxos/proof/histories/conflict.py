@@ -20,8 +20,6 @@ from paxos.proof.histories.history import Operation
 from paxos.proof.histories.ordering import Ordering, Watch, order, split_refusals
 from paxos.proof.histories.sequential import Hint, Model, State
 
-__all__ = ["Conflict", "find_conflict"]
-
 NEAR = 200
 """How many operations before the last one are tried first: several times the usual concurrency."""
 
@@ -80,13 +78,15 @@ def find_conflict(
     last = max(returns, key=lambda op: op.returned or 0)
     core, rest, minimal = shrinking.shrink(cut)
     needs = {model.needs(op) for op in core}
+    earlier = [replace(op, returned=None) if op == last else op for op in cut]
+    before = order(model, earlier, 2 * len(earlier) + EFFORT // MAX_STOPPED, watch)
     return Conflict(
         partition,
         tuple(sorted(core, key=lambda op: op.invoked)),
         tuple(op for op in rest if model.makes(op) in needs),
         minimal,
         len(returns) - 1,
-        _state_before(model, cut, last, watch),
+        reduce(model.step, before.order, model.initial) if before.possible else Hint.VARIES,
         last,
     )
 
@@ -95,8 +95,7 @@ class _Shrinking:
     """Weakens a history for as long as it still has no valid order."""
 
     def __init__(self, model: Model, size: int, states: int, watch: Watch | None) -> None:
-        self._model = model
-        self._watch = watch
+        self._model, self._watch = model, watch
         self._detours = max(DETOURS, 2 * states)
         self._effort = EFFORT + PASSES * size
         self._unsure = False
@@ -109,9 +108,8 @@ class _Shrinking:
         limit = 2 * len(operations) + self._detours
         found = order(self._model, operations, limit, self._watch)
         is_stopped = found.possible is None
-        self._effort -= (
-            found.states + len(operations) + (EFFORT // MAX_STOPPED if is_stopped else 0)
-        )
+        penalty = EFFORT // MAX_STOPPED if is_stopped else 0
+        self._effort -= found.states + len(operations) + penalty
         self._unsure |= is_stopped
         return found.possible is False
 
@@ -137,8 +135,9 @@ class _Shrinking:
         near, last = NEAR, len(returns) - 1
         while near <= last:
             since, end = returns[max(0, start - near)], min(start + near, last)
-            recent = [op if op.due >= since else self._weakened(op) for op in others]
-            there = [op for op in recent if op is not None]
+            there = [
+                *filter(None, (op if op.due >= since else self._weakened(op) for op in others))
+            ]
             if self._has_none(_until(there, returns[end])):
                 return self._first(there, returns, start, end)
             near *= 4
@@ -148,9 +147,8 @@ class _Shrinking:
         self, operations: Sequence[Operation], returns: Sequence[int], low: int, high: int
     ) -> int:
         """Bisect for the first return that ends a prefix with no order, as `high` does."""
-        between = range(low, high)
-        return low + bisect_left(
-            between, True, key=lambda at: self._has_none(_until(operations, returns[at]))
+        return bisect_left(
+            returns, True, low, high, key=lambda last: self._has_none(_until(operations, last))
         )
 
     def shrink(
@@ -203,24 +201,11 @@ class _Shrinking:
         return near, far
 
     def _weakened(self, operation: Operation) -> Operation | None:
-        if self._model.makes(operation) is Hint.SAME:
-            return None
-        return replace(operation, returned=None)
+        is_read_only = self._model.makes(operation) is Hint.SAME
+        return None if is_read_only else replace(operation, returned=None)
 
 
 def _until(operations: Sequence[Operation], last: int) -> list[Operation]:
     """Return the history up to a return. Operations still in flight become unknown."""
-    return [
-        op if op.due <= last else replace(op, returned=None)
-        for op in operations
-        if op.invoked < last
-    ]
-
-
-def _state_before(
-    model: Model, operations: Sequence[Operation], last: Operation, watch: Watch | None
-) -> State:
-    """Return the state after an order of all operations that return before the last one."""
-    earlier = [replace(op, returned=None) if op == last else op for op in operations]
-    found = order(model, earlier, 2 * len(earlier) + EFFORT // MAX_STOPPED, watch)
-    return reduce(model.step, found.order, model.initial) if found.possible else Hint.VARIES
+    begun = (op for op in operations if op.invoked < last)
+    return [op if op.due <= last else replace(op, returned=None) for op in begun]

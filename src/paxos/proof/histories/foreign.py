@@ -11,8 +11,6 @@ import json
 import re
 from collections.abc import Iterator
 
-__all__ = ["read_objects"]
-
 SKIPPED = r'[\s,]|;.*|#[^\s{\[("]*'
 BETWEEN = re.compile(rf"(?:{SKIPPED}|[\[\]()])*")
 IS_EDN = re.compile(r"\{\s*:")

@@ -12,6 +12,7 @@ import sys
 from codecs import BOM_UTF8
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from enum import Enum
+from functools import partial
 from json import JSONDecodeError
 from pathlib import Path
 from typing import BinaryIO, Literal, TypeAlias, cast
@@ -144,24 +145,19 @@ def read_history(file: BinaryIO | Path | str) -> History:
     if isinstance(file, Path | str):
         with Path(file).open("rb") as opened:
             return read_history(opened)
-    pairing, ignored = _Pairing(), set[str]()
-    for number, event in _read_events(file, ignored):
-        pairing.add(number, event)
-    return replace(pairing.history(), ignored=tuple(sorted(ignored)))
+    ignored = set[str]()
+    history = _paired(_read_events(file, ignored))
+    return replace(history, ignored=tuple(sorted(ignored)))
 
 
 def _read_events(file: BinaryIO, ignored: set[str]) -> Iterator[tuple[int, Event]]:
     """Yield the events with their lines; add the names of unknown fields to `ignored`."""
     decode: Callable[[bytes], Event] = msgspec.json.Decoder(Event).decode
-    number = 0
-    while line := file.readline(MAX_LINE_BYTES + 1):
-        number += 1
-        if number == 1 and line[:3] == BOM_UTF8:
-            line = line[3:]
+    for number, read in enumerate(iter(partial(file.readline, MAX_LINE_BYTES + 1), b""), start=1):
+        line = read.removeprefix(BOM_UTF8) if number == 1 else read
         if len(line) > MAX_LINE_BYTES and not line.lstrip().startswith(b"["):
-            raise HistoryError(
-                number, f"more than {MAX_LINE_BYTES} bytes: record a hash of a long value"
-            )
+            remedy = "record a hash of a long value"
+            raise HistoryError(number, f"more than {MAX_LINE_BYTES} bytes: {remedy}")
         if not line.strip():
             continue
         try:
@@ -182,9 +178,8 @@ def _read_foreign(first: int, content: bytearray, ignored: set[str]) -> Iterator
     An event that starts on the same line as another one gets the next line number.
     """
     if len(content) > MAX_FOREIGN_BYTES:
-        raise HistoryError(
-            first, f"too large to read as an array: write one event per line. {_USAGE}"
-        )
+        problem = "too large to read as an array: write one event per line"
+        raise HistoryError(first, f"{problem}. {_USAGE}")
     number = first - 1
     try:
         for lines, found in read_objects(content.decode()):
@@ -204,12 +199,11 @@ def _read_foreign(first: int, content: bytearray, ignored: set[str]) -> Iterator
 def _foreign_event(found: object, ignored: set[str]) -> Event:
     if isinstance(found, dict):
         members = cast("dict[str, object]", found)
-        moment = members.get("time")
         ignored.update(members.keys() - Event.__struct_fields__)
         wanted = {"process", "type", "f", "key"}
         if members.get("type") in ("invoke", "ok"):
             wanted.add("value")
-        if isinstance(moment, int | float):
+        if isinstance(members.get("time"), int | float):
             wanted.add("time")
         found = {name: value for name, value in members.items() if name in wanted}
     return msgspec.convert(found, Event)
@@ -221,18 +215,14 @@ def history_of(events: Iterable[Event]) -> History:
     Raises:
         HistoryError: The events do not pair up into invocations and responses.
     """
-    pairing = _Pairing()
-    for number, event in enumerate(events, start=1):
-        pairing.add(number, event)
-    return pairing.history()
+    return _paired(enumerate(events, start=1))
 
 
 def encode_history(events: Iterable[Event]) -> Iterable[bytes]:
     """Yield the lines of a history file, starting with a header that identifies the format."""
-    encode = msgspec.json.Encoder().encode
-    yield encode(_Header(FORMAT, VERSION)) + b"\n"
+    yield msgspec.json.encode(_Header(FORMAT, VERSION)) + b"\n"
     for event in events:
-        yield encode(event) + b"\n"
+        yield msgspec.json.encode(event) + b"\n"
 
 
 _USAGE = (
@@ -248,94 +238,69 @@ def _is_header(line: bytes) -> bool:
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
         return False
     if header.format != FORMAT or header.version != VERSION:
-        raise HistoryError(
-            1,
-            f"{header.format!r}, version {header.version}: only {FORMAT!r}, version {VERSION}, is "
-            "supported. Upgrade paxos, or use that format",
-        )
+        found = f"{header.format!r}, version {header.version}"
+        supported = f"only {FORMAT!r}, version {VERSION}, is supported"
+        raise HistoryError(1, f"{found}: {supported}. Upgrade paxos, or use that format")
     return True
 
 
-class _Pairing:
-    """Matches responses to invocations."""
-
-    def __init__(self) -> None:
-        self._operations: list[Operation | None] = []
-        self._in_flight: dict[int | str, int | None] = {}
-        """The index of each process's open operation, or None if its last one ended with `info`."""
-
-        self._time = -math.inf
-        self._back_in_time: int | None = None
-
-    def add(self, number: int, event: Event) -> None:
+def _paired(events: Iterable[tuple[int, Event]]) -> History:
+    """Match responses to invocations, given the events with their positions."""
+    operations: dict[int, Operation] = {}
+    # The open operation of each process, or None if its last one ended with `info`.
+    in_flight: dict[int | str, Operation | None] = {}
+    failed, time, back_in_time = 0, -math.inf, None
+    for number, event in events:
+        process, opened = event.process, in_flight.get(event.process)
         if event.time is not None:
-            if event.time < self._time and self._back_in_time is None:
-                self._back_in_time = number
-            self._time = event.time
+            back_in_time = back_in_time or (number if event.time < time else None)
+            time = event.time
         if event.type == "invoke":
-            self._invoke(number, event)
-            return
-        index = self._in_flight.get(event.process)
-        opened = None if index is None else self._operations[index]
-        if index is None or opened is None:
-            if event.process == "nemesis" and event.type == "info":
-                return  # Jepsen's record of the faults that it injected
-            raise HistoryError(
-                number,
-                f"process {event.process!r} has no pending operation for this {event.type!r}: "
-                "each response needs an invoke by the same process; leave out other lines",
-            )
-        _check_same(number, event, opened)
-        if event.type == "info":
-            self._in_flight[event.process] = None
-            return
-        del self._in_flight[event.process]
-        answered = replace(opened, output=_value(event), returned=number)
-        self._operations[index] = None if event.type == "fail" else answered
+            operations[number] = in_flight[process] = _invoked(number, event, in_flight)
+            if len(operations) + failed > MAX_OPERATIONS:
+                remedy = "check the history in parts, by key"
+                raise HistoryError(number, f"more than {MAX_OPERATIONS} operations: {remedy}")
+        elif opened is not None:
+            _check_same(number, event, opened)
+            if event.type == "info":
+                in_flight[process] = None
+            elif event.type == "ok":
+                del in_flight[process]
+                operations[opened.invoked] = replace(opened, output=_value(event), returned=number)
+            else:
+                del in_flight[process], operations[opened.invoked]
+                failed += 1
+        elif (process, event.type) != ("nemesis", "info"):  # Jepsen's record of its faults
+            problem = f"process {process!r} has no pending operation for this {event.type!r}"
+            remedy = "each response needs an invoke by the same process; leave out other lines"
+            raise HistoryError(number, f"{problem}: {remedy}")
+    return History(tuple(operations.values()), failed, back_in_time=back_in_time)
 
-    def _invoke(self, number: int, event: Event) -> None:
-        if event.f is None:
-            raise HistoryError(
-                number, 'an invoke event needs an "f" field that names its operation'
-            )
-        if event.process in self._in_flight:
-            index = self._in_flight[event.process]
-            opened = None if index is None else self._operations[index]
-            problem = (
-                "ended with an unknown outcome (info), so its operation may still take "
-                "effect: continue under a new process name"
-                if opened is None
-                else f"is still waiting for the response to line {opened.invoked}: a process "
-                "runs one operation at a time"
-            )
-            raise HistoryError(number, f"process {event.process!r} {problem}")
-        if len(self._operations) == MAX_OPERATIONS:
-            raise HistoryError(
-                number, f"more than {MAX_OPERATIONS} operations: check the history in parts, by key"
-            )
-        self._in_flight[event.process] = len(self._operations)
-        self._operations.append(
-            Operation(
-                event.process, event.f, _value(event), Missing.NO_ANSWER, number, None, event.key
-            )
+
+def _invoked(number: int, event: Event, in_flight: dict[int | str, Operation | None]) -> Operation:
+    """Check an invocation, and return its operation, whose outcome is still unknown."""
+    process = event.process
+    if event.f is None:
+        raise HistoryError(number, 'an invoke event needs an "f" field that names its operation')
+    if process not in in_flight:
+        return Operation(
+            process, event.f, _value(event), Missing.NO_ANSWER, number, None, event.key
         )
-
-    def history(self) -> History:
-        kept = tuple(op for op in self._operations if op is not None)
-        failed = len(self._operations) - len(kept)
-        return History(kept, failed, back_in_time=self._back_in_time)
+    if (opened := in_flight[process]) is None:
+        problem = "ended with an unknown outcome (info), so its operation may still take effect"
+        remedy = "continue under a new process name"
+    else:
+        problem = f"is still waiting for the response to line {opened.invoked}"
+        remedy = "a process runs one operation at a time"
+    raise HistoryError(number, f"process {process!r} {problem}: {remedy}")
 
 
 def _check_same(number: int, event: Event, operation: Operation) -> None:
     """Check that a response does not contradict its invocation."""
-    for name in ("f", "key"):
-        given, asked = getattr(event, name), getattr(operation, name)
+    for name, given, asked in ("f", event.f, operation.f), ("key", event.key, operation.key):
         if given is not None and given != asked:
-            raise HistoryError(
-                number,
-                f"{name} is {given!r}, but line {operation.invoked} asked for {asked!r}: "
-                "repeat it, or leave it out",
-            )
+            problem = f"{name} is {given!r}, but line {operation.invoked} asked for {asked!r}"
+            raise HistoryError(number, f"{problem}: repeat it, or leave it out")
 
 
 def _value(event: Event) -> Hashable:

@@ -15,7 +15,6 @@ its invocation and its response.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Mapping, Sequence
 
 from paxos.errors import MisuseError
 from paxos.immutable import Immutable
@@ -72,7 +71,11 @@ def check_history(
     """
     if max_states < 1:
         raise MisuseError(f"max_states must be at least 1, got {max_states}")
-    partitions = _partitions(history.operations, model)
+    partitions: dict[object, list[Operation]] = {}
+    for operation in map(model.normalized, history.operations):
+        if (complaint := model.complaint(operation)) is not None:
+            raise HistoryError(operation.invoked, complaint)
+        partitions.setdefault(model.partition(operation), []).append(operation)
     found = _orders(model, partitions, max_states, watch)
     failing = [name for name, result in found.items() if result.possible is False]
     failing.sort(key=lambda name: found[name].states)
@@ -94,10 +97,7 @@ def check_history(
 
 
 def _orders(
-    model: Model,
-    partitions: Mapping[object, Sequence[Operation]],
-    max_states: int,
-    watch: Watch | None,
+    model: Model, partitions: dict[object, list[Operation]], max_states: int, watch: Watch | None
 ) -> dict[object, Ordering]:
     """Search each partition briefly, then retry the undecided ones with growing limits.
 
@@ -117,14 +117,3 @@ def _orders(
         if found[name].possible is None and found[name].states == limit < max_states:
             waiting.append((name, 4 * times))
     return found
-
-
-def _partitions(operations: Iterable[Operation], model: Model) -> dict[object, list[Operation]]:
-    """Group the operations by partition, in order of first appearance."""
-    partitions: dict[object, list[Operation]] = {}
-    for operation in map(model.normalized, operations):
-        complaint = model.complaint(operation)
-        if complaint is not None:
-            raise HistoryError(operation.invoked, complaint)
-        partitions.setdefault(model.partition(operation), []).append(operation)
-    return partitions

@@ -42,8 +42,6 @@ from paxos.immutable import Immutable
 from paxos.proof.histories.history import NEVER, Operation
 from paxos.proof.histories.sequential import Hint, Model, State
 
-__all__ = ["Ordering", "Watch", "order"]
-
 Watch = Callable[[int], str | None]
 """Called periodically with the number of configurations so far. Return a string to stop."""
 
@@ -239,7 +237,8 @@ class _Search:
                 self.least, last_progress = self.remaining, len(seen)
             if len(seen) >= max_states or len(seen) - last_progress > max_fruitless:
                 return None
-        return Ordering(True, self._order(stack), len(seen))
+        taken = (i for frame in stack for i in (frame.taken, *frame.absorbed) if i >= 0)
+        return Ordering(True, tuple(self.operations[i] for i in taken), len(seen))
 
     def _linearized(self) -> tuple[int, int, int]:
         return self.first, self.later, self.unknown_taken
@@ -257,10 +256,6 @@ class _Search:
         if frame.taken >= 0:
             self._unlift(frame.taken)
         self.first, self.later, self.unknown_taken = frame.linearized
-
-    def _order(self, stack: Iterable[_Frame]) -> tuple[Operation, ...]:
-        numbers = (i for frame in stack for i in (frame.taken, *frame.absorbed) if i >= 0)
-        return tuple(self.operations[i] for i in numbers)
 
     # The possible next operations.
 
@@ -280,15 +275,13 @@ class _Search:
                 frame.blocker = i
                 break
             need = needs[i]
-            if (need is Hint.ANY or need is Hint.VARIES or need == state) and step(
-                state, operations[i]
-            ) is not Hint.IMPOSSIBLE:
+            fits = need is Hint.ANY or need is Hint.VARIES or need == state
+            if fits and step(state, operations[i]) is not Hint.IMPOSSIBLE:
                 if makes[i] is Hint.SAME:
                     self._lift(i)
                     frame.absorbed.append(i)
-                    at = self.after[at]
-                    continue
-                possible.append(i)
+                else:
+                    possible.append(i)
             at = self.after[at]
         if not self.remaining or self._cannot_reach(state):
             return
@@ -345,22 +338,18 @@ class _Search:
     def _next_of(self, g: int, blocker: int) -> int:
         """Return the next unknown operation of a group, if it was invoked early enough; or -1."""
         members, used = self.groups[g], self.used[g]
-        if used == len(members):
-            return -1
-        i = members[used]
-        return i if self.operations[i].invoked < self.due[blocker] else -1
+        is_ready = (
+            used < len(members) and self.operations[members[used]].invoked < self.due[blocker]
+        )
+        return members[used] if is_ready else -1
 
     # The rules.
 
     def _is_hopeless(self, frame: _Frame) -> bool:
         """Apply rule B, just after the step."""
-        before = frame.before
-        return (
-            before != frame.state
-            and self.known_needs[before] > 0
-            and self.all_makes[before] == 0
-            and self.all_makes[Hint.VARIES] == 0
-        )
+        left = frame.before
+        is_needed = left != frame.state and self.known_needs[left] > 0
+        return is_needed and not self.all_makes[left] and not self.all_makes[Hint.VARIES]
 
     def _settle(self) -> None:
         """Apply rule D: discard the alternatives to the last steps."""
@@ -397,12 +386,8 @@ class _Search:
     def _unknown_lead_to(self, need: State, blocker: int) -> bool:
         """Whether an unused unknown operation, invoked early enough, leads to the needed state."""
         if need not in self.groups_leading_to:
-            self.groups_leading_to[need] = [
-                g
-                for made, groups in self.groups_making.items()
-                if self._leads_to([made], need)
-                for g in groups
-            ]
+            states = [made for made in self.groups_making if self._leads_to([made], need)]
+            self.groups_leading_to[need] = [g for made in states for g in self.groups_making[made]]
         return any(self._next_of(g, blocker) >= 0 for g in self.groups_leading_to[need])
 
     # The set of ordered operations.
@@ -451,7 +436,9 @@ class _Search:
 def _deadlines(model: Model, operations: Sequence[Operation]) -> list[int]:
     """Return the deadline by which each operation took effect, or `NEVER` (rule F)."""
     due = [op.due for op in operations]
-    only_makers = _only_makers(model, operations)
+    makes = [model.makes(op) for op in operations]
+    times = Counter([model.initial, Hint.SAME, *makes])
+    only_makers = {s: i for i, s in enumerate(makes) if times[s] == 1 and not times[Hint.VARIES]}
     for i in sorted(range(len(due)), key=due.__getitem__):
         at, maker = due[i], only_makers.get(model.needs(operations[i]))
         while maker is not None and at < due[maker]:
@@ -460,29 +447,13 @@ def _deadlines(model: Model, operations: Sequence[Operation]) -> list[int]:
     return due
 
 
-def _only_makers(model: Model, operations: Sequence[Operation]) -> dict[State, int]:
-    """Return the states that only one operation makes, with the index of that operation."""
-    makes = [model.makes(op) for op in operations]
-    times = Counter(makes)
-    if times[Hint.VARIES]:
-        return {}
-    return {
-        state: i
-        for i, state in enumerate(makes)
-        if times[state] == 1 and state != model.initial and state is not Hint.SAME
-    }
-
-
-def _useful(
-    model: Model, known: Iterable[Operation], unknown: Iterable[Operation]
-) -> list[Operation]:
+def _useful(model: Model, known: list[Operation], unknown: list[Operation]) -> list[Operation]:
     """Return the unknown operations that may matter.
 
     The others neither enable nor prevent an order. A read-only operation can be ignored. So can one
     that makes a state that no operation needs, provided that no operation has varying hints.
     """
     left = [op for op in unknown if model.makes(op) is not Hint.SAME]
-    known = list(known)
     while True:
         candidates = [*known, *left]
         needs = {model.needs(op) for op in candidates}
@@ -519,7 +490,9 @@ def put_refusals_in(
     waiting = deque(sorted(known, key=lambda op: op.invoked))
     complete: list[Operation] = []
     state, overdue = model.initial, NEVER
-    for step, first_return in zip((None, *order), _first_returns(order), strict=True):
+    # For each place in the order, the first return of the operations after it.
+    first_returns = [*accumulate((op.due for op in reversed(order)), min, initial=NEVER)][::-1]
+    for step, first_return in zip((None, *order), first_returns, strict=True):
         if step is not None:
             if overdue < step.invoked:
                 return None
@@ -534,8 +507,3 @@ def put_refusals_in(
                 complete.append(waiting[at])
                 del waiting[at]
     return None if waiting else tuple(complete)
-
-
-def _first_returns(order: Sequence[Operation]) -> list[int]:
-    """Return, for each place in an order, the first return of the operations after it."""
-    return [*accumulate((op.due for op in reversed(order)), min, initial=NEVER)][::-1]

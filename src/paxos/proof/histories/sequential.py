@@ -23,6 +23,10 @@ __all__ = ["MODELS", "CounterModel", "Hint", "KeyValue", "Model", "QueueModel", 
 State: TypeAlias = Hashable
 
 
+SILENT = (Missing.NO_ANSWER, Missing.NO_VALUE)
+"""The outputs that say nothing about the state."""
+
+
 class Hint(Enum):
     """Special values that a model's methods return instead of a state."""
 
@@ -156,7 +160,7 @@ class Register(Model):
         name = self.names.get(operation.f)
         if name is None:
             return f"f must be one of {', '.join(self.names)}, not {operation.f!r}"
-        return _complaint_about_input(name, operation) or _complaint_about_output(name, operation)
+        return _register_complaint(name, operation)
 
 
 class KeyValue(Register):
@@ -212,37 +216,28 @@ class CounterModel(Model):
     initial: State = 0
 
     def step(self, state: State, operation: Operation) -> State:
-        total = cast("int", state) + (_int(operation.input) if operation.f == "add" else 0)
-        is_silent = operation.output in (Missing.NO_ANSWER, Missing.NO_VALUE)
-        return total if is_silent or operation.output == total else Hint.IMPOSSIBLE
+        total = cast("int", state) + _added(operation)
+        return total if operation.output in (*SILENT, total) else Hint.IMPOSSIBLE
 
     def needs(self, operation: Operation) -> State:
-        if operation.output in (Missing.NO_ANSWER, Missing.NO_VALUE):
-            return Hint.ANY
-        return _int(operation.output) - (_int(operation.input) if operation.f == "add" else 0)
+        answer = operation.output
+        return Hint.ANY if answer in SILENT else cast("int", answer) - _added(operation)
 
     def makes(self, operation: Operation) -> State:
         if operation.f == "read":
             return Hint.SAME
-        is_silent = operation.output in (Missing.NO_ANSWER, Missing.NO_VALUE)
-        return Hint.VARIES if is_silent else operation.output
+        return Hint.VARIES if operation.output in SILENT else operation.output
 
     def complaint(self, operation: Operation) -> str | None:
-        match operation.f:
-            case "add" if not _is_number(operation.input):
-                return "an add needs a whole number as value"
-            case "read" if operation.input not in (None, Missing.NO_VALUE):
-                return "the invoke of a read has no value: give what was read in the ok"
-            case "add" | "read":
-                pass
-            case _:
-                return f"f must be one of add, read, not {operation.f!r}"
-        answer = operation.output
-        if answer is Missing.NO_ANSWER or _is_number(answer):
-            return None
-        if operation.f == "add" and answer is Missing.NO_VALUE:
-            return None
-        return f"the ok of {operation.f} needs the counter's number"
+        f, answer = operation.f, operation.output
+        if f not in ("add", "read"):
+            return f"f must be one of add, read, not {f!r}"
+        if f == "add" and not _is_number(operation.input):
+            return "an add needs a whole number as value"
+        if f == "read" and operation.input not in (None, Missing.NO_VALUE):
+            return "the invoke of a read has no value: give what was read in the ok"
+        is_valid = _is_number(answer) or answer in (SILENT if f == "add" else [Missing.NO_ANSWER])
+        return None if is_valid else f"the ok of {f} needs the counter's number"
 
 
 class QueueModel(Model):
@@ -334,8 +329,8 @@ def _appended(state: State, operation: Operation) -> State:
     return Hint.IMPOSSIBLE
 
 
-def _int(value: Hashable) -> int:
-    return cast("int", value)  # `complaint` has checked it
+def _added(operation: Operation) -> int:
+    return cast("int", operation.input) if operation.f == "add" else 0  # `complaint` has checked it
 
 
 def _is_number(value: Hashable) -> bool:
@@ -355,8 +350,8 @@ def _is_pair(value: Hashable) -> bool:
     return len(_parts(value)) == 2 and all(map(_is_value, _parts(value)))
 
 
-def _complaint_about_input(name: str, operation: Operation) -> str | None:
-    f, given = operation.f, operation.input
+def _register_complaint(name: str, operation: Operation) -> str | None:
+    f, given, answer = operation.f, operation.input, operation.output
     is_empty = given in (None, Missing.NO_VALUE)
     match name:
         case "read" if not is_empty:
@@ -369,17 +364,11 @@ def _complaint_about_input(name: str, operation: Operation) -> str | None:
             return f"{f} needs a string as value"
         case "write" if not _is_value(given):
             return f"a {f} needs a value: a string, a whole number or null"
+        case "read" if answer is not Missing.NO_ANSWER and not _is_value(answer):
+            right = "a string, a whole number, or null for nothing"
+            return f"the ok of a {f} needs what was read: {right}"
         case _:
-            return None
-
-
-def _complaint_about_output(name: str, operation: Operation) -> str | None:
-    f, answer = operation.f, operation.output
-    if answer is Missing.NO_ANSWER or (name == "cas" and isinstance(answer, bool)):
-        return None
-    if name == "read":
-        right = "a string, a whole number, or null for nothing"
-        return None if _is_value(answer) else f"the ok of a {f} needs what was read: {right}"
-    if answer in (Missing.NO_VALUE, None, operation.input):  # it may repeat the value
-        return None
-    return f"the ok of a {f} has a different value than its invoke: leave it out"
+            has_result = name == "read" or (name == "cas" and isinstance(answer, bool))
+            if has_result or answer in (*SILENT, None, given):  # it may repeat the value
+                return None
+            return f"the ok of a {f} has a different value than its invoke: leave it out"

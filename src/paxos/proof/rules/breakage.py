@@ -70,8 +70,6 @@ class WorldBetween:
 class SendsAtOnce(LogMachine[Any]):
     """A machine, single-decree or log, that sends some messages before their state is on disk."""
 
-    __slots__ = ()
-
     hasty: ClassVar[tuple[type, ...]]
     is_hasty_to_others: ClassVar[bool] = True
 

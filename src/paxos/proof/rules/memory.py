@@ -113,36 +113,30 @@ class ListensToAnybody(Node[str]):
 class SendsPreparesAtOnce(SendsAtOnce):
     """Sends a Prepare before its number is on disk."""
 
-    __slots__ = ()
     hasty = (Prepare,)
 
 
 class SendsPromisesAtOnce(SendsAtOnce):
     """Sends a Promise before it is on disk."""
 
-    __slots__ = ()
     hasty = Promise, PromiseFrom
 
 
 class SendsVotesAtOnce(SendsAtOnce):
     """Sends a vote before it is on disk."""
 
-    __slots__ = ()
     hasty = Accepted, AcceptedIn
 
 
 class HearsItselfAtOnce(SendsAtOnce):
     """Counts its own vote before it is on disk."""
 
-    __slots__ = ()
     hasty = Accepted, AcceptedIn
     is_hasty_to_others = False
 
 
 class AnswersDuplicatesAtOnce(AnyMachine):
     """Answers a repeated message while the state that the reply reports is still being saved."""
-
-    __slots__ = ()
 
     def ready(self) -> Ready[DurableState[str], str]:
         ready = super().ready()
@@ -155,8 +149,6 @@ class AnswersDuplicatesAtOnce(AnyMachine):
 class TakesAllForSaved(AnyMachine):
     """Assumes that later changes are saved too when a write completes."""
 
-    __slots__ = ()
-
     def persisted(self, now: float | None = None) -> None:
         super().persisted(now)
         self._saved = self._node.durable
@@ -164,8 +156,6 @@ class TakesAllForSaved(AnyMachine):
 
 class PapersOverAFailure(AnyMachine):
     """Ignores that its disk has failed."""
-
-    __slots__ = ()
 
     def failed(self, error: FaultError) -> None:
         if self._saving is not None:

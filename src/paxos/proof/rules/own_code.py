@@ -62,12 +62,9 @@ def adopt(named: str, parts: Parts = (*WITH_HEARTBEATS, Log, LogProposer)) -> st
     if found is None:
         raise MisuseError(f"{named!r} does not name a class: write it as my.py:MyAcceptor")
     module = imported(Path(found[1]))
-    own = [
-        member
-        for member in vars(module).values()
-        if getattr(member, "__module__", "") == module.__name__
-    ]
-    classes = [cls for cls in own if isinstance(cls, type) and found[2] in (None, cls.__name__)]
+    defined = [cls for cls in vars(module).values() if isinstance(cls, type)]
+    own = [cls for cls in defined if cls.__module__ == module.__name__]
+    classes = [cls for cls in own if found[2] in (None, cls.__name__)]
     if not classes:
         raise MisuseError(f"{found[1]} defines no class {found[2] or ''}".rstrip())
     fitting = tuple(cls for cls in classes if issubclass(cls, parts))

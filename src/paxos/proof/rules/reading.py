@@ -60,9 +60,8 @@ def parse(text: str, name: str) -> list[tuple[str, tuple[Rule, ...]]]:
         elif level == "###" and chapters:
             chapters[-1][1].append(_rule(title, body, name, line + 1))
         else:
-            raise MisuseError(
-                f"{name}:{line}: begin a chapter with ## and each of its rules by ###"
-            )
+            remedy = "begin a chapter with ## and each of its rules with ###"
+            raise MisuseError(f"{name}:{line}: {remedy}")
     return [(chapter, tuple(rules)) for chapter, rules in chapters]
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any, cast
 
@@ -40,12 +39,7 @@ class DecisionNodes(Nodes):
         return _fresh_disk(identity)
 
     def open(self, identity: Identity, disk: SimulatedDisk) -> StateFile:
-        directory, proxy = data_dir_of(identity.node_id), self._own.breakage.disk(disk)
-        store = durable.open(
-            directory, cluster=identity.cluster, node_id=identity.node_id, disk=proxy
-        )
-        state = _with_value(decode_state(store.state), bytes.decode)
-        return StateFile(self._own, identity, store, state)
+        return StateFile(self._own, identity, self._own.breakage.disk(disk))
 
     def at_rest(self, machine: Serving) -> Serving:
         return at_rest(machine) if self._own.abstract_time else machine
@@ -62,14 +56,15 @@ class DecisionNodes(Nodes):
         return Deliver(envelope)
 
 
-@dataclass(slots=True)
 class StateFile:
-    """A node's store, which holds its state in the format of `paxos.codec.decision`."""
+    """A node's open store, which holds its state in the format of `paxos.codec.decision`."""
 
-    cluster: ClusterModel
-    identity: Identity
-    store: durable.Store
-    state: DurableState[str]
+    def __init__(self, cluster: ClusterModel, identity: Identity, disk: SimulatedDisk) -> None:
+        self.cluster, self.identity, name = cluster, identity, identity.node_id
+        self.store = durable.open(
+            data_dir_of(name), cluster=identity.cluster, node_id=name, disk=disk
+        )
+        self.state = _with_value(decode_state(self.store.state), bytes.decode)
 
     def perform(self, state: DurableState[str]) -> None:
         """Save a state. Raises `StorageError` if the disk fails."""

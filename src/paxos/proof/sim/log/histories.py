@@ -21,6 +21,9 @@ from paxos.state_machine.sessions import SessionID
 Position = tuple[int, int]
 """A slot, and the index of a command in it. A query has the index -1."""
 
+Positions = Mapping[tuple[SessionID, int], Position]
+"""Where the log applied each request of each session."""
+
 
 class Histories:
     """The histories of one run, one for each sequential model."""
@@ -35,16 +38,13 @@ class Histories:
         self.events[model].append(event)
         self._requests[model][len(self.events[model])] = request
 
-    def check(self, applied: Mapping[tuple[SessionID, int], Position], verdicts: Verdicts) -> None:
-        """Check all histories, given where the log applied each request of each session."""
+    def check(self, applied: Positions, verdicts: Verdicts) -> None:
+        """Check all histories."""
         for model, events in self.events.items():
             if any(event.type == "info" for event in events):
                 verdicts.reach("linearizable")
-            positions = {
-                line: position
-                for line, request in self._requests[model].items()
-                if (position := _position(request, applied)) is not None
-            }
+            found = {line: _position(op, applied) for line, op in self._requests[model].items()}
+            positions = {line: at for line, at in found.items() if at is not None}
             flaw = flaw_in_order(MODELS[model](), history_of(events).operations, positions)
             if flaw is not None:
                 verdicts.report("linearizable", flaw)
@@ -82,9 +82,7 @@ def flaw_in_order(
     return None
 
 
-def _position(
-    request: PendingOperation, applied: Mapping[tuple[SessionID, int], Position]
-) -> Position | None:
+def _position(request: PendingOperation, applied: Positions) -> Position | None:
     if request.session is not None:
         return applied.get((request.session.id, request.sequence))
     reply = request.reply  # see `WatchedReplica.query`

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, field
 from functools import lru_cache
 from hashlib import blake2b
 from typing import Any, cast
@@ -84,9 +83,7 @@ class LogNodes(Nodes):
     def __init__(self, cluster: LogCluster) -> None:
         self.cluster = self._own = cluster
         self.nothing = LogState[bytes](configurations=cluster.initial)
-        self._sent: defaultdict[tuple[Link, str], deque[AnyEnvelope]] = defaultdict(
-            lambda: deque(maxlen=KEPT_MESSAGES)
-        )
+        self._sent = defaultdict[tuple[Link, str], deque[Any]](lambda: deque(maxlen=KEPT_MESSAGES))
         self._positions: dict[tuple[Identity, int], tuple[int, bytes]] = {}
         """The latest run number and position of each data directory, including stale copies."""
 
@@ -97,19 +94,7 @@ class LogNodes(Nodes):
         return _fresh_disk(identity, self._own.initial, self._own.window)
 
     def open(self, identity: Identity, disk: SimulatedDisk) -> LogMemory:
-        cluster, broken = self._own, self._own.breakage
-        store = open_log_store(
-            data_dir_of(identity.node_id),
-            cluster=identity.cluster,
-            node_id=identity.node_id,
-            disk=broken.disk(disk),
-        )
-        archive = broken.part(Archive)(store, kept=cluster.keep, page_bytes=PAGE_BYTES)
-        if not cluster.notes:
-            return LogMemory(cluster, identity, archive)
-        own = identity.node_id, identity.incarnation
-        disks = broken.part(PeerDisks)(store.note(), own, interval=cluster.notes)
-        return LogMemory(cluster, identity, archive, disks)
+        return LogMemory(self._own, identity, disk)
 
     def leave(self, server: Server, envelope: AnyEnvelope) -> None:
         self._sent[_kind_of(envelope)].appendleft(envelope)
@@ -124,7 +109,7 @@ class LogNodes(Nodes):
         sent = self._sent.get((link, kind), ())
         if delivery.place >= len(sent):
             raise MisuseError(f"no such {kind}: only {len(sent)} were sent on {'>'.join(link)}")
-        return sent[delivery.place]
+        return cast("AnyEnvelope", sent[delivery.place])
 
     def delivery_of(self, envelope: AnyEnvelope) -> Arrive | None:
         kind = _kind_of(envelope)
@@ -133,9 +118,7 @@ class LogNodes(Nodes):
                 return Arrive(*kind, place)
         return None
 
-    def inputs(
-        self, server: Server, process: Process, envelope: AnyEnvelope
-    ) -> Iterator[outbox.ServiceInput]:
+    def inputs(self, server: Server, process: Process, envelope: AnyEnvelope) -> Iterator[object]:
         """Yield the message, preceded by `PeerConnected` if the connection is new.
 
         As in the runtime, a node rejects a peer with a stale data directory, and notifies it.
@@ -188,24 +171,30 @@ class LogNodes(Nodes):
         except MalformedError as error:
             return Refusal(run, str(error))
         finally:
-            note = disks.due_note(server.now())
-            if note is not None:
+            if (note := disks.due_note(server.now())) is not None:
                 server.work(note)
         return None
 
 
-@dataclass(slots=True)
 class LogMemory:
     """The open store of a log's node."""
 
-    cluster: LogCluster
-    identity: Identity
-    archive: Archive
-    peer_disks: PeerDisks | None = None
-    """The peers' disk positions, if rollback detection is enabled."""
-
-    replica: Replica[KeyValueMachine] = field(init=False)
+    replica: Replica[KeyValueMachine]
     """The replica of the latest process. It is available even while that process starts."""
+
+    def __init__(self, cluster: LogCluster, identity: Identity, disk: SimulatedDisk) -> None:
+        self.cluster, self.identity = cluster, identity
+        broken, node_id = cluster.breakage, identity.node_id
+        store = open_log_store(
+            data_dir_of(node_id), cluster=identity.cluster, node_id=node_id, disk=broken.disk(disk)
+        )
+        self.archive = broken.part(Archive)(store, kept=cluster.keep, page_bytes=PAGE_BYTES)
+        self.peer_disks: PeerDisks | None = None
+        """The peers' disk positions, if rollback detection is enabled."""
+
+        if cluster.notes:
+            own = node_id, identity.incarnation
+            self.peer_disks = broken.part(PeerDisks)(store.note(), own, interval=cluster.notes)
 
     def report(self, run: int) -> bytes:
         """Encode the position of this disk, as the runtime reports it."""
@@ -219,9 +208,7 @@ class LogMemory:
     def perform(self, work: Any) -> Any:
         return self.archive.perform(work)
 
-    def start(
-        self, now: float, emit: Callable[[TraceEvent], object]
-    ) -> LogService[KeyValueMachine]:
+    def start(self, now: float, emit: Callable[[TraceEvent], object]) -> LogService[Any]:
         """Start a service. Raises `StorageError` if its store turns out to be damaged."""
         cluster, store, broken = self.cluster, self.archive.store, self.cluster.breakage
         mutant: Any = broken.part(Replica[KeyValueMachine])
