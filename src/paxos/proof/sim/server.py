@@ -15,7 +15,7 @@ from random import Random
 from typing import Any, NamedTuple, Protocol, cast
 
 from paxos.durable.errors import StorageError
-from paxos.engine.events import JobDone, Restore
+from paxos.engine.events import AnyJob, JobDone, Restore
 from paxos.errors import FaultError
 from paxos.machine import Tick
 from paxos.messages import Envelope, Identity
@@ -262,13 +262,14 @@ class Server(World[State]):
         if process is None:
             return
         self._around.effects += 1
-        work: Any = process.works.popleft()
+        work = process.works.popleft()
+        job = cast("AnyJob", work)  # a `JobDone` also carries the result of a save
         try:
-            done = JobDone(work, self._do(work))
+            done = JobDone(job, self._do(work))
             if isinstance(work, Save):  # a save supersedes all interrupted earlier work
                 self.cut_off = ()
         except FaultError as error:
-            done = JobDone(work, error=error)
+            done = JobDone(job, error=error)
         if done.error or isinstance(work, CloseStore):  # neither reports how much it has saved
             self.cut_off += (work,)
         self.acknowledged = self.memory.state

@@ -95,8 +95,9 @@ class PutBack(OfNode):
 
 OfALog: TypeAlias = Arrive | CallNode | HangUp | StopNode | SetHandles | PutBack
 
-FORMS = {v: kind for v, kind in commands.FORMS.items() if v not in ("propose", "deliver", "timer")}
-FORMS |= {kind.form.split()[0]: kind for kind in (*get_args(OfALog), LoseNewest)}
+_SHARED = {v: it for v, it in commands.FORMS.items() if v not in ("propose", "deliver", "timer")}
+
+FORMS = _SHARED | {kind.form.split()[0]: kind for kind in (*get_args(OfALog), LoseNewest)}
 """The commands and macros for a log, by keyword."""
 
 

@@ -7,12 +7,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any
+from typing import cast
 
 from paxos.engine import rpc as calls
 from paxos.engine.rpc import Answered, LogReply
 from paxos.errors import MisuseError
-from paxos.log.events import EntryChosen, Removed
+from paxos.log.events import EntryChosen, LogEvent, Removed
 from paxos.log.reads import WINDOWS_TO_READ
 from paxos.messages import LeaderChanged, LeadershipAcquired, LeadershipLost
 from paxos.proof.scenario.cluster import has_quorums
@@ -95,7 +95,7 @@ class LogWorkload:
     # Events.
 
     def on_told(self, told: Told) -> None:
-        event: Any = told.event
+        event = cast("LogEvent[bytes]", told.event)
         if isinstance(event, EntryChosen | LeadershipAcquired | LeadershipLost | LeaderChanged):
             self.time.changes += 1
         if isinstance(event, EntryChosen):

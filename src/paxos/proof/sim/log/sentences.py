@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
+from typing import Any, cast
 
 from msgspec import msgpack
 
 from paxos.codec.decision import MalformedError
 from paxos.engine import rpc as calls
 from paxos.log.entries import Change, NoOp
-from paxos.log.events import EntriesWanted, EntryChosen, ReadReady
+from paxos.log.events import EntriesWanted, EntryChosen, LogEvent, ReadReady
 from paxos.log.messages import AcceptedIn, AcceptIn, Decisions, PrepareFrom, PromiseFrom
 from paxos.messages import Proposal
 from paxos.proof.scenario import happenings
@@ -52,7 +52,7 @@ class LogNarrator(Narrator):
                 self._results.append(_text_of_answer(event))
             case happenings.Told(node_id, told):
                 self._has_explained = bool(self._results)
-                self._lines += _text_of_event(node_id, told).splitlines()
+                self._lines += _text_of_event(node_id, cast("LogEvent[bytes]", told)).splitlines()
             case _ if type(event) in _LINES:
                 self._end_answers()
                 self._lines += _LINES[type(event)](event).splitlines()
@@ -76,8 +76,8 @@ class LogNarrator(Narrator):
         return self._is_notable
 
 
-def _text_of_event(node_id: str, event: Any) -> str:
-    if type(event) is EntryChosen:
+def _text_of_event(node_id: str, event: LogEvent[bytes]) -> str:
+    if isinstance(event, EntryChosen):
         return f"{node_id} knows slot {event.slot}: {_text_of_proposal(event.proposal)}"
     return "" if isinstance(event, ReadReady | EntriesWanted) else f"{node_id} {event}"
 

@@ -178,8 +178,7 @@ class ObjectClient(SimulatedClient):
             call = Objects.get.call(*COUNTER, ONLY)
             return Task("counter", "read", name, UNSET, call, _number)
         amount = self._rng.randint(-2, 5)
-        call_to_add = Objects.add.call(*COUNTER, amount)
-        return Task("counter", "add", name, amount, call_to_add, lambda total: total)
+        return Task("counter", "add", name, amount, Objects.add.call(*COUNTER, amount), int)
 
     def _of_the_queue(self) -> Task:
         name, _ = QUEUE
