@@ -142,5 +142,5 @@ def test_an_error_in_a_rule_file_is_reported_in_one_line(
     monkeypatch.delitem(sys.modules, "paxos.proof.rules.table")
     monkeypatch.setattr(reading, "read", lambda name: reading.parse("### no-chapter\n", name))
     assert main(["rules"]) == 1
-    error = "paxos: roles.md:1: begin a chapter with ## and each of its rules by ###\n"
+    error = "paxos: roles.md:1: begin a chapter with ## and each of its rules with ###\n"
     assert capsys.readouterr() == ("", error)
