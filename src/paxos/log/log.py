@@ -131,7 +131,7 @@ class Log(Immutable, Generic[C]):
     @property
     def ballot(self) -> ProposalID:
         """This node's newest ballot."""
-        return self.slots.ballot
+        return self.slots.blank.proposer.ballot
 
     @property
     def leads(self) -> bool:
@@ -409,7 +409,7 @@ class Log(Immutable, Generic[C]):
         for slot, node in slots.between(self.chosen_below, message.slot):
             vote = node.acceptor.accepted
             if vote is not NOTHING_ACCEPTED and vote.id == message.id:
-                slots = slots.put(slot, node.handle(sender, Chosen(vote)).node)
+                slots = slots.put(slot, _having_learned(node, vote))
         log = self if slots is self.slots else replace(self, slots=slots)
         step = log._advance()
         return then(step, step.node._learn_from(sender, message.slot))
@@ -442,8 +442,8 @@ class Log(Immutable, Generic[C]):
         room = self.slots.window_start + self.slots.limits.reach
         slots, log, highest = self.slots, self, self.promised
         for slot, proposal in enumerate(message.proposals, message.slot):
-            if self.chosen_below <= slot < room:
-                slots = slots.put(slot, slots.at(slot).handle(sender, Chosen(proposal)).node)
+            if slots.chosen_below <= slot < room:
+                slots = slots.put(slot, _having_learned(slots.at(slot), proposal))
                 highest = max(highest, proposal.id)
         if slots is not self.slots:
             # A decision goes to disk like a vote, and also promises (see `LogState.promised`).
@@ -556,9 +556,16 @@ class Log(Immutable, Generic[C]):
 
     def to_others(self, message: LogMessage[C]) -> tuple[Envelope[LogMessage[C]], ...]:
         """Address a message to all these members except this node."""
-        own = self.node_id
-        return self.slots.to(message, *[each for each in self.slots.voters if each != own])
+        own = self.slots.blank.identity
+        return tuple(
+            [Envelope(own, each, message) for each in self.slots.voters if each != own.node_id]
+        )
 
     def _how_far(self) -> ChosenBelow:
         """Report which slots are chosen. Only a leader reports them under its own ballot."""
         return ChosenBelow(self.ballot if self.leads else NO_PROPOSAL, self.chosen_below)
+
+
+def _having_learned(node: Node[Entry[C]], proposal: Proposal[Entry[C]]) -> Node[Entry[C]]:
+    """Return the node of a slot after its learner was told of the decision."""
+    return node.learn(node.learner.receive_chosen(Chosen(proposal))).node

@@ -45,6 +45,7 @@ from paxos.log.events import (
 from paxos.log.log import Log
 from paxos.log.messages import (
     MAX_READS,
+    AcceptedIn,
     AcceptIn,
     AskToRead,
     Confirm,
@@ -180,6 +181,8 @@ class LogNode(Immutable, Generic[C]):
         state = self if admitted.node is self.log else replace(self, log=admitted.node)
         sender, message = envelope.sender.node_id, envelope.message
         match message:
+            case AcceptIn() | AcceptedIn():  # first, because each failed case takes time
+                return state._receive_for_log(envelope.sender, message, now)
             case Heartbeat():
                 return state._receive_heartbeat(sender, message, now)
             case HeartbeatAnswer():

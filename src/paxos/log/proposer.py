@@ -326,7 +326,8 @@ class LogProposer(Immutable, Generic[C]):
         initial member from one that lost its data directory and came back under the same ID.
         """
         newest, own = slots.configurations.newest, slots.blank.identity
-        if self.changes or not self.may_change(slots):
+        is_named = all(member.incarnation for member in newest.members)
+        if is_named or self.changes or not self.may_change(slots):
             return ProposerStep(self, slots)
         heard = {**dict(slots.blank.incarnations), own.node_id: own.incarnation}
         members = tuple(
@@ -386,14 +387,15 @@ def _ask_for_votes(
     other. The only node of a cluster still sends itself the Accept, so that every proposal appears
     in a message.
     """
-    own, members, proposal = slots.blank.node_id, slots.members_at(slot), node.proposer.proposal
+    sender, proposal = slots.blank.identity, node.proposer.proposal
+    own, members = sender.node_id, slots.members_at(slot)
     if own in members and len(members) > 1 and proposal is not NO_VALUE:
         acceptor, reply = node.acceptor.receive_accept(Accept(proposal))
         if isinstance(reply, Accepted):
             slots = slots.put(slot, replace(node, acceptor=acceptor)).promise(proposal.id)
-            vote = slots.to(AcceptedIn(slot, proposal.id), own)
-            others = tuple([member for member in members if member != own])
-            return slots, vote + slots.to(AcceptIn(slot, proposal), *others)
+            vote, accept = AcceptedIn(slot, proposal.id), AcceptIn(slot, proposal)
+            others = [Envelope(sender, member, accept) for member in members if member != own]
+            return slots, (Envelope(sender, own, vote), *others)
     return slots.put(slot, node), _accept_in(slots, slot, node, members)
 
 

@@ -115,6 +115,12 @@ class LogState(Immutable, Generic[C]):
         index = slot - self.first
         return self.votes[index] if 0 <= index < len(self.votes) else NOTHING_ACCEPTED
 
+    def votes_from(self, slot: int, count: int) -> tuple[object, ...]:
+        """Return `vote` for this many slots. Comparing such tuples is much faster than a loop."""
+        blanks, index = (NOTHING_ACCEPTED,) * count, slot - self.first
+        known = self.votes[index:] if index >= 0 else blanks[:-index] + self.votes
+        return (known + blanks)[:count]
+
 
 class Slots(Immutable, Generic[C]):
     """A `Node` for each slot of the log: the state that the three roles share."""
@@ -217,7 +223,7 @@ class Slots(Immutable, Generic[C]):
     def put(self, slot: int, node: Node[Entry[C]]) -> Self:
         """Replace the node of a slot. Remember it, and the slots before it, from now on."""
         index, nodes = slot - self.first, self.nodes
-        if index < len(nodes):
+        if index <= len(nodes):
             return replace(self, nodes=(*nodes[:index], node, *nodes[index + 1 :]))
         between = [self.blank_at(each) for each in range(self.end, slot)]
         return replace(self, nodes=(*nodes, *between, node))
@@ -237,7 +243,7 @@ class Slots(Immutable, Generic[C]):
             self.ballot.number,
             self.promised,
             self.first,
-            tuple([vote_of(node) for node in self.nodes]),
+            tuple(map(vote_of, self.nodes)),
             self.chosen_below,
             self.configurations,
         )
@@ -259,11 +265,7 @@ class Slots(Immutable, Generic[C]):
             return False
         if saved.chosen_below < self.configurations.start:
             return False
-        for slot, node in enumerate(self.nodes, self.first):
-            vote, before = vote_of(node), saved.vote(slot)
-            if vote is not before and vote != before:
-                return False
-        return True
+        return tuple(map(vote_of, self.nodes)) == saved.votes_from(self.first, len(self.nodes))
 
     def persist_began(self) -> Self:
         """Record that the current state is being written to disk."""
@@ -284,7 +286,7 @@ class Slots(Immutable, Generic[C]):
 
     def promise(self, promised: ProposalID) -> Self:
         """Increase the promised ballot in every slot."""
-        if promised <= self.promised:
+        if promised <= self.blank.acceptor.promised:
             return self
 
         def raised(_: int, node: Node[Entry[C]]) -> Node[Entry[C]]:
@@ -470,8 +472,8 @@ def records_since(saved: LogState[C], state: LogState[C]) -> tuple[Record[C], ..
     records: list[Record[C]] = []
     if (state.ballot, state.promised) != (saved.ballot, saved.promised):
         records.append(PromiseRecord(state.ballot, state.promised))
-    for slot, vote in enumerate(state.votes, state.first):
-        before = saved.vote(slot)
+    earlier = saved.votes_from(state.first, len(state.votes))
+    for slot, (vote, before) in enumerate(zip(state.votes, earlier, strict=True), state.first):
         if vote is not NOTHING_ACCEPTED and vote is not before and vote != before:
             records.append(VoteRecord(slot, vote))
     is_due = bool(records) or saved.chosen_below < state.configurations.start
