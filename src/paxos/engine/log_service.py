@@ -174,7 +174,8 @@ class LogService(Generic[M]):
 
         self._first_entry = FirstEntry(origin, machine, self._connected)
         self._leader_transfer = LeaderTransfer(machine, self._connected)
-        self.stats = Stats(machine.node.heartbeats.timing.window)
+        self._window: float = machine.node.heartbeats.timing.window
+        self.stats = Stats(self._window)
         self._thrifty = thrifty or Thrifty(machine.node.log, 0.0)
         self._disks = disks or PeerDisks()
         self._refused: dict[str, float] = {}
@@ -356,7 +357,7 @@ class LogService(Generic[M]):
             events = tuple([event for event in events if not isinstance(event, Stopped)])
         for event in events:
             self._on_event(event)
-        snapshot, applied_below = self._snapshot, self.replica.applied_below
+        snapshot, applied_below = self._snapshot, self._requests.replica.applied_below
         is_due = applied_below >= snapshot.due_at or self._store.log_bytes >= snapshot.due_at_bytes
         if is_due and not self.is_stopping:
             self._catch_up.begin_snapshot(self.node.node_id, self._now)
@@ -366,7 +367,7 @@ class LogService(Generic[M]):
             snapshot.finish(self.node.durable, self._now)
         if self._lost_leadership:
             self._give_up_calls()
-        self._requests.poll(self.node.heartbeats.timing.window, self._now)
+        self._requests.poll(self._window, self._now)
         out = self._out
         if self._requests.answered:
             self._proposing.answered(self._requests.answered, self._now)
@@ -498,12 +499,13 @@ class LogService(Generic[M]):
 
     def _flush_requests(self) -> None:
         """Pass the clients' requests on to the machine."""
-        machine, now, log = self._machine, self._now, self.node.log
-        if machine.stopped is not None:
-            return
+        machine, now, replica = self._machine, self._now, self._requests.replica
         has_requests = self._proposing.waiting or self._reading.waiting
-        since = self._leaderless_since if has_requests else NEVER
-        is_held = self.replica.is_blank and self._first_entry.propose(self.replica, since, now)
+        has_work = has_requests or replica.is_blank or self._members.waiting or self._out.orders
+        if not has_work or machine.stopped is not None:
+            return
+        log, since = self.node.log, self._leaderless_since if has_requests else NEVER
+        is_held = replica.is_blank and self._first_entry.propose(replica, since, now)
         if has_requests and not self._awaits_leader() and not is_held:
             in_flight = log.leads and log.proposer.next_slot > log.chosen_below
             commands = self._proposing.next_batch(now, in_flight=in_flight)
@@ -524,7 +526,7 @@ class LogService(Generic[M]):
         """Return whether to hold requests because a leader may be elected soon."""
         beats = self.node.heartbeats
         self._leaderless_since = min(self._leaderless_since, self._now)
-        due = self._leaderless_since + LEADER_WAIT_TIMEOUTS * beats.timing.window
+        due = self._leaderless_since + LEADER_WAIT_TIMEOUTS * self._window
         is_known = beats.leads or beats.follows(self._now).node_id in self._connected
         waits = not is_known and not self.is_stopping and self._now < due
         self._leader_due = due if waits else NEVER

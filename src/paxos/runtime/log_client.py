@@ -180,7 +180,7 @@ class LogClient:
         self._connecting: asyncio.Task[None] | None = None
         self._connection: NodeConnection | None = None
         self._timer: asyncio.TimerHandle | None = None
-        self._will_perform = False
+        self._will_perform, self._timer_at = False, NEVER
         self._context = Context()
         """The context of the task that opened the client. Connections outlive single calls."""
 
@@ -197,7 +197,11 @@ class LogClient:
         targets = {node_id: str(address) for node_id, address in self._cluster.addresses.items()}
         first = self._first or self.rng.choice(list(targets))
         silence = SILENCE_TIMEOUTS * self._cluster.timing.window
-        self._loop, self._context = asyncio.get_running_loop(), copy_context()
+        self._loop, self._context, self._timer_at = (
+            asyncio.get_running_loop(),
+            copy_context(),
+            NEVER,
+        )
         self._caller = Caller(targets, first, pinned=self._pinned, silence=silence, rng=self.rng)
         self._perform()
         return self
@@ -460,7 +464,7 @@ class LogClient:
         self.check_loop()
         answer = self._answers[operation] = asyncio.get_running_loop().create_future()
         caller.begin(operation)
-        self._perform_soon()
+        self._perform_soon(is_alone=len(self._answers) == 1)
         try:
             async with asyncio.timeout(timeout):
                 await answer
@@ -468,7 +472,7 @@ class LogClient:
             pass  # the operation records what is known
         finally:
             del self._answers[operation]
-            if self._caller is caller:
+            if self._caller is caller and not operation.has_ended:
                 caller.give_up(operation)
                 self._perform_soon()
         if operation.reply is None:
@@ -485,7 +489,7 @@ class LogClient:
             self._caller.heard(reply, asyncio.get_running_loop().time())
         else:
             self._pin(connection, self._caller, _info_in(reply))
-        self._perform_soon()
+        self._perform_soon(is_alone=reply.number > 0 and len(self._answers) == 1)
 
     def _pin(self, connection: NodeConnection, caller: Caller, info: NodeInfo) -> None:
         """Pin the first cluster ID, and fail permanently if a node reports another one."""
@@ -513,9 +517,11 @@ class LogClient:
 
     # Effects that the caller asks for.
 
-    def _perform_soon(self) -> None:
-        """Batch the effects of everything that arrives in this event loop iteration."""
-        if not self._will_perform:
+    def _perform_soon(self, *, is_alone: bool = False) -> None:
+        """Batch the effects of this event loop iteration. A lone operation does not wait."""
+        if is_alone and not self._will_perform:
+            self._perform()
+        elif not self._will_perform:
             self._will_perform = True
             asyncio.get_running_loop().call_soon(self._perform)
 
@@ -535,11 +541,14 @@ class LogClient:
             answer = self._answers.get(operation)
             if answer is not None and not answer.done():
                 answer.set_result(None)
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
-        if caller.deadline < NEVER:
-            self._timer = loop.call_at(caller.deadline, self._perform)
+        if (deadline := caller.deadline) < self._timer_at:  # an early timer is harmless
+            if self._timer is not None:
+                self._timer.cancel()
+            self._timer, self._timer_at = loop.call_at(deadline, self._tick), deadline
+
+    def _tick(self) -> None:
+        self._timer_at = NEVER
+        self._perform()
 
     async def _dial(self, address: Address) -> NodeConnection:
         make = partial(NodeConnection, self, has_tls=self._tls is not None)
