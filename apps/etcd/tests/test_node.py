@@ -2,9 +2,12 @@
 
 import asyncio
 import gc
+from contextlib import AsyncExitStack
 
 import pytest
 
+from paxos import Timing
+from paxos.log.events import ReadReady
 from paxos.runtime import LogClient, read_cluster_file, serve_log
 from paxos.state_machine import RequestError
 from paxos_etcd import errors
@@ -13,6 +16,8 @@ from paxos_etcd.errors import EtcdError
 from paxos_etcd.machine import Store
 from paxos_etcd.node import Limits, StoreNode
 from paxos_etcd.server import serve_store
+from runtime.event_loop import until
+from runtime.log_loopback import leader_of, log_loopback
 from runtime.loopback import free_addresses
 
 
@@ -78,3 +83,29 @@ def test_a_barrier_that_fails_after_its_reader_left_logs_nothing(cluster, tmp_pa
     asyncio.run(read())
     gc.collect()
     assert [record for record in caplog.records if record.name == "asyncio"] == []
+
+
+def test_a_follower_with_a_watcher_keeps_reading_so_that_no_entry_is_delayed(tmp_path):
+    async def watch(log):
+        async with AsyncExitStack() as stack:
+            servers = {
+                name: await stack.enter_async_context(
+                    serve_log(log.cluster, log.folder(name), Store)
+                )
+                for name in "AB"
+            }
+            await until(lambda: leader_of(servers))
+            follower = next(server for server in servers.values() if not server.leads)
+            node = StoreNode(
+                follower, await stack.enter_async_context(follower.client()), "", Limits()
+            )
+            events = []
+            follower.watch(events.append)
+            node.hub.watchers.add("a watcher")
+            running = asyncio.create_task(node.run())
+            await until(lambda: sum(isinstance(event, ReadReady) for event in events) >= 2)
+            running.cancel()
+            await asyncio.wait([running])
+
+    with log_loopback(tmp_path, "AB") as log:
+        asyncio.run(asyncio.wait_for(watch(log.with_cluster(timing=Timing(window=2.0))), 60))

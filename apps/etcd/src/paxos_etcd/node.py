@@ -152,6 +152,9 @@ class StoreNode:
                 status = self.server.status()
                 if status.leader:
                     self._leader_seen_at = loop.time()
+                    if self.hub.watchers and not status.leads and self._next_barrier is None:
+                        # The leader delays no entry for a follower that has read recently.
+                        self._next_barrier = asyncio.create_task(self._barrier())
                 leases = self.store.state.leases
                 expired = self.lease_clock.tick(leases, loop.time(), status.leader)
                 if writing.done():
