@@ -164,7 +164,7 @@ lock: $(DEV) ## regenerate the lock files from pyproject.toml; UPGRADE=1 upgrade
 LOCK_OPTIONS = --quiet --no-config --universal --python-version 3.11 --generate-hashes \
     --custom-compile-command 'make lock'
 LOCK = $(BIN)/uv pip compile pyproject.toml $(LOCK_OPTIONS)
-LOCK_PEERS = $(BIN)/uv pip compile --group peers --no-annotate $(LOCK_OPTIONS)
+LOCK_PEERS = $(BIN)/uv pip compile --group peers --constraints requirements/dev.txt --no-annotate $(LOCK_OPTIONS)
 
 .PHONY: clean
 clean: ## remove all generated files, including the virtual environment

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import os
 import shutil
 import signal
 import socket
@@ -52,7 +51,7 @@ COUNTS = {1: 250, 16: 2_000, 64: 4_000, 256: 6_000}
 
 WANTED = {
     ("write", "bare"): {1: 0.75, 16: 0.75, 64: 0.75, 256: 0.65},
-    ("write", "etcd"): {1: 1, 16: 1, 64: 1, 256: 1},
+    ("write", "etcd"): {1: 1.1, 16: 1.7, 64: 1.8, 256: 2.0},
     ("read", "etcd"): {1: 1, 16: 1.5, 64: 1.5, 256: 1.5},
 }
 """What part of the others' rates a log should reach, by clients."""
@@ -87,8 +86,7 @@ def _memory(pid: int) -> float:
 
 
 def _cpu(pid: int) -> float:
-    parts = Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()
-    return (int(parts[11]) + int(parts[12])) / os.sysconf("SC_CLK_TCK")
+    return time.clock_gettime(~pid << 3 | 2)  # what clock_getcpuclockid returns on Linux
 
 
 @contextmanager

@@ -37,7 +37,7 @@ def reported(tmp_path: Path, *benchmarks: dict[str, Any]) -> tuple[int, str]:
     return report.main(results, page), page.read_text()
 
 
-@pytest.mark.parametrize("group", ["commits", "reads", "faults"])
+@pytest.mark.parametrize("group", ["commits", "reads", "faults", "beside etcd"])
 def test_the_page_has_a_place_for_each_table(tmp_path: Path, group: str) -> None:
     row = {"Clients": 16, "System": "log", "Ops/s": 4321.0, "p50 (ms)": 2.0}
     _, page = reported(tmp_path, benchmark(group, rows=[row]), benchmark("saves", 0.001))
