@@ -89,6 +89,7 @@ def run_ticker(objects: Objects, seconds: float, latency: float) -> tuple[float,
     return now, ticks
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("latency", [0.002, 0.2])
 def test_log_time_does_not_drift(latency: float) -> None:
     now, ticks = run_ticker(with_key(3_600_000), 4000, latency)
@@ -120,6 +121,7 @@ def test_a_new_timer_loses_none_of_the_time_since_a_rare_tick() -> None:
     assert objects.now == 9000
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(5))
 def test_no_key_expires_early_with_rival_tickers_and_delayed_ticks(seed: int) -> None:
     rng, objects, numbers = random.Random(seed), newest(), count()
@@ -203,6 +205,7 @@ def test_a_restored_backup_keeps_the_remaining_ttls() -> None:
     assert not has_key(restored)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(3))
 def test_the_index_stays_consistent_and_survives_a_snapshot(seed: int) -> None:
     objects = newest()

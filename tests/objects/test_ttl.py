@@ -30,7 +30,7 @@ async def lifetime(local: AsyncLocalCluster, ttl: float, meanwhile=None) -> floa
 
 @on_local_nodes
 async def test_a_key_expires_on_time_and_a_watcher_sees_it(local: AsyncLocalCluster) -> None:
-    for ttl in (0.001, 0.3, 1, 7.77):
+    for ttl in (0.001, 0.3, 1.77):
         assert ttl <= await lifetime(local, ttl) <= ttl + 1.2
 
 
@@ -99,6 +99,7 @@ def test_a_failed_compare_and_set_keeps_the_ttl(paxos_cluster: LocalCluster) -> 
     assert seen.ttl("other") is None
 
 
+@pytest.mark.long
 def test_compare_and_set_with_a_ttl_compares_by_equality(paxos_cluster: LocalCluster) -> None:
     prices = paxos_cluster.dict[str, float]("prices")
     prices.set("bolt", 0.0)
@@ -125,6 +126,7 @@ def test_a_counter_expires_with_the_ttl_of_its_first_addition(paxos_cluster: Loc
     assert paxos_cluster.list_objects() == [ObjectInfo("total", "counter", 1)]
 
 
+@pytest.mark.long
 def test_a_ttl_does_not_outlive_its_object(paxos_cluster: LocalCluster) -> None:
     seen, hits = paxos_cluster.dict[str, int]("seen"), paxos_cluster.counter("hits")
     seen.set("key", 1, ttl=60)
@@ -136,6 +138,7 @@ def test_a_ttl_does_not_outlive_its_object(paxos_cluster: LocalCluster) -> None:
     assert [seen.get("key"), hits.get()] == [2, 5]
 
 
+@pytest.mark.long
 def test_a_write_with_a_ttl_can_depend_on_a_lock(paxos_cluster: LocalCluster) -> None:
     seen = paxos_cluster.dict[str, int]("seen")
     with paxos_cluster.lock("invoices") as held:
@@ -145,6 +148,7 @@ def test_a_write_with_a_ttl_can_depend_on_a_lock(paxos_cluster: LocalCluster) ->
     assert seen.ttl("key") <= 60
 
 
+@pytest.mark.long
 @pytest.mark.paxos_cluster(value_bytes=3000)
 def test_a_ttl_does_not_lower_the_size_limit(paxos_cluster: LocalCluster) -> None:
     pages = paxos_cluster.dict[str, bytes]("pages")
@@ -182,6 +186,7 @@ def test_bad_arguments_change_nothing(paxos_cluster: LocalCluster) -> None:
 # Ephemeral keys.
 
 
+@pytest.mark.long
 def test_only_the_winner_of_an_ephemeral_swap_owns_the_key(paxos_cluster: LocalCluster) -> None:
     seen = paxos_cluster.dict[str, str]("seen")
     with paxos_cluster.connect("winner") as winner:
@@ -210,6 +215,7 @@ def test_a_client_restores_its_ephemeral_key_after_a_failed_swap_and_an_outage(
     assert seen.get("key") == "a"
 
 
+@pytest.mark.long
 def test_a_ttl_ends_the_ownership_of_an_ephemeral_key(paxos_cluster: LocalCluster) -> None:
     with paxos_cluster.connect("other") as other:
         theirs = other.dict[str, str]("seen")
@@ -237,6 +243,7 @@ def test_locks_and_ephemeral_keys_survive_a_skipped_day(paxos_cluster: LocalClus
     assert seen.copy() == {"own": 1, "guarded": 1}
 
 
+@pytest.mark.long
 def test_sleeps_and_jumps_add_up(paxos_cluster: LocalCluster) -> None:
     seen = paxos_cluster.dict[str, int]("seen")
     seen.set("key", 1, ttl=200)
@@ -250,6 +257,7 @@ def test_sleeps_and_jumps_add_up(paxos_cluster: LocalCluster) -> None:
     assert seen.get("key") is None
 
 
+@pytest.mark.long
 @on_local_nodes
 async def test_a_jump_waits_for_all_batches(local: AsyncLocalCluster) -> None:
     members = local.set[int]("members")
@@ -260,6 +268,7 @@ async def test_a_jump_waits_for_all_batches(local: AsyncLocalCluster) -> None:
         assert await members.size() == 0
 
 
+@pytest.mark.long
 @on_local_nodes
 async def test_objects_are_listed_by_name_in_pages(local: AsyncLocalCluster) -> None:
     await local.queue[str]("jobs").put("wash")

@@ -54,7 +54,7 @@ class ExpiryStore(TimerStore):
         return total
 
     @command
-    def replace(
+    def replace(  # pyright: ignore[reportIncompatibleVariableOverride] - `self` is a subclass
         self, name: str, kind: str, key: bytes, old: bytes | None, new: bytes | None
     ) -> bool:
         """Also clear the TTL if the write succeeds without changing the value."""

@@ -46,7 +46,9 @@ class TimerStore(LeaseStore):
     """The arguments of the latest `elapse`, by which a ticker recognizes its own."""
 
     @command
-    def tick(self, seen: int, passed: int) -> None:
+    def tick(  # pyright: ignore[reportIncompatibleVariableOverride] - `self` is a subclass
+        self, seen: int, passed: int
+    ) -> None:
         """The tick of versions 1 and 2. One may still be in flight when version 3 is activated."""
         if self.active_version < BOUNDED:
             super().tick(seen, passed)
