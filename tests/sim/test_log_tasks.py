@@ -1,62 +1,89 @@
-"""The violations that the work queue checker detects."""
+"""The violations that the job queue checker detects."""
 
 from __future__ import annotations
 
+from random import Random
+from typing import Any
+
+import pytest
 from msgspec import msgpack
 
 from paxos.objects.machine import Objects
+from paxos.objects.records import Retry
 from paxos.proof.sim.claims import Verdicts
-from paxos.proof.sim.log.tasks import TASKS, TaskChecker
+from paxos.proof.sim.log.activity import AppliedCall
+from paxos.proof.sim.log.tasks import DEAD, RETRY, TASKS, Tasks
+from paxos.state_machine.sessions import Outcome, Verdict
+
+TEA = msgpack.encode("tea")
 
 
-class Court:
-    """A checker, and the violations that it found."""
+class Checked:
+    """A queue with one item, and a checker that follows its commands."""
 
-    def __init__(self) -> None:
-        self.verdicts = Verdicts()
-        self.checker = TaskChecker(self.verdicts)
+    def __init__(self, delay: int = 0) -> None:
+        self.verdicts, self.objects = Verdicts(), Objects()
+        self.checker = Tasks(None, self.verdicts, Random(1))
+        self.objects.active_version = Objects.version
+        self.objects.open_lease(1, 10**9)
+        self.run("append_later", *TASKS, TEA, delay)
+
+    def run(self, name: str, *arguments: Any) -> None:
+        answer = msgpack.encode(getattr(self.objects, name)(*arguments))
+        call = AppliedCall(name, [*arguments], Outcome(None, 0, Verdict.ANSWERED, answer))
+        self.checker.applied([call], self.objects)
+
+    def attempt(self, number: int, end: str, retry: Retry = RETRY) -> None:
+        self.run("take", *TASKS, 1, number)
+        self.run("attempt", 1, number, retry)
+        self.run(end, 1, number)
+        for _ in range(2):
+            self.run("tick", self.objects.now, 2000)
 
     @property
-    def broken(self) -> list[str]:
-        return [broke.sentence for broke in self.verdicts.broken]
+    def broken(self) -> set[str]:
+        self.checker.applied([], self.objects)
+        return {broke.sentence for broke in self.verdicts.broken}
 
 
-def queue(*items: str) -> Objects:
-    """Return objects with a queue of these items, the first of which is taken."""
-    objects = Objects()
-    objects.active_version = objects.version
-    for item in items:
-        objects.append(*TASKS, msgpack.encode(item))
-    objects.open_lease(1, 5000)
-    objects.take(*TASKS, 1, 1)
-    return objects
-
-
-def test_queued_taken_and_finished_items_are_not_lost() -> None:
-    court = Court()
-    for item in ("taken", "there", "finished"):
-        court.checker.put(item)
-    court.checker.finishes("finished")
-    court.checker.check_none_lost(queue("taken", "there"))
-    assert court.broken == []
+@pytest.mark.parametrize("last", ["finish", "release"])
+def test_an_item_may_be_refunded_retried_and_then_finished_or_dead_lettered(last: str) -> None:
+    checked = Checked()
+    for number, end in enumerate(["refund", "refund", "release", last]):
+        checked.attempt(number, end)
+    assert checked.broken == set()
+    assert checked.objects.size(DEAD, TASKS[1]) == (last == "release")
 
 
 def test_a_missing_unfinished_item_is_lost() -> None:
-    court = Court()
-    court.checker.put("gone")
-    court.checker.check_none_lost(queue("another"))
-    assert court.broken == ["unfinished items are lost: gone"]
+    checked = Checked()
+    checked.objects.pop_first(*TASKS)
+    assert checked.broken == {"item tea is lost"}
 
 
-def test_an_item_may_be_taken_twice_and_is_finished_once() -> None:
-    court = Court()
-    court.checker.takes("tea")
-    court.checker.takes("tea")
-    court.checker.finished("tea")
-    assert (court.broken, court.verdicts.reached) == ([], {"items-are-kept"})
-    court.checker.finished("tea")
-    court.checker.takes("tea")
-    assert court.broken == [
-        "item tea is finished twice",
-        "item tea was finished, and is taken again",
-    ]
+def test_a_finished_item_must_not_return() -> None:
+    checked = Checked()
+    checked.attempt(1, "finish")
+    checked.objects.append(*TASKS, TEA)
+    assert checked.broken == {"item tea is duplicated"}
+
+
+def test_an_item_must_wait_for_its_delay() -> None:
+    checked = Checked(delay=1000)
+    checked.objects._fire([*checked.objects.starting][1:])
+    assert checked.broken == {"item tea is ready early"}
+
+
+@pytest.mark.parametrize(
+    ("retry", "attempts", "problem"),
+    [
+        (Retry(0, 2, DEAD), 1, "ready early"),
+        (Retry(300, 1, DEAD), 1, "dead-lettered early"),
+        (Retry(300), 3, "retried too often"),
+    ],
+)
+def test_the_options_must_be_applied(retry: Retry, attempts: int, problem: str) -> None:
+    checked = Checked()
+    for number in range(attempts):
+        checked.attempt(number, "release", retry)
+    assert checked.broken == {f"item tea is {problem}"}

@@ -20,12 +20,13 @@ from paxos.heartbeat import NEVER
 from paxos.objects.combined import MARK
 from paxos.objects.lease_client import PLAIN, RETRY_DELAY, Holder, LockRequest, Order, Terms
 from paxos.objects.machine import Objects
+from paxos.objects.records import Retry
 from paxos.proof.sim.clock import Clock
 from paxos.proof.sim.log.activity import Activity
 from paxos.proof.sim.log.calls import Calls, ClientTransport
 from paxos.proof.sim.log.locks import LockChecker
 from paxos.proof.sim.log.plan import Sharing
-from paxos.proof.sim.log.tasks import TASKS, TaskChecker
+from paxos.proof.sim.log.tasks import RETRY, TASKS
 from paxos.proof.sim.log.workloads import DICT, operation_of
 from paxos.proof.sim.swarm import rng_for
 from paxos.proof.sim.timeline import Timeline
@@ -33,6 +34,8 @@ from paxos.state_machine.sessions import Verdict
 
 MAX_PAUSE = 4.0
 """The longest pause of a process, in seconds. The log expires a 1 s lease after 2 to 3 s."""
+
+DRAIN_LEASE = 60.0
 
 KEY, VALUE = map(msgpack.encode, ("owner", "me"))
 
@@ -52,6 +55,7 @@ class LockedBlock:
     """When the process releases the lock, or stops waiting for it."""
 
     limit: int = 1
+    retry: Retry | None = None
     item: str | None = None
     fails: bool = False
     """Whether the block will return its item to the queue unfinished."""
@@ -80,17 +84,15 @@ class Program:
     _sharing: Sharing
     _calls: Calls
     _checker: LockChecker
-    _tasks: TaskChecker
     _activities: Sequence[Activity]
 
     def __post_init__(self) -> None:
         self._plan, self._time = self._calls.plan, self._calls.time
-        self._items = 0
         self._rng = rng_for(self._plan.seed, f"program {self.number}")
         self._clock = Clock()
         rate = self._sharing.rates[self.number]
         self._clock.set(0.0, rate=rate, reading=self._rng.uniform(0.0, 1e4))
-        self._paused_until = 0.0
+        self._paused_until, self._is_draining = 0.0, False
         self.is_stopped = False
         """Whether the process has stopped requesting locks on its own."""
 
@@ -119,8 +121,6 @@ class Program:
             if len(plain) < 2 and rng.random() < 0.3:
                 lock = "" if rng.random() < 0.5 else f"lock {rng.randrange(sharing.locks)}"
                 self.want(lock, rng.uniform(0.0, 2.0))
-            if rng.random() < 0.1:
-                self._put_an_item()
             for activity in self._activities:
                 activity.act(self)
         self._turn()
@@ -128,9 +128,10 @@ class Program:
     def want(self, lock: str, lengths: float, terms: Terms = PLAIN) -> LockedBlock:
         """Request a lock, and release it within `lengths` lease TTLs. "" requests a queue item."""
         leave_at = self._time.now + lengths * self._sharing.length
-        wanted = self.holder.want(lock, "", terms) if lock else self.holder.take(*TASKS)
+        retry = None if lock or self._rng.random() < 0.25 else RETRY
+        wanted = self.holder.want(lock, "", terms) if lock else self.holder.take(*TASKS, retry)
         block = LockedBlock(lock, wanted, self._clock, self._clock.rate, self._time, leave_at)
-        block.limit = terms.limit
+        block.limit, block.retry = terms.limit, retry
         self._blocks.append(block)
         return block
 
@@ -173,18 +174,18 @@ class Program:
         """Enter a block once it has its lock. Leave it when it is done or has lost the lock."""
         wanted, good_until = block.wanted, self.holder.good_until
         has_entered = block.token > 0
-        is_lost = wanted.is_lost or now >= (block.good_until if has_entered else good_until)
+        is_lost = now >= (block.good_until if has_entered else good_until)
         has_work = has_entered and block.item is not None and not block.fails
-        is_done = self._time.now >= block.leave_at and not has_work
-        if is_done or (is_lost and (has_entered or wanted.token)):
+        is_due = self._time.now >= block.leave_at or (self._is_draining and has_entered)
+        if (is_due and not has_work) or wanted.is_lost or (is_lost and wanted.token):
             self._leave(block)
         elif has_entered:
             block.good_until = good_until
-            if self._time.now >= block.leave_at and not block.is_asking:
-                self._finish(block, block.item or "")
-        elif wanted.token and not block.lock:
+            if is_due and not block.is_asking:
+                self._finish(block)
+        elif wanted.token and not block.lock and not block.is_asking:
             self._ask_for_item(block)
-        elif wanted.token:
+        elif wanted.token and block.lock:
             block.token, block.good_until = wanted.token, good_until
             self._checker.enters(block)
             self._write(block)
@@ -209,40 +210,43 @@ class Program:
 
     # Queue items.
 
-    def _put_an_item(self) -> None:
-        self._items += 1
-        item = f"{self.number}.{self._items}"
-        call = Objects.append.call(*TASKS, msgpack.encode(item))
-        self.send(Order(call, lambda _, __: self._tasks.put(item), lambda _: None))
+    def drain(self, items: int) -> None:
+        """Work on this many items at once.
+
+        This abandons the process's lease for a long one, because its network may stay unreliable.
+        """
+        if not self._is_draining:
+            self.holder, self._blocks, self._is_draining = Holder(DRAIN_LEASE, self._rng), [], True
+        for _ in range(len(self._blocks), items):
+            self.want("", NEVER)
 
     def _ask_for_item(self, block: LockedBlock) -> None:
-        """Fetch the item that was taken. The block starts when the result arrives."""
-        if block.is_asking:
-            return
-        block.is_asking = True
+        """Fetch the item that was taken, and commit an attempt. Then the block starts."""
+        wanted = block.wanted
+        is_attempt = wanted.is_refundable = bool(block.item and block.retry)
 
-        def answered(item: bytes | None, now: float) -> None:
+        def answered(result: Any, now: float) -> None:
             block.is_asking = False
-            is_lost = not block.wanted.token or now >= self.holder.good_until
-            if item is None or is_lost:  # the process may have paused in the meantime
+            is_lost = not wanted.token or now >= self.holder.good_until
+            if result is None or is_lost:  # the process may have paused in the meantime
                 self._leave(block)
-            else:
-                block.item = msgpack.decode(item, type=str)
-                block.fails = not self.is_stopped and self._rng.random() < 0.5
+                return
+            block.item = block.item or msgpack.decode(result, type=str)
+            if is_attempt or not block.retry:
+                block.fails = self._rng.random() < 0.6 and (is_attempt or not self.is_stopped)
                 block.lock = f"item {block.item}"
-                self._tasks.takes(block.item)
+                wanted.is_refundable &= self._rng.random() < 0.2  # as in a graceful shutdown
 
-        call = Objects.item.call(self.holder.lease, block.wanted.number)
+        claim, block.is_asking = (self.holder.lease, wanted.number), True
+        call = Objects.attempt.call(*claim, RETRY) if is_attempt else Objects.item.call(*claim)
         self.send(Order(call, answered, block.stop_asking))
 
-    def _finish(self, block: LockedBlock, item: str) -> None:
+    def _finish(self, block: LockedBlock) -> None:
         """Finish an item, which removes it for good. The block ends when the result arrives."""
         block.is_asking = True
-        self._tasks.finishes(item)
 
         def answered(is_finished: bool, _: float) -> None:
             if is_finished:
-                self._tasks.finished(item)
                 self.holder.finished(block.wanted)
             self._leave(block)
 

@@ -18,7 +18,7 @@ from paxos.proof.sim.log.nodes import store_of
 from paxos.proof.sim.log.objects import Tickers
 from paxos.proof.sim.log.plan import Sharing
 from paxos.proof.sim.log.programs import Program
-from paxos.proof.sim.log.tasks import TaskChecker
+from paxos.proof.sim.log.tasks import Tasks
 from paxos.proof.sim.log.watches import Watches
 from paxos.proof.sim.log.workloads import ObjectClient
 from paxos.proof.sim.swarm import rng_for
@@ -43,17 +43,17 @@ class SharedObjectsWorkload:
         self._run, self._sharing = run, sharing
         self._time = Tickers(run, calls)
         self._checker = LockChecker(run.time, run.verdicts)
-        self._tasks = TaskChecker(run.verdicts)
         rngs = {kind: rng_for(plan.seed, kind.__name__) for kind in ACTIVITIES}
         self.activities = [
             kind(run.time, run.verdicts, rng) for kind, rng in rngs.items() if rng.random() < 0.5
         ]
+        self.activities.append(Tasks(run.time, run.verdicts, rng_for(plan.seed, "tasks")))
         self._applied_below = 0
         self._objects = Objects()
         """The objects of the node that has applied the most slots."""
 
         self.programs = [
-            Program(number, sharing, calls, self._checker, self._tasks, self.activities)
+            Program(number, sharing, calls, self._checker, self.activities)
             for number in range(sharing.programs)
         ]
         rng = rng_for(plan.seed, "users")
@@ -83,7 +83,6 @@ class SharedObjectsWorkload:
             self._run.verdicts.report("locks-come-free", sentence)
             return False
         self._run.verdicts.reach("locks-come-free")
-        self._tasks.check_none_lost(self._objects)
         return all(self._settles(activity, able[0]) for activity in self.activities)
 
     def _settles(self, activity: Activity, program: Program) -> bool:

@@ -1,59 +1,95 @@
-"""The checker for a work queue, whose items are taken, processed and then finished."""
+"""The checker for a job queue. Client processes put items here, and `Program` works on them."""
 
 from __future__ import annotations
+
+from collections import Counter
+from typing import TYPE_CHECKING
 
 from msgspec import msgpack
 
 from paxos.objects.machine import Objects
-from paxos.proof.sim.claims import Verdicts
+from paxos.objects.records import Retry, Stored
+from paxos.proof.sim.log.activity import Activity, AppliedCall, entries_of
+from paxos.proof.sim.log.workloads import operation_of
+
+if TYPE_CHECKING:
+    from paxos.proof.sim.log.programs import Program
 
 TASKS = "tasks", "queue[str]"
 """The name and the type of the queue."""
 
+MAX_ATTEMPTS, DEAD = 2, "dead tasks"
+RETRY = Retry(300, MAX_ATTEMPTS, DEAD)
 
-class TaskChecker:
-    """Tracks all queue items of one run."""
 
-    def __init__(self, verdicts: Verdicts) -> None:
-        self._verdicts = verdicts
-        self._put: set[str] = set()
-        """The items whose insertion was acknowledged."""
+class Tasks(Activity):
+    """Follows each item through the commands of the log, and compares that with the queue."""
 
-        self._taken: set[str] = set()
-        self._finished: set[str] = set()
-        self._perhaps_finished: set[str] = set()
+    claim = "items-are-kept"
 
-    def put(self, item: str) -> None:
-        """Record that the log has acknowledged the insertion of an item."""
-        self._put.add(item)
+    def set_up(self) -> None:
+        """Start without items."""
+        self._ready_at: dict[bytes, int] = {}
+        """The earliest log time at which each unfinished item may be ready."""
 
-    def takes(self, item: str) -> None:
-        """Check an item that a process starts to work on."""
-        if item in self._taken:
-            self._verdicts.reach("items-are-kept")
-        if item in self._finished:
-            self._verdicts.report("items-are-kept", f"item {item} was finished, and is taken again")
-        self._taken.add(item)
+        self._attempts: dict[bytes, set[tuple[int, ...]]] = {}
+        """The claims that have attempted each item without a refund."""
 
-    def finishes(self, item: str) -> None:
-        """Record that a process has requested to finish an item."""
-        self._perhaps_finished.add(item)
+        self._held: dict[tuple[int, ...], bytes] = {}
+        """The item of each claim, by lease and number, as of the previous slot."""
 
-    def finished(self, item: str) -> None:
-        """Check an item that the log has marked as finished."""
-        if item in self._finished:
-            self._verdicts.report("items-are-kept", f"item {item} is finished twice")
-        self._finished.add(item)
+        self._now = 0
 
-    def check_none_lost(self, objects: Objects) -> None:
-        """Check that no item is lost."""
-        name, _ = TASKS
-        queue = objects.objects.get(name)
-        items = [] if queue is None else [*queue.entries.values()]
-        for lease in objects.leases.values():
-            items += [taken.item for taken in lease.taken.values() if taken.queue == name]
-        there = {msgpack.decode(item, type=str) for item in items}
-        lost = self._put - there - self._perhaps_finished
-        if lost:
-            sentence = f"unfinished items are lost: {', '.join(sorted(lost))}"
-            self._verdicts.report("items-are-kept", sentence)
+    def act(self, program: Program) -> None:
+        """Put an item, sometimes with a delay."""
+        if self.rng.random() < 0.07:
+            item, delay = msgpack.encode(self.rng.randbytes(6).hex()), self.rng.choice((0, 0, 900))
+            program.line.begin(operation_of(Objects.append_later.call(*TASKS, item, delay)))
+
+    def applied(self, calls: list[AppliedCall], objects: Objects) -> None:
+        """Check that each unfinished item is in one place, and not there too early."""
+        for call in calls:
+            self._follow(call)
+        queue, self._now = objects.objects.get(TASKS[0]) or Stored(""), objects.now
+        taken = ((n, *it) for n, lease in objects.leases.items() for it in lease.taken.items())
+        self._held = {(lease, number): it.item for lease, number, it in taken}
+        dead, ready = [*entries_of(objects, DEAD).values()], [*queue.entries.values()]
+        places = Counter([*ready, *self._held.values(), *dead])
+        places.update(item for item, _ in queue.delayed.values())
+        places.subtract([*self._ready_at])
+        ready += [item for key, item in self._held.items() if key not in self._attempts[item]]
+        for problem, items in {
+            "lost": [*-places],
+            "duplicated": [*+places],
+            "ready early": [it for it in ready if self._now < self._ready_at.get(it, 0)],
+            "dead-lettered early": [it for it in dead if len(self._attempts[it]) < MAX_ATTEMPTS],
+            "retried too often": [it for it in places if len(self._attempts[it]) > MAX_ATTEMPTS],
+        }.items():
+            if items:
+                self.verdicts.report(self.claim, f"item {msgpack.decode(items[0])} is {problem}")
+        if dead:
+            self.verdicts.reach(self.claim)
+
+    def _follow(self, call: AppliedCall) -> None:
+        """Update the model. These commands return None or False if they have no effect."""
+        name, arguments, outcome = call
+        if name == Objects.append_later.name:
+            _, _, item, delay = arguments
+            self._ready_at[item], self._attempts[item] = self._now + delay, set()
+        elif name in {"attempt", "refund", "finish"} and msgpack.decode(outcome.answer):
+            claim = tuple(arguments[:2])
+            attempts = self._attempts.get(item := self._held.get(claim, b""), set())
+            if name == "finish":
+                self._ready_at.pop(item, None)
+            elif name == "attempt":
+                attempts.add(claim)
+                self._ready_at[item] = self._now + (RETRY.delay << len(attempts) - 1)
+            elif claim in attempts:
+                attempts.remove(claim)
+                self._ready_at[item] = 0
+
+    def unmet(self, program: Program, objects: Objects) -> str | None:
+        """Let a process work until each item is finished or dead-lettered."""
+        left = len(self._ready_at) - len(entries_of(objects, DEAD))
+        program.drain(left)
+        return f"{left} items are neither finished nor dead-lettered" if left else None
