@@ -15,7 +15,7 @@ from typing import TypeVar, cast
 from msgspec.structs import replace
 
 from paxos.errors import MisuseError
-from paxos.heartbeat import NEVER, NOBODY, HeartbeatNode, Heartbeats, Leader
+from paxos.heartbeat import NEVER, NOBODY, HeartbeatNode, Leader
 from paxos.messages import NOTHING_CHOSEN, Heartbeat
 from paxos.proof.rules.breakage import AnyMachine, AnyNode
 from paxos.proof.scenario.commands import Timer
@@ -30,6 +30,9 @@ CHALLENGE, ROUND, LEADER, PERSIST, SETTLE = "challenge", "round", "leader", "per
 ANSWER = "answer-of-"
 """Prefix of a timer name, followed by a member's ID. That member's heartbeat reply expires."""
 
+_FIELDS = {CHALLENGE: "waits_until", ROUND: "round_at", PERSIST: "persist_due"}
+"""The timers whose deadline is a field of `Heartbeats`."""
+
 
 def normalised(node: HeartbeatNode[str]) -> HeartbeatNode[str]:
     """Return the node with each deadline reduced to pending, expired or unset."""
@@ -37,25 +40,19 @@ def normalised(node: HeartbeatNode[str]) -> HeartbeatNode[str]:
     ballot, since, until = beats.followed
     if EXPIRED < since < NEVER:
         since = NOW
-    return replace(
-        node,
-        heartbeats=replace(
-            beats,
-            waits_until=_class_of(beats.waits_until),
-            followed=Leader(ballot, since, _class_of(until)),
-            round_at=_class_of(beats.round_at),
-            persist_due=_class_of(beats.persist_due),
-            answers=tuple((member, _class_of(until)) for member, until in beats.answers),
-            heard=Heartbeat(beats.heard.leading, EXPIRED),
-            attempt=0,  # it only makes backoffs longer
-        ),
+    beats = replace(
+        beats,
+        followed=Leader(ballot, since, _class_of(until)),
+        answers=tuple((member, _class_of(until)) for member, until in beats.answers),
+        heard=Heartbeat(beats.heard.leading, EXPIRED),
+        attempt=0,  # it only makes backoffs longer
+        **{field: _class_of(getattr(beats, field)) for field in _FIELDS.values()},
     )
+    return replace(node, heartbeats=beats)
 
 
 def _class_of(instant: float) -> float:
-    if instant == NEVER:
-        return NEVER
-    return PENDING if instant > NOW else EXPIRED
+    return NEVER if instant == NEVER else PENDING if instant > NOW else EXPIRED
 
 
 def timers(node: HeartbeatNode[str]) -> tuple[str, ...]:
@@ -70,14 +67,22 @@ def timers(node: HeartbeatNode[str]) -> tuple[str, ...]:
         PERSIST: beats.persist_due == PENDING,
         SETTLE: beats.followed.since == NOW,
     }
-    for member, until in beats.answers:
-        armed[ANSWER + member] = until == PENDING
+    armed |= {ANSWER + member: until == PENDING for member, until in beats.answers}
     return tuple(name for name, is_armed in armed.items() if is_armed)
 
 
 def fired(node: HeartbeatNode[str], name: str) -> HeartbeatNode[str]:
     """Return the node with this timer, and no other, due now."""
-    return replace(node, heartbeats=_due(node.heartbeats, name))
+    beats = node.heartbeats
+    if name in _FIELDS:
+        beats = replace(beats, **{_FIELDS[name]: NOW})
+    elif name == LEADER:
+        beats = replace(beats, followed=beats.followed._replace(until=NOW))
+    elif name.startswith(ANSWER):
+        beats = beats.count({**dict(beats.answers), name.removeprefix(ANSWER): NOW})
+    elif beats.followed != NOBODY:  # a scenario may fire `SETTLE` after the leader is gone
+        beats = replace(beats, followed=beats.followed._replace(since=EXPIRED))
+    return replace(node, heartbeats=beats)
 
 
 def fire(machine: M, command: Timer) -> M:
@@ -102,16 +107,3 @@ def _with_node(machine: M, node: HeartbeatNode[str]) -> M:
 
 def _real(machine: object) -> AnyMachine:
     return cast("AnyMachine", machine)  # only single-decree clusters use abstract time
-
-
-def _due(beats: Heartbeats, name: str) -> Heartbeats:
-    instants = {CHALLENGE: "waits_until", ROUND: "round_at", PERSIST: "persist_due"}
-    if name in instants:
-        return replace(beats, **{instants[name]: NOW})
-    if name == LEADER:
-        return replace(beats, followed=beats.followed._replace(until=NOW))
-    if name == SETTLE:  # a scenario may fire it after the leader is gone
-        settled = beats.followed._replace(since=EXPIRED)
-        return beats if beats.followed == NOBODY else replace(beats, followed=settled)
-    member = name.removeprefix(ANSWER)
-    return beats.count({**dict(beats.answers), member: NOW})

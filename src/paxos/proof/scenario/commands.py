@@ -236,20 +236,15 @@ class Crash(OfNode):
         if rest and rest[0] in ("opening", "step"):
             moment = {rest[0]: parse_count("".join(rest[1:2]))}
             rest = rest[2:]
-        return cls(parse_node_id(words[1]), _parse_ending(rest), **moment)
+        node_id, how = parse_node_id(words[1]), " ".join(rest) or "kill"
+        if how not in _ENDINGS:
+            endings = "kill, kill unwritten, power, power new or power torn"
+            raise MisuseError(f"{how!r} is not a crash: use {endings}")
+        return cls(node_id, _ENDINGS[how], **moment)
 
 
-_SPELLED_OUT = {"kill written": Ending.KILL_WRITTEN, "power old": Ending.POWER_OLD}
-
-
-def _parse_ending(words: Sequence[str]) -> Ending:
-    how = " ".join(words) or "kill"
-    try:
-        return _SPELLED_OUT.get(how) or Ending(how)
-    except ValueError:
-        raise MisuseError(
-            f"{how!r} is not a crash: use kill, kill unwritten, power, power new or power torn"
-        ) from None
+_ENDINGS = {ending.value: ending for ending in Ending}
+_ENDINGS |= {"kill written": Ending.KILL_WRITTEN, "power old": Ending.POWER_OLD}
 
 
 class Tear(OfNode):
@@ -425,14 +420,11 @@ Macro: TypeAlias = (
 
 
 def _parse_links(word: str) -> tuple[Link, ...]:
-    one, arrow, other = word.partition(">")
-    if arrow:
-        return ((parse_node_id(one), parse_node_id(other)),)
-    one, dash, other = word.partition("-")
-    if not dash:
+    is_one_way = ">" in word
+    if not is_one_way and "-" not in word:
         raise MisuseError(f"{word!r} is not a link: write A>B for one way, A-B for both")
-    one, other = parse_node_id(one), parse_node_id(other)
-    return ((one, other), (other, one))
+    one, other = map(parse_node_id, word.split(">" if is_one_way else "-", 1))
+    return ((one, other),) if is_one_way else ((one, other), (other, one))
 
 
 FORMS: dict[str, type[Instruction]] = {

@@ -201,10 +201,8 @@ class Narrator:
         """Record an event."""
         self._noted.append(event)
         if isinstance(event, SaveBegan | SaveEnded | SaveFailed):
-            line: str | None = self._line_of_persist(event)
-        else:
-            line = self._line(event)
-        if line is not None:
+            self._lines.append(self._line_of_persist(event))
+        elif line := self._line(event):
             self._lines.append(line)
 
     def take(self) -> list[str]:
@@ -227,8 +225,7 @@ class Narrator:
         """Describe a persist: in one line if it completes immediately, otherwise in two."""
         node_id = event.node_id
         if isinstance(event, SaveBegan):
-            what = text_of_durable(event.state, self._on_disk.get(node_id))
-            self._begun[node_id] = what
+            what = self._begun[node_id] = text_of_durable(event.state, self._on_disk.get(node_id))
             return f"{node_id} begins to save: {what}"
         what = self._begun.pop(node_id)
         ends_at_once = self._lines[-1:] == [f"{node_id} begins to save: {what}"]
@@ -239,7 +236,7 @@ class Narrator:
         self._on_disk[node_id] = event.state
         return f"{node_id} {'saves' if ends_at_once else 'has saved'}: {what}"
 
-    def _line(self, event: TraceEvent) -> str | None:
+    def _line(self, event: TraceEvent) -> str | None:  # noqa: C901 - a case for each event
         match event:
             case Left(envelope):
                 return text_of_envelope(envelope)
@@ -252,8 +249,11 @@ class Narrator:
             case Crashed(node_id):
                 what = self._begun.pop(node_id, None)
                 return f"{node_id} is down" + (f", amid saving: {what}" if what else "")
-            case Damaged(node_id, how):
-                return self._damaged(node_id, how)
+            case Damaged(node_id, "rot"):
+                return f"the newest state on the disk of {node_id} rots"
+            case Damaged(node_id):
+                self._on_disk.pop(node_id, None)
+                return f"the disk of {node_id} is lost, and a new one is made"
             case Restarted(node_id, state):
                 self._on_disk[node_id] = state
                 return f"{node_id} is up again; its disk held: {text_of_durable(state)}"
@@ -263,12 +263,6 @@ class Narrator:
                 return f"BROKEN {invariant}: {sentence}"
             case _:
                 return None
-
-    def _damaged(self, node_id: str, how: str) -> str:
-        if how == "rot":
-            return f"the newest state on the disk of {node_id} rots"
-        self._on_disk.pop(node_id, None)
-        return f"the disk of {node_id} is lost, and a new one is made"
 
 
 def _identity_of(event: TraceEvent) -> tuple[type, object] | None:

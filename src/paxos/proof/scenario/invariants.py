@@ -10,7 +10,7 @@ condition has not exercised the invariant.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 from itertools import combinations
 from typing import Any, TypeAlias
@@ -69,10 +69,15 @@ class Moment(Immutable):
     before: Facts
     new: Fact
 
+    def sent(self, kind: Any, by: str | None = None) -> list[Any]:
+        """Return the earlier messages of a type or union, from any node or from this one."""
+        sent = (fact for fact in self.before if isinstance(fact, Sent))
+        return [f.message for f in sent if isinstance(f.message, kind) and by in (None, f.sender)]
+
     @property
-    def all(self) -> list[Fact]:
-        """All facts, including the new one."""
-        return [*self.before, self.new]
+    def message(self) -> Any:
+        """The new fact's message or, if it has none, the fact itself."""
+        return about(self.new)
 
 
 class Invariant(Immutable):
@@ -118,103 +123,79 @@ def _is_own(kind: type[Any]) -> Callable[[Fact, Fact], bool]:
 
 
 def _sender(fact: Fact) -> str:
-    return fact.sender if isinstance(fact, Sent) else ""
-
-
-def _votes(facts: Facts) -> Iterator[tuple[str, Proposal[str]]]:
-    for fact in facts:
-        if isinstance(fact, Sent) and isinstance(fact.message, Accepted):
-            yield fact.sender, fact.message.proposal
+    return fact.sender if isinstance(fact, Sent) else fact.node_id
 
 
 def chosen_proposals(quorums: Quorums, facts: Facts) -> list[Proposal[str]]:
     """Return the proposals accepted by a phase-2 quorum, whether or not any node knows it."""
     voters: dict[Proposal[str], set[str]] = {}
-    for voter, proposal in _votes(facts):
-        voters.setdefault(proposal, set()).add(voter)
-    return sorted(
-        (proposal for proposal, who in voters.items() if quorums.has_phase2(who)),
-        key=lambda proposal: (proposal.id, proposal.value),
-    )
+    for fact in facts:
+        if isinstance(fact, Sent) and isinstance(fact.message, Accepted):
+            voters.setdefault(fact.message.proposal, set()).add(fact.sender)
+    chosen = [proposal for proposal, who in voters.items() if quorums.has_phase2(who)]
+    return sorted(chosen, key=lambda proposal: (proposal.id, proposal.value))
 
 
 def _agreement(moment: Moment) -> str | None:
-    decided = chosen_proposals(moment.quorums, moment.all)
-    decided += [fact.proposal for fact in moment.all if isinstance(fact, Learned)]
-    for one, other in combinations(decided, 2):
+    facts = [*moment.before, moment.new]
+    learned = [fact.proposal for fact in facts if isinstance(fact, Learned)]
+    for one, other in combinations(chosen_proposals(moment.quorums, facts) + learned, 2):
         if one.value != other.value:
             return f"{one.value!r} is chosen under {one.id}, and {other.value!r} under {other.id}"
     return None
 
 
 def _chosen_twice(moment: Moment) -> bool:
-    return len({p.id for p in chosen_proposals(moment.quorums, moment.all)}) > 1
-
-
-def _proposals(facts: Facts) -> list[Proposal[str]]:
-    return [about(fact).proposal for fact in facts if isinstance(about(fact), Accept | Accepted)]
+    return len({p.id for p in chosen_proposals(moment.quorums, [*moment.before, moment.new])}) > 1
 
 
 def _validity(moment: Moment) -> str | None:
-    wanted = {fact.value for fact in moment.before if isinstance(fact, Proposed)}
-    value = about(moment.new).proposal.value
-    return (
-        None if value in wanted else f"{_sender(moment.new)} sends {value!r}, which nobody proposed"
-    )
+    value = moment.message.proposal.value
+    if any(isinstance(fact, Proposed) and fact.value == value for fact in moment.before):
+        return None
+    return f"{_sender(moment.new)} sends {value!r}, which nobody proposed"
 
 
 def _choice_of_two(moment: Moment) -> bool:
     """Whether the new fact is a vote for one value after a different value was proposed."""
-    values = {proposal.value for proposal in _proposals(moment.before)}
-    return any(values - {proposal.value} for _, proposal in _votes([moment.new]))
+    new, values = moment.message, {old.proposal.value for old in moment.sent(Accept | Accepted)}
+    return bool(values - {new.proposal.value}) and isinstance(new, Accepted)
 
 
 def _one_value_an_id(moment: Moment) -> str | None:
-    proposal = about(moment.new).proposal
-    for other in _proposals(moment.before):
+    proposal = moment.message.proposal
+    for other in (message.proposal for message in moment.sent(Accept | Accepted)):
         if other.id == proposal.id and other.value != proposal.value:
             return f"{other.value!r} and {proposal.value!r} are proposed under one ID, {other.id}"
     return None
 
 
-def _voted_twice_under_one_id(moment: Moment) -> bool:
-    before = [proposal for _, proposal in _votes(moment.before)]
-    return any(proposal in before for _, proposal in _votes([moment.new]))
-
-
 def _promise_kept(moment: Moment) -> str | None:
-    for voter, proposal in _votes([moment.new]):
-        for fact in moment.before:
-            promise = about(fact)
-            if isinstance(promise, Promise) and _sender(fact) == voter and promise.id > proposal.id:
-                return f"{voter} promised {promise.id}, and afterwards votes for {proposal.id}"
+    vote, voter = moment.message, _sender(moment.new)
+    for promise in moment.sent(Promise, voter) if isinstance(vote, Accepted) else ():
+        if promise.id > vote.proposal.id:
+            return f"{voter} promised {promise.id}, and afterwards votes for {vote.proposal.id}"
     return None
 
 
 def _promise_tells_all(moment: Moment) -> str | None:
-    promise, sender = about(moment.new), _sender(moment.new)
-    for voter, proposal in _votes(moment.before):
-        if voter == sender and _id_of(promise.accepted) < proposal.id < promise.id:
-            return (
-                f"{voter} voted for {proposal.id}, and its promise of {promise.id} does not tell of"
-                " it"
-            )
+    promise, voter = moment.message, _sender(moment.new)
+    for id in (vote.proposal.id for vote in moment.sent(Accepted, voter)):
+        if _id_of(promise.accepted) < id < promise.id:
+            return f"{voter} voted for {id}, and its promise of {promise.id} does not tell of it"
     return None
+
+
+def _learns_what_is_chosen(moment: Moment) -> str | None:
+    claim, who = moment.message.proposal, _sender(moment.new)
+    if claim in chosen_proposals(moment.quorums, moment.before):
+        return None
+    belief = f"{claim.value!r} is chosen under {claim.id}"
+    return f"{who} believes that {belief}, and no quorum voted for that"
 
 
 def _id_of(vote: Proposal[str] | NothingAccepted) -> ProposalID:
     return NO_PROPOSAL if vote is NOTHING_ACCEPTED else vote.id
-
-
-def _learns_what_is_chosen(moment: Moment) -> str | None:
-    claim = about(moment.new)
-    if claim.proposal in chosen_proposals(moment.quorums, moment.before):
-        return None
-    who = claim.node_id if isinstance(claim, Learned) else _sender(moment.new)
-    return (
-        f"{who} believes that {claim.proposal.value!r} is chosen under {claim.proposal.id}, "
-        "and no quorum voted for that"
-    )
 
 
 def _durable_first(moment: Moment) -> str | None:
@@ -242,7 +223,7 @@ DURABLE_FIRST = Invariant(
     "A vote is sent.",
     kinds=(Prepare, Promise, Accepted),
     broken_by=_durable_first,
-    reached_by=lambda moment: isinstance(about(moment.new), Accepted),
+    reached_by=lambda moment: isinstance(moment.message, Accepted),
 )
 """The only invariant that depends on the disk. Facts compare equal regardless of the disk, so even
 a duplicate message can violate it.
@@ -277,7 +258,7 @@ INVARIANTS: tuple[Invariant, ...] = (
         kinds=(Accept, Accepted),
         by=_is_any(Accept, Accepted),
         broken_by=_one_value_an_id,
-        reached_by=_voted_twice_under_one_id,
+        reached_by=lambda moment: moment.message in moment.sent(Accepted),
     ),
     Invariant(
         "promise-kept",
@@ -287,7 +268,7 @@ INVARIANTS: tuple[Invariant, ...] = (
         kinds=(Accepted, Nack),
         by=_is_own(Promise),
         broken_by=_promise_kept,
-        reached_by=lambda moment: isinstance(about(moment.new), Nack),
+        reached_by=lambda moment: isinstance(moment.message, Nack),
     ),
     Invariant(
         "promise-tells-all",
@@ -297,7 +278,7 @@ INVARIANTS: tuple[Invariant, ...] = (
         kinds=(Promise,),
         by=_is_own(Accepted),
         broken_by=_promise_tells_all,
-        reached_by=lambda moment: about(moment.new).accepted is not NOTHING_ACCEPTED,
+        reached_by=lambda moment: moment.message.accepted is not NOTHING_ACCEPTED,
     ),
     Invariant(
         "learns-what-is-chosen",

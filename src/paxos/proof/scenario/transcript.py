@@ -20,7 +20,6 @@ from __future__ import annotations
 import difflib
 import shlex
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import replace
 from importlib import resources
 from itertools import groupby
 from typing import TypeVar
@@ -89,9 +88,7 @@ def rewrite(blocks: Iterable[Block], play: Callable[[Line], Iterable[str]]) -> l
     to the message.
     """
     return [
-        replace(
-            block, output=tuple(said for line in block.commands for said in numbered(line, play))
-        )
+        Block(block.lines, tuple(said for line in block.commands for said in numbered(line, play)))
         for block in blocks
     ]
 
@@ -130,9 +127,5 @@ def write(opening: object, commands: Iterable[object], comment: str = "") -> str
 def shipped() -> dict[str, str]:
     """Return the text of each built-in scenario, by name, in reading order."""
     directory = resources.files("paxos.proof.scenario") / "files"
-    found = {
-        entry.name.removesuffix(SUFFIX): entry.read_text(encoding="utf-8")
-        for entry in directory.iterdir()
-        if entry.name.endswith(SUFFIX)
-    }
-    return dict(sorted(found.items()))
+    found = [entry for entry in directory.iterdir() if entry.name.endswith(SUFFIX)]
+    return dict(sorted((e.name.removesuffix(SUFFIX), e.read_text(encoding="utf-8")) for e in found))

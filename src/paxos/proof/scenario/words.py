@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, cast
 
 from paxos.errors import MisuseError
-from paxos.heartbeat import NOBODY, HeartbeatNode, Stance
+from paxos.heartbeat import NOBODY, HeartbeatNode, Heartbeats, Stance
 from paxos.messages import (
     NO_PROPOSAL,
     NO_VALUE,
@@ -35,9 +35,9 @@ from paxos.messages import (
     ProposalID,
     Request,
 )
-from paxos.node import DurableState, Node, Phase
+from paxos.node import DurableState, Phase
 from paxos.proof.rules.breakage import AnyNode
-from paxos.proof.scenario.cluster import CLUSTER_NAME, FIRST_INCARNATION
+from paxos.proof.scenario.cluster import CLUSTER_NAME, FIRST_INCARNATION, plain_node
 
 MAX_VALUE_BYTES = 1024
 """The maximum size of a value in a scenario, in UTF-8 bytes. It easily fits one slot of a store."""
@@ -136,6 +136,10 @@ def text_of_accepted(accepted: Proposal[str] | NothingAccepted) -> str:
     return "nothing" if accepted is NOTHING_ACCEPTED else text_of_proposal(accepted)
 
 
+def _parse_accepted(word: str) -> Proposal[str] | NothingAccepted:
+    return NOTHING_ACCEPTED if word == "nothing" else parse_proposal(word)
+
+
 # Forms. A form is the syntax of a line: keywords, FIELDS in capitals, and choices such as a|b.
 
 
@@ -168,10 +172,7 @@ _FIELDS: dict[str, tuple[Callable[[Any], str], Callable[[str], Any]]] = {
     "ID": (str, parse_id),
     "ID|none": (str, lambda word: NO_PROPOSAL if word == "none" else parse_id(word)),
     "PROPOSAL": (text_of_proposal, parse_proposal),
-    "nothing|PROPOSAL": (
-        text_of_accepted,
-        lambda word: NOTHING_ACCEPTED if word == "nothing" else parse_proposal(word),
-    ),
+    "nothing|PROPOSAL": (text_of_accepted, _parse_accepted),
     "VALUE": (text_of_value, parse_value),
     "SECONDS": (text_of_seconds, parse_seconds),
     "AHEAD": (text_of_seconds, parse_seconds),
@@ -309,14 +310,9 @@ def text_of_durable(state: DurableState[str], before: DurableState[str] | None =
     return ", ".join(parts) or "nothing"
 
 
-def text_of_node(node: AnyNode) -> str:
+def text_of_node(whole: AnyNode) -> str:
     """Describe the state of a node: its promise, vote and proposal, and what it has learned."""
-    if isinstance(node, HeartbeatNode):
-        return f"{_text_of_roles(node.node)}, {_text_of_stance(node)}"
-    return _text_of_roles(node)
-
-
-def _text_of_roles(node: Node[str]) -> str:
+    node = plain_node(whole)
     acceptor, proposer, learner = node.acceptor, node.proposer, node.learner
     parts = [f"promised {acceptor.promised}", f"accepted {text_of_accepted(acceptor.accepted)}"]
     if proposer.value is not NO_VALUE:
@@ -333,15 +329,15 @@ def _text_of_roles(node: Node[str]) -> str:
         parts.append(f"counts {votes}")
     if learner.chosen is not NOTHING_CHOSEN:
         parts.append(f"knows that {text_of_proposal(learner.chosen)} is chosen")
+    if isinstance(whole, HeartbeatNode):
+        parts.append(_text_of_stance(whole.heartbeats))
     return ", ".join(parts)
 
 
-def _text_of_stance(node: HeartbeatNode[str]) -> str:
-    beats = node.heartbeats
-    if beats.stance is Stance.FOLLOWING and beats.followed != NOBODY:
-        return f"follows {beats.leader}"
+def _text_of_stance(beats: Heartbeats) -> str:
+    following = "hears no leader" if beats.followed == NOBODY else f"follows {beats.leader}"
     return {
-        Stance.FOLLOWING: "hears no leader",
+        Stance.FOLLOWING: following,
         Stance.ASKING: "asks to lead",
         Stance.CHALLENGING: f"challenges with {beats.ballot}",
         Stance.LEADING: f"leads with {beats.ballot}",

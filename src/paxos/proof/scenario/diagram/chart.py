@@ -7,11 +7,10 @@ was sent to the place where it arrived.
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections import defaultdict, deque
+from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass
-from itertools import pairwise
-from typing import Literal, TypeAlias
+from itertools import count, pairwise
 
 from paxos.errors import MisuseError
 from paxos.immutable import Immutable
@@ -19,7 +18,6 @@ from paxos.messages import (
     NO_PROPOSAL,
     Envelope,
     EnvelopeRefused,
-    Event,
     Heartbeat,
     HeartbeatAnswer,
     Message,
@@ -51,8 +49,6 @@ from paxos.proof.scenario.words import (
     text_of_message,
     text_of_proposal,
 )
-
-Tone: TypeAlias = Literal["input", "event", "chosen", "trouble", "down", "up"]
 
 
 @dataclass
@@ -87,11 +83,11 @@ class Arrow:
 
 @dataclass
 class Bar:
-    """A disk write, or a period in which a node is down."""
+    """A disk write."""
 
     node_id: str
     began: int
-    text: str = "down"
+    text: str
     """The change on the disk."""
 
     ended: int | None = None
@@ -101,6 +97,8 @@ class Bar:
 
 DONE = "done"
 
+_FATES = {SaveEnded: DONE, SaveFailed: "failed", Crashed: "cut short by a crash"}
+
 
 class Remark(Immutable):
     """An event at one node."""
@@ -108,22 +106,23 @@ class Remark(Immutable):
     place: int
     node_id: str
     text: str
-    tone: Tone
+    kind: str
+    """A class of `picture.css`."""
+
     full: str
     detail: str = ""
     """Optional detail that follows the text."""
 
 
 class Chart:
-    """The steps, arrows, disk writes, notes and outages of a run, each in order of their start.
+    """The steps, arrows, disk writes and notes of a run, each in order of their start.
 
     Raises `MisuseError` if the events are not a complete run.
     """
 
     def __init__(self, cluster: ClusterModel, happenings: Iterable[TraceEvent]) -> None:
         """Build the chart in one pass over the events."""
-        self.cluster = cluster
-        self.happenings = tuple(happenings)
+        self.cluster, self.happenings = cluster, tuple(happenings)
         self.columns = cluster.proposers + cluster.members
         """The nodes in drawing order. Those that only propose come first."""
 
@@ -131,115 +130,92 @@ class Chart:
         self.arrows: list[Arrow] = []
         self.bars: list[Bar] = []
         self.notes: list[Remark] = []
-        self.outages: list[Bar] = []
-        self._in_flight: defaultdict[Envelope[Message[str]], deque[Arrow]] = defaultdict(deque)
-        self._last_left: dict[Envelope[Message[str]], int] = {}
+        self.breaches = [(at, e) for at, e in enumerate(self.happenings) if isinstance(e, Broke)]
+        """The invariant violations, each with its place."""
+
+        self._copies = defaultdict[Envelope[Message[str]], list[Arrow]](list)
         self._persists: dict[str, Bar] = {}
         self._disks: dict[str, DurableState[str]] = {}
-        self._down: dict[str, Bar] = {}
         for place, happening in enumerate(self.happenings):
-            self._read(place, happening)
+            if isinstance(happening, Left | Arrived | Lost):
+                self._read_message(place, happening)
+            else:
+                self._read_disk(place, happening)
+            if note := _note(place, happening):
+                self.notes.append(note)
         self.arrows.sort(key=lambda arrow: arrow.left)
-
-    @property
-    def breaches(self) -> list[tuple[int, Broke]]:
-        """The invariant violations, each with its place."""
-        return [(at, event) for at, event in enumerate(self.happenings) if isinstance(event, Broke)]
-
-    def ballots(self) -> list[ProposalID]:
-        """Return the ballots of all messages, lowest first."""
-        found = {ballot_of(arrow.envelope.message) for arrow in self.arrows}
-        return sorted(found - {NO_PROPOSAL})
 
     def step_at(self, place: int) -> ChartStep:
         """Return the step to which this place belongs."""
         return self.steps[bisect_right(self.steps, place, key=lambda step: step.first) - 1]
 
-    def _read(self, place: int, happening: TraceEvent) -> None:
-        match happening:
-            case Commanded(command) if type(command) in _INPUTS:
-                tone, about = _INPUTS[type(command)]
-                verb, node_id, *rest = split_words(str(command))
-                self._note(place, node_id, about + " ".join([verb, *rest]), tone, str(command))
-            case Left(envelope):
-                arrow = Arrow(envelope, place)
-                self.arrows.append(arrow)
-                self._in_flight[envelope].append(arrow)
-                self._last_left[envelope] = place
-            case Arrived(envelope):
-                self._arrive(place, envelope)
-            case Lost(envelope) if self._in_flight[envelope]:
-                self._in_flight[envelope].popleft().lost = place  # it may be sent again
-            case SaveBegan(node_id, state):
-                bar = Bar(node_id, place, text_of_durable(state, self._disks.get(node_id)))
-                self.bars.append(bar)
-                self._persists[node_id] = bar
-            case SaveEnded(node_id, state):
-                if node_id not in self._persists:
-                    raise MisuseError(
-                        f"a disk write of {node_id} finishes but never started: pass the whole run"
-                    )
-                self._disks[node_id] = state
-                self._end_persist(place, node_id, DONE)
-            case Told(node_id, event):
-                self._note(place, node_id, *_event_text(event), str(event))
-            case _:
-                self._read_trouble(place, happening)
-
-    def _read_trouble(self, place: int, happening: TraceEvent) -> None:
-        """Read a crash, a restart or a disk failure."""
-        match happening:
-            case SaveFailed(node_id, error):
-                self._end_persist(place, node_id, "failed")
-                self._note(place, node_id, "disk fails", "trouble", str(error))
-            case Crashed(node_id, how):
-                self._end_persist(place, node_id, "cut short by a crash")
-                if node_id not in self._down:
-                    self._down[node_id] = Bar(node_id, place)
-                    self.outages.append(self._down[node_id])
-                self._note(place, node_id, f"crash: {how}", "down", f"crash: {how}")
-            case Restarted(node_id, state):
-                self._disks[node_id] = state
-                if node_id in self._down:
-                    self._down.pop(node_id).ended = place
-                found = f"finds {text_of_durable(state)}"
-                self._note(place, node_id, "restart", "up", f"restarts and {found}", found)
-            case StayedDown(node_id, error):
-                self._note(place, node_id, "stays down", "trouble", str(error), str(error))
-            case _:
-                pass  # already shown by its command or its effects
-
-    def _arrive(self, place: int, envelope: Envelope[Message[str]]) -> None:
-        if self._in_flight[envelope]:
-            self._in_flight[envelope].popleft().arrived = place
-        elif envelope in self._last_left:
-            self.arrows.append(Arrow(envelope, self._last_left[envelope], place, again=True))
+    def _read_message(self, place: int, event: Left | Arrived | Lost) -> None:
+        envelope, copies = event.envelope, self._copies[event.envelope]
+        oldest = next((it for it in copies if it.arrived is None and it.lost is None), None)
+        if isinstance(event, Left):
+            copies.append(Arrow(envelope, place))
+            self.arrows.append(copies[-1])
+        elif isinstance(event, Lost):
+            if oldest is not None:
+                oldest.lost = place  # it may be sent again
+        elif oldest is not None:
+            oldest.arrived = place
+        elif copies:
+            self.arrows.append(Arrow(envelope, copies[-1].left, place, again=True))
         else:
             raise MisuseError(f"{envelope} arrives but was never sent: pass the whole run")
 
-    def _end_persist(self, place: int, node_id: str, fate: str) -> None:
-        if node_id in self._persists:
-            bar = self._persists.pop(node_id)
-            bar.ended, bar.fate = place, fate
+    def _read_disk(self, place: int, event: TraceEvent) -> None:
+        if isinstance(event, SaveBegan):
+            change = text_of_durable(event.state, self._disks.get(event.node_id))
+            self._persists[event.node_id] = Bar(event.node_id, place, change)
+            self.bars.append(self._persists[event.node_id])
+        elif isinstance(event, SaveEnded | SaveFailed | Crashed):
+            if bar := self._persists.pop(event.node_id, None):
+                bar.ended, bar.fate = place, _FATES[type(event)]
+            elif isinstance(event, SaveEnded):
+                problem = f"a disk write of {event.node_id} finishes but never started"
+                raise MisuseError(f"{problem}: pass the whole run")
+        if isinstance(event, SaveEnded | Restarted):
+            self._disks[event.node_id] = event.state
 
-    def _note(
-        self, place: int, node_id: str, text: str, tone: Tone, full: str, detail: str = ""
-    ) -> None:
-        self.notes.append(Remark(place, node_id, text, tone, full, detail))
+
+def _note(place: int, happening: TraceEvent) -> Remark | None:
+    """Return the note for an event, unless an arrow, a bar or another event shows it."""
+    match happening:
+        case Commanded(command) if isinstance(command, _NOTED):
+            kind = "trouble" if isinstance(command, _DISK_FAULTS) else ""
+            about = "disk: " if kind or isinstance(command, commands.Free) else ""
+            verb, node_id, *rest = split_words(str(command))
+            return Remark(place, node_id, about + " ".join([verb, *rest]), kind, str(command))
+        case Told(node_id, ValueChosen(chosen) as event):
+            return Remark(place, node_id, f"chosen {text_of_proposal(chosen)}", "knows", str(event))
+        case Told(node_id, event):
+            kind = "trouble" if isinstance(event, EnvelopeRefused | Stopped) else ""
+            return Remark(place, node_id, str(event).partition(":")[0], kind, str(event))
+        case SaveFailed(node_id, error):
+            return Remark(place, node_id, "disk fails", "trouble", str(error))
+        case Crashed(node_id, how):
+            return Remark(place, node_id, f"crash: {how}", "crash", f"crash: {how}")
+        case Restarted(node_id, state):
+            found = f"finds {text_of_durable(state)}"
+            return Remark(place, node_id, "restart", "restart", f"restarts and {found}", found)
+        case StayedDown(node_id, error):
+            return Remark(place, node_id, "stays down", "trouble", str(error), str(error))
+        case _:
+            return None
 
 
 def _steps(happenings: tuple[TraceEvent, ...]) -> list[ChartStep]:
     """Return the steps of a run. Consecutive commands that stall disks form one step."""
     starts = [at for at, event in enumerate(happenings) if at == 0 or isinstance(event, Commanded)]
-    steps: list[ChartStep] = []
-    counted = 0
+    steps, numbers = list[ChartStep](), count(1)
     for first, end in pairwise([*starts, len(happenings)]):
         opening = happenings[first]
         command = opening.command if isinstance(opening, Commanded) else None
         text = "all nodes start" if command is None else str(command)
         if command is not None and not isinstance(command, commands.Hang):
-            counted += 1
-            steps.append(ChartStep(f"{counted}", first, end, text))
+            steps.append(ChartStep(f"{next(numbers)}", first, end, text))
         elif steps and not steps[-1].label:
             steps[-1].end = end
             steps[-1].text += f"; {text}"
@@ -258,32 +234,14 @@ def ballot_of(message: object) -> ProposalID:
 
 def label_of(message: Message[str]) -> str:
     """Return the contents of a message in a few words, for an arrow."""
-    match message:
-        case Heartbeat(leading):
-            return f"heartbeat {leading}" if leading.number else "may I lead?"
-        case HeartbeatAnswer(follows):
-            return f"follows {follows}" if follows.number else "sees no leader"
-        case _:
-            return text_of_message(message)
+    if isinstance(message, Heartbeat):
+        return f"heartbeat {message.leading}" if message.leading.number else "may I lead?"
+    if isinstance(message, HeartbeatAnswer):
+        return f"follows {message.follows}" if message.follows.number else "sees no leader"
+    return text_of_message(message)
 
 
-def _event_text(event: Event[str]) -> tuple[str, Tone]:
-    if isinstance(event, ValueChosen):
-        return f"chosen {text_of_proposal(event.proposal)}", "chosen"
-    is_trouble = isinstance(event, EnvelopeRefused | Stopped)
-    return str(event).partition(":")[0], "trouble" if is_trouble else "event"
-
-
-_INPUTS: dict[type, tuple[Tone, str]] = {
-    commands.ProposeValue: ("input", ""),
-    commands.Timeout: ("input", ""),
-    commands.Timer: ("input", ""),
-    commands.TickNode: ("input", ""),
-    commands.SetClock: ("input", ""),
-    commands.Hang: ("trouble", "disk: "),
-    commands.Free: ("input", "disk: "),
-    commands.Fail: ("trouble", "disk: "),
-    commands.Rot: ("trouble", "disk: "),
-    commands.Wipe: ("trouble", "disk: "),
-}
-"""The commands that get a note of their own, each with its tone and a prefix."""
+_INPUTS = (commands.ProposeValue, commands.Timeout, commands.Timer, commands.TickNode)
+_DISK_FAULTS = (commands.Hang, commands.Fail, commands.Rot, commands.Wipe)
+_NOTED = (*_INPUTS, commands.SetClock, *_DISK_FAULTS, commands.Free)
+"""The commands that get a note of their own."""

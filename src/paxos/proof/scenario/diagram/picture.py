@@ -9,6 +9,7 @@ from __future__ import annotations
 import math
 import textwrap
 import unicodedata
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import cache
@@ -28,13 +29,14 @@ HEAD, FOOT = 30, 30
 
 PHASES = {"Prepare": 1, "Promise": 1, "Accept": 2, "Accepted": 2}
 FAULTS = ("crash", "restart", "trouble")
+
+IMPORTANT = (*FAULTS, "vote")
 GLYPHS = {"knows": "M-4 0l3 3 5-6", "crash": "M-3-3l6 6m0-6l-6 6", "restart": "M-4 2l4-5 4 5"}
 DISK = "M14-5a5 2.2 0 0 0 10 0a5 2.2 0 0 0-10 0v9a5 2.2 0 0 0 10 0v-9"
 LEGEND = (
     "Thin arrow: phase 1. Thick arrow: phase 2. Dotted arrow: in flight, or lost if it ends in a"
     " cross. Cylinder: disk write. Dotted line: the node is down."
 )
-
 
 Outage: TypeAlias = tuple[str, int, int | None]
 """A node, the step of its crash, and the step of its restart."""
@@ -106,6 +108,7 @@ class Picture:
     arrows: list[PictureArrow] = field(default_factory=list[PictureArrow])
     marks: list[PictureMark] = field(default_factory=list[PictureMark])
     milestones: list[Milestone] = field(default_factory=list[Milestone])
+
     outages: list[Outage] = field(default_factory=list[Outage])
 
     @property
@@ -124,11 +127,9 @@ class Picture:
         below = [line for note in (*notes, LEGEND) for line in textwrap.wrap(note, self.width // 8)]
         top = 16 + 26 * len(heading)
         bottom = top + self.height + 22
+        root = f'xmlns="http://www.w3.org/2000/svg" {self._frame(bottom + 18 * len(below))}'
         lines = [
-            (
-                f'<svg xmlns="http://www.w3.org/2000/svg" {self._frame(bottom + 18 * len(below))}'
-                f' role="img"><title>{_safe(title)}</title><desc>{_safe(description)}</desc>'
-            ),
+            f'<svg {root} role="img">{_tooltip(title)}<desc>{_safe(description)}</desc>',
             f'<style>{stylesheet()}</style><rect class="ground" width="100%" height="100%"/>',
             *(_text(line, 12, 30 + 26 * i, "heading") for i, line in enumerate(heading)),
             f'<g transform="translate(0 {top})">{_Drawing(self).body()}</g>',
@@ -285,14 +286,11 @@ class _Drawing:
     def _marks(self) -> Iterator[str]:
         """Draw the dots. The current step and the important events get their labels first."""
         picture = self.picture
-        pull: dict[tuple[str, int], float] = {}  # the side on which the arrows of a dot are
+        pull = defaultdict[tuple[str, int], float](float)  # the side of a dot's arrows
         for arrow in picture.arrows:
             down = self.y[arrow.recipient] - self.y[arrow.sender]
-            for end, side in (
-                ((arrow.sender, arrow.sent), down),
-                ((arrow.recipient, arrow.end), -down),
-            ):
-                pull[end] = pull.get(end, 0) + side
+            pull[arrow.sender, arrow.sent] += down
+            pull[arrow.recipient, arrow.end] -= down
         marks = [mark for mark in picture.marks if mark.step >= picture.first]
         if picture.first > 1:  # one tick for each pixel that has an earlier event
             earlier = (mark for mark in picture.marks if mark.step < picture.first)
@@ -300,17 +298,9 @@ class _Drawing:
             label = shortened(f"steps 1-{picture.first - 1}", self.compressed, picture.font)
             yield f'<path class="ticks" d="{"".join(ticks)}"/>'
             yield _text(label, self.left + self.compressed / 2, HEAD - 12)
-        taken: list[tuple[float, float, float]] = []
-        labels = {
-            mark: self._label(mark, above=pull.get((mark.node_id, mark.step), 1) > 0, taken=taken)
-            for mark in sorted(
-                marks,
-                key=lambda m: (
-                    m.step != picture.current,
-                    m.kind not in (*FAULTS, "vote"),
-                ),
-            )
-        }
+        taken: list[tuple[float, ...]] = []  # the center and the half width of each label
+        ranked = sorted(marks, key=lambda m: (m.step != picture.current, m.kind not in IMPORTANT))
+        labels = {m: self._label(m, pull.get((m.node_id, m.step), 1) > 0, taken) for m in ranked}
         for mark in marks:
             inside = f'{_tooltip(mark.tooltip or mark.label)}<circle r="{self.radius:.1f}"/>'
             if mark.kind in GLYPHS and self.radius > 6:
@@ -326,9 +316,7 @@ class _Drawing:
                 data_node=mark.node_id,
             )
 
-    def _label(
-        self, mark: PictureMark, *, above: bool, taken: list[tuple[float, float, float]]
-    ) -> str:
+    def _label(self, mark: PictureMark, above: bool, taken: list[tuple[float, ...]]) -> str:
         """Return the longest form of a label that fits above or below its dot, or nothing."""
         size, x, y = self.picture.font, self.x(mark.step), self.y[mark.node_id]
         if self.is_dense and mark.step != self.picture.current and mark.kind not in FAULTS:

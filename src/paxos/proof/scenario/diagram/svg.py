@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from paxos.messages import Accepted, Proposal
+from paxos.messages import NO_PROPOSAL, Accepted, Proposal
 from paxos.proof.scenario.cluster import FIRST_INCARNATION, ClusterModel
 from paxos.proof.scenario.diagram.chart import DONE, Chart, ballot_of, label_of
 from paxos.proof.scenario.diagram.picture import (
@@ -17,8 +17,6 @@ from paxos.proof.scenario.diagram.picture import (
 from paxos.proof.scenario.happenings import TraceEvent
 
 STEP_WIDTH = 76
-KINDS = {"chosen": "knows", "down": "crash", "up": "restart", "trouble": "trouble"}
-"""The kind of mark for each `Remark.tone`."""
 
 
 def svg(cluster: ClusterModel, happenings: Iterable[TraceEvent], title: str) -> str:
@@ -37,15 +35,22 @@ def svg(cluster: ClusterModel, happenings: Iterable[TraceEvent], title: str) -> 
     """
     chart = Chart(cluster, happenings)
     step = [n for n, s in enumerate(chart.steps, 1) for _ in range(s.first, s.end)]
-    ballots = {ballot: place for place, ballot in enumerate(chart.ballots())}
+    sent = {ballot_of(arrow.envelope.message) for arrow in chart.arrows} - {NO_PROPOSAL}
+    ballots = {ballot: place for place, ballot in enumerate(sorted(sent))}
     width = max(720, 120 + STEP_WIDTH * len(chart.steps))
     picture = Picture(chart.columns, ballots, len(chart.steps), width, row=104, font=13)
     picture.non_voters = cluster.proposers
     saved = {(bar.node_id, step[bar.ended or 0]) for bar in chart.bars if bar.fate == DONE}
+    down: dict[str, int] = {}  # the index of each outage that has not ended
     for note in chart.notes:
-        at, kind = step[note.place], KINDS.get(note.tone, "")
-        saves = (note.node_id, at) in saved
-        picture.marks.append(PictureMark(note.node_id, at, note.text, kind, None, saves, note.full))
+        node, at = note.node_id, step[note.place]
+        saves = (node, at) in saved
+        picture.marks.append(PictureMark(node, at, note.text, note.kind, None, saves, note.full))
+        if note.kind == "crash" and node not in down:
+            down[node] = len(picture.outages)
+            picture.outages.append((node, at, None))
+        elif note.kind == "restart" and (index := down.pop(node, None)) is not None:
+            picture.outages[index] = node, picture.outages[index][1], at
     for number, arrow in enumerate(chart.arrows):
         message, to = arrow.envelope.message, arrow.envelope.recipient
         label = label_of(message) + ", again" * arrow.again
@@ -54,19 +59,14 @@ def svg(cluster: ClusterModel, happenings: Iterable[TraceEvent], title: str) -> 
         trip = PictureArrow(f"{number}", *ends, "lost" if arrow.lost else "waiting", message, label)
         picture.arrows.append(trip._replace(fate="arrived") if arrow.arrived else trip)
         if arrow.arrived:
-            kind = "promise" * (trip.phase == 1)
-            saves = (to, end) in saved
+            kind, saves = "promise" * (trip.phase == 1), (to, end) in saved
             picture.marks.append(PictureMark(to, end, label, kind, ballot_of(message), saves))
     marked = {(mark.node_id, mark.step) for mark in picture.marks}
     picture.marks += [PictureMark(*where, "saves", saves=True) for where in sorted(saved - marked)]
-    for outage in chart.outages:
-        restart = None if outage.ended is None else step[outage.ended]
-        picture.outages.append((outage.node_id, step[outage.began], restart))
     picture.milestones += _decisions(chart, step)
     first = {breach.invariant: step[place] for place, breach in reversed(chart.breaches)}
-    picture.milestones += [
-        Milestone(at, f"breaks {name}", name, is_bad=True) for name, at in first.items()
-    ]
+    for name, at in first.items():
+        picture.milestones.append(Milestone(at, f"breaks {name}", name, is_bad=True))
     notes = [
         f"Step {chart.step_at(place).label} breaks {breach.invariant}: {breach.sentence}."
         for place, breach in chart.breaches
