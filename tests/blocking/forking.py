@@ -62,6 +62,7 @@ def raises(kind):
 def objects_from_before_the_fork_work(cluster):
     hits, jobs = cluster.counter("hits"), cluster.queue[int]("jobs")
     lock, lead, take = cluster.lock("a"), cluster.election("b").lead(), jobs.take()
+    rwlock = cluster.rwlock("c")
     hits.add()
     started, unstarted = hits.watch(), hits.watch()
     assert next(started) == 1
@@ -73,7 +74,9 @@ def objects_from_before_the_fork_work(cluster):
         jobs.put(7)
         with take as job:
             assert job == 7
-        assert hits.get(stale=True) == 2
+        with rwlock.write():
+            cluster.transact(lambda tx: tx.queue[int]("jobs").put(8))
+        assert (jobs.pop(), hits.get(stale=True)) == (8, 2)
         cluster.check()
 
     wait_for(in_child(use))

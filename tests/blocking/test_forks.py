@@ -65,6 +65,18 @@ def test_a_client_reconnects_in_the_child(file):
         assert hits.add() == 3
 
 
+def test_a_child_holds_locks_under_its_own_pid_with_the_session_ttl_of_its_parent(file):
+    def hold():
+        with lock:
+            (holder,) = cluster.list_locks()[0].holders
+            return (holder.pid, cluster._inner._session_ttl) == (os.getpid(), 30)
+
+    with blocking.join(file, "A", session_ttl=30) as cluster:
+        with (lock := cluster.semaphore("gpu", limit=2)):
+            pass
+        assert status_of_child(hold) == 0
+
+
 def test_a_child_does_not_wait_for_a_dns_lookup_of_its_parent(monkeypatch):
     monkeypatch.setitem(dial._lookups, Address("localhost", 1), Future())
     assert status_of_child(lambda: not dial._lookups) == 0

@@ -36,7 +36,9 @@ async def reconnected(cluster: ObjectCluster, keep: list[object]) -> AsyncGenera
     client = LogClient(cluster.client._cluster, tls=cluster.client._tls)
     client.cluster_id = cluster.client.cluster_id
     async with client:
-        fresh = ObjectCluster(cluster._settings, client, None, cluster.timeout)
+        fresh = ObjectCluster(
+            cluster._settings, client, None, cluster.timeout, cluster._session_ttl
+        )
         # Dicts, locks and watches that were created before the fork refer to these three objects.
         # So each of them keeps its identity, and shares all attributes with its replacement.
         pairs = (cluster.client, client), (cluster.locks, fresh.locks), (cluster, fresh)

@@ -12,30 +12,16 @@ import threading
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from typing import Any, Generic, Protocol, TypeVar
-from weakref import WeakSet
 
 from paxos.blocking.green import NativeThread, Wakeup
-from paxos.durable.forks import keep_from_children
 from paxos.errors import MisuseError
+from paxos.runtime._driver.forks import private_loops
 
 T = TypeVar("T")
 
 CLOSED = "the cluster is closed: open it again"
 INTERRUPTED = "the cluster was closed during this call, which may have taken effect"
 FORKED = "this call or test cluster belongs to the process from which this one was forked"
-
-
-_loops: WeakSet[asyncio.AbstractEventLoop] = WeakSet()
-
-
-def _handles_of_loops() -> list[int]:
-    """Return the epoll and wakeup descriptors of running loops. asyncio has no API for this."""
-    names = "_selector", "_ssock", "_csock"
-    parts = [getattr(loop, name, None) for loop in _loops if loop.is_running() for name in names]
-    return [part.fileno() for part in parts if part is not None and hasattr(part, "fileno")]
-
-
-keep_from_children(_handles_of_loops)
 
 
 class ClosedError(MisuseError):
@@ -102,7 +88,7 @@ class LoopThread:
                 loop_factory=self._new_loop
             ) as runner:  # its exit cancels all tasks
                 self._loop = runner.get_loop()
-                _loops.add(self._loop)
+                private_loops.add(self._loop)
                 self._started.set()
                 if not self._is_ending:
                     runner.run(self._ending.wait())
