@@ -507,8 +507,8 @@ class QueueMaker(BlockingMaker):
 
     _async_class = async_cluster.QueueMaker
 
-    def __getitem__(self, item: type[V]) -> Callable[[str], Queue[V]]:
-        """Return a function that takes a name and returns the queue."""
+    def __getitem__(self, item: type[V]) -> async_cluster.QueueFactory[Queue[V]]:
+        """Return a function that takes a name and options, and returns the queue."""
         return self._wrap_maker(Queue, self._inner[item])
 
 
@@ -517,6 +517,24 @@ class Queue(Shared, Generic[V]):
     """A replicated first-in, first-out queue. Get one with `cluster.queue[str]("jobs")`."""
 
     _async_class = containers.Queue
+
+    def __init__(
+        self,
+        cluster: Calling,
+        name: str,
+        *,
+        max_attempts: int | None = None,
+        retry_delay: float | timedelta | None = None,
+        dead_letters: str | None = None,
+    ) -> None:
+        """Refer to the queue with this name. The options apply to what this handle takes."""
+        self._defer_init(
+            cluster,
+            name,
+            max_attempts=max_attempts,
+            retry_delay=retry_delay,
+            dead_letters=dead_letters,
+        )
 
     def put(
         self, item: V, *, delay: float | timedelta = 0, holding: HeldLock | None = None

@@ -53,12 +53,13 @@ class Blocking:
         if name != "_inner" or "_arguments" not in self.__dict__:
             raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}")
         types, kind = get_args(getattr(self, "__orig_class__", None)), self._async_class
-        self._inner = (kind[types] if types else kind)(*self._arguments)
+        self._inner = (kind[types] if types else kind)(*self._arguments, **self._options)
         return self._inner
 
-    def _defer_init(self, cluster: Blocking, *arguments: object) -> None:
+    def _defer_init(self, cluster: Blocking, *arguments: object, **options: object) -> None:
         """Store the arguments for the asynchronous object."""
         self._thread, self._arguments = cluster._thread, (cluster._inner, *arguments)
+        self._options = options
 
     def __repr__(self) -> str:
         return repr(self._inner)
@@ -100,7 +101,7 @@ class BlockingMaker(Blocking):
 
     def _wrap_maker(self, kind: type[B], make: Callable[..., object]) -> Callable[..., B]:
         """Return a function that wraps the results of `make` in this blocking class."""
-        return lambda *arguments: kind.around(make(*arguments), self._thread)
+        return lambda *args, **options: kind.around(make(*args, **options), self._thread)
 
 
 class Connected(Blocking):

@@ -263,7 +263,9 @@ def _forwardable(error: BaseException | None) -> BaseException | None:
         isinstance(error, Exception) and not isinstance(error, StopIteration | StopAsyncIteration)
     ):
         return error
-    return BlockEndedError(repr(error))
+    ended = BlockEndedError(repr(error))
+    ended.__cause__ = error  # `take` checks whether a signal caused it
+    return ended
 
 
 def _is_alive(thread: threading.Thread) -> bool:

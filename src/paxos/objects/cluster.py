@@ -10,7 +10,7 @@ from datetime import timedelta
 from functools import cached_property, partial
 from inspect import isawaitable
 from pathlib import Path
-from typing import Any, Never, TypeVar, cast
+from typing import Any, Never, Protocol, TypeVar, cast
 
 from paxos._compat import compatible
 from paxos.errors import MisuseError
@@ -39,6 +39,7 @@ from paxos.state_machine.errors import shown
 
 K = TypeVar("K")
 V = TypeVar("V")
+Q_co = TypeVar("Q_co", covariant=True)
 Info = TypeVar("Info", ObjectInfo, LockInfo)
 
 
@@ -56,12 +57,12 @@ class Maker:
         types = "str, int" if word == "dict" else "str"
         raise MisuseError(f"type parameters are required, as in cluster.{word}[{types}]({name!r})")
 
-    def _make(self, types: object) -> Callable[[str], Any]:
+    def _make(self, types: object) -> Callable[..., Any]:
         typed: Any = self.kind
         typed = typed[types]
 
-        def make(name: str) -> Shared:
-            shared: Shared = typed(self._cluster, name)
+        def make(name: str, **options: object) -> Shared:
+            shared: Shared = typed(self._cluster, name, **options)
             _ = shared.kind  # reject unsupported types early
             return shared
 
@@ -88,13 +89,28 @@ class SetMaker(Maker):
         return self._make(item)
 
 
+class QueueFactory(Protocol[Q_co]):
+    """The type of `cluster.queue[T]`."""
+
+    def __call__(
+        self,
+        name: str,
+        *,
+        max_attempts: int | None = None,
+        retry_delay: float | timedelta | None = None,
+        dead_letters: str | None = None,
+    ) -> Q_co:
+        """Return the queue with this name. `Queue` describes the options."""
+        ...
+
+
 class QueueMaker(Maker):
     """The type of `cluster.queue`."""
 
     kind = Queue
 
-    def __getitem__(self, item: type[V]) -> Callable[[str], Queue[V]]:
-        """Return a function that takes a name and returns the queue."""
+    def __getitem__(self, item: type[V]) -> QueueFactory[Queue[V]]:
+        """Return a function that takes a name and options, and returns the queue."""
         return self._make(item)
 
 
