@@ -17,19 +17,28 @@ from __future__ import annotations
 
 import random
 import threading
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Generator
 from datetime import timedelta
 from functools import cached_property
 from inspect import iscoroutine, iscoroutinefunction
 from pathlib import Path
-from typing import Any, Generic, TypeVar, overload
+from typing import Any, TypeVar
 
 from paxos._compat import compatible
-from paxos.blocking.base import Blocking, BlockingMaker, Connected
+from paxos.blocking.base import Blocking, Connected
+from paxos.blocking.containers import (
+    Counter,
+    Dict,
+    DictMaker,
+    Queue,
+    QueueMaker,
+    Set,
+    SetMaker,
+    Shared,
+)
 from paxos.blocking.loop_thread import ClosedError
 from paxos.blocking.portal import Portal, ThreadBlock
-from paxos.objects import base as async_base
-from paxos.objects import client, containers, locks
+from paxos.objects import client, locks
 from paxos.objects import cluster as async_cluster
 from paxos.objects.attempts import Attempt
 from paxos.objects.combined import Nothing
@@ -109,9 +118,6 @@ __all__ = [
 ]
 
 R = TypeVar("R")
-K = TypeVar("K")
-V = TypeVar("V")
-D = TypeVar("D")
 
 
 class _Locking(Blocking):
@@ -258,62 +264,6 @@ class ObjectCluster(Calling, Connected):
         return self._wait(self._inner.force_release(claim))
 
 
-class Shared(Blocking):
-    """The base class of dicts, sets, counters and queues."""
-
-    _async_class = async_base.Shared
-
-    def __init__(self, cluster: Calling, name: str) -> None:
-        """Refer to the object with this name. Its first write creates it."""
-        self._defer_init(cluster, name)
-
-    @property
-    def name(self) -> str:
-        """The name of the object."""
-        return self._inner.name
-
-    @property
-    def kind(self) -> str:
-        """The declared type, such as `dict[str, int]`. All clients must declare the same one."""
-        return self._inner.kind
-
-    def delete(self, *, holding: HeldLock | None = None) -> bool:
-        """Delete the object and all its contents."""
-        return self._wait(self._inner.delete(holding=holding))
-
-    def size(self, *, stale: bool = False) -> int:
-        """Return the number of items."""
-        return self._wait(self._inner.size(stale=stale))
-
-
-class Counter(Shared):
-    """A replicated 64-bit integer that starts at 0. Get one with `cluster.counter("hits")`."""
-
-    _async_class = containers.Counter
-
-    def add(
-        self,
-        amount: int = 1,
-        *,
-        ttl: float | timedelta | None = None,
-        holding: HeldLock | None = None,
-    ) -> int:
-        """Atomically add to the counter, and return its new value."""
-        return self._wait(self._inner.add(amount, ttl=ttl, holding=holding))
-
-    def ttl(self) -> float | None:
-        """Return the seconds until the counter expires, or None if it has no TTL."""
-        return self._wait(self._inner.ttl())
-
-    def get(self, *, stale: bool = False) -> int:
-        """Return the current value."""
-        return self._wait(self._inner.get(stale=stale))
-
-    def watch(self, *, timeout: float | timedelta | None = None) -> Generator[int, None, None]:
-        """Yield the current value, if the counter exists, and then every new value, in order."""
-        return self._iterate(self._inner.watch(timeout=timeout))
-
-
 class ReadWriteLock(_Locking):
     """A lock for many readers or one writer. Get one with `cluster.rwlock("config")`."""
 
@@ -367,202 +317,6 @@ class Election(_Locking):
     ) -> Generator[str | None, None, None]:
         """Yield the current leader's note, and then the new note whenever the leader changes."""
         return self._iterate(self._inner.watch(timeout=timeout))
-
-
-class DictMaker(BlockingMaker):
-    """The type of `cluster.dict`."""
-
-    _async_class = async_cluster.DictMaker
-
-    def __getitem__(self, types: tuple[type[K], type[V]]) -> Callable[[str], Dict[K, V]]:
-        """Return a function that takes a name and returns the dict."""
-        return self._wrap_maker(Dict, self._inner[types])
-
-
-@compatible
-class Dict(Shared, Generic[K, V]):
-    """A replicated dict. Get one with `cluster.dict[str, int]("stock")`."""
-
-    _async_class = containers.Dict
-
-    @overload
-    def get(self, key: K, default: None = None, *, stale: bool = False) -> V | None: ...
-
-    @overload
-    def get(self, key: K, default: D, *, stale: bool = False) -> V | D: ...
-
-    def get(self, key: K, default: D | None = None, *, stale: bool = False) -> V | D | None:
-        """Return the value of a key."""
-        return self._wait(self._inner.get(key, default, stale=stale))
-
-    def set(
-        self,
-        key: K,
-        value: V,
-        *,
-        ttl: float | timedelta | None = None,
-        holding: HeldLock | None = None,
-        ephemeral: bool = False,
-    ) -> None:
-        """Set a key to a value."""
-        self._wait(self._inner.set(key, value, ttl=ttl, holding=holding, ephemeral=ephemeral))
-
-    def compare_and_set(
-        self,
-        key: K,
-        old: V | None,
-        new: V | None,
-        *,
-        ttl: float | timedelta | None = None,
-        holding: HeldLock | None = None,
-        ephemeral: bool = False,
-    ) -> bool:
-        """Atomically change a key if its value equals `old`."""
-        return self._wait(
-            self._inner.compare_and_set(
-                key, old, new, ttl=ttl, holding=holding, ephemeral=ephemeral
-            )
-        )
-
-    def ttl(self, key: K) -> float | None:
-        """Return the seconds until a key expires, or None if it is permanent or missing."""
-        return self._wait(self._inner.ttl(key))
-
-    @overload
-    def pop(self, key: K, default: None = None, *, holding: HeldLock | None = None) -> V | None: ...
-
-    @overload
-    def pop(self, key: K, default: D, *, holding: HeldLock | None = None) -> V | D: ...
-
-    def pop(
-        self, key: K, default: D | None = None, *, holding: HeldLock | None = None
-    ) -> V | D | None:
-        """Remove a key, and return its value."""
-        return self._wait(self._inner.pop(key, default, holding=holding))
-
-    def copy(self, *, prefix: str | bytes | None = None, stale: bool = False) -> dict[K, V]:
-        """Return the contents at one point in time, as a Python dict in insertion order."""
-        return self._wait(self._inner.copy(prefix=prefix, stale=stale))
-
-    def __iter__(self) -> Iterator[K]:
-        return self._iterate(self._inner.__aiter__())
-
-    def watch(
-        self, *, prefix: str | bytes | None = None, timeout: float | timedelta | None = None
-    ) -> Generator[Changed[K, V], None, None]:
-        """Yield every current entry, and then every change, in order."""
-        return self._iterate(self._inner.watch(prefix=prefix, timeout=timeout))
-
-
-class SetMaker(BlockingMaker):
-    """The type of `cluster.set`."""
-
-    _async_class = async_cluster.SetMaker
-
-    def __getitem__(self, item: type[V]) -> Callable[[str], Set[V]]:
-        """Return a function that takes a name and returns the set."""
-        return self._wrap_maker(Set, self._inner[item])
-
-
-@compatible
-class Set(Shared, Generic[V]):
-    """A replicated set. Get one with `cluster.set[str]("seen")`."""
-
-    _async_class = containers.Set
-
-    def add(
-        self, item: V, *, ttl: float | timedelta | None = None, holding: HeldLock | None = None
-    ) -> bool:
-        """Add an item."""
-        return self._wait(self._inner.add(item, ttl=ttl, holding=holding))
-
-    def ttl(self, item: V) -> float | None:
-        """Return the seconds until an item expires, or None if it is permanent or missing."""
-        return self._wait(self._inner.ttl(item))
-
-    def discard(self, item: V, *, holding: HeldLock | None = None) -> bool:
-        """Remove an item, if it is present."""
-        return self._wait(self._inner.discard(item, holding=holding))
-
-    def contains(self, item: V, *, stale: bool = False) -> bool:
-        """Return whether an item is in the set."""
-        return self._wait(self._inner.contains(item, stale=stale))
-
-    def copy(self, *, prefix: str | bytes | None = None, stale: bool = False) -> set[V]:
-        """Return the contents at one point in time, as a Python set."""
-        return self._wait(self._inner.copy(prefix=prefix, stale=stale))
-
-    def __iter__(self) -> Iterator[V]:
-        return self._iterate(self._inner.__aiter__())
-
-    def watch(
-        self, *, prefix: str | bytes | None = None, timeout: float | timedelta | None = None
-    ) -> Generator[Changed[V, bool], None, None]:
-        """Yield every current item, and then every change, in order."""
-        return self._iterate(self._inner.watch(prefix=prefix, timeout=timeout))
-
-
-class QueueMaker(BlockingMaker):
-    """The type of `cluster.queue`."""
-
-    _async_class = async_cluster.QueueMaker
-
-    def __getitem__(self, item: type[V]) -> async_cluster.QueueFactory[Queue[V]]:
-        """Return a function that takes a name and options, and returns the queue."""
-        return self._wrap_maker(Queue, self._inner[item])
-
-
-@compatible
-class Queue(Shared, Generic[V]):
-    """A replicated first-in, first-out queue. Get one with `cluster.queue[str]("jobs")`."""
-
-    _async_class = containers.Queue
-
-    def __init__(
-        self,
-        cluster: Calling,
-        name: str,
-        *,
-        max_attempts: int | None = None,
-        retry_delay: float | timedelta | None = None,
-        dead_letters: str | None = None,
-    ) -> None:
-        """Refer to the queue with this name. The options apply to what this handle takes."""
-        self._defer_init(
-            cluster,
-            name,
-            max_attempts=max_attempts,
-            retry_delay=retry_delay,
-            dead_letters=dead_letters,
-        )
-
-    def put(
-        self, item: V, *, delay: float | timedelta = 0, holding: HeldLock | None = None
-    ) -> None:
-        """Append an item."""
-        self._wait(self._inner.put(item, delay=delay, holding=holding))
-
-    def pop(self, *, holding: HeldLock | None = None) -> V | None:
-        """Remove and return the first item, or return None if the queue is empty."""
-        return self._wait(self._inner.pop(holding=holding))
-
-    def take(self, *, timeout: float | timedelta | None = None) -> ThreadBlock[V]:
-        """Return a context manager that waits for the first item and holds it for the block."""
-        return self._block(self._inner.take(timeout=timeout))
-
-    def take_with_attempt(
-        self, *, timeout: float | timedelta | None = None
-    ) -> ThreadBlock[tuple[V, int]]:
-        """Like `take`, but the block gets the item and the number of this attempt, from 1."""
-        return self._block(self._inner.take_with_attempt(timeout=timeout))
-
-    def stats(self, *, stale: bool = False) -> QueueStats:
-        """Return how many items are ready, delayed and in progress. `size` is the first."""
-        return self._wait(self._inner.stats(stale=stale))
-
-    def copy(self, *, stale: bool = False) -> list[V]:
-        """Return the ready items at one point in time, in order, without delayed or taken ones."""
-        return self._wait(self._inner.copy(stale=stale))
 
 
 @compatible
