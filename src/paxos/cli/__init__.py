@@ -1,14 +1,14 @@
 """The `paxos` command.
 
 Run a cluster: init, node, certs, inspect, status, decide, put, get, watch, members, activate,
-objects, backup, restore. Learn: demo, lab, rules, replay. Verify: sim, explore, check.
+objects, locks, lock, backup, restore. Learn: demo, lab, rules, replay. Verify: sim, explore, check.
 
 With `--json`, a command prints one JSON document to standard output, and no text. Its `ok` field is
 true if the exit code is 0. (`rules` prints a list, and `status --watch` a stream of documents.) If
 a file is written to standard output, as with `backup -`, all text goes to standard error.
 
 Exit codes: 0 on success; 1 on failure, with the reason on standard error; 2 for invalid arguments;
-3 if the outcome is unknown.
+3 if the outcome is unknown. `lock` exits with the status of its command.
 """
 
 from __future__ import annotations

@@ -43,6 +43,7 @@ def program() -> argparse.ArgumentParser:
         _add_node_commands,
         _add_client_commands,
         _add_objects,
+        _add_lock_commands,
         _add_backup_commands,
         _add_rules,
         _add_replay,
@@ -64,6 +65,9 @@ class Command(argparse.ArgumentParser):
     takes_text = False
     """Whether the command takes free text, and one of the given arguments starts with a dash."""
 
+    takes_program = False
+    """Whether a command line follows `--`. argparse would drop a second `--` from it."""
+
     wants_json = False
     """Whether `--json` was given. Usage errors are then printed as JSON too."""
 
@@ -75,12 +79,18 @@ class Command(argparse.ArgumentParser):
             except KeyboardInterrupt:  # the import takes a while on a slow host
                 self.exit(3, "paxos: interrupted\n")
             self.arguments_module = None
+        if self.takes_program:
+            end = [*given[0], "--"].index("--")
+            self.set_defaults(program=given[0][end + 1 :])
+            given = given[0][:end], *given[1:]
         self.wants_json = "--json" in (given[0] or ())
         self.takes_text &= any(
             word.startswith("-") and word.partition("=")[0] not in self._option_string_actions
             for word in given[0] or ()
         )
         options, unknown = super().parse_known_args(*given, **named)
+        if self.takes_program and not options.program:
+            self.error("put the command to run after --, as in NAME -- ./report.sh")
         if unknown:
             self.error(f"unknown: {' '.join(unknown)}")
         if getattr(options, "json", False) + files_on_stdout(options) > 1:
@@ -136,6 +146,23 @@ def positive_number(argument: str) -> float:
     if not 0 < number < math.inf:
         raise argparse.ArgumentTypeError(f"{argument!r} is not a number above 0, such as 0.5 or 60")
     return number
+
+
+def _duration(minimum: float) -> Callable[[str], float]:
+    """Return an argument type for seconds, which also accepts a unit."""
+
+    def parse(argument: str) -> float:
+        found = re.fullmatch(r"([0-9]{1,8}(?:\.[0-9]+)?)([smhd]?)", argument)
+        seconds = (
+            float(found[1]) * {"m": 60, "h": 3600, "d": 86_400}.get(found[2], 1) if found else -1
+        )
+        if seconds < minimum:
+            raise argparse.ArgumentTypeError(
+                f"{argument!r} is not {minimum}s or more, like 30s or 1h"
+            )
+        return seconds
+
+    return parse
 
 
 def file_name(argument: str) -> Path:
@@ -347,8 +374,8 @@ def _add_objects(commands: Any) -> None:
         _add_flag(action, "--json", "print one JSON document instead of text")
         _add(action, "NAME", "the name of the object")
         if name != "watch":
-            text = "a key of a dict or an item of a set, as JSON; a string needs no quotes"
-            _add(action, "KEY", text, nargs=None if name == "set" else "?", default=None)
+            key = "a key of a dict or an item of a set, as JSON; a string needs no quotes"
+            _add(action, "KEY", key, nargs=None if name == "set" else "?", default=None)
     set_key = actions.choices["set"]
     _add(set_key, "VALUE", "the value, as JSON; a string needs no quotes")
     _add(set_key, "--type TYPE", "create the dict if needed, with a type such as 'dict[str, int]'")
@@ -358,6 +385,23 @@ def _add_objects(commands: Any) -> None:
         _add_connection(command)
         _add(command, "--timeout SECONDS", text, type=positive_number)
     objects.set_defaults(timeout=10.0, type=None, ttl=None)
+
+
+def _add_lock_commands(commands: Any) -> None:
+    text = "list the locks that are held, with the host and PID of each holder and waiter"
+    locks = _command(commands, "locks", "locks:locks", text, "--force-release report")
+    _add(locks, "--force-release NAME", "take this lock away from its holders")
+    text = "how long to wait for a reply (default: 10)"
+    _add(locks, "--timeout SECONDS", text, type=positive_number, default=10.0)
+    text = "run a command while holding a lock, and exit with its status"
+    lock = _command(commands, "lock", "locks:lock", text, "report --once-per 1h -- ./report.sh")
+    lock.takes_program, lock.usage = True, "paxos lock NAME [options] -- COMMAND [ARGUMENT ...]"
+    _add(lock, "NAME", "the lock. The command gets its token as $PAXOS_FENCING_TOKEN")
+    text = "exit with status 75 if the lock stays busy this long; may be 0 (default: wait)"
+    _add(lock, "--timeout SECONDS", text, type=_duration(0))
+    text = "do nothing if the command has been started in this period, such as 30s, 15m, 1h or 1d"
+    _add(lock, "--once-per PERIOD", text, type=_duration(1))
+    _add_connection(locks, lock)
 
 
 def _add_backup_commands(commands: Any) -> None:

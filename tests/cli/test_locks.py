@@ -1,0 +1,179 @@
+"""`paxos lock` and `paxos locks`, as real processes against a real node."""
+
+from __future__ import annotations
+
+import json
+import os
+import pty
+import signal
+import socket
+import subprocess
+import sys
+from collections.abc import Generator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from cli.test_cli import told, told_error
+from paxos import Quorums, blocking
+from paxos.cli import main
+from paxos.cli.arguments import program
+from paxos.runtime import Cluster
+from runtime.loopback import free_addresses
+
+PAXOS = sys.executable, "-m", "paxos"
+
+
+@pytest.fixture
+def url(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Generator[str]:
+    """Run a one-node cluster, and name it in the environment."""
+    with free_addresses(1) as (address,):
+        cluster = Cluster("shop", {"A": address}, Quorums.majority("A"), is_log=True)
+        with blocking.join(cluster, "A", data_dir=tmp_path / "shop-A"):
+            monkeypatch.setenv("PAXOS_CLUSTER", f"paxos://{address}/shop")
+            yield os.environ["PAXOS_CLUSTER"]
+
+
+@contextmanager
+def started(*command: str, **options: Any) -> Generator[subprocess.Popen[str]]:
+    """Run a process for the duration of the block."""
+    streams = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+    with subprocess.Popen(command, text=True, **(streams | options)) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+def run(*words: str) -> tuple[int, str, str]:
+    with started(*PAXOS, *words) as process:
+        out, err = process.communicate(timeout=60)
+        return process.returncode, out, err
+
+
+def test_everything_after_the_first_separator_belongs_to_the_command() -> None:
+    command = ["git", "log", "--json", "--timeout", "--", "file"]
+    for before in (["x"], ["x", "--once-per", "1.5h"], ["--timeout", "0", "x"]):
+        options = program().parse_args(["lock", *before, "--", *command])
+        assert (options.name, options.program, options.json) == ("x", command, False)
+        assert options.once_per == (5400 if "1.5h" in before else None)
+
+
+@pytest.mark.parametrize(
+    "words",
+    ["x", "x --", "x true", "-- true", "x --timeout=-1 -- true", "x --timeout nan -- true"]
+    + [f"x --once-per {period} -- true" for period in ("0", "0.5s", "1y", "h", "inf")],
+)
+def test_invalid_arguments_exit_with_2(words: str) -> None:
+    with pytest.raises(SystemExit, match=r"^2$"):
+        main(["lock", *words.split()])
+
+
+def test_a_command_that_cannot_run_is_refused_before_connecting(tmp_path: Path, capsys) -> None:
+    (tmp_path / "text").touch()
+    for name, code in (("missing", 127), ("text", 126)):
+        assert main(["lock", "x", "--json", "--", str(tmp_path / name)]) == code
+        assert "cannot run" in told_error(capsys)
+
+
+@pytest.mark.long
+@pytest.mark.usefixtures("url")
+def test_the_command_gets_a_token_and_its_status_is_passed_on() -> None:
+    code, first, _ = run("lock", "x", "--", "sh", "-c", "echo $PAXOS_FENCING_TOKEN; exit 7")
+    assert code == 7
+    code, out, err = run("lock", "x", "--json", "--", "sh", "-c", "echo $PAXOS_FENCING_TOKEN")
+    assert json.loads(out) == {"ok": True, "ran": True, "status": 0, "fencing_token": int(err)}
+    assert int(err) > int(first)
+    assert run("lock", "x", "--timeout", "0", "--", "sh", "-c", "kill -9 $$")[0] == 137
+
+
+@pytest.mark.long
+def test_a_busy_lock_and_an_unreachable_cluster_have_different_exit_codes(url: str) -> None:
+    with blocking.connect(url) as cluster, cluster.lock("x"):
+        assert run("lock", "x", "--timeout", "0", "--", "echo", "ran")[:2] == (75, "")
+    with free_addresses(1) as (nobody,):
+        down = f"paxos://{nobody}/shop"
+        assert run("lock", "x", "--cluster", down, "--", "echo", "ran")[:2] == (69, "")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", ["HUP", "INT", "TERM", "USR1"])
+def test_a_signal_is_forwarded_and_the_lock_is_held_until_the_exit(url: str, name: str) -> None:
+    script = f"trap 'echo caught; read line; exit 9' {name}; echo ready; read line"
+    with (
+        started(*PAXOS, "lock", "x", "--", "sh", "-c", script, stdin=subprocess.PIPE) as process,
+        blocking.connect(url) as cluster,
+    ):
+        assert process.stdout.readline() == "ready\n"
+        process.send_signal(signal.Signals[f"SIG{name}"])
+        assert process.stdout.readline() == "caught\n"
+        assert cluster.list_locks()[0].holders[0].pid == process.pid
+        process.communicate("\n", timeout=60)
+        assert (process.returncode, cluster.list_locks()) == (9, [])
+
+
+@pytest.mark.long
+def test_sigterm_while_waiting_leaves_the_queue(url: str) -> None:
+    with blocking.connect(url) as cluster, cluster.lock("x"):
+        with started(*PAXOS, "lock", "x", "--", "echo", "ran") as waiter:
+            while len(cluster.contenders("x")) < 2:
+                assert waiter.poll() is None
+            waiter.terminate()
+            assert (waiter.communicate(timeout=60)[0], waiter.returncode) == ("", -signal.SIGTERM)
+        assert len(cluster.contenders("x")) == 1
+
+
+@pytest.mark.long
+def test_a_forced_release_kills_the_command_and_its_children(url: str, capsys) -> None:
+    """They ignore SIGTERM. The output ends only when all of them are gone."""
+    script = "trap '' TERM; sleep 100 & echo $PAXOS_FENCING_TOKEN; wait"
+    with started(*PAXOS, "lock", "x", "--", "sh", "-c", script) as holder:
+        token = int(holder.stdout.readline())
+        assert main(["locks", "--force-release", "x", "--json"]) == 0
+        assert told(capsys)["released"] == [token]
+        with blocking.connect(url) as cluster, cluster.lock("x", timeout=5) as held:
+            assert held.fencing_token > token
+            with pytest.raises(blocking.CommandError, match="no longer held"):
+                cluster.counter("hits").add(holding=blocking.HeldLock("x", token))
+        assert "was lost" in holder.communicate(timeout=60)[1]
+        assert holder.returncode == 76
+    assert main(["locks", "--force-release", "x", "--json"]) == 1
+    assert "is not held" in told_error(capsys)
+
+
+@pytest.mark.long
+@pytest.mark.usefixtures("url")
+def test_the_command_can_read_from_a_terminal() -> None:
+    ours, theirs = pty.openpty()
+    login = "import os, sys; os.login_tty(0); os.execv(sys.argv[1], sys.argv[1:])"
+    command = *PAXOS, "lock", "x", "--", "sh", "-c", "read status; exit $status"
+    with started(sys.executable, "-c", login, *command, stdin=theirs) as process:
+        os.write(ours, b"5\n")
+        assert process.wait(60) == 5
+    os.close(ours)
+    os.close(theirs)
+
+
+@pytest.mark.long
+def test_a_period_is_claimed_once_with_a_ttl_of_two_periods(url: str) -> None:
+    words = "lock", "x", "--once-per", "10000d", "--json", "--", "false"
+    assert [json.loads(run(*words)[1])["ran"] for _ in range(2)] == [True, False]
+    with blocking.connect(url) as cluster:
+        runs = cluster.dict[int, str]("runs:x")
+        assert [runs.ttl(key) for key in runs] == [pytest.approx(20_000 * 86_400, abs=100)]
+
+
+def test_locks_shows_each_holder_with_its_process(url: str, capsys) -> None:
+    assert main(["locks"]) == 0
+    assert capsys.readouterr().out == "No lock is held\n"
+    with blocking.connect(url) as cluster, cluster.rwlock("config").read(note="web") as held:
+        assert main(["locks"]) == 0
+        assert capsys.readouterr().out == (
+            f"config: rwlock\n  held with token {held.fencing_token}, reader, "
+            f"host {socket.gethostname()}, PID {os.getpid()}, note 'web'\n"
+        )
+        assert main(["locks", "--json"]) == 0
+    (lock,) = told(capsys)["locks"]
+    assert (lock["name"], lock["holders"][0]["pid"], lock["waiters"]) == ("config", os.getpid(), [])
