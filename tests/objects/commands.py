@@ -26,6 +26,10 @@ def random_calls(objects: Any, rng: random.Random) -> Iterator[Any]:
             calls.swap_for.call(name, "dict", key, None, value, 1000 * number),
             calls.swap_under.call(name, "dict", key, None, value, lease),
             calls.add_for.call("hits", "counter", 1, 1000 * number),
+            calls.transact.call(
+                {name: ("dict", {key: None})},
+                [calls.put.call(name, "dict", it, value).payload for it in (key, b"0")],
+            ),
         ]
         yield rng.choice(
             [

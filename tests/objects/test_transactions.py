@@ -346,6 +346,16 @@ async def test_a_transfer_takes_one_quorum_read_and_one_entry(cluster: AsyncLoca
     assert sent == [False, True, "command"]
 
 
+def test_a_commit_applies_all_its_writes_or_none() -> None:
+    objects = Objects()
+    objects.active_version = Objects.version
+    writes = [Objects.put.call("bank", "dict", key, b"1").payload for key in (b"a", b"b")]
+    assert not objects.transact({"bank": ("dict", {b"a": None, b"b": b"outdated"})}, writes)
+    assert objects.objects == {}
+    assert objects.transact({"bank": ("dict", {b"a": None, b"b": None})}, writes)
+    assert objects.objects["bank"].entries == {b"a": b"1", b"b": b"1"}
+
+
 def test_an_invalid_write_of_a_faulty_client_undoes_the_others() -> None:
     objects = Objects()
     objects.active_version = Objects.version

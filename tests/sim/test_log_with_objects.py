@@ -23,7 +23,7 @@ WISH = LogSimOptions(3, 3)
 CALM = LogSimOptions(3, 3, faults=())
 CLAIMS = (
     *("locks-exclude", "tokens-rise", "old-tokens-fail", "locks-come-free", "items-are-kept"),
-    *("ephemeral-keys", "watches-follow"),
+    *("ephemeral-keys", "watches-follow", "transfers-keep-their-sum"),
 )
 
 

@@ -12,6 +12,7 @@ from paxos.heartbeat import NEVER
 from paxos.objects._machine.leases import LeaseStore
 from paxos.objects._machine.store import ObjectStore
 from paxos.objects._machine.timers import TimerStore
+from paxos.objects._machine.transactions import Reads, TransactionStore
 from paxos.objects.lease_client import Holder, Order
 from paxos.objects.machine import Objects
 from paxos.objects.records import QueuedClaim, RawChange, Stored, Taken
@@ -162,3 +163,27 @@ class LosesTakenItems(Objects):
 
     def _put_back(self, taken: Taken) -> None:
         pass
+
+
+class CommitsBlindly(Objects):
+    """Applies the writes of a transaction although its reads are outdated."""
+
+    @command(since=3)
+    def transact(self: TransactionStore, reads: Reads, writes: list[bytes]) -> bool:
+        return TransactionStore.transact.function(self, {}, writes)
+
+
+class CommitsWriteByWrite(Objects):
+    """Validates before each write of a transaction, and keeps the earlier ones on a conflict."""
+
+    @command(since=3)
+    def transact(self: TransactionStore, reads: Reads, writes: list[bytes]) -> bool:
+        return all(TransactionStore.transact.function(self, reads, [write]) for write in writes)
+
+
+class TrustsReadOnlyTransactions(Objects):
+    """Validates only the transactions that write."""
+
+    def query(self, query: bytes) -> bytes:
+        is_validation = query[1:].startswith(Objects.is_current.encoded_name)
+        return super().query(Objects.is_current.call({}).payload if is_validation else query)

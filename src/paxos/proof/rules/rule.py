@@ -38,6 +38,7 @@ OUTCOMES = {
     "an ephemeral key does not follow its program": "ephemeral-keys",
     "a key expires early": "keys-expire",
     "a watcher has a state that never was": "watches-follow",
+    "a transaction is not serializable": "transfers-keep-their-sum",
 }
 """Maps each failure, as worded in a rule's `Breaks` line, to its ID."""
 

@@ -19,6 +19,7 @@ from paxos.proof.sim.log.objects import Tickers
 from paxos.proof.sim.log.plan import Sharing
 from paxos.proof.sim.log.programs import Program
 from paxos.proof.sim.log.tasks import Tasks
+from paxos.proof.sim.log.transfers import Transfers
 from paxos.proof.sim.log.watches import Watches
 from paxos.proof.sim.log.workloads import ObjectClient
 from paxos.proof.sim.swarm import rng_for
@@ -27,7 +28,13 @@ from paxos.state_machine.sessions import ClientRequest, Verdict, decode_request
 if TYPE_CHECKING:
     from paxos.proof.sim.log.life import LogWorkload
 
-ACTIVITIES: tuple[type[Activity], ...] = (EphemeralKeys, ExpiringKeys, SharedLocks, Watches)
+ACTIVITIES: tuple[type[Activity], ...] = (
+    EphemeralKeys,
+    ExpiringKeys,
+    SharedLocks,
+    Transfers,
+    Watches,
+)
 
 WINDOWS_TO_LOCK = 80.0
 """The limit for acquiring an uncontended lock, in election timeouts. A dead holder may have had a 2

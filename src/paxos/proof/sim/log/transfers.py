@@ -1,0 +1,66 @@
+"""Client processes move money between accounts, and audit them, with real transaction drafts."""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from typing import Any
+
+from msgspec import msgpack
+
+from paxos.objects.draft import Draft
+from paxos.objects.lease_client import Holder, Order
+from paxos.objects.machine import Objects
+from paxos.proof.sim.log.activity import Activity, AppliedCall, entries_of
+from paxos.proof.sim.log.programs import Program
+from paxos.state_machine.application import Call
+
+BANK = "accounts", "dict[int, int]"
+ACCOUNTS = [msgpack.encode(number) for number in range(3)]
+"""An account that is missing has a balance of 0, and so have all accounts together."""
+
+
+class Transfers(Activity):
+    """Checks the sum of the accounts after each slot, and in each read-only transaction."""
+
+    claim = "transfers-keep-their-sum"
+
+    def set_up(self) -> None:
+        self._busy = set[Holder]()
+        """The processes that are in a transaction."""
+
+    def act(self, program: Program) -> None:
+        """Start a transaction, unless the process is in one. A conflict or a failure ends it."""
+        holder, steps = program.holder, self._transact(is_audit=self.rng.random() < 0.3)
+
+        def resume(answer: object = None, _: float = 0.0) -> None:
+            try:
+                order = Order(steps.send(answer), resume, lambda _: self._busy.discard(holder))
+            except StopIteration:
+                self._busy.discard(holder)
+            else:
+                self.time.put_in(self.rng.uniform(0.0, 0.1), program.send, order)
+
+        if holder not in self._busy:
+            self._busy.add(holder)
+            resume()
+
+    def _transact(self, *, is_audit: bool) -> Generator[Call[Any], Any, None]:
+        """Yield the calls of one transaction, and receive their results."""
+        draft, balances = Draft(), dict[bytes, int]()
+        for account in self.rng.sample(ACCOUNTS, 3 if is_audit else 2):
+            get = Objects.get.call(*BANK, account)
+            draft.load(*BANK, account, (yield get))
+            balances[account] = msgpack.decode(draft.run(get) or b"\0")
+        if not is_audit:
+            for (account, balance), amount in zip(balances.items(), (-1, 1), strict=True):
+                draft.run(Objects.put.call(*BANK, account, msgpack.encode(balance + amount)))
+        if not (yield draft.validation() if is_audit else draft.commit()):
+            self.verdicts.reach(self.claim)
+        elif is_audit and sum(balances.values()) != 0:
+            self.verdicts.report(self.claim, f"an audit reads the balances {[*balances.values()]}")
+
+    def applied(self, calls: list[AppliedCall], objects: Objects) -> None:
+        """Check the sum."""
+        balances = [*map(msgpack.decode, entries_of(objects, BANK[0]).values())]
+        if sum(balances):
+            self.verdicts.report(self.claim, f"the balances {balances} do not add up to 0")
