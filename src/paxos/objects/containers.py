@@ -43,8 +43,7 @@ class Dict(Shared, Generic[K, V]):
     """A replicated dict. Get one with `cluster.dict[str, int]("stock")`.
 
     Keys and values can have any type that msgspec supports. Each call changes one key atomically.
-    To change several together, write a command of your own state machine. Iterating yields the keys
-    of a `copy`.
+    To change several together, use `ObjectCluster.transact`. Iterating yields the keys of a `copy`.
     """
 
     word: ClassVar[str] = "dict"
