@@ -237,6 +237,16 @@ def test_a_node_without_room_is_asked_again_after_a_pause():
     assert sent_by(made, made.deadline) == [sent]
 
 
+def test_a_large_command_waits_longer_for_an_overloaded_node():
+    delays = []
+    for size in (0, 256 << 10):
+        made = caller()
+        (sent,) = in_session(made, PendingOperation(Submit(0, b""), bytes(size)))
+        made.heard(Overloaded(sent.number), 0.0)
+        delays.append(made.deadline)
+    assert delays == pytest.approx([0.01, 0.17])
+
+
 def test_a_silent_node_is_left():
     made = caller()
     made.begin(query())
