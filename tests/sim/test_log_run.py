@@ -126,7 +126,7 @@ def test_too_few_or_too_many_nodes_are_refused(nodes: tuple[int, int]) -> None:
 
 
 def test_an_unknown_rule_is_refused() -> None:
-    with pytest.raises(MisuseError, match="a log has no rule 'gravity'"):
+    with pytest.raises(MisuseError, match="unknown log rule 'gravity'"):
         LogSimOptions(breaks="gravity")
 
 

@@ -144,7 +144,7 @@ def test_only_files_are_renamed_and_only_within_their_directory() -> None:
     disk = with_file()
     disk.make_folder(Path("/folder"))
     for before, after in ((Path("/folder"), Path("/other")), (FILE, Path("/folder/file"))):
-        with pytest.raises(MisuseError, match="expected a file and one directory"):
+        with pytest.raises(MisuseError, match="expected a file in one directory"):
             disk.rename(before, after)
 
 

@@ -1,4 +1,4 @@
-"""The simulator, the model checker and the linearizability checker. No service needs them."""
+"""The simulator, the model checker and the linearizability checker. Servers do not use them."""
 
 from typing import TYPE_CHECKING
 

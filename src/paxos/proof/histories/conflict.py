@@ -1,7 +1,7 @@
 """Shrinks a non-linearizable history to the few operations that prove the failure.
 
 Shrinking only *weakens* the history, so the result is still a proof. Read-only operations are
-removed. Any other operation becomes unknown: it may take effect at any time after its invocation,
+removed. Other operations lose their result: each may take effect at any time after its call,
 or never. A valid order of the whole history stays valid after both changes, so if the weakened
 history has no order, neither does the original. A read whose write was weakened is never mistaken
 for a conflict, because the write can still take effect.
@@ -21,23 +21,23 @@ from paxos.proof.histories.ordering import Ordering, Watch, order, split_refusal
 from paxos.proof.histories.sequential import Hint, Model, State
 
 NEAR = 200
-"""How many operations before the last one are tried first: several times the usual concurrency."""
+"""How many of the latest operations are examined first. Most conflicts are among them."""
 
-DETOURS = 5_000
-"""How many extra configurations a weakened history may need before it is skipped.
+EXTRA_STATES = 5_000
+"""How many extra configurations the search of a weakened history may visit before it gives up.
 
-The limit grows to twice what the whole history needed. It is in addition to the direct path, which
-takes at most one configuration per operation, or two if refusals are tried separately.
+The limit is raised to twice what the whole history needed. It does not include the configurations
+of a search without backtracking: one per operation, or two if refusals are tried separately.
 """
 
 EFFORT, PASSES = 100_000, 50
-"""The shrinking budget: a fixed number of configurations and operations, plus passes per operation.
+"""The budget for shrinking is `EFFORT` search steps, plus `PASSES` for each operation.
 
 A very large conflict is of little use to a reader, so shrinking stops when the budget is spent.
 """
 
 MAX_STOPPED = 5
-"""About this many inconclusive searches use up the budget. They are the most expensive ones."""
+"""About this many inconclusive searches, which are the most expensive, use up the budget."""
 
 
 class Conflict(Immutable):
@@ -52,16 +52,17 @@ class Conflict(Immutable):
     the conflict.
     """
     minimal: bool
-    """Whether the conflict disappears if any one of `operations` is weakened too. If False,
-    shrinking stopped early, and some may be unnecessary.
+    """Whether every one of `operations` is needed for the conflict. If False, shrinking stopped
+    early, and some may be unnecessary.
     """
     prefix: int
     """How many operations of this partition return before `impossible`. They have a valid order."""
     state: State
-    """The state at the end of that order. Another order may end in another state.
-    `Hint.VARIES` if the search for that order was stopped."""
+    """The state after a valid order of the `prefix` operations. Other orders may give other states.
+    It is `Hint.VARIES` if the search for such an order was stopped.
+    """
     impossible: Operation
-    """The first operation, by return, that no order can include."""
+    """The earliest operation to return that no valid order can include."""
 
 
 def find_conflict(
@@ -96,16 +97,16 @@ class _Shrinking:
 
     def __init__(self, model: Model, size: int, states: int, watch: Watch | None) -> None:
         self._model, self._watch = model, watch
-        self._detours = max(DETOURS, 2 * states)
+        self._extra_states = max(EXTRA_STATES, 2 * states)
         self._effort = EFFORT + PASSES * size
         self._unsure = False
 
-    def _has_none(self, operations: Sequence[Operation]) -> bool:
-        """Whether these operations certainly have no order."""
+    def _has_no_order(self, operations: Sequence[Operation]) -> bool:
+        """Whether a search proves that these operations have no valid order."""
         if self._effort <= 0:
             self._unsure = True
             return False
-        limit = 2 * len(operations) + self._detours
+        limit = 2 * len(operations) + self._extra_states
         found = order(self._model, operations, limit, self._watch)
         is_stopped = found.possible is None
         penalty = EFFORT // MAX_STOPPED if is_stopped else 0
@@ -114,19 +115,22 @@ class _Shrinking:
         return found.possible is False
 
     def cut(self, operations: Sequence[Operation], failed: Ordering) -> Sequence[Operation]:
-        """Return the shortest prefix without an order.
+        """Return the shortest prefix of the history that has no valid order.
 
-        A prefix of a history with an order has one, too (Herlihy and Wing 1990, section 2.3). The
-        search itself may give up earlier, because it looks ahead.
+        Bisection works because every prefix of a linearizable history is linearizable (Herlihy and
+        Wing 1990, section 2.3). The search may have failed at an earlier point, because it looks
+        ahead.
         """
         returns = sorted(op.returned for op in operations if op.returned is not None)
         low = returns.index(failed.blocked) if failed.blocked in returns else 0
-        high = self._by_then(operations, returns, low)
-        if low < high and self._has_none(_until(operations, returns[high - 1])):
+        high = self._nearby_bound(operations, returns, low)
+        if low < high and self._has_no_order(_until(operations, returns[high - 1])):
             high = self._first(operations, returns, low, high - 1)
         return _until(operations, returns[high])
 
-    def _by_then(self, operations: Sequence[Operation], returns: Sequence[int], start: int) -> int:
+    def _nearby_bound(
+        self, operations: Sequence[Operation], returns: Sequence[int], start: int
+    ) -> int:
         """Return the index of a return near `start` that ends a prefix with no valid order.
 
         This is cheap, because distant operations are weakened and refusals are left out.
@@ -138,7 +142,7 @@ class _Shrinking:
             there = [
                 *filter(None, (op if op.due >= since else self._weakened(op) for op in others))
             ]
-            if self._has_none(_until(there, returns[end])):
+            if self._has_no_order(_until(there, returns[end])):
                 return self._first(there, returns, start, end)
             near *= 4
         return last
@@ -146,9 +150,9 @@ class _Shrinking:
     def _first(
         self, operations: Sequence[Operation], returns: Sequence[int], low: int, high: int
     ) -> int:
-        """Bisect for the first return that ends a prefix with no order, as `high` does."""
+        """Find the first index in `returns`, up to `high`, whose prefix has no valid order."""
         return bisect_left(
-            returns, True, low, high, key=lambda last: self._has_none(_until(operations, last))
+            returns, True, low, high, key=lambda last: self._has_no_order(_until(operations, last))
         )
 
     def shrink(
@@ -160,9 +164,9 @@ class _Shrinking:
         rest = [op for op in operations if not op.known]
         near, far = self._split(core)
         weaker = [op for op in map(self._weakened, far) if op is not None]
-        if far and self._has_none([*near, *rest, *weaker]):
+        if far and self._has_no_order([*near, *rest, *weaker]):
             core, rest = near, [*rest, *weaker]
-        # Where states build on each other, as with appends, fewer reads make searches shorter.
+        # If states depend on earlier ones, as with appends, dropping reads first is faster.
         is_hard = any(self._model.makes(op) is Hint.VARIES for op in core)
         reads = [op for op in core if is_hard and self._weakened(op) is None]
         others = [op for op in core if not is_hard or self._weakened(op) is not None]
@@ -173,14 +177,14 @@ class _Shrinking:
     def _needed(
         self, core: list[Operation], others: Sequence[Operation]
     ) -> tuple[list[Operation], list[Operation]]:
-        """Weaken `core` in shrinking chunks. Return the needed and the weakened operations."""
+        """Weaken `core` in ever smaller chunks. Return the needed and the weakened operations."""
         size, rest = len(core), list[Operation]()
         while size:
             at = 0
             while at < len(core):
                 weaker = [*filter(None, map(self._weakened, core[at : at + size]))]
                 kept = core[:at] + core[at + size :]
-                if self._has_none([*kept, *others, *rest, *weaker]):
+                if self._has_no_order([*kept, *others, *rest, *weaker]):
                     core, rest = kept, [*rest, *weaker]
                 else:
                     at += size
@@ -188,9 +192,9 @@ class _Shrinking:
         return core, rest
 
     def _split(self, core: Sequence[Operation]) -> tuple[list[Operation], list[Operation]]:
-        """Split off distant operations.
+        """Split the operations into those that are near or related to the last one, and the rest.
 
-        Most conflicts are near the end, except for a needed write.
+        Most conflicts involve only recent operations and the write of a value that they need.
         """
         model, last = self._model, max(core, key=lambda op: op.returned or 0)
         need, start = model.needs(last), core[-NEAR:][0].invoked
@@ -206,6 +210,6 @@ class _Shrinking:
 
 
 def _until(operations: Sequence[Operation], last: int) -> list[Operation]:
-    """Return the history up to a return. Operations still in flight become unknown."""
+    """Return the history up to position `last`. Operations in flight get an unknown outcome."""
     begun = (op for op in operations if op.invoked < last)
     return [op if op.due <= last else replace(op, returned=None) for op in begun]

@@ -49,7 +49,7 @@ MAX_OPERATIONS = 4_000_000
 """The maximum number of operations. At about 400 bytes each, they fit in a small host's memory."""
 
 NEVER = sys.maxsize
-"""A position after all others."""
+"""A position that is later than every event in a history."""
 
 Scalar: TypeAlias = bool | int | str | None
 Json: TypeAlias = Scalar | tuple[Scalar | tuple[Scalar, ...], ...]
@@ -151,13 +151,13 @@ def read_history(file: BinaryIO | Path | str) -> History:
 
 
 def _read_events(file: BinaryIO, ignored: set[str]) -> Iterator[tuple[int, Event]]:
-    """Yield the events with their lines; add the names of unknown fields to `ignored`."""
+    """Yield each event with its line number. Add the names of unknown fields to `ignored`."""
     decode: Callable[[bytes], Event] = msgspec.json.Decoder(Event).decode
     for number, read in enumerate(iter(partial(file.readline, MAX_LINE_BYTES + 1), b""), start=1):
         line = read.removeprefix(BOM_UTF8) if number == 1 else read
         if len(line) > MAX_LINE_BYTES and not line.lstrip().startswith(b"["):
             remedy = "record a hash of a long value"
-            raise HistoryError(number, f"more than {MAX_LINE_BYTES} bytes: {remedy}")
+            raise HistoryError(number, f"the line exceeds {MAX_LINE_BYTES} bytes: {remedy}")
         if not line.strip():
             continue
         try:
@@ -165,7 +165,7 @@ def _read_events(file: BinaryIO, ignored: set[str]) -> Iterator[tuple[int, Event
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
             if number == 1 and _is_header(line):
                 continue
-            content = bytearray(line)  # in pieces, because `read(n)` allocates all n bytes
+            content = bytearray(line)  # read in pieces: `read(n)` allocates all n bytes
             while len(content) <= MAX_FOREIGN_BYTES and (piece := file.read(MAX_LINE_BYTES)):
                 content += piece
             yield from _read_foreign(number, content, ignored)

@@ -26,7 +26,7 @@ from paxos.proof.histories.sequential import Model
 __all__ = ["MAX_STATES", "Linearizability", "check_history"]
 
 MAX_STATES = 1_000_000
-"""The default limit on configurations stored for one partition: about 300 MB."""
+"""The default limit on search configurations per partition. They take about 300 MB."""
 
 FIRST_STATES = 1_000
 """How many configurations each partition gets in the first round. Two more per operation are added,
@@ -35,16 +35,16 @@ because even a search without backtracking needs them.
 
 
 class Linearizability(Immutable):
-    """The result of a check."""
+    """The result of a linearizability check."""
 
     linearizable: bool | None
-    """None if the search was stopped before it reached a verdict."""
+    """Whether the history is linearizable, or None if the search was stopped too early."""
     operations: int
     partitions: int
     states: int
     """How many search configurations were visited, across all partitions."""
     failing: tuple[object, ...]
-    """Partitions that are certainly not linearizable, the easiest to explain first."""
+    """The partitions that are not linearizable, starting with the easiest to explain."""
     conflict: Conflict | None
     """The operations that cannot be ordered in the first failing partition."""
     unknown: tuple[object, ...]

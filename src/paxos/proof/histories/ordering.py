@@ -8,7 +8,8 @@ history.
 
 Eight rules prune the search. None discards a valid order, and each is tested against a search of
 all permutations. They rely on the model's hints: the state that an operation *needs*, and the one
-that it *makes*. A model without hints gets the plain search.
+that it *makes*. A model without hints gets the plain search. An operation is *unknown* if its
+outcome is, and the search *takes* an operation by appending it to the order.
 
 A. A read-only operation is taken as soon as it is possible. Any valid order that takes it later
    stays valid if it is moved to this point.
@@ -16,13 +17,13 @@ B. The search does not leave a state if a completed operation still needs it and
    operation makes it. Otherwise, the completed operation could never be taken.
 C. An unknown operation is taken only if a possible next operation needs it. In an order with the
    fewest unknown operations, each is followed by one that needs it.
-D. Steps are not undone if no remaining operation needs a state between the first and the last of
-   them, and none has varying needs or makes. Together with the operations that rule A took after
-   them, they can be moved here in any order, because their old neighbors need none of these states.
+D. A sequence of steps is never undone if no remaining operation needs any of the states that it
+   passes through, and none has the hint `VARIES`. Any valid order stays valid if these steps, and
+   the reads that rule A took after them, are moved here, because nothing else needs those states.
 E. A needed state must be reachable from the current state, or from a state made by an operation
    that was invoked earlier. If the model says that it is not, the search backtracks.
-F. If only one operation makes a state, it took effect before the first operation that needs this
-   state returned. So it counts as having returned by then, even without a response.
+F. If only one operation makes a state, it must precede every operation that needs that state. So
+   the earliest return of those operations is its deadline, even if it has no response.
 G. States are merged if no operation can distinguish them. For example, the order of appends does
    not matter if their result is overwritten before anyone reads it. Only a refusal (see below) can
    need an unknown operation for such a state.
@@ -55,13 +56,13 @@ class Ordering(Immutable):
     """The result of a search."""
 
     possible: bool | None
-    """None if the search was stopped before it reached a verdict."""
+    """Whether a valid order exists, or None if the search was stopped too early."""
     order: tuple[Operation, ...] = ()
-    """If possible: one order, including the unknown operations that it needs."""
+    """A valid order, if one was found. It includes the unknown operations that it needs."""
     states: int = 0
-    """How many configurations were seen."""
+    """The number of configurations that the search visited."""
     blocked: int = 0
-    """If not possible: the latest return event that the search could not get past."""
+    """The position of the latest response that a failed search could not get past."""
     stopped: str | None = None
 
 
@@ -107,20 +108,21 @@ class _Frame:
     state: State
     linearized: tuple[int, int, int]
     absorbed: list[int] = field(default_factory=list[int])
-    choices: list[int] = field(default_factory=list[int])  # the next one is last
+    choices: list[int] = field(default_factory=list[int])  # tried from the end
     unknown_later: bool = False  # whether unknown operations are tried after the choices
     blocker: int = -1
     settled: bool = False
 
     def close(self) -> None:
-        """Try nothing else here."""
+        """Discard the remaining alternatives to this step."""
         self.choices, self.unknown_later = [], False
 
 
 class _Search:
-    """One search. Known operations are numbered from 0 in invocation order; unknown ones follow.
+    """The search of one partition.
 
-    An operation is known if it certainly took effect, and `due` is its deadline (rule F).
+    An operation is *known* if it certainly took effect, and `due` holds its deadline (rule F).
+    Known operations are numbered from 0 in invocation order, followed by the unknown ones.
     Invocations and returns form a linked list (Lowe 2017, section 3), whose head is entry 0.
     """
 
@@ -151,11 +153,11 @@ class _Search:
         """
         self.seen: set[tuple[int, int, int, State]] = set()
         self.first_used: dict[tuple[int, int, State], int] = {}
-        """The unknown operations on the first path to each configuration of known ones (rule H)."""
+        """For rule H: the unknown operations used when each configuration was first reached."""
         self.furthest = 0
         """The latest return event that the search has failed to get past so far."""
         self.least = self.remaining
-        """How many known operations remained at the furthest point."""
+        """The smallest number of known operations that have remained unordered so far."""
         self.stack = [_Frame(-1, Hint.IMPOSSIBLE, model.initial, self._linearized())]
         self._expand(self.stack[0])
 
@@ -209,7 +211,7 @@ class _Search:
         seen, stack, next_watch, last_progress = self.seen, self.stack, 0, len(self.seen)
         while self.remaining:
             frame = stack[-1]
-            if not frame.choices and not self._turns_to_unknown(frame):
+            if not frame.choices and not self._queue_unknown(frame):
                 self.furthest = max(self.furthest, self.due[frame.blocker])
                 self._backtrack(stack.pop())
                 if not stack:
@@ -218,7 +220,7 @@ class _Search:
             following = self._take(frame, frame.choices.pop())
             stack.append(following)
             kind = self.classify(following.state)
-            if kind is Hint.IMPOSSIBLE or self._is_hopeless(following):
+            if kind is Hint.IMPOSSIBLE or self._is_dead_end(following):
                 continue
             self._expand(following)
             configuration = (self.first, self.later, self.unknown_taken, kind)
@@ -290,14 +292,14 @@ class _Search:
         frame.unknown_later = bool(self.groups)
 
     def _minimal(self, blocker: int) -> Iterator[int]:
-        """Yield the candidates for the next operation: all invoked before the first return."""
+        """Yield the candidates for the next operation: those invoked before `blocker` returns."""
         at = self.after[0]
         while at != self.return_at[blocker]:
             yield self.owner[at]
             at = self.after[at]
 
-    def _turns_to_unknown(self, frame: _Frame) -> bool:
-        """Whether to try unknown operations now. There are many, and they are rarely needed."""
+    def _queue_unknown(self, frame: _Frame) -> bool:
+        """Queue the unknown operations, which are tried last. Return whether any choice is left."""
         if frame.unknown_later:
             frame.choices, frame.unknown_later = self._unknown_choices(frame), False
         return bool(frame.choices)
@@ -336,7 +338,7 @@ class _Search:
         return (*self.groups_making.get(need, ()), *self.groups_making.get(Hint.VARIES, ()))
 
     def _next_of(self, g: int, blocker: int) -> int:
-        """Return the next unknown operation of a group, if it was invoked early enough; or -1."""
+        """Return the next unknown operation of a group, or -1 if none was invoked early enough."""
         members, used = self.groups[g], self.used[g]
         is_ready = (
             used < len(members) and self.operations[members[used]].invoked < self.due[blocker]
@@ -345,8 +347,8 @@ class _Search:
 
     # The rules.
 
-    def _is_hopeless(self, frame: _Frame) -> bool:
-        """Apply rule B, just after the step."""
+    def _is_dead_end(self, frame: _Frame) -> bool:
+        """Whether the last step left a state that is still needed, and cannot return (rule B)."""
         left = frame.before
         is_needed = left != frame.state and self.known_needs[left] > 0
         return is_needed and not self.all_makes[left] and not self.all_makes[Hint.VARIES]
@@ -358,14 +360,14 @@ class _Search:
             return
         for at in range(len(stack) - 1, 0, -1):
             step = stack[at]
-            leaves_another_elsewhere = self.makes[step.taken] is Hint.VARIES
-            if step.settled or left[step.before] or leaves_another_elsewhere:
+            depends_on_state = self.makes[step.taken] is Hint.VARIES
+            if step.settled or left[step.before] or depends_on_state:
                 return
             step.settled = True
             stack[at - 1].close()
 
     def _cannot_reach(self, state: State) -> bool:
-        """Apply rule E to the first returning operation that needs a specific state."""
+        """Whether the next state that an operation needs is unreachable from here (rule E)."""
         if not self.needs_one or not self.all_makes[Hint.VARIES]:
             return False
         at, sources = self.after[0], [state]
@@ -410,15 +412,15 @@ class _Search:
         if i != self.first:
             self.later |= 1 << (i - self.first)
             return
-        # The lowest bit, for `first` itself, is never set: skip operations that are in order right
-        # after it.
+        # Advance `first` past the operations that are already ordered. Bit 0 stands for `first`
+        # itself, and is never set.
         later = self.later >> 1
         skipped = (~later & (later + 1)).bit_length() - 1
         self.first += 1 + skipped
         self.later = later >> skipped
 
     def _unlift(self, i: int) -> None:
-        """Undo `_lift`, except for the set itself, which the frame keeps."""
+        """Undo `_lift`. The caller restores the set of ordered operations from the frame."""
         need = self.needs[i]
         self.all_needs[need] += 1
         self.all_makes[self.makes[i]] += 1
@@ -465,10 +467,11 @@ def _useful(model: Model, known: list[Operation], unknown: list[Operation]) -> l
         left = useful
 
 
-# A refusal is an operation that changes nothing and only shows what the state was not, typically a
-# failed cas. While one remains, any operation may be useful just to leave the forbidden state, so
-# the search can prune little. But refusals rarely decide the verdict. If the other operations have
-# no order, the history has none, and if they have one, the refusals usually fit into it.
+# A *refusal* is an operation that changes nothing and only shows what the state was not, typically
+# a failed cas. While a refusal is unordered, any operation may be needed just to leave the
+# forbidden state, so the search can prune little. But refusals rarely decide the verdict. If the
+# other operations have no valid order, neither does the history, and if they have one, the refusals
+# usually fit into it.
 
 
 def split_refusals(
@@ -490,7 +493,7 @@ def put_refusals_in(
     waiting = deque(sorted(known, key=lambda op: op.invoked))
     complete: list[Operation] = []
     state, overdue = model.initial, NEVER
-    # For each place in the order, the first return of the operations after it.
+    # For each index in the order, the earliest return among the operations from there on.
     first_returns = [*accumulate((op.due for op in reversed(order)), min, initial=NEVER)][::-1]
     for step, first_return in zip((None, *order), first_returns, strict=True):
         if step is not None:

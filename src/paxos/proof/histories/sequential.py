@@ -24,16 +24,16 @@ State: TypeAlias = Hashable
 
 
 SILENT = (Missing.NO_ANSWER, Missing.NO_VALUE)
-"""The outputs that say nothing about the state."""
+"""The outputs that reveal nothing about the state."""
 
 
 class Hint(Enum):
     """Special values that a model's methods return instead of a state."""
 
-    IMPOSSIBLE = "impossible"  # not possible with this outcome, in this state
-    ANY = "any"  # possible in every state
-    SAME = "same"  # leaves every state unchanged
-    VARIES = "varies"  # depends on the state
+    IMPOSSIBLE = "impossible"  # the operation cannot have this output in this state
+    ANY = "any"  # the operation is possible in every state
+    SAME = "same"  # the operation leaves every state unchanged
+    VARIES = "varies"  # the answer depends on the state
     UNSEEN = "unseen"  # a state that is never read: see `Model.classifier`
 
     __hash__ = object.__hash__  # faster than Enum's own hash
@@ -81,7 +81,7 @@ class Model(ABC):
         return Hint.VARIES
 
     def leads_to(self, state: State, wanted: State) -> bool:
-        """Whether operations whose `makes` varies could ever lead from one state to the other."""
+        """Whether operations with the hint `VARIES` could ever turn `state` into `wanted`."""
         return True
 
     def classifier(self, operations: Sequence[Operation]) -> Callable[[State], State]:
@@ -95,9 +95,10 @@ class Model(ABC):
 
 
 class Register(Model):
-    """A register, or one per key, with read, write and cas (compare-and-swap). Initially None.
+    """A register with read, write and cas (compare-and-swap). Each key is a separate register.
 
-    The input of cas is `(expected, new)`. Its output is False if the comparison failed.
+    The initial value is None. The input of cas is `(expected, new)`, and its output is False if the
+    comparison failed.
     """
 
     names: ClassVar[dict[str, str]] = {"read": "read", "write": "write", "cas": "cas"}
@@ -129,7 +130,7 @@ class Register(Model):
                 return Hint.ANY if answer is Missing.NO_ANSWER else answer
             case "cas":
                 return Hint.VARIES if operation.output is False else _pair(operation)[0]
-            case "append":  # impossible on a number, but such keys rarely hold numbers
+            case "append":  # fails if the value is a number
                 return Hint.VARIES
             case _:
                 return Hint.ANY
@@ -186,7 +187,7 @@ class KeyValue(Register):
     def classifier(self, operations: Sequence[Operation]) -> Callable[[State], State]:
         """Merge the strings that are not a prefix of any value that is read or expected."""
         has_numbers = any(isinstance(self.makes(op), int) for op in operations)
-        if has_numbers or type(self).step is not KeyValue.step:  # then strings differ in more ways
+        if has_numbers or type(self).step is not KeyValue.step:  # merging would be unsound
             return super().classifier(operations)
         named = (_pair(op)[0] if self.names[op.f] == "cas" else op.output for op in operations)
         seen = sorted({value for value in named if isinstance(value, str)})
@@ -208,7 +209,7 @@ class KeyValue(Register):
 
 
 class CounterModel(Model):
-    """A counter, or one per key, with add and read. Initially 0.
+    """A counter with add and read, which starts at 0. Each key is a separate counter.
 
     The output of add is the new value, if the counter returns it.
     """
@@ -233,15 +234,15 @@ class CounterModel(Model):
         if f not in ("add", "read"):
             return f"f must be one of add, read, not {f!r}"
         if f == "add" and not _is_number(operation.input):
-            return "an add needs a whole number as value"
+            return "an add needs a whole number as its value"
         if f == "read" and operation.input not in (None, Missing.NO_VALUE):
-            return "the invoke of a read has no value: give what was read in the ok"
+            return "the invoke of a read takes no value: put the result in the ok event"
         is_valid = _is_number(answer) or answer in (SILENT if f == "add" else [Missing.NO_ANSWER])
-        return None if is_valid else f"the ok of {f} needs the counter's number"
+        return None if is_valid else f"the ok of {f} needs the counter's value"
 
 
 class QueueModel(Model):
-    """A FIFO queue, or one per key, with put and pop. Initially empty.
+    """A FIFO queue with put and pop, which starts empty. Each key is a separate queue.
 
     The output of pop is the first item, or None if the queue is empty.
     """
@@ -279,7 +280,7 @@ class QueueModel(Model):
         first_unanswered = min(unanswered, default=NEVER)
 
         def classify(state: State) -> State:
-            earliest = 0  # the items so far cannot all be gone before this position
+            earliest = 0  # the earliest position by which all previous items can be popped
             for item in _parts(state):
                 if (pop := only_pop.get(item)) is not None:
                     if pop.due < earliest:
@@ -295,11 +296,11 @@ class QueueModel(Model):
         answer, is_value = operation.output, _is_value(operation.input)
         match operation.f:
             case "put" if operation.input is None or not is_value:
-                return "a put needs an item as value: a string or a whole number"
+                return "a put needs an item as its value: a string or a whole number"
             case "put" if answer not in (Missing.NO_ANSWER, Missing.NO_VALUE, operation.input):
                 return "the ok of a put has a different value than its invoke: leave it out"
             case "pop" if operation.input not in (None, Missing.NO_VALUE):
-                return "the invoke of a pop has no value: give the item in the ok"
+                return "the invoke of a pop takes no value: put the item in the ok event"
             case "pop" if answer is not Missing.NO_ANSWER and not _is_value(answer):
                 return "the ok of a pop needs the item, or null if there was none"
             case "put" | "pop":
@@ -338,7 +339,7 @@ def _is_number(value: Hashable) -> bool:
 
 
 def _is_value(value: Hashable) -> bool:
-    """Whether this is a value. Booleans are not, because Python's True equals 1."""
+    """Whether this is a valid value. Booleans are excluded, because True equals 1 in Python."""
     return value is None or (isinstance(value, int | str) and not isinstance(value, bool))
 
 
@@ -355,20 +356,20 @@ def _register_complaint(name: str, operation: Operation) -> str | None:
     is_empty = given in (None, Missing.NO_VALUE)
     match name:
         case "read" if not is_empty:
-            return f"the invoke of a {f} has no value: give what was read in the ok"
+            return f"the invoke of a {f} takes no value: put the result in the ok event"
         case "delete" if not is_empty:
-            return f"a {f} has no value: leave it out"
+            return f"a {f} takes no value: leave it out"
         case "cas" if not _is_pair(given):
-            return f"{f} needs a pair as value: [expected, new]"
+            return f"{f} needs a pair as its value: [expected, new]"
         case "append" if not isinstance(given, str):
-            return f"{f} needs a string as value"
+            return f"{f} needs a string as its value"
         case "write" if not _is_value(given):
             return f"a {f} needs a value: a string, a whole number or null"
         case "read" if answer is not Missing.NO_ANSWER and not _is_value(answer):
             right = "a string, a whole number, or null for nothing"
-            return f"the ok of a {f} needs what was read: {right}"
+            return f"the ok of a {f} needs the value that was read: {right}"
         case _:
             has_result = name == "read" or (name == "cas" and isinstance(answer, bool))
-            if has_result or answer in (*SILENT, None, given):  # it may repeat the value
+            if has_result or answer in (*SILENT, None, given):  # a response may repeat the input
                 return None
             return f"the ok of a {f} has a different value than its invoke: leave it out"

@@ -1,4 +1,4 @@
-"""Build nodes that break one rule: mutant classes replace the real ones."""
+"""Builds nodes that break one rule, by replacing real classes with mutants."""
 
 from __future__ import annotations
 

@@ -3,7 +3,7 @@
     name = adopt("my.py:MyAcceptor", OF_A_DECISION)
     cluster = ClusterModel(("A", "B", "C"), breaks=name)
 
-This lets students run their own acceptor, from any file, in every tool of `paxos.proof`.
+This lets you run your own acceptor, from any file, in every tool of `paxos.proof`.
 """
 
 from __future__ import annotations
@@ -75,7 +75,7 @@ def adopt(named: str, parts: Parts = (*WITH_HEARTBEATS, Log, LogProposer)) -> st
             "as in `class MyAcceptor(Acceptor):`"
         )
     for cls in fitting:
-        _refuse_unused(cls)
+        _check_overrides(cls)
     name = "+".join(cls.__name__ for cls in fitting)
     for known, replaceable in (MUTANTS, WITH_HEARTBEATS), (LOG_MUTANTS, OF_A_LOG):
         if any(issubclass(cls, replaceable) for cls in fitting):
@@ -83,7 +83,7 @@ def adopt(named: str, parts: Parts = (*WITH_HEARTBEATS, Log, LogProposer)) -> st
     return name
 
 
-def _refuse_unused(own: type[object]) -> None:
+def _check_overrides(own: type[object]) -> None:
     """Raise `MisuseError` for a method whose name looks like a misspelled override.
 
     Such a method would never be called, so a search would find no bug in it.
@@ -128,7 +128,7 @@ def imported(file: Path) -> ModuleType:
 
 
 def text_of_error(error: BaseException) -> str:
-    """Format an error with its last frame outside the library, and its last frame overall."""
+    """Format an error with the last line of user code, and the line that raised it."""
     trace = TracebackException.from_exception(error)
     frames = [frame for frame in trace.stack if not frame.filename.startswith(("<frozen", PROOF))]
     own = [frame for frame in frames if not frame.filename.startswith(LIBRARY)]

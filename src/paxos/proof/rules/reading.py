@@ -25,7 +25,7 @@ PARTS = {
     "</details>": r"</details>",
     "- Breaks: two values are chosen": r"(?P<facts>- .+)",
 }
-"""Each paragraph of a rule: an example and the pattern."""
+"""Maps an example of each paragraph of a rule to the pattern that it must match."""
 
 CLASSES = r"\[\w+\]\(\w+\.py\)(, \[\w+\]\(\w+\.py\))*"
 
@@ -39,7 +39,7 @@ FACTS = {
     "Contradicts M1": ".+",
     "Note": ".+",
 }
-"""Each fact and its pattern. `Contradicts M1` stands for any misconception."""
+"""The pattern of each field below a rule. `Contradicts M1` stands for any misconception."""
 
 WAY = re.compile(r"```text\n(?P<steps>(?:.+\n)+)BROKEN (?P<broken>\S+): (?P<sentence>.+)\n```")
 
@@ -74,7 +74,7 @@ def _rule(rule_id: str, body: str, name: str, line: int) -> Rule:
         paragraph = next(paragraphs, None)
         at = line + body.count("\n", 0, paragraph.start() if paragraph else len(body))
         place = f"{name}:{at}: {rule_id}"
-        found = re.fullmatch(pattern, _unwrapped(paragraph[0]) if paragraph else "", re.DOTALL)
+        found = re.fullmatch(pattern, _join_lines(paragraph[0]) if paragraph else "", re.DOTALL)
         if found is None:
             raise MisuseError(f"{place} needs a paragraph like this: {example}")
         fields |= found.groupdict()
@@ -99,14 +99,14 @@ def _rule(rule_id: str, body: str, name: str, line: int) -> Rule:
     )
 
 
-def _unwrapped(paragraph: str) -> str:
+def _join_lines(paragraph: str) -> str:
     """Join the lines of a paragraph, or those of each item if it is a list."""
     is_list = re.match(r"- |\d\. ", paragraph)
     return re.sub(r"\n +" if is_list else r"\n", " ", paragraph.rstrip())
 
 
 def _facts(items: str, place: str) -> dict[str, str]:
-    """Read a list of facts."""
+    """Parse and validate the list of fields at the end of a rule."""
     parts = (item.removeprefix("- ").partition(": ") for item in items.split("\n"))
     facts = {fact: text for fact, _, text in parts}
     for fact, text in facts.items():
@@ -118,7 +118,7 @@ def _facts(items: str, place: str) -> dict[str, str]:
             raise MisuseError(f"{place}: invalid value {text!r} for {fact}. {right}")
     missing = {"Breaks", "Found by", "Test"} - facts.keys()
     if missing or not facts.keys() & {"Mutant", "Mutant of a log"}:
-        raise MisuseError(f"{place}: name the fact {min(missing, default='Mutant')}")
+        raise MisuseError(f"{place}: missing fact {min(missing, default='Mutant')}")
     return facts
 
 

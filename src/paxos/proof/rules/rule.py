@@ -44,7 +44,7 @@ OUTCOMES = {
 
 
 class FoundBy(enum.Enum):
-    """The tool that finds a mutant without a hint where to look."""
+    """The tool that detects a rule's mutant without being told where to look."""
 
     EXPLORER = "explorer"
     """The explorer, which searches exhaustively within the rule's bounds."""
@@ -59,16 +59,16 @@ class FoundBy(enum.Enum):
     """The tests that every store has to pass."""
 
     TEST = "test"
-    """Only the rule's own test. The rule's note says why."""
+    """The rule's own test, because no tool finds the mutant. The rule's note explains why."""
 
 
 class Lesson(Immutable):
-    """A question to answer before you watch the run."""
+    """A multiple-choice question about a rule."""
 
     question: str
     answers: tuple[str, ...]
     right: int
-    """Index of the right answer, from 0."""
+    """The index of the correct answer, counted from 0."""
 
     why: str
 
@@ -90,28 +90,28 @@ class Rule:
     id: str
     rule: str
     source: str
-    """The paper and section or, for our own rules, the contract in ARCHITECTURE.md or a reason."""
+    """Where the rule comes from: a paper, the contract in ARCHITECTURE.md, or our own reasoning."""
 
     story: str
     """An example of what goes wrong without the rule."""
 
     lesson: Lesson
     breaks: str
-    """The ID of the failure without the rule: see `OUTCOMES`."""
+    """The ID of the failure that occurs without the rule. See `OUTCOMES`."""
 
     found_by: FoundBy
     test: str
     """The pytest node ID of a test that fails without the rule."""
 
     classes: tuple[str, ...] = ()
-    """The mutant, as `roles.AdoptsTheLowest`. Empty for rules that only a log has."""
+    """The single-decree mutants, such as `roles.AdoptsTheLowest`. Empty for log-only rules."""
 
     log_classes: tuple[str, ...] = ()
     bounds: Mapping[str, Any] = field(default_factory=dict[str, Any], hash=False)
     """The bounds in which the explorer finds the mutant: arguments of `Bounds` or `LogBounds`."""
 
     beliefs: tuple[tuple[str, str], ...] = ()
-    """Common misconceptions that it contradicts, each with its ID."""
+    """The common misconceptions that the rule contradicts, each with its ID."""
 
     note: str = ""
     way: Way | None = None
@@ -134,7 +134,7 @@ class Rule:
 
     @property
     def shown_by(self) -> str | None:
-        """The arguments of `paxos` that show the failure. None if no command does."""
+        """The arguments of a `paxos` command that reproduces the failure, or None."""
         if self.scenario is not None:
             return f"replay {self.scenario.removesuffix('.scenario')}"
         if self.found_by is FoundBy.EXPLORER:
@@ -145,7 +145,7 @@ class Rule:
 
     @property
     def shown_in_a_log_by(self) -> str | None:
-        """The arguments that show the failure in a log, if logs inherit the rule."""
+        """Like `shown_by`, but for the log mutant of a single-decree rule."""
         return self._simulation("--kind log ") if self.classes and self.log_classes else None
 
     def _simulation(self, kind: str) -> str:

@@ -1,4 +1,4 @@
-"""The table of rules, read from the Markdown files beside it.
+"""The table of rules, read from the Markdown files in this package.
 
 Tests, the explorer, the simulator and the command line use it.
 """

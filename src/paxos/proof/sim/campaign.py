@@ -33,8 +33,7 @@ VERSION = 3
 """The version of the worker request and reply formats below."""
 
 CHUNK = 25
-"""The number of seeds per worker request: about half a second of work, so that progress is smooth.
-"""
+"""The number of seeds per worker request: about half a second of work, for smooth progress."""
 
 MAX_FAILURES = 1000
 """The maximum number of failures that a summary keeps."""
@@ -88,13 +87,13 @@ class Tally(msgspec.Struct, forbid_unknown_fields=True):
     runs: int = 0
     effects: int = 0
     busiest: int = 0
-    """The number of effects in the longest run."""
+    """The number of effects (inputs and I/O operations) in the longest run."""
 
     slowest: dict[str, float] = msgspec.field(default_factory=dict[str, float])
     """For each liveness goal, the longest time to reach it after healing, in election timeouts."""
 
     failures: list[Failure] = msgspec.field(default_factory=list[Failure])
-    """Sorted by seed."""
+    """The failing runs, sorted by seed."""
 
     reached: dict[str, int] = msgspec.field(default_factory=Counter[str])
     """How many runs exercised each invariant."""
@@ -116,7 +115,7 @@ class Tally(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class Summary(Tally, kw_only=True):
-    """The results of a campaign so far."""
+    """The results so far of simulating a range of seeds."""
 
     options: SimOptions
     interrupted: bool = False
@@ -238,8 +237,8 @@ def dask_workers(address: str) -> Generator[tuple[Executor, int]]:
 
 
 def _close_without_workers(client: Any, ended: Event) -> None:
-    """Close a Dask client once no worker is left. Dask would wait forever for new ones."""
-    with suppress(OSError, RuntimeError):  # the scheduler is gone, too
+    """Close a Dask client once no worker is left, because Dask would wait forever for new ones."""
+    with suppress(OSError, RuntimeError):  # the scheduler has exited too
         while not ended.wait(DASK_TIMEOUT):
             if not client.nthreads():
                 client.close()
@@ -247,7 +246,7 @@ def _close_without_workers(client: Any, ended: Event) -> None:
 
 
 def _start_worker() -> None:
-    """Ignore Ctrl-C, which the terminal sends to all processes. The parent handles it."""
+    """Ignore Ctrl-C in a worker, because the parent process handles it."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     gc.set_threshold(100_000)  # a run creates little cyclic garbage until it ends
 

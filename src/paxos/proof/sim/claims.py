@@ -1,4 +1,4 @@
-"""The invariants that the simulator checks, read from `claims.md`, and the verdicts of a run."""
+"""The invariants that the simulator checks, read from `claims.md`, and their results in a run."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class Verdicts:
     """Collects the invariants that one run has exercised, and those that it has violated."""
 
     def __init__(self, listen: Callable[[Broke], object] = lambda broke: None) -> None:
-        """`listen` is called with each violation as soon as it is reported."""
+        """Start with no results. `listen` is called with each violation as it is reported."""
         self.broken: list[Broke] = []
         """The violations, in order."""
 

@@ -32,8 +32,8 @@ _ZEROS = bytes(SECTOR_BYTES)
 
 T = TypeVar("T")
 
-_make: Callable[..., Cell[Any]] = vars(tuple)["__new__"]
-"""Creates a cell faster than its constructor does. This is a hot path."""
+_new_tuple: Callable[..., Cell[Any]] = vars(tuple)["__new__"]
+"""Creates a `Cell` without calling its constructor, which is too slow for this hot path."""
 
 
 class Cell(NamedTuple, Generic[T]):
@@ -46,12 +46,12 @@ class Cell(NamedTuple, Generic[T]):
     """The possible contents after a power cut, oldest first."""
 
     dirty: bool = False
-    """Whether the next sync writes it to the disk."""
+    """Whether the next sync will write the cell to the disk."""
 
     def write(self, content: T) -> Cell[T]:
         """Return the cell with new, unsynced contents."""
         on_disk = self.on_disk if content in self.on_disk else (*self.on_disk, content)
-        return _make(Cell, (content, on_disk, True))
+        return _new_tuple(Cell, (content, on_disk, True))
 
     def sync(self, *, fails: bool = False) -> Cell[T]:
         """Return the cell after a sync. A failed sync only clears the dirty flag."""
@@ -68,18 +68,18 @@ class Cell(NamedTuple, Generic[T]):
         """Return the cell after a power cut in which `survivor` picks the contents."""
         return self if self.is_settled else settled(survivor(self))
 
-    def afters(self) -> tuple[Cell[T], ...]:
+    def possible_outcomes(self) -> tuple[Cell[T], ...]:
         """Return every state that the cell can have after a power cut."""
         return (self,) if self.is_settled else tuple(map(settled, self.on_disk))
 
 
 def settled(content: T) -> Cell[T]:
     """Return a cell whose content is durable."""
-    return _make(Cell, (content, (content,), False))
+    return _new_tuple(Cell, (content, (content,), False))
 
 
 Survivor: TypeAlias = Callable[[Cell[Any]], Any]
-"""Picks the contents of an unsettled cell that survive a power cut, from `cell.on_disk`."""
+"""Chooses which of `cell.on_disk` an unsynced cell holds after a power cut."""
 
 
 def old(cell: Cell[T], /) -> T:
@@ -132,7 +132,7 @@ class SimulatedFile(NamedTuple):
         return b"".join([sector.cached for sector in self.sectors])[: self.size.cached]
 
     def write(self, offset: int, data: bytes) -> SimulatedFile:
-        """Write at a byte offset without syncing. The file may grow."""
+        """Return the file after an unsynced write at a byte offset, which may extend it."""
         if not data:
             return self
         sectors, end = list(self.sectors), offset + len(data)
@@ -151,7 +151,7 @@ class SimulatedFile(NamedTuple):
         return SimulatedFile(tuple(sectors), size)
 
     def truncate(self) -> SimulatedFile:
-        """Empty the file without syncing. Old contents may survive, and reappear if it regrows."""
+        """Return the file emptied, but not synced. After a power cut, old data may reappear."""
         return SimulatedFile(tuple(cell.write(_ZEROS) for cell in self.sectors), self.size.write(0))
 
     def sync(self, *, fails: bool = False) -> SimulatedFile:
@@ -166,9 +166,9 @@ class SimulatedFile(NamedTuple):
 
     def power_cuts(self) -> Iterator[SimulatedFile]:
         """Yield every state that the file can have after a power cut."""
-        for size in self.size.afters():
+        for size in self.size.possible_outcomes():
             kept = self.sectors[: -(-size.cached // SECTOR_BYTES)]
-            for sectors in product(*(cell.afters() for cell in kept)):
+            for sectors in product(*(cell.possible_outcomes() for cell in kept)):
                 yield _with_size(sectors, size)
 
 
@@ -190,7 +190,7 @@ def file_of(content: bytes) -> SimulatedFile:
 
 
 DIRECTORY = -1
-"""The target of an entry that names a directory. A file's entry holds the file number instead."""
+"""The target of a directory entry that is a subdirectory. For a file, it is the file's number."""
 
 Names: TypeAlias = tuple[tuple[Path, Cell[int | None]], ...]
 
@@ -211,7 +211,7 @@ class DiskState(NamedTuple):
     """The contents of a disk and of the operating system's page cache, as an immutable value."""
 
     files: tuple[SimulatedFile, ...] = ()
-    """The files by number, including unlinked ones."""
+    """All files, including unlinked ones, indexed by file number."""
 
     names: Names = ((Path("/"), settled(DIRECTORY)),)
     """The directory entries. Each target is a file number, `DIRECTORY` or None."""
@@ -288,7 +288,7 @@ class DiskState(NamedTuple):
         `unread` lists the names of files that are never read. To reduce the number of states, such
         files keep all their sectors.
         """
-        for cells in product(*(cell.afters() for _, cell in self.names)):
+        for cells in product(*(cell.possible_outcomes() for _, cell in self.names)):
             names = _reachable(zip((path for path, _ in self.names), cells, strict=True))
             read = {cell.cached for path, cell in names if path.name not in unread}
             left = (
@@ -301,8 +301,8 @@ class DiskState(NamedTuple):
     def some_power_cuts(self, at_most: int, random: Random) -> Iterator[DiskState]:
         """Yield the possible states after a power cut, or a sample if there are over `at_most`.
 
-        The sample starts with the cases most likely to matter. Of the unsynced cells, in disk
-        order, these survive: none, all, all but one, only one, a prefix, a suffix. The remaining
+        The sample starts with the cases most likely to reveal a bug: none of the unsynced cells
+        survives, all do, all but one do, only one does, or a prefix or suffix does. The remaining
         cases are random, and may repeat.
         """
         open_cells = [cell for cell in self._cells() if not cell.is_settled]
@@ -330,7 +330,7 @@ class DiskState(NamedTuple):
         file = self.files[number]
         end = offset + len(data)
         if not 0 <= offset <= end <= file.size.cached:
-            raise MisuseError(f"{path} has {file.size.cached} bytes: the damage must fit in them")
+            raise MisuseError(f"the damage is outside the {file.size.cached} bytes of {path}")
         rotten = file.write(offset, data)
         sectors = list(file.sectors)
         for sector in range(offset // SECTOR_BYTES, -(-end // SECTOR_BYTES)):

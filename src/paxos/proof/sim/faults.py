@@ -47,7 +47,7 @@ class Fault(enum.Enum):
 
 
 LOG_FAULTS = tuple(Fault)
-"""The faults that a log tolerates, given that its membership can change."""
+"""The faults that a replicated log tolerates, which are all of them."""
 
 OF_A_LOG = (Fault.WIPE, Fault.STOP, Fault.NO_HANDLES, Fault.BAD_COMMAND, Fault.STALE_DATA_DIR)
 """The faults that apply only to a log. A single-decree cluster has fixed members."""
@@ -59,7 +59,7 @@ CLUSTER_WIDE = (Fault.LATE, Fault.REORDER, Fault.LOSS, Fault.REPEAT, Fault.SLOW)
 """Intermittent faults that affect the whole cluster at the same time."""
 
 STORM = (Fault.LATE, Fault.REPEAT, Fault.KILL, Fault.POWER)
-"""Optional faults in a storm, which is a run with a very unreliable network."""
+"""The faults that may be added to a *storm*: a run with a very unreliable network."""
 
 CUTS = (Fault.ONE_WAY, Fault.LINK, Fault.PARTITION, Fault.PARTIAL, Fault.BRIDGE)
 """Faults that cut links."""

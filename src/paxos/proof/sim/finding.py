@@ -31,10 +31,10 @@ from paxos.proof.sim.player import play
 from paxos.proof.sim.swarm import SimOptions
 
 MAX_REPLAYS = 6000
-"""The replay budget for shrinking one failure, about ten seconds. The best case so far is kept."""
+"""The maximum number of replays for shrinking one failure. They take about ten seconds."""
 
 MAX_RUNS = 60
-"""The budget of full runs for shrinking a failure that depends on timing."""
+"""The maximum number of full runs for shrinking a failure that depends on timing."""
 
 WIDTH = 98
 """The width of a scenario's comments in columns, excluding the leading "# "."""
@@ -111,7 +111,7 @@ def _find_parts(options: LogSimOptions, failure: Failure, plan: LogPlan) -> Find
 def _scenario(
     cluster: AnyCluster, commands: Sequence[Instruction], broken: Broke | Failure, *about: str
 ) -> str:
-    """Return a scenario with its output. Its comment describes the violation, then `about`."""
+    """Return a scenario with its output, under a comment with the violation and `about`."""
     paragraphs = f"{broken.invariant} is broken: {broken.sentence}.", *about
     rows = [row for text in paragraphs for row in wrap(text, WIDTH, break_on_hyphens=False)]
     return play(write(cluster, commands, "\n".join(rows))).text
@@ -134,7 +134,7 @@ class Case:
 def replay(cluster: AnyCluster, commands: Sequence[Instruction], invariant: str) -> Case | None:
     """Play the commands, skipping impossible ones, until the given invariant is violated.
 
-    Return a case with only the commands that were played, or None if the invariant holds.
+    Return a `Case` with only the commands that were played, or None if the invariant holds.
     """
     verdicts = Verdicts()
     stage = CheckedStage(cluster, verdicts)
@@ -154,7 +154,7 @@ def replay(cluster: AnyCluster, commands: Sequence[Instruction], invariant: str)
 
 
 def shrink(case: Case, replays: int = MAX_REPLAYS) -> Case:
-    """Return the shortest case found within `replays` that violates the same invariant."""
+    """Return the shortest case with the same violation that `replays` attempts can find."""
 
     def improves(cluster: AnyCluster, commands: Sequence[Instruction]) -> bool:
         """Replay a candidate, and keep it as `case` if it still violates the invariant."""
@@ -185,7 +185,7 @@ def shrink(case: Case, replays: int = MAX_REPLAYS) -> Case:
 
 
 def _without(cluster: AnyCluster, node_id: str) -> Iterator[AnyCluster]:
-    """Yield the cluster without a node: with majority quorums, then with the original sizes."""
+    """Yield the cluster minus one node, first with majority quorums, then with the old sizes."""
     names = vars(cluster).keys() & {"members", "proposers", "spares"}
     left: dict[str, Any] = {
         name: tuple(other for other in getattr(cluster, name) if other != node_id) for name in names

@@ -1,10 +1,10 @@
-"""A stage that checks invariants on each event, and on each node after a command.
+"""A simulated cluster that checks invariants on each event and after each command.
 
-The checkers use only the stage's events, not the simulator's plan. So they still work when a run is
-replayed with fewer commands.
+The checkers use only the cluster's events, not the simulator's plan, so they still work when a run
+is replayed with fewer commands.
 
-Checkers and workloads are *observers*: each of their methods named `on_...` receives the events of
-the types that its parameter is annotated with.
+Checkers and workloads are *observers*. An observer subscribes to an event type by defining a method
+named `on_...` whose parameter is annotated with that type.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ def nodes_of(cluster: ClusterModel | LogCluster) -> Nodes:
 
 
 class CheckedStage(Stage):
-    """A stage with the invariant checkers for its kind of cluster."""
+    """A `Stage` with the invariant checkers for its kind of cluster."""
 
     def __init__(
         self,
@@ -44,7 +44,7 @@ class CheckedStage(Stage):
         *observers: object,
         listen: Callable[[TraceEvent], object] | None = None,
     ) -> None:
-        """Each event goes to `listen` first, then to the checkers, and then to the `observers`."""
+        """Start the cluster. Events go to `listen`, then the checkers, then the `observers`."""
         self.nodes = nodes_of(cluster)
         self.leaders = Leaders(self, cluster.timing.window, verdicts)
         checker = LogChecker if isinstance(cluster, LogCluster) else DecisionChecker
@@ -74,7 +74,7 @@ class CheckedStage(Stage):
 
 @cache
 def _subscriptions(observer: type) -> list[tuple[type, str]]:
-    """Return each event type that a class observes, with the method's name. Base classes first."""
+    """Return the (event type, method name) pairs of an observer class, base classes first."""
     names = [name for cls in observer.__mro__[::-1] for name in vars(cls) if name.startswith("on_")]
     found: list[tuple[type, str]] = []
     for name in dict.fromkeys(names):

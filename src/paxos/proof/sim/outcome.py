@@ -22,7 +22,7 @@ from paxos.proof.sim.swarm import Plan, SimOptions, draw_plan
 
 @dataclass(frozen=True)
 class RunOutcome:
-    """The outcome of one seed."""
+    """The outcome of simulating one seed."""
 
     plan: Any
     """A `Plan`, or a `LogPlan` for a log."""
@@ -32,7 +32,7 @@ class RunOutcome:
 
     effects: int
     broken: Broke | None
-    """The first violation, if any."""
+    """The first invariant violation, if there was one."""
 
     reached: frozenset[str]
     """The IDs of the invariants that were exercised."""
@@ -41,12 +41,12 @@ class RunOutcome:
     """How many faults of each kind occurred."""
 
     took: dict[str, float]
-    """The time to reach each liveness goal after healing, in election timeouts.
+    """The time to reach each liveness goal after the last fault, in election timeouts.
 
-    The goals are "leader", "decision" or "answer"; for a log, they include "write" and "apply".
+    The goals are "leader", "decision" and "answer". A log has others, such as "write" and "apply".
     """
 
-    # For logs only.
+    # The remaining fields apply only to a log.
 
     histories: Mapping[str, Sequence[Event]]
     """All client histories, by the name of the model that checks them."""
@@ -66,9 +66,9 @@ def simulate(
     listen: Callable[[TraceEvent], object] | None = None,
     mutants: Breakage = UNBROKEN,
 ) -> RunOutcome:
-    """Run one seed. The same seed and options always give the same outcome.
+    """Simulate one seed. The same seed and options always give the same outcome.
 
-    `listen` receives every event. In a log, all nodes use the `mutants`.
+    `listen` receives every event. If the cluster is a log, its nodes use the classes in `mutants`.
     """
     plan: Plan | LogPlan
     if isinstance(options, LogSimOptions):

@@ -111,7 +111,7 @@ class Player:
         """The scenario with the actual output of its commands. `play` sets it when it finishes."""
 
         self.commands: list[Instruction] = []
-        """The primitive commands performed so far."""
+        """The primitive commands performed so far, with macros such as `run` expanded."""
 
         self.happenings: list[TraceEvent] = []
         self.broken: list[Broken] = []
@@ -119,7 +119,7 @@ class Player:
         """Whether a node has raised an unexpected exception."""
 
         self.listen = listen
-        """The callback for each step. You may replace it."""
+        """The callback that receives each step. You can replace it at any time."""
 
         self._undelivered: deque[AnyEnvelope] = deque()
         self._outputs = 0
@@ -141,7 +141,7 @@ class Player:
 
     @property
     def opening(self) -> ClusterModel | LogCluster:
-        """The former name of `cluster`."""
+        """A deprecated alias of `cluster`."""
         return self._stage.cluster
 
     @property
@@ -161,7 +161,7 @@ class Player:
 
     @property
     def cut(self) -> frozenset[Link]:
-        """The links on which `run` drops messages."""
+        """The links that are cut. The `run` command drops the messages on them."""
         return frozenset(self._cut)
 
     @property
@@ -202,8 +202,8 @@ class Player:
         """Like `perform`, but record an unexpected exception in a node as a violation.
 
         Returns:
-            The output up to the exception, if there is one. A command that changes nothing gives a
-                "no effect" line.
+            The lines of output, up to any exception. If the command changes nothing, the only line
+                starts with "no effect".
         """
         first, before = len(self.commands), self._state()
         try:
@@ -277,7 +277,7 @@ class Player:
     # Macros that expand to primitive commands.
 
     def _run(self, seconds: float | None) -> list[str]:
-        """Deliver all messages. With `seconds`, let that much time pass and tick the nodes."""
+        """Deliver all messages. If `seconds` is given, also run the timers for that long."""
         journal = self._deliver_all(_Journal())
         if seconds is None:
             return journal.lines
@@ -304,7 +304,7 @@ class Player:
         return max(milliseconds / 1000, self._stage.now)
 
     def _deliver_all(self, journal: _Journal, recipient: str | None = None) -> _Journal:
-        """Deliver or drop all messages, or those to one node, oldest first, including new ones."""
+        """Deliver or drop all pending messages (or those to `recipient`) until none is left."""
         pending = self._undelivered
         while envelope := next((e for e in pending if recipient in (None, e.recipient)), None):
             command = self.delivery_of(envelope)
@@ -384,7 +384,7 @@ class _Journal:
 
     @property
     def lines(self) -> list[str]:
-        """The whole output."""
+        """The collected output, followed by a count of the omitted steps."""
         note = f"({self._old} more: heartbeats and repetitions)"
         return [*self._lines, note] if self._old else self._lines
 

@@ -55,15 +55,15 @@ class Process:
     """Completed disk work, including saves, that has not been reported to the node yet."""
 
     asked_to_save_at: float | None = None
-    """When the node requested its pending save, on its own clock. The disk may have started it
-    later, after other jobs.
+    """When the node requested its pending save, on its own clock. The save may have been queued
+    behind other jobs.
     """
 
     connected: set[str] = field(default_factory=set[str])
     """The peers that are connected to this process."""
 
     has_begun: bool = False
-    """Whether the start event for the current disk work was emitted."""
+    """Whether `SaveBegan` or `JobBegan` was emitted for the current disk work."""
 
     is_refused: bool = False
     """Whether a peer has rejected this process for having a stale data directory."""

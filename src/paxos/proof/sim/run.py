@@ -1,7 +1,7 @@
-"""One simulated run: executes a seed's plan on a cluster as virtual time advances.
+"""One simulated run, which executes a seed's plan on a cluster as virtual time advances.
 
-A run changes its stage only through primitive scenario commands, and records each of them. So a run
-*is* a scenario: playing `Run.commands` on a new stage produces the same events. All times are whole
+A run changes the cluster only through primitive scenario commands, and records each of them.
+Playing `Run.commands` on a new cluster therefore produces the same events. All times are whole
 microseconds, so that they print briefly and exactly.
 
 Single-decree clusters and logs share this loop. `Application` and `LogWorkload` add the parts that
@@ -32,7 +32,7 @@ from paxos.store.jobs import FinishSnapshot, InstallFetched
 
 
 class Driver(Protocol):
-    """The actors that drive the nodes of a run: clients and, for a log, an administrator."""
+    """The workload of a run: its clients and, for a log, an administrator."""
 
     @property
     def observers(self) -> Sequence[object]:
@@ -53,17 +53,17 @@ class Driver(Protocol):
 
 
 MAX_EFFECTS = 200_000
-"""The maximum number of effects in a run. The busiest of 4,000 single-decree seeds had 8,588."""
+"""The maximum number of effects in a run. The longest of 4,000 single-decree runs had 8,588."""
 
 LATE = (0.0, 0.0, 0.0002, 0.002)
 """The possible delays, in seconds, until a node is notified that its disk work is complete."""
 
 BETWEEN_INTERRUPTS = (math.inf, math.inf, 500, 50)
-"""The possible mean numbers of effects between inputs that interrupt a node's effects."""
+"""How often an input interrupts a node's I/O: once in this many effects. Each run picks one."""
 
 
 class Run:
-    """The run of one seed. It stops at the first violation."""
+    """The simulation of one seed, which stops at the first invariant violation."""
 
     stage: CheckedStage
 
@@ -73,7 +73,7 @@ class Run:
         self.time = Timeline(rng, self._is_over, self.deliver, self.tick, self.end_work)
         self.verdicts = Verdicts()
         self.took: dict[str, float] = {}
-        """The time to reach each liveness goal after healing, in election timeouts."""
+        """The time to reach each liveness goal after the last fault, in election timeouts."""
 
         self.commands: list[Instruction] = []
         """All commands, in order."""
@@ -110,7 +110,7 @@ class Run:
         own = self._inject, self.restart, self.time.free, self._regain_handles
         self._fault_actions = (*own, *driver.begin())
         for node_id in cluster.node_ids:
-            self.do(node_id, commands.Hang(node_id))  # persists then take a random time
+            self.do(node_id, commands.Hang(node_id))  # the timeline decides when persists end
         for planned in self.plan.injections:
             if planned.at is not None:
                 self.time.put(planned.at, self._inject, planned)
@@ -146,7 +146,7 @@ class Run:
                 self.restart(node_id)
 
     def within(self, what: str, windows: float, done: Callable[[], bool]) -> bool:
-        """Run until `done()` or for `windows` election timeouts, and return whether it is done.
+        """Run for up to `windows` election timeouts, and return whether `done()` became true.
 
         The elapsed time is recorded in `took[what]`.
         """
@@ -157,7 +157,7 @@ class Run:
         return is_done
 
     def inject_permanent(self, node_id: str, what: Outage) -> None:
-        """Give a node this permanent fault."""
+        """Inject a fault that lasts for the rest of the run."""
         if what is Outage.DOWN:
             self.crash(node_id)
         elif what is Outage.HUNG:
@@ -181,11 +181,13 @@ class Run:
     def put_for(self, node_id: str, seconds: float, action: Action, *args: Any) -> None:
         """Schedule an action after a delay. It is canceled if the node's process exits first."""
         starts = self.time.schedules[node_id].starts
-        self.time.put_in(seconds, self._happen, node_id, starts, action, *args)
+        self.time.put_in(seconds, self._run_if_same_process, node_id, starts, action, *args)
 
-    def _happen(self, node_id: str, starts: int, action: Action, *args: Any) -> None:
+    def _run_if_same_process(self, node_id: str, starts: int, action: Action, *args: Any) -> None:
         is_same = starts == self.time.schedules[node_id].starts
-        if is_same and not self.time.waits(node_id, self._happen, node_id, starts, action, *args):
+        if is_same and not self.time.waits(
+            node_id, self._run_if_same_process, node_id, starts, action, *args
+        ):
             action(*args)
 
     # Events.
@@ -222,7 +224,7 @@ class Run:
             self.do(envelope.recipient, command)
 
     def tick(self, node_id: str) -> None:
-        """Tick a node, if it is up."""
+        """Let a node check its timers, if it is up."""
         if self.process(node_id) is not None:
             self.do(node_id, commands.TickNode(node_id))
 
@@ -246,7 +248,7 @@ class Run:
     # Faults.
 
     def _pop_due_fault(self, node_id: str, *faults: Fault) -> Injection | None:
-        """Pop the next effect-triggered fault that is due and applies to this node.
+        """Remove and return the next fault that is due by effect count and applies to this node.
 
         If `faults` is not empty, only those kinds are considered.
         """
@@ -283,14 +285,14 @@ class Run:
         self._set_alarm()
 
     def _do_amid(self, command: Instruction) -> None:
-        """Perform a command during the current one, and record it as a preceding `amid`."""
+        """Perform a command in the middle of the current one, and record it as an `amid`."""
         place, effects = self._began
         self.commands.insert(place, commands.Amid(self.stage.effects - effects, command))
         self._began = place + 1, effects
         self.stage.perform(command)
 
     def _can_inject(self, planned: Injection, node_id: str) -> bool:
-        """Whether a fault applies now. Only in-flight writes can fail, and unsynced ones tear."""
+        """Whether a fault is possible now. For example, a torn write needs unsynced data."""
         server = self.stage.servers[node_id]
         if planned.amid_a_job:
             works = [] if server.process is None else list(server.process.works)[:1]
@@ -348,7 +350,7 @@ class Run:
             self.crash(node_id, fault, planned.ending, planned.step)
 
     def _damage_disk(self, node_id: str, planned: Injection) -> None:
-        """Crash a node, then damage its disk. A running process could overwrite the damage."""
+        """Crash a node, so that it cannot overwrite the damage, and then damage its disk."""
         disk = self.stage.servers[node_id].disk
         if disk.newest is None or node_id in self.lost or not self._driver.may_lose(node_id):
             return  # `newest` is None if a mutant has never synced anything
@@ -393,7 +395,7 @@ class Run:
                 self.time.happened[fault] += 1
 
     def restart(self, node_id: str) -> None:
-        """Start a node that is down, unless it is lost. Wait for a stopping process to exit."""
+        """Restart a node, unless it is permanently down. If it is still stopping, retry later."""
         server = self.stage.servers[node_id]
         if node_id in self.lost or self.time.waits(node_id, self.restart, node_id):
             return

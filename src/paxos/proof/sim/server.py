@@ -83,7 +83,7 @@ class Nodes(Protocol):
 
 @dataclass(eq=False)
 class Surroundings:
-    """The state that all servers of a stage share."""
+    """The state that all servers of a simulated cluster share."""
 
     nodes: Nodes
     perform: Perform
@@ -92,7 +92,7 @@ class Surroundings:
     """The simulated time, in seconds."""
 
     effects: int = 0
-    """The number of effects: inputs, `World` calls, disk completions, crashes and restarts."""
+    """The number of effects so far: inputs, `World` calls, disk completions, crashes, restarts."""
 
     alarm: float = math.inf
     """When `effects` reaches this number, `ring` is called with the ID of the acting node."""
@@ -112,7 +112,7 @@ class Backup(NamedTuple):
         return self
 
 
-class _EndedError(Exception):
+class _CrashedError(Exception):
     """Unwinds the stack when a process crashes between two effects."""
 
 
@@ -128,7 +128,7 @@ class Server(World[State]):
         """The node's store, once it has been opened."""
 
         self.process: Process | None = None
-        """None while the node is down."""
+        """The node's process, or None while the node is down."""
 
         self.acknowledged: Any = around.nodes.nothing
         """The latest state that the store has acknowledged as durable."""
@@ -137,19 +137,19 @@ class Server(World[State]):
         """Failed or interrupted disk work, which may have been partly written."""
 
         self.before_start: tuple[State, tuple[Work, ...]] = self.acknowledged, ()
-        """`acknowledged` and `cut_off` before the last start, for checking the recovered state."""
+        """The values of `acknowledged` and `cut_off` before the last start, to check recovery."""
 
         self.backups: list[Backup] = []
-        """A copy of the data directory from each start."""
+        """The copies of the data directory, one from each start of the node."""
 
         self.copy = 0
         """The number of the stale copy that the node runs from, or 0 for its own data directory."""
 
         self._own_data_dir: tuple[Identity, DiskState, Any, tuple[Work, ...]]
-        """The node's own data directory, while it runs from a copy."""
+        """The node's real data directory, which is set aside while it runs from a copy."""
 
         self.hangs = False
-        """Whether the disk completes work only on command."""
+        """Whether the disk hangs, so that only a scenario command completes its work."""
 
         self.why_down = "it was never started"
         self.watch = around.watch
@@ -208,7 +208,7 @@ class Server(World[State]):
         self.feed()
 
     def tick(self) -> None:
-        """Tick the node."""
+        """Let the node check its timers."""
         self.watch(happenings.Ticked(self.node_id, self.now()))
         self.feed((Tick(),))
 
@@ -228,11 +228,11 @@ class Server(World[State]):
                 if process.machine.stopped is None:
                     self._around.effects += 1
                     process.machine.receive(item, self.now())
-            if at_once and process is not self._performing:  # else the outer call continues
+            if at_once and process is not self._performing:  # not in a nested call
                 self._perform(process, from_disk=from_disk)
         except StorageError as error:
             self._end(error)
-        except _EndedError:
+        except _CrashedError:
             pass
 
     def finish_hung_work(self) -> None:
@@ -270,7 +270,7 @@ class Server(World[State]):
                 self.cut_off = ()
         except FaultError as error:
             done = JobDone(job, error=error)
-        if done.error or isinstance(work, CloseStore):  # neither reports how much it has saved
+        if done.error or isinstance(work, CloseStore):  # may be partly saved
             self.cut_off += (work,)
         self.acknowledged = self.memory.state
         self.repair_disk()
@@ -340,7 +340,7 @@ class Server(World[State]):
         if around.effects >= around.alarm:
             around.ring(self.node_id)
             if self.process is not process:
-                raise _EndedError
+                raise _CrashedError
 
     # Disk work.
 
@@ -403,7 +403,7 @@ class Server(World[State]):
     # The store.
 
     def open(self) -> None:
-        """Open the store. Opening ends with a write and a sync, so its state is acknowledged.
+        """Open the store. This writes and syncs the recovered state, so it counts as acknowledged.
 
         Raises `FaultError` if the store is damaged, or if the disk fails.
         """
@@ -416,11 +416,12 @@ class Server(World[State]):
         self.backups.append(Backup(self.identity, self.disk.state, self.memory, self.acknowledged))
 
     def crash_while_opening(self, ending: Ending, write: int, why: str) -> None:
-        """Start to open the store, and crash during the given write (from 1) or at the end.
+        """Start to open the store, and crash during write number `write`, counted from 1.
 
-        Raises `FaultError`, without writing anything, if the store is damaged.
+        If there are fewer writes, the crash comes after the last. Raises `FaultError`, without
+        writing anything, if the store is damaged.
         """
-        with self._rehearsal() as record:
+        with self._dry_run() as record:
             self._open()
         places = [place for place, method in enumerate(record.methods) if method == "write_at"]
         if write <= len(places):
@@ -466,7 +467,7 @@ class Server(World[State]):
         self.acknowledged, self.cut_off = self._around.nodes.nothing, ()
 
     def put_back(self, start: int) -> None:
-        """Restore the data directory as it was at the given start (from 1). 0 undoes this."""
+        """Restore the data directory as it was at start number `start`, or the real one if 0."""
         if not self.copy:
             self._own_data_dir = self.identity, self.disk.state, self.acknowledged, self.cut_off
         self.copy = len(self.backups) if start else 0  # unique, because each start adds a backup
@@ -485,15 +486,15 @@ class Server(World[State]):
 
     def _do_partly(self, work: Work, step: int | None) -> None:
         # A job may run out of file handles. Only mutants keep using a failed store, or never sync.
-        with self._rehearsal() as record, suppress(FaultError):
+        with self._dry_run() as record, suppress(FaultError):
             self._do(work)
         if step is None:  # written, but not synced yet
             step = -2 if record.methods[-1:] == ["sync"] else -1
         self.disk.state = record.moments[step % len(record.moments)]
 
     @contextmanager
-    def _rehearsal(self) -> Generator[Record]:
-        """Record a block whose disk calls will be rolled back, with injected failures suspended."""
+    def _dry_run(self) -> Generator[Record]:
+        """Record the disk calls of a block without injected failures, for the caller to undo."""
         disk = self.disk
         before = disk.newest, disk.fault, disk.taken_by_a_write
         self.repair_disk()

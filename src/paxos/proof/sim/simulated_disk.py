@@ -73,13 +73,13 @@ class Record:
     """A recording of a disk's calls and states."""
 
     moments: list[DiskState]
-    """Every state from before the first call to after the last one, including partial writes."""
+    """Every state of the disk during the recording, including those in the middle of a write."""
 
     calls: list[DiskCall] = field(default_factory=list[DiskCall])
     """The calls in order, including failed ones."""
 
     after: list[int] = field(default_factory=lambda: [0])
-    """For each moment, the number of calls started so far, including a write in progress."""
+    """For each of `moments`, the number of calls that had started by then."""
 
     @property
     def methods(self) -> list[str]:
@@ -98,10 +98,10 @@ class _Handle(NamedTuple):
 
 
 class SimulatedDisk:
-    """An in-memory `paxos.durable.disk.Disk` for crash tests. It outlives the process using it.
+    """An in-memory `paxos.durable.disk.Disk` for crash tests.
 
-    Inject faults by setting `fault` or `taken_by_a_write`, or by calling `kill`, `power_cut` or
-    `rot`. You can read or replace `state` at any time.
+    Its contents survive simulated crashes. Inject faults by setting `fault` or `taken_by_a_write`,
+    or by calling `kill`, `power_cut` or `rot`. You can read or replace `state` at any time.
 
     Args:
         state: The initial contents. By default, the disk is empty.
@@ -123,7 +123,7 @@ class SimulatedDisk:
         """The maximum number of bytes that one read returns, or None for no limit."""
 
         self.refused: int | None = None
-        """Set to 0 to make every open fail with EMFILE. It then counts the failures."""
+        """If not None, every open fails with EMFILE and increments this counter."""
 
         self.newest: tuple[int, tuple[int, ...]] | None = None
         """The file number and the sectors of the most recent file sync."""
@@ -178,16 +178,16 @@ class SimulatedDisk:
         """Corrupt a sector that the most recent sync wrote.
 
         Args:
-            nth: The index among those sectors, modulo their number.
+            nth: Which of those sectors to corrupt, counted from 0. Larger values wrap around.
 
         Raises:
             MisuseError: Nothing was ever synced, or a crash has discarded those sectors.
         """
         if self.newest is None:
             raise MisuseError("nothing was ever synced on this disk: save something first")
-        number, brought = self.newest
+        number, written = self.newest
         file = self.state.files[number] if number < len(self.state.files) else SimulatedFile()
-        sectors = [sector for sector in brought if sector < len(file.sectors)]
+        sectors = [sector for sector in written if sector < len(file.sectors)]
         if not sectors:
             raise MisuseError("a crash discarded the last synced data: save something first")
         sector = sectors[nth % len(sectors)]
@@ -285,7 +285,7 @@ class SimulatedDisk:
         self._call("rename", old)
         target = self._require(old)
         if target == DIRECTORY or old.parent != new.parent:
-            raise MisuseError(f"cannot rename {old} to {new}: expected a file and one directory")
+            raise MisuseError(f"cannot rename {old} to {new}: expected a file in one directory")
         if self.state.lookup(new) == DIRECTORY:
             raise _os_error(errno.EISDIR)
         if old != new:
@@ -345,9 +345,9 @@ class SimulatedDisk:
             raise
         if handle.target != DIRECTORY:
             sectors = self.state.files[handle.target].sectors
-            brought = tuple([number for number, cell in enumerate(sectors) if cell.dirty])
-            if brought:
-                self.newest = handle.target, brought
+            written = tuple([number for number, cell in enumerate(sectors) if cell.dirty])
+            if written:
+                self.newest = handle.target, written
         self._set_state(self._synced(handle, fails=False))
 
     def _synced(self, handle: _Handle, *, fails: bool) -> DiskState:

@@ -32,7 +32,7 @@ class Stage:
     def __init__(self, nodes: Nodes, watch: Callable[[TraceEvent], object]) -> None:
         """Start every node. `watch` receives all events from then on.
 
-        With abstract time, the clock never advances, and timers fire only by `commands.Timer`.
+        With `time=abstract`, the clock never advances, and only the `timer` command fires timers.
         """
         self.nodes, self.cluster, self._watch = nodes, nodes.cluster, watch
         self.around = Surroundings(nodes, self.cluster.breakage.perform, watch)
@@ -56,7 +56,7 @@ class Stage:
 
     @property
     def effects(self) -> int:
-        """The number of effects so far. The simulator's speed is measured in effects."""
+        """The number of effects (inputs and I/O operations) so far."""
         return self.around.effects
 
     def known(self, node_id: str) -> Server:
@@ -66,7 +66,7 @@ class Stage:
         return self.servers[node_id]
 
     def perform(self, command: Instruction) -> None:
-        """Perform a command. Raises `MisuseError`, with no effect, if it is impossible now."""
+        """Perform a command. If it is impossible now, raise `MisuseError` and change nothing."""
         self._handlers[type(command)](command)
 
     # Each command is handled by the method named after its keyword.
@@ -116,7 +116,7 @@ class Stage:
         self._begin(command).tick()
 
     def _timeout(self, command: commands.Timeout) -> None:
-        self._check_instants("use timer NODE NAME")
+        self._require_real_time("use timer NODE NAME")
         _, process = self._up(command.node_id)
         deadline = process.machine.deadline
         if deadline is None or deadline == math.inf:
@@ -127,7 +127,7 @@ class Stage:
 
     def _timer(self, command: commands.Timer) -> None:
         if not self.cluster.abstract_time:
-            raise MisuseError("timer needs time=abstract: use timeout NODE, or at and tick")
+            raise MisuseError("timer needs time=abstract: use timeout NODE, or at and then tick")
         server, process = self._up(command.node_id)
         fired = abstract_time.fire(process.machine, command)
         self._begin(command)
@@ -160,7 +160,7 @@ class Stage:
     # Time.
 
     def _at(self, command: commands.At) -> None:
-        self._check_instants("remove the at command")
+        self._require_real_time("remove the at command")
         if command.seconds < self.now:
             raise MisuseError(f"the time is already {self.now}, and cannot go backward")
         self._watch(happenings.Commanded(command))
@@ -168,7 +168,7 @@ class Stage:
         self._watch(happenings.TimePassed(self.now))
 
     def _clock(self, command: commands.SetClock) -> None:
-        self._check_instants("remove the clock command")
+        self._require_real_time("remove the clock command")
         server = self.known(command.node_id)
         reading = None if command.ahead is None else self.now + command.ahead
         if server.is_up and reading is not None and reading < server.now():
@@ -178,7 +178,7 @@ class Stage:
             )
         self._begin(command).clock.set(self.now, rate=command.rate, reading=reading)
 
-    def _check_instants(self, instead: str) -> None:
+    def _require_real_time(self, instead: str) -> None:
         if self.cluster.abstract_time:
             raise MisuseError(f"with time=abstract, there are no clock readings: {instead}")
 

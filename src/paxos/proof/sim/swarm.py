@@ -4,14 +4,13 @@ Each run gets its own mix of fault kinds, frequencies and severities. Runs that 
 faults find more bugs than runs that all have a little of everything (Groce, Zhang, Eide, Chen and
 Regehr, *Swarm Testing*, ISSTA 2012).
 
-A plan contains only faults that the algorithm claims to tolerate. Safety is guaranteed unless a
-disk silently loses acknowledged data, and progress is guaranteed once a quorum for each phase is
-healthy. A node with a corrupt disk detects it and stays down, so a plan corrupts few enough disks
-to leave quorums, and names the nodes to heal at the end.
+A plan contains only faults that the algorithm is designed to tolerate. Safety is guaranteed
+unless a disk silently loses acknowledged data, and progress is guaranteed once a quorum for each
+phase is healthy. A node with a corrupt disk stays down, so a plan leaves enough intact disks for a
+quorum. It also lists the nodes that become healthy again at the end.
 
-No disk is wiped, because only nodes that knew a node's first disk reject its second. So safety is
-not guaranteed if a member loses its disk, nor if a proposer does, since it could then reuse a
-ballot.
+No disk is wiped, because single-decree Paxos is not safe against that. Only peers that knew the old
+disk would reject a member's new one, and a proposer with a new disk could reuse a ballot.
 """
 
 from __future__ import annotations
@@ -43,10 +42,10 @@ KILLS = (Ending.KILL_WRITTEN, Ending.KILL_UNWRITTEN)
 POWER_CUTS = (Ending.POWER_OLD, Ending.POWER_NEW)
 
 MAX_WRITES = 3
-"""The last write that a crash can interrupt while a store is being opened.
+"""The highest write number at which a crash is planned while a store is being opened.
 
-Opening usually takes one write, and two or three if it repairs something. A crash at a write that
-never happens occurs at the end of opening.
+Opening usually takes one write, and two or three if it repairs something. If there are fewer writes
+than planned, the crash comes after the last one.
 """
 
 VALUES = ("tea", "coffee", "milk", "water")
@@ -67,7 +66,7 @@ class SimOptions:
 
     fewest: int = 3
     most: int = 5
-    """The range of the number of members."""
+    """The minimum and maximum number of members."""
 
     faults: tuple[Fault, ...] = ALL_FAULTS
     kind: str | None = None
@@ -77,7 +76,7 @@ class SimOptions:
     """The rule that all nodes deliberately break."""
 
     own: str | None = None
-    """The file with user classes that replace the library's. `breaks` holds their names."""
+    """The file with user classes that replace the library's. `breaks` names the classes."""
 
     claims: ClassVar[tuple[Invariant, ...]] = OF_ONE_DECISION
     """The invariants that each run checks."""
@@ -88,7 +87,7 @@ class SimOptions:
 
     @property
     def rule(self) -> str | None:
-        """The broken rule, which must make some run fail. None if all runs must pass."""
+        """The rule that a mutant breaks, so that some run should fail. None if all must pass."""
         return self.breaks if self.own is None else None
 
 
@@ -117,7 +116,7 @@ class Conditions:
 
 
 CALM = Conditions()
-"""The conditions after healing. A message plus a persist take at most 0.1 election timeouts."""
+"""The conditions after the last fault. A message plus a persist take at most 0.1 `WINDOW`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,16 +127,16 @@ class Period:
     conditions: Conditions
     cut: Fault | None
     links: tuple[Link, ...]
-    """The links that are cut during the period. `cut` is the kind of that fault."""
+    """The links that are cut during the period, by a fault of the kind `cut`."""
 
 
 @dataclass(frozen=True, slots=True)
 class Injection:
-    """A fault at one node, triggered by the time or by the effect count."""
+    """A fault at one node, triggered at a given time or after a given number of effects."""
 
     fault: Fault
     node: str
-    """The affected node. An effect-triggered fault affects the acting node instead."""
+    """The affected node. If `effect` triggers the fault, it hits whichever node is active then."""
 
     at: float | None
     """The start time in seconds, or None if `effect` triggers the fault."""
@@ -149,13 +148,13 @@ class Injection:
     """The duration in seconds. For a crash or disk failure, the time until the restart."""
 
     ending: Ending = Ending.KILL_WRITTEN
-    """For a crash: how it affects the write in flight."""
+    """How a crash affects the write in flight."""
 
     write: int = 1
-    """For a crash while the store is being opened: the write to interrupt."""
+    """The number of the write to interrupt, if the crash occurs while the store is being opened."""
 
     step: int | None = None
-    """For a crash: the last completed disk step. For bit rot: the sector."""
+    """The last disk step that completes before a crash, or the sector that bit rot corrupts."""
 
     at_leader: bool = False
     """Whether the fault affects the current leader instead, if there is one."""
@@ -165,7 +164,7 @@ class Injection:
 
     rate: float = 1.0
     ahead: float = 0.0
-    """For a clock fault: the new rate, or the size of the jump in seconds."""
+    """How many seconds the clock jumps ahead. `rate` is the new speed of a drifting clock."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -189,7 +188,7 @@ class Outage(enum.Enum):
 
 @dataclass(frozen=True, kw_only=True)
 class AnyPlan:
-    """The plan of a run. Only the outcome and timing of each message and persist are left open."""
+    """The plan of a run. It leaves only the fate of individual messages and persists to chance."""
 
     seed: int
     faults: tuple[Fault, ...]
@@ -210,24 +209,24 @@ class Plan(AnyPlan):
     cluster: ClusterModel
     requests: tuple[ValueRequest, ...]
     resend_interval: float
-    """The interval in seconds at which the application makes a node without timers retransmit."""
+    """The seconds between retransmissions, which the application triggers if nodes lack timers."""
 
     retry: float
     """The maximum delay in seconds before proposing again after a lost ballot; 0 for never."""
 
     impatient: bool
-    """Whether the application abandons the current ballot, by restarting a node without timers,
-    before it proposes again.
+    """Whether the application restarts a node without timers before it proposes again, which
+    abandons the node's current ballot.
     """
 
     healed: tuple[str, ...]
     """The nodes that are healthy after the last fault. They include a quorum for each phase."""
 
     unhealthy: Mapping[str, Outage]
-    """The other nodes, each with a permanent fault."""
+    """The nodes that are not in `healed`, each with its permanent fault."""
 
     afterwards: tuple[str, ...]
-    """The healed nodes that are asked to propose immediately after healing."""
+    """The healthy nodes that are asked to propose right after the last fault."""
 
 
 def draw_plan(seed: int, options: SimOptions) -> Plan:
@@ -296,8 +295,8 @@ def _draw_cluster(rng: random.Random, seed: int, options: SimOptions) -> Cluster
 def _draw_kinds(rng: random.Random, faults: Sequence[Fault], is_storm: bool) -> tuple[Fault, ...]:
     """Choose each kind of fault independently, except `OPENING`, which has its own generator.
 
-    In a storm, the network is at its worst, but the hosts work apart from a few crashes. The
-    deepest bugs need many concurrent ballots, and those need running nodes.
+    In a *storm*, the network is very unreliable, but nodes rarely crash. The hardest bugs need many
+    concurrent ballots, which requires the nodes to stay up.
     """
     if is_storm:
         share = {Fault.LOSS: 1.0, Fault.REORDER: 1.0, **dict.fromkeys(STORM, 0.25)}
@@ -413,7 +412,7 @@ def draw_transient_faults(
 def draw_crashes_in_openings(
     rng: random.Random, nodes: Sequence[str], lasts: float
 ) -> Iterator[Injection]:
-    """In some runs, generate a few crashes that occur while a store is being opened."""
+    """Generate a few crashes that occur while a store is being opened, in 30% of the runs."""
     for _ in range(rng.randint(1, 6) if rng.random() < 0.3 else 0):
         planned = draw_fault(rng, Fault.OPENING, nodes, lasts, (0.0, 0.2, 1.0))
         yield replace(planned, ending=rng.choice(tuple(Ending)), write=rng.randint(1, MAX_WRITES))
@@ -489,7 +488,7 @@ def _draw_healed(
 def _draw_requests(
     rng: random.Random, cluster: ClusterModel, lasts: float, *, is_storm: bool
 ) -> tuple[ValueRequest, ...]:
-    """Generate the proposal requests. Without heartbeats, they must be repeated often."""
+    """Generate the proposal requests. Nodes without heartbeats need many, as they never retry."""
     nodes, until = cluster.node_ids, lasts
     if not is_storm:
         nodes = tuple(rng.sample(nodes, rng.randint(1, len(nodes))))

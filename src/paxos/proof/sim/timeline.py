@@ -29,13 +29,13 @@ class Schedule:
     """The scheduling state of one node's process."""
 
     starts: int = 0
-    """A generation counter. Actions scheduled for an earlier process are ignored."""
+    """A counter of process starts and exits. Actions scheduled at an earlier count are ignored."""
 
     tick: int = 0
     """The number of the most recently scheduled tick. Earlier ticks are ignored."""
 
     tick_for: float | None = None
-    """The deadline of that tick, on the node's own clock."""
+    """The deadline of the most recently scheduled tick, on the node's own clock."""
 
     paused_until: float = 0.0
     hangs: bool = False
@@ -53,13 +53,13 @@ class Timeline:
     """The virtual clock and the event queue of one run. It starts at 0 with a healthy network."""
 
     rng: random.Random
-    """Generates all durations."""
+    """The random generator for all delays."""
 
     _is_over: Callable[[], bool]
     _deliver: Callable[[AnyEnvelope], None]
     _tick_node: Callable[[str], None]
     _end_work_of: Callable[[str], None]
-    """The callbacks: whether to stop, deliver a message, tick a node, complete its disk work."""
+    """These callbacks test for the end, deliver a message, tick a node, and complete disk work."""
 
     def __post_init__(self) -> None:
         self.now = 0.0
@@ -67,7 +67,7 @@ class Timeline:
         """How many faults of each kind occurred."""
 
         self.changes = 0
-        """Incremented after anything that could satisfy the `done` predicate of `run_until`."""
+        """Incremented by every event that could make the `done` predicate of `run_until` true."""
 
         self.network = Network(self.rng, self.happened)
         self.schedules: defaultdict[str, Schedule] = defaultdict(Schedule)
@@ -76,9 +76,9 @@ class Timeline:
         self._is_calm = False
 
     def run_until(self, until: float, done: Callable[[], bool] = lambda: False) -> bool:
-        """Run until time `until` or until `done()` is true, and return whether it is done.
+        """Run until time `until` or until `done()` is true, and return whether it became true.
 
-        `done` is evaluated at the start, and then whenever `changes` has changed.
+        `done` is evaluated at the start, and then whenever `changes` is incremented.
         """
         queue, changes = self._queue, -1
         while not self._is_over():
@@ -94,7 +94,7 @@ class Timeline:
         return False
 
     def put(self, at: float, action: Action, *args: Any, first: bool = False) -> None:
-        """Schedule an action at time `at`: after others at that time, or before them if `first`."""
+        """Schedule an action at time `at`. With `first`, it precedes others at the same time."""
         self._serial += 1
         heapq.heappush(self._queue, (at, -self._serial if first else self._serial, action, args))
 
@@ -103,7 +103,7 @@ class Timeline:
         self.put(round(self.now + seconds, 6), action, *args)
 
     def calm(self, fault_actions: Sequence[Action]) -> None:
-        """End all transient faults, and cancel the `fault_actions` actions.
+        """End all transient faults, and cancel all scheduled `fault_actions`.
 
         Each message in flight either arrives promptly or is lost.
         """
@@ -216,7 +216,7 @@ class Network:
     """Decides when each message arrives. A message is lost if its link is cut at that time."""
 
     def __init__(self, rng: random.Random, happened: Counter[Fault]) -> None:
-        """Each injected fault is counted in `happened`."""
+        """Start without faults. Each injected fault is counted in `happened`."""
         self.conditions, self._rng, self._happened = CALM, rng, happened
         self.partitioned: set[Link] = set()
         """Links that stay cut across periods, until they are removed from this set."""

@@ -35,7 +35,7 @@ class _Leading:
 
     answered: dict[str, float] = field(default_factory=dict[str, float])
     disk_lag: float = 0.0
-    """The time that a save may take beyond one election timeout, because earlier saves were slow.
+    """How much longer than an election timeout a save may take, given that earlier ones were slow.
     """
 
 
@@ -43,7 +43,7 @@ class Leaders:
     """Checks that a node remains the leader only while it could get a value chosen."""
 
     def __init__(self, stage: Stage, window: float, verdicts: Verdicts) -> None:
-        """`window` is the election timeout, in seconds."""
+        """Start with no leaders. `window` is the election timeout, in seconds."""
         self._stage, self._window, self._verdicts = stage, window, verdicts
         self._nodes: defaultdict[str, _Leading] = defaultdict(_Leading)
 
@@ -72,7 +72,7 @@ class Leaders:
         elif isinstance(event, LeadershipLost):
             leading.ballot = NO_PROPOSAL
             self._verdicts.reach("leader-can-commit")
-        elif isinstance(event, ValueChosen):  # the decision ends leadership without an event
+        elif isinstance(event, ValueChosen):  # no `LeadershipLost` follows a decision
             leading.ballot = NO_PROPOSAL
 
     def _persist_began(self, node_id: str) -> float | None:
@@ -125,7 +125,7 @@ class Checker:
     def __init__(self, stage: Stage, leaders: Leaders, verdicts: Verdicts) -> None:
         self._stage, self._leaders, self._verdicts = stage, leaders, verdicts
         self._rotten: dict[str, bool] = {}
-        """The nodes with a corrupted disk. False if a newer state may have replaced the damage."""
+        """The nodes with a corrupted disk. The value is False if the damage may be overwritten."""
 
         self.observers: list[object] = [self]
 

@@ -23,25 +23,26 @@ from paxos.proof.sim.swarm import Outage, Plan, ValueRequest
 from paxos.proof.sim.timeline import Action
 
 WINDOWS_ONCE_ASKED = 20.0
-"""With heartbeats: the limit from a proposal request to the decision.
+"""The time limit from a proposal request to the decision, for nodes with heartbeats.
 
-The node starts a ballot immediately, unless it is already challenging for leadership. A challenge
-lasts at most `MAX_CHALLENGE_WINDOWS` (7) election timeouts, or longer after slow saves. Of 1,000
-seeds, all but one took less than 8.
+The node starts a ballot immediately, unless it is already running one to become the leader. Such a
+ballot lasts at most `MAX_CHALLENGE_WINDOWS` (7) election timeouts, or longer after slow saves. Of
+1,000 seeds, all but one took less than 8.
 """
 
 WINDOWS_TO_SETTLE = 60.0
-"""With heartbeats and no request: the limit until there is a leader, or all nodes know a decision.
+"""The time limit for nodes with heartbeats to elect a leader or learn a decision on their own.
 
-The longest backoff is 4.8 s, which is 16 election timeouts, or 18 on a slow clock. A node may then
-still lose a duel or two. So many failed ballots are rare: the slowest of 4,000 seeds took 2.1.
+The longest backoff is 4.8 s, which is 16 election timeouts, or 18 on a slow clock. After that, a
+node may still be preempted once or twice. This is rare: the slowest of 4,000 seeds took 2.1
+election timeouts.
 """
 
 WINDOWS_FOR_ONE = 6.0
-"""Without heartbeats: the limit for each proposer in turn to learn the decision.
+"""The time limit for each proposer to learn the decision, for nodes without heartbeats.
 
-Each ballot gets one election timeout. Several may be needed, because old messages can disrupt the
-first, and a restarted proposer starts below the other nodes' promises.
+Each ballot gets one election timeout. Several ballots may be needed, because old messages can
+disrupt the first, and a restarted proposer starts below the other nodes' promises.
 """
 
 WINDOWS_TO_DRAIN = 1.0
@@ -157,14 +158,14 @@ class Application:
                 self.propose(run.time.rng.choice(self._healed), "last")
         if not run.within("decision", WINDOWS_ONCE_ASKED, self._all_know):
             undecided = ", ".join(n for n in self._healed if not self.knows(n))
-            sentence = f"{undecided}: undecided for {WINDOWS_ONCE_ASKED:.0f} election timeouts"
+            sentence = f"{undecided}: no decision after {WINDOWS_ONCE_ASKED:.0f} election timeouts"
             run.verdicts.report("progress", sentence)
 
     def _check_by_asking(self) -> None:
         """Let the proposers start ballots one at a time, so that they do not duel.
 
         The node with the highest promise goes first, because its next ballot exceeds all promises.
-        The others cannot rely on nacks for that: a restart forgets the ballots that nacks reported.
+        Other nodes could learn that ballot from nacks, but would forget it when they restart.
         """
         run = self._run
         for node_id in sorted(self._healed, key=self._promised, reverse=True):

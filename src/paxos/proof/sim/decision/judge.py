@@ -94,14 +94,15 @@ class DecisionChecker(Checker):
 
 
 class FactChecker:
-    """Collects the facts of one run, and applies the invariants to each new one.
+    """Collects the facts of one run, and checks each new fact against the invariants.
 
-    Each fact is checked once, since a duplicate message or decision cannot cause a new violation.
-    The exception is `DURABLE_FIRST`: the sender's disk may have lost the state in the meantime.
+    A *fact* is a proposed value, a sent message or a learned decision. Each is checked once, since
+    a duplicate cannot cause a new violation. The exception is `DURABLE_FIRST`: the sender's disk
+    may have lost the state in the meantime.
     """
 
     def __init__(self, quorums: Quorums, verdicts: Verdicts) -> None:
-        """`quorums` must be the real quorums, not a mutant's."""
+        """Start with no facts. `quorums` must be the real quorums, not a mutant's."""
         self._quorums = quorums
         self._verdicts = verdicts
         self._facts = happenings.Values[Fact, None]()

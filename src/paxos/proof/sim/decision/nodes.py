@@ -26,7 +26,7 @@ from paxos.service import Save
 
 
 class DecisionNodes(Nodes):
-    """Single-decree nodes. Even a node's messages to itself are delivered only on command."""
+    """The nodes of a single-decree cluster. Even their messages to themselves use the network."""
 
     carries_own = True
 

@@ -40,13 +40,16 @@ class Activity:
         """Create the activity's own attributes."""
 
     def act(self, program: Program) -> None:
-        """Act for a client process. Called about ten times a second, unless it is paused."""
+        """Take one step in a client process. Called about ten times a second while it runs."""
 
     def applied(self, calls: list[AppliedCall], objects: Objects) -> None:
-        """Check the next slot, and the objects after it. Called once per slot, in order."""
+        """Check the calls in a slot, and the resulting objects. Called once per slot, in order."""
 
     def unmet(self, program: Program, objects: Objects) -> str | None:
-        """After healing, describe any unmet liveness goal. `program` can reach the cluster."""
+        """Describe a liveness goal that is not met yet, or return None.
+
+        Called after the last fault, with a client process that can reach the cluster.
+        """
 
 
 def entries_of(objects: Objects, name: str) -> dict[bytes, bytes]:

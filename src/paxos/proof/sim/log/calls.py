@@ -112,7 +112,7 @@ class ClientTransport:
         self._is_closed = False
 
     def begin(self, operation: PendingOperation, ended: Action | None = None) -> None:
-        """Start an operation. With `ended`, call that when the operation completes or times out."""
+        """Start an operation. `ended` is called when the operation completes or times out."""
         if ended is not None:
             self._callbacks[operation] = ended
             self._time.put_in(self._profile.timeout, self._give_up, operation)

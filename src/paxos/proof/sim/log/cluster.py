@@ -39,7 +39,7 @@ class LogCluster:
     """The initial quorum sizes; 0 means a majority."""
 
     disks: int = 0
-    """1 if the initial members know each other's incarnations. In a real cluster, they do not."""
+    """1 if the initial members know each other's incarnations (disk IDs), unlike real ones."""
 
     window: int = 8
     batch: int = 4
@@ -67,8 +67,7 @@ class LogCluster:
     """The state machine: 0 for bytes, 1 for typed, 2 for typed with shared objects."""
 
     changes: int = 0
-    """How many changes objects retain for watchers. It also shrinks pages. 0 uses the real limits.
-    """
+    """How many changes are retained for watchers. Any value but 0 also makes result pages small."""
 
     notes: float = 0.0
     """The interval in seconds at which nodes save their peers' disk positions. 0 disables rollback
@@ -76,7 +75,7 @@ class LogCluster:
     """
 
     thrifty: float = 0.0
-    """How many seconds a leader delays the messages that no client waits for. 0 delays none."""
+    """How many seconds a leader delays the messages that no client waits for. 0 disables this."""
 
     mutants: Breakage = field(default=UNBROKEN, repr=False)
     """Mutant classes that replace the real ones, unless `breaks` is set."""
@@ -132,5 +131,5 @@ class LogCluster:
 def mutants_of_a_log(rule: str) -> Breakage:
     """Return the mutants that break a rule. Raises `MisuseError` if a log has no such rule."""
     if rule not in LOG_MUTANTS:
-        raise MisuseError(f"a log has no rule {rule!r}: it has {', '.join(sorted(LOG_MUTANTS))}")
+        raise MisuseError(f"unknown log rule {rule!r}: use one of {', '.join(sorted(LOG_MUTANTS))}")
     return LOG_MUTANTS[rule]

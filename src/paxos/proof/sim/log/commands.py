@@ -40,7 +40,7 @@ class LoseNewest(Arrive):
 
     @classmethod
     def parse(cls, words: Sequence[str]) -> Any:
-        """Parse this form, or `lose all`."""
+        """Parse a `lose` command, which may also be `lose all`."""
         return commands.Lose.parse(words) if words[1:2] == ["all"] else super().parse(words)
 
 
@@ -105,7 +105,7 @@ FORMS = _SHARED | {kind.form.split()[0]: kind for kind in (*get_args(OfALog), Lo
 
 
 class Applied(AtNode):
-    """A node applies an entry to its replica."""
+    """A node has applied an entry to its replica."""
 
     slot: int
     expected: int
@@ -117,14 +117,14 @@ class Applied(AtNode):
 
 
 class TookOn(AtNode):
-    """A node restores its state from a snapshot."""
+    """A node has restored its state from a snapshot."""
 
     applied_below: int
     digest: bytes
 
 
 class CopyRefused(AtNode):
-    """A node rejects a peer that has a stale data directory."""
+    """A node has rejected a peer that has a stale data directory."""
 
     other: str
 
@@ -222,8 +222,8 @@ def _parse_ask(words: Sequence[str]) -> LogCall:
     if f in ("get", "look") and not of:
         return calls.Ask(0, ask, is_stale)
     session, sequence, below = of or (NONE, "0", "0")
-    of_whom = None if session == NONE else _session(session)
-    return _submit(sessions.ClientRequest(of_whom, int(sequence), int(below), ask))
+    session_id = None if session == NONE else _session(session)
+    return _submit(sessions.ClientRequest(session_id, int(sequence), int(below), ask))
 
 
 def _parse_members(words: Sequence[str]) -> LogCall:

@@ -23,10 +23,10 @@ class EphemeralKeys(Activity):
 
     def set_up(self) -> None:
         self._values: dict[Holder, bytes] = {}
-        """The value that each process maintains, or maintained until it died."""
+        """The value that each process, dead or alive, has set for its ephemeral key."""
 
         self._written: dict[bytes, tuple[bytes, int | None]] = {}
-        """The last value of each key, and its lease; None for a permanent key."""
+        """The last value of each key, and its lease. The lease is None for a permanent key."""
 
         self._programs: dict[int, Program] = {}
 
@@ -63,12 +63,12 @@ class EphemeralKeys(Activity):
             self.verdicts.reach(self.claim)
 
     def unmet(self, program: Program, objects: Objects) -> str | None:
-        """Check that the keys of dead processes are gone, and that this process's key is back."""
+        """Check that dead processes' keys are gone, and that this process has restored its key."""
         entries = entries_of(objects, DICT[0])
         living = {other.holder for other in self._programs.values()}
         for holder, value in self._values.items():
             if holder not in living and value in entries.values():
-                return f"the key of the dead {msgpack.decode(value)} is still there"
+                return f"{msgpack.decode(value)} has died, but its key still exists"
         key, own = KEYS[program.number], self._values.get(program.holder)
         is_missing = key in self._written and self._written[key][0] == own and key not in entries
         return f"the owner of {key!r} has not set it again" if is_missing else None

@@ -15,7 +15,7 @@ SEEN = "seen", "dict[bytes, bytes]"
 
 
 class ExpiringKeys(Activity):
-    """Checks that a key lives at least its TTL by the fastest node clock, and then expires."""
+    """Checks that a key expires, but not before its TTL has passed on the fastest node clock."""
 
     claim = "keys-expire"
 
@@ -29,7 +29,7 @@ class ExpiringKeys(Activity):
             self._fastest = max(self._fastest, command.rate if command.ahead is None else inf)
 
     def act(self, program: Program) -> None:
-        """Sometimes write a key. The shortest TTLs end just after a later tick."""
+        """Occasionally write a key. Many TTLs are about one tick long, to catch early expiry."""
         if self.rng.random() < 0.2:
             entry = *SEEN, self.rng.randbytes(1).hex()[0].encode(), b"value"
             ttl = self.rng.choice((0, self.rng.randint(400, 600), self.rng.randint(1, 1500)))
@@ -37,7 +37,7 @@ class ExpiringKeys(Activity):
             program.line.begin(operation_of(call))
 
     def applied(self, calls: list[AppliedCall], objects: Objects) -> None:
-        """Check the age of each key that is gone."""
+        """Check that no key has expired before its TTL."""
         for name, arguments, _ in calls:
             if name in {Objects.put.name, Objects.put_for.name} and arguments[0] == SEEN[0]:
                 self._written[arguments[2]] = self.time.now, [*arguments, inf][4] / 1000
@@ -45,7 +45,7 @@ class ExpiringKeys(Activity):
             at, ttl = self._written.pop(key)
             self.verdicts.reach(self.claim)
             if ttl == inf or self.time.now - at < ttl / self._fastest:
-                sentence = f"{key!r} has a TTL of {ttl} s, but lives {self.time.now - at:.3f} s"
+                sentence = f"{key!r} has a TTL of {ttl} s, but lived {self.time.now - at:.3f} s"
                 self.verdicts.report(self.claim, sentence)
 
     def unmet(self, program: Program, objects: Objects) -> str | None:

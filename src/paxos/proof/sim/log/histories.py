@@ -22,7 +22,7 @@ Position = tuple[int, int]
 """A slot, and the index of a command in it. A query has the index -1."""
 
 Positions = Mapping[tuple[SessionID, int], Position]
-"""Where the log applied each request of each session."""
+"""The position at which the log applied each request, by session and sequence number."""
 
 
 class Histories:

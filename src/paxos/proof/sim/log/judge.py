@@ -1,7 +1,7 @@
-"""The checker for a log, which checks the invariants against every event of a stage.
+"""The checker for a log, which checks the invariants against every event of a simulation.
 
 `Witness` checks the Paxos rules, `Ledger` checks client calls, and `Leaders` checks that leaders
-could commit. This module adds disks, reads and leadership transfers.
+could commit. This module adds checks for disks, reads and leadership transfers.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ WITNESSED = {
     "learns-what-is-chosen": "chosen-is-chosen",
     "chosen-below-is-chosen": "chosen-is-chosen",
 }
-"""The invariant that corresponds to each rule of `Witness`, if its ID is different."""
+"""Maps the invariant IDs that `Witness` reports to the simulator's IDs, where they differ."""
 
 TESTED_BY = {
     "agreement": "one-value-a-slot",
@@ -51,7 +51,7 @@ TESTED_BY = {
     "taught": "chosen-is-chosen",
     "validity": "in-order",
 }
-"""The invariant that each of the witness's coverage conditions exercises."""
+"""Maps each coverage condition of `Witness` to the invariant that it exercises."""
 
 
 class LogChecker(Checker):
@@ -60,7 +60,7 @@ class LogChecker(Checker):
     def __init__(self, stage: Stage, leaders: Leaders, verdicts: Verdicts) -> None:
         super().__init__(stage, leaders, verdicts)
         self._cluster = cast("LogCluster", stage.nodes.cluster)
-        self.witness = Witness(self._cluster.initial, self._cluster.window, self._witnessed)
+        self.witness = Witness(self._cluster.initial, self._cluster.window, self._report_violation)
         self.ledger = Ledger(verdicts)
         self.observers = [self, self.ledger]
         self.waiting: dict[happenings.Question[calls.LogCall], tuple[float, int, int]] = {}
@@ -83,7 +83,7 @@ class LogChecker(Checker):
         self._handed_to: set[str] = set()
         """The nodes that were asked to take over leadership."""
 
-    def _witnessed(self, rule: str, sentence: str) -> None:
+    def _report_violation(self, rule: str, sentence: str) -> None:
         self._verdicts.report(WITNESSED.get(rule, rule), sentence)
 
     def on_copy_refused(self, _: commands.CopyRefused) -> None:
@@ -115,7 +115,7 @@ class LogChecker(Checker):
     # Messages and events.
 
     def on_left(self, left: happenings.Left) -> None:
-        """Check a sent message. One from a stale node counts only once a member accepts it."""
+        """Check a sent message. If its sender is stale, wait until the message is delivered."""
         envelope, sender = left.envelope, left.envelope.sender
         disk, node_id = cast("LogState[bytes]", left.disk), sender.node_id
         self._saved_below[node_id] = max(disk.chosen_below, self._saved_below[node_id])

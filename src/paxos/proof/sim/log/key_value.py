@@ -109,7 +109,7 @@ class Held(msgspec.Struct):
 
 
 class RecordMachine(TypedStateMachine):
-    """A typed `KeyValueMachine`. `newest` aliases the record that was put last."""
+    """A typed version of `KeyValueMachine`. `newest` refers to the record that was put last."""
 
     records: dict[str, Held]
     newest: Held = Held()

@@ -33,20 +33,20 @@ from paxos.proof.sim.timeline import Action
 from paxos.state_machine.sessions import ClientRequest, encode_request
 
 WINDOWS_TO_WRITE = 40.0
-"""The limit for a write after the last fault. It must suffice regardless of earlier faults.
+"""The time limit for a write after the last fault, no matter which faults came before.
 
 Backoffs may have doubled six times (`Timing.delay`: at most 5 s, or 16 election timeouts). Then a
 leader must be elected, and a new member may have to catch up.
 """
 
 WINDOWS_TO_REPLY = 80.0
-"""The limit for each client to get a reply. It may first try nodes that are down or hung."""
+"""The time limit for each client to get a reply. It may first try nodes that are down or hung."""
 
 WINDOWS_TO_APPLY = 20.0
-"""The limit for all healthy nodes to catch up, including a snapshot sent in small chunks."""
+"""The time limit for all healthy nodes to catch up, possibly by fetching a snapshot."""
 
 WINDOWS_TO_DRAIN = WINDOWS_TO_READ + 1.0
-"""The limit for nodes to reply to all earlier calls."""
+"""The time limit for nodes to reply to all earlier calls."""
 
 
 class LogWorkload:
@@ -234,7 +234,7 @@ class LogHealing:
             self._run.time.changes += 1
 
     def _clients_get_replies(self) -> Callable[[], bool]:
-        """Return a predicate for whether every client that knows a healthy member got a reply.
+        """Return a test of whether every client that knows a healthy member has had a reply.
 
         A membership change may still be in progress. A client cannot continue if all the nodes that
         it knows are shut down before it learns of others.

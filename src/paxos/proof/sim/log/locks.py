@@ -23,16 +23,16 @@ if TYPE_CHECKING:
     from paxos.proof.sim.log.programs import Program
 
 SHARED = (WRITE, READ, READ, *[semaphore_of(2)] * 3)
-"""The terms that `SharedLocks` chooses from. Each lock is named after its kind."""
+"""The lock modes that `SharedLocks` chooses from. Each lock is named after its kind."""
 
 
 class Holding(Protocol):
-    """A critical section in a client process that holds a lock, or used to."""
+    """A critical section in a client process, which may have lost its lock."""
 
     lock: str
     token: int
     limit: int
-    """The most holders that it tolerates, itself included."""
+    """The maximum number of concurrent holders that this holder allows, including itself."""
 
     rate: float
     """The rate of the process's clock."""
@@ -86,7 +86,7 @@ class LockChecker:
     def writes(self, holding: Holding) -> None:
         """Deliver a write to an external resource that rejects stale fencing tokens.
 
-        The token of a holder that shares its lock is checked, but fences nobody off.
+        The token of a shared holder is checked too, but does not make other tokens stale.
         """
         lock, token = holding.lock, holding.token
         if token >= self._accepted[lock]:
@@ -95,7 +95,7 @@ class LockChecker:
             return
         self._verdicts.reach("tokens-rise")
         if holding.is_held() and self._may_rely_on(holding):
-            sentence = f"a resource rejects token {token} as stale, although it holds {lock!r}"
+            sentence = f"token {token} is rejected as stale while its owner holds {lock!r}"
             self._verdicts.report("tokens-rise", sentence)
 
     def _may_rely_on(self, holding: Holding) -> bool:
@@ -129,7 +129,7 @@ class SharedLocks(Activity):
             program.want(terms.kind, self.rng.uniform(0.5, 2.0), terms)
 
     def unmet(self, program: Program, objects: Objects) -> str | None:
-        """Compete once more without faults, and check that no claim outlives its block."""
+        """Request each lock once more after the last fault, and check that all are released."""
         if self._last_round_ends == math.inf:
             self._last_round_ends = max(program.want(it.kind, 1.5, it).leave_at for it in SHARED)
         is_held = any(it.kind in objects.locks for it in SHARED)

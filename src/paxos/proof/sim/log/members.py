@@ -69,7 +69,7 @@ class Administrator:
         return [*known, *proposed, *self.asked]
 
     def deciding_from(self, slot: int) -> list[Configuration]:
-        """Return all configurations for this slot and later ones, including requested ones."""
+        """Return the configurations that may decide this slot or a later one."""
         witness = self.checker.witness
         deciding = [config for _, config in witness.configurations.from_slot(slot).steps]
         for changed_in, changes in witness.proposed_changes.items():
@@ -113,7 +113,7 @@ class Administrator:
         elif what == "transfer":
             if node is not None:
                 self._ask(node_id, calls.AskForTransfer(0, rng.choice(node.log.voters)))
-        elif what == "activate":  # an unsupported version, by admin request and by client command
+        elif what == "activate":  # an unsupported version, requested in both ways
             version = KeyValueMachine.version + 1
             self._ask(node_id, calls.AskToActivate(0, version))
             self._ask(node_id, calls.Submit(0, encode_request(ActivateVersion(version, 0))))
@@ -205,18 +205,18 @@ class Administrator:
         for node_id in nodes:
             run.do(node_id, Restart(node_id))
         run.time.happened[Fault.STALE_DATA_DIR] += self.runs_a_stale_node
-        self._introduce(nodes)
+        self._reconnect(nodes)
         resumes = rng.random() < 0.7 or not is_alone
         run.time.put_in(rng.uniform(0.3, 2.0), self._end_copies, nodes, resumes)
         return True
 
-    def _introduce(self, nodes: Sequence[str]) -> None:
+    def _reconnect(self, nodes: Sequence[str]) -> None:
         """Reconnect these nodes with each other once all of them have been rejected."""
         network, processes = self._run.time.network, map(self._run.process, nodes)
         if all(process is not None and process.is_refused for process in processes):
             network.partitioned.clear()
         elif network.partitioned:
-            self._run.time.put_in(0.02, self._introduce, nodes)
+            self._run.time.put_in(0.02, self._reconnect, nodes)
 
     def _end_copies(self, nodes: Sequence[str], resumes: bool) -> None:
         """Shut down the stale nodes. If `resumes`, restart them from their own data directories."""
@@ -230,17 +230,17 @@ class Administrator:
             self._run.restart(node_id)
 
     def noticed(self, node_id: str) -> list[int]:
-        """Return the starts whose data directory every other member would detect as stale.
+        """Return the start numbers of the backups that every other member would detect as stale.
 
-        This includes a second stale node, which may receive delayed messages after it resumes from
-        its own data directory.
+        The other members include any second stale node, because it may receive delayed messages
+        after it returns to its real data directory.
         """
         members = {m.node_id for config in self.configurations for m in config.members}
         others = members - self._run.lost - {node_id}
         backups = enumerate(self._run.stage.servers[node_id].backups if others else (), start=1)
-        return [n for n, backup in backups if all(self._would_notice(o, backup) for o in others)]
+        return [n for n, backup in backups if all(self._would_detect(o, backup) for o in others)]
 
-    def _would_notice(self, node_id: str, backup: Backup) -> bool:
+    def _would_detect(self, node_id: str, backup: Backup) -> bool:
         if node_id in self._run.rotten:  # its saved positions may be corrupt
             return False
         sender, known = backup.identity, PeerDisks(self._notes.get(node_id, b""))

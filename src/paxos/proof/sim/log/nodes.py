@@ -85,7 +85,7 @@ class LogNodes(Nodes):
         self.nothing = LogState[bytes](configurations=cluster.initial)
         self._sent = defaultdict[tuple[Link, str], deque[Any]](lambda: deque(maxlen=KEPT_MESSAGES))
         self._positions: dict[tuple[Identity, int], tuple[int, bytes]] = {}
-        """The latest run number and position of each data directory, including stale copies."""
+        """The latest process number and disk position of each data directory or stale copy."""
 
         self._of_copies: dict[int, tuple[int, AnyEnvelope]] = {}
         """The messages sent by nodes that run from stale copies, by `id()`."""

@@ -1,6 +1,6 @@
 """Generates the plan of a log's run from a seed: nodes, limits, clients, changes and faults.
 
-As in `paxos.proof.sim.swarm`, each run gets its own mix of faults, all of which a log claims to
+As in `paxos.proof.sim.swarm`, each run gets its own mix of faults, all of which a log must
 tolerate. A member may lose its disk only if every configuration that may still be in effect keeps
 its quorums. The run checks this when the fault is due, because only then is the membership known.
 """
@@ -41,10 +41,10 @@ SHARE_WITH_OBJECTS = 0.3
 """The fraction of runs whose log has shared objects."""
 
 STRETCH = 2.0
-"""The factor by which such a run is stretched if its leases are long."""
+"""How much longer a run with shared objects lasts if its leases are long."""
 
 PACE_WITH_OBJECTS = 0.2
-"""The mean time between a client's requests in such a run, in seconds."""
+"""The mean time between a client's requests in a run with shared objects, in seconds."""
 
 SPARES = "XYZ"
 """The names of the nodes that are not members initially."""
@@ -86,7 +86,7 @@ class ClientProfile:
 
     keys: Annotated[int, 1, 2, 3]
     padding: Annotated[int, 0, 300, 1000]
-    """Characters added to each value, so that logs are trimmed sooner."""
+    """The number of characters added to each value, so that logs are trimmed sooner."""
 
     pace: Annotated[float, 0.01, 0.03, 0.1]
     """The mean time between a client's requests, in seconds."""
@@ -191,14 +191,14 @@ def draw_log_plan(seed: int, options: LogSimOptions, mutants: Breakage = UNBROKE
 
 
 def _draw(kind: type[T], rng: random.Random, **given: Any) -> T:
-    """Create a dataclass. Each field that is not `given` gets a value from its annotation."""
+    """Create a dataclass, choosing each field that is not `given` from its annotated values."""
     hints = get_type_hints(kind, include_extras=True)
     drawn = {name: rng.choice(hints[name].__metadata__) for name in hints if name not in given}
     return kind(**given, **drawn)
 
 
 def _with_objects(rng: random.Random, plan: LogPlan) -> LogPlan:
-    """Add shared objects. Leases are long, so stretch the run and slow down the clients.
+    """Add shared objects to a plan. Leases take time, so the run is longer and clients are slower.
 
     The clocks of client processes are often exact, and sometimes fast.
     """
@@ -228,7 +228,7 @@ def _with_parts(plan: LogPlan, kept: Sequence[PlanPart]) -> LogPlan:
 def _draw_cluster(
     rng: random.Random, seed: int, options: LogSimOptions, clients: int, mutants: Breakage
 ) -> LogCluster:
-    """Choose small limits so that all are reached, sometimes with fewer sessions than clients.
+    """Generate a cluster whose limits are small enough for a short run to reach them.
 
     Some runs have leader leases, with a drift bound that the run's clocks respect. Drifting clocks
     run at half to double speed, and all others are within 10%. So no clock is more than (1 + drift)

@@ -126,7 +126,7 @@ class Program:
         self._turn()
 
     def want(self, lock: str, lengths: float, terms: Terms = PLAIN) -> LockedBlock:
-        """Request a lock, and release it within `lengths` lease TTLs. "" requests a queue item."""
+        """Request a lock, or a queue item if `lock` is empty, for up to `lengths` lease TTLs."""
         leave_at = self._time.now + lengths * self._sharing.length
         retry = None if lock or self._rng.random() < 0.25 else RETRY
         wanted = self.holder.want(lock, "", terms) if lock else self.holder.take(*TASKS, retry)
@@ -157,7 +157,7 @@ class Program:
             self.send(order, self._tokens if order.call.name == Objects.tokens.name else None)
 
     def send(self, order: Order, unless: bytes | None = None) -> None:
-        """Send a call. With `unless`, send a long poll that waits for a different result."""
+        """Send a call. If `unless` is given, long-poll until the result differs from it."""
         holder, operation = self.holder, operation_of(order.call)
         if unless is not None:
             query = when_changed(MARK + order.call.payload, unless or None)
@@ -211,9 +211,9 @@ class Program:
     # Queue items.
 
     def drain(self, items: int) -> None:
-        """Work on this many items at once.
+        """Work on this many items concurrently, to empty the queue at the end of a run.
 
-        This abandons the process's lease for a long one, because its network may stay unreliable.
+        The process switches to a long lease, because its network may stay unreliable.
         """
         if not self._is_draining:
             self.holder, self._blocks, self._is_draining = Holder(DRAIN_LEASE, self._rng), [], True
@@ -221,7 +221,7 @@ class Program:
             self.want("", NEVER)
 
     def _ask_for_item(self, block: LockedBlock) -> None:
-        """Fetch the item that was taken, and commit an attempt. Then the block starts."""
+        """Fetch the taken item and record an attempt in the log, before the block starts."""
         wanted = block.wanted
         is_attempt = wanted.is_refundable = bool(block.item and block.retry)
 

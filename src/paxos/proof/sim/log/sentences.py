@@ -33,7 +33,7 @@ class LogNarrator(Narrator):
         self._is_notable = False
         self._arrival = ""
         self._results: list[str] = []
-        """Replies are printed after the events that explain them, though they are sent first."""
+        """Pending reply lines. They are printed after the events that explain them."""
 
         self._has_explained = False
         self._refusals: set[CopyRefused] = set()
@@ -44,7 +44,7 @@ class LogNarrator(Narrator):
             case happenings.Arrived(envelope) if envelope.sender.node_id != envelope.recipient:
                 self._arrival = _text_of_message(envelope.message)
             case CopyRefused(node_id, other) if event not in self._refusals:
-                self._refusals.add(event)  # report each once, as a node's log does
+                self._refusals.add(event)  # report each only once, as a real node does
                 self._lines.append(f"{node_id} refuses the older copy of {other}")
             case happenings.Replied():
                 if self._has_explained:
@@ -72,7 +72,7 @@ class LogNarrator(Narrator):
         self._results, self._has_explained = [], False
 
     def is_notable(self) -> bool:
-        """Whether the latest lines describe more than the arrival of a message."""
+        """Whether the last `take` returned more than the arrival of a message."""
         return self._is_notable
 
 

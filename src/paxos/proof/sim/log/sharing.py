@@ -1,4 +1,4 @@
-"""The workload for a log with shared objects: clients that use them, and competing lock holders."""
+"""The workload for a log with shared objects: clients that use them or compete for locks."""
 
 from __future__ import annotations
 
@@ -37,13 +37,14 @@ ACTIVITIES: tuple[type[Activity], ...] = (
 )
 
 WINDOWS_TO_LOCK = 80.0
-"""The limit for acquiring an uncontended lock, in election timeouts. A dead holder may have had a 2
-s lease, and the client may first try nodes that are down.
+"""The time limit for acquiring an uncontended lock, in election timeouts.
+
+A dead holder's lease may last 2 s, and the client may first try nodes that are down.
 """
 
 
 class SharedObjectsWorkload:
-    """The users of a log's shared objects. `LogWorkload` drives it."""
+    """The clients of a log's shared objects. `LogWorkload` drives them."""
 
     def __init__(self, driver: LogWorkload, sharing: Sharing) -> None:
         run, plan, calls = driver.run, driver.plan, driver.calls

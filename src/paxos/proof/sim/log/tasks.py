@@ -1,4 +1,4 @@
-"""The checker for a job queue. Client processes put items here, and `Program` works on them."""
+"""The checker for a job queue. It also puts items, which `Program` takes and works on."""
 
 from __future__ import annotations
 
@@ -23,20 +23,19 @@ RETRY = Retry(300, MAX_ATTEMPTS, DEAD)
 
 
 class Tasks(Activity):
-    """Follows each item through the commands of the log, and compares that with the queue."""
+    """Tracks each item through the log's commands, and compares the result with the queue."""
 
     claim = "items-are-kept"
 
     def set_up(self) -> None:
-        """Start without items."""
         self._ready_at: dict[bytes, int] = {}
         """The earliest log time at which each unfinished item may be ready."""
 
         self._attempts: dict[bytes, set[tuple[int, ...]]] = {}
-        """The claims that have attempted each item without a refund."""
+        """The attempts that count against each item, identified by lease and claim number."""
 
         self._held: dict[tuple[int, ...], bytes] = {}
-        """The item of each claim, by lease and number, as of the previous slot."""
+        """The item that each (lease, claim number) pair held after the previous slot."""
 
         self._now = 0
 
@@ -47,7 +46,7 @@ class Tasks(Activity):
             program.line.begin(operation_of(Objects.append_later.call(*TASKS, item, delay)))
 
     def applied(self, calls: list[AppliedCall], objects: Objects) -> None:
-        """Check that each unfinished item is in one place, and not there too early."""
+        """Check that each unfinished item is in exactly one place, and is not ready early."""
         for call in calls:
             self._follow(call)
         queue, self._now = objects.objects.get(TASKS[0]) or Stored(""), objects.now

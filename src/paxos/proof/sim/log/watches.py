@@ -29,7 +29,7 @@ class Watches(Activity):
         """Each process's copy of the dict, built from the updates so far."""
 
         self._states: dict[int, Entries] = {}
-        """The dict at the end of each slot, by the number of its latest change."""
+        """The contents of the dict after each slot, keyed by the number of its latest change."""
 
     def act(self, program: Program) -> None:
         """Start a watch, at most once per process."""
@@ -96,4 +96,4 @@ class Watches(Activity):
         """Check that the watcher has caught up."""
         entries = entries_of(objects, DICT[0])
         copy = self._copies.get(program.holder, entries)
-        return None if copy == entries else f"a watcher still has {copy}, and not {entries}"
+        return None if copy == entries else f"a watcher still has {copy} instead of {entries}"

@@ -33,10 +33,10 @@ Seen: TypeAlias = tuple[Literal["ok", "fail", "info"], Json | UnsetType]
 
 
 class SimulatedClient:
-    """One client, for the duration of a run."""
+    """A client that issues random operations throughout a run."""
 
     prefix = ""
-    """The start of the client's process names in the histories."""
+    """The prefix of the client's process names in the histories."""
 
     def __init__(self, number: int, rng: random.Random, calls: Calls, histories: Histories) -> None:
         self.is_stopped = False
@@ -47,10 +47,10 @@ class SimulatedClient:
         self._rng, self._time, self._profile = rng, calls.time, calls.plan.profile
         self._histories = histories
         self._lanes = [f"{self.prefix}{number}.{lane}.0" for lane in range(self._profile.pipeline)]
-        """The history's process names that have no operation in flight."""
+        """The client's process names in the history that have no operation in flight."""
 
         self._values = (f"{'abcdefgh'[number]}{serial}" for serial in count(1))
-        """Values that no other client writes."""
+        """An endless supply of values that no other client writes."""
 
         self._seen: dict[str, str | None] = {}
         """The last value that this client saw for each key, so that a cas can succeed."""
@@ -79,7 +79,7 @@ class SimulatedClient:
             else:
                 how, value = "info" if operation.problem is Problem.UNKNOWN else "fail", UNSET
             self._histories.events[model].append(Event(process, how, value=value))
-            # An operation with an unknown outcome may still take effect, so retire its name.
+            # An operation with an unknown outcome may still take effect, so use a new process name.
             lane, _, generation = str(process).rpartition(".")
             self._lanes.append(f"{lane}.{int(generation) + (how == 'info')}")
 
