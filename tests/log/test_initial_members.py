@@ -93,6 +93,13 @@ def test_a_leader_logs_the_incarnations_of_the_initial_members() -> None:
     assert proposed(log.name_disks())[0] == Change(Configuration(named, 1, 3))
 
 
+def test_a_leader_writes_nothing_while_the_only_unnamed_member_is_unseen() -> None:
+    founders = Configuration((Member("A", "first"), Member("B", "first"), Member("C", "")))
+    log = leading(new_log(state=LogState[str](configurations=Configurations.fixed(founders))))
+    assert log.may_change_members
+    assert log.name_disks() == LogStep(log)
+
+
 def test_who_knows_all_disks_of_the_members_writes_nothing() -> None:
     log = leading()
     assert log.name_disks() == LogStep(log)

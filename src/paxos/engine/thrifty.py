@@ -76,7 +76,7 @@ class Thrifty:
         send: list[AnyEnvelope] = []
         flush = [*self._held] if now >= self.due else []
         for envelope in envelopes:
-            to, kind = envelope.recipient, type(envelope.message)
+            to, kind = envelope.recipient, envelope.message.__class__
             is_spare = kind is AcceptIn and self.quorum and to not in self.quorum
             if (is_spare or kind is ChosenBelow) and now >= self._urgent_until.get(to, now):
                 held = self._held.setdefault(to, [])
