@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from typing import Any, Final, NoReturn, TypeVar
+from typing import Any, Final, NoReturn, TypeVar, cast
 
 from paxos.errors import MisuseError
 from paxos.objects.client import Calling, Place
@@ -110,7 +110,7 @@ class Attempt:
     ) -> R:
         """Like `change`, but the commit will also take these keys from their ephemeral owner."""
         result = await self.change(call, holding)
-        self._overwritten += places if result is not False else ()
+        self._overwritten += () if cast("object", result) is False else places
         return result
 
     def fits(self, *_: Any) -> bool:

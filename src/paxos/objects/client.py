@@ -185,7 +185,7 @@ class Calling:
             except (asyncio.CancelledError, UnknownOutcomeError, RequestError):
                 is_unchanged = not removes  # a removed key must not be set again
                 raise
-            is_unchanged = result is False and call.name != Objects.delete.name
+            is_unchanged = cast("object", result) is False and call.name != Objects.delete.name
             return result
         finally:
             if is_unchanged:
