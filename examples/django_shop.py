@@ -1,0 +1,44 @@
+"""A Django service whose orders are replicated across three nodes.
+
+Write a cluster.toml, as the README shows, and run `paxos node` on each of the three hosts. Then:
+
+    pip install django gunicorn
+    PAXOS_CLUSTER=paxos://10.0.0.1:7000/shop gunicorn --preload --workers 4 django_shop:app
+"""
+
+# Django has no type annotations.
+# mypy: disable-error-code="import-untyped, no-any-unimported"
+# pyright: basic
+
+from django.conf import settings
+from django.core.wsgi import get_wsgi_application
+from django.http import Http404, HttpRequest, JsonResponse
+from django.urls import path
+
+from paxos import blocking
+
+# In a project, put these lines into a module of their own, and import it from your views.
+cluster = blocking.connect()
+numbers = cluster.counter("order-numbers")
+orders = cluster.dict[int, str]("orders")
+
+
+def place_order(request: HttpRequest) -> JsonResponse:
+    """Store an order. When this returns, a majority of the nodes has saved it."""
+    item = str(request.POST["item"])
+    number = numbers.add()
+    orders.set(number, item)
+    return JsonResponse({"number": number})
+
+
+def show_order(_: HttpRequest, number: int) -> JsonResponse:
+    """Return an order, whichever worker or host stored it."""
+    if (item := orders.get(number)) is None:
+        raise Http404
+    return JsonResponse({"item": item})
+
+
+urlpatterns = [path("orders", place_order), path("orders/<int:number>", show_order)]
+
+settings.configure(ROOT_URLCONF=__name__, ALLOWED_HOSTS=["127.0.0.1", "localhost"])
+app = get_wsgi_application()

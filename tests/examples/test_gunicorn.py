@@ -1,0 +1,193 @@
+"""The services of docs/gunicorn.md, run by gunicorn under load."""
+
+import json
+import os
+import re
+import signal
+import subprocess
+import sys
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager, suppress
+from http.client import HTTPConnection
+from pathlib import Path
+
+import pytest
+
+from examples.nodes import ROOT, free_ports
+from paxos import blocking
+
+TIMEOUT = 60
+"""Seconds for any step. Only a bug makes it matter."""
+
+WORKERS = 4
+
+
+def test_the_page_shows_the_whole_programs():
+    page = (ROOT / "docs" / "gunicorn.md").read_text()
+    shown = re.findall(r"^```python\n(.*?)^```$", page, re.DOTALL | re.MULTILINE)
+    for name, code in zip(("flask_shop.py", "django_shop.py"), shown, strict=True):
+        assert (ROOT / "examples" / name).read_text().endswith(code)
+
+
+def wait_until(fact):
+    deadline = time.monotonic() + TIMEOUT
+    while not fact():
+        assert time.monotonic() < deadline
+        time.sleep(0.02)
+
+
+class Service:
+    """A gunicorn master and its workers."""
+
+    def __init__(self, shop, module, *options, **environment):
+        (self.port,) = free_ports(1)
+        self._log = shop.directory / f"{self.port}.log"
+        command = ["gunicorn", "--preload", f"--workers={WORKERS}", f"--timeout={TIMEOUT}"]
+        command += ["--no-control-socket", f"--pythonpath={ROOT / 'examples'}", *options]
+        command += [f"--bind=127.0.0.1:{self.port}", f"{module}:app"]
+        with self._log.open("w") as log:
+            self.master = shop.start(command, environment, stderr=log)
+
+    @property
+    def log(self):
+        return self._log.read_text()
+
+    def wait_for(self, text, times):
+        wait_until(lambda: self.log.count(text) >= times or self.master.poll() is not None)
+        assert self.log.count(text) >= times, self.log
+
+    def request(self, path, body=None):
+        with closing(HTTPConnection("127.0.0.1", int(self.port), timeout=TIMEOUT)) as connection:
+            headers = {"Content-Type": "application/x-www-form-urlencoded"}
+            connection.request("POST" if body else "GET", path, body, headers)
+            response = connection.getresponse()
+            assert response.status == 200, self.log
+            return json.load(response)
+
+    def reload(self):
+        exited = self.log.count("Worker exiting")
+        self.master.send_signal(signal.SIGHUP)
+        self.wait_for("Worker exiting", exited + WORKERS)
+
+    def stop(self):
+        self.master.terminate()
+        assert self.master.wait(TIMEOUT) == 0
+        assert not re.search("Traceback|Exception ignored|was destroyed", self.log), self.log
+
+
+class Shop:
+    """A cluster file, the processes that use it, and the orders that they have acknowledged."""
+
+    def __init__(self, directory, running, nodes):
+        self.directory, self.running, self.orders = directory, running, []
+        addresses = [f"127.0.0.1:{port}" for port in free_ports(len(nodes))]
+        self.url = f"paxos://{','.join(addresses)}/shop"
+        lines = [
+            f'nodes.{node}.address = "{at}"' for node, at in zip(nodes, addresses, strict=True)
+        ]
+        text = "\n".join(['cluster = "shop"', 'mode = "log"', *lines])
+        (directory / "cluster.toml").write_text(text)
+
+    def start(self, command, environment, **options):
+        """Run an installed script: USR2 does not work with `python -m gunicorn`."""
+        process = subprocess.Popen(
+            [Path(sys.executable).with_name(command[0]), *command[1:]],
+            cwd=self.directory,
+            env=os.environ | environment,
+            start_new_session=True,
+            **options,
+        )
+        self.running.enter_context(process)
+        self.running.callback(self.kill, process)
+        return process
+
+    def kill(self, process):
+        """Kill a process and its children, as the failure of their host would."""
+        with suppress(ProcessLookupError):
+            os.killpg(process.pid, signal.SIGKILL)
+
+    @contextmanager
+    def load(self, service):
+        """Place orders before, during and after the block. Every request must succeed."""
+        service.wait_for("Booting worker", WORKERS)
+        stop = threading.Event()
+
+        def order():
+            while not stop.is_set():
+                item = os.urandom(8).hex()
+                self.orders.append((service.request("/orders", f"item={item}")["number"], item))
+
+        def wait_for_orders():
+            enough = len(self.orders) + 40
+            wait_until(lambda: len(self.orders) >= enough or any(it.done() for it in customers))
+
+        with ThreadPoolExecutor(WORKERS) as threads:
+            customers = [threads.submit(order) for _ in range(WORKERS)]
+            try:
+                wait_for_orders()
+                yield
+                wait_for_orders()
+            finally:
+                stop.set()
+        for customer in customers:
+            customer.result()
+
+    def check(self, service):
+        """Every acknowledged order is stored, and no number was skipped or given twice."""
+        assert sorted(number for number, _ in self.orders) == [*range(1, len(self.orders) + 1)]
+        with blocking.connect(self.url, timeout=TIMEOUT) as cluster:
+            assert cluster.dict[int, str]("orders").copy() == dict(self.orders)
+        assert service.request("/orders/1") == {"item": dict(self.orders)[1]}
+
+
+@pytest.fixture
+def running():
+    with ExitStack() as stack:
+        yield stack
+
+
+@pytest.mark.long
+def test_flask_with_nodes_in_its_masters_survives_a_reload_and_a_crash(tmp_path, running):
+    shop = Shop(tmp_path, running, "ABC")
+    hosts = {node: Service(shop, "flask_shop", NODE=node) for node in "ABC"}
+    for host in hosts.values():
+        host.wait_for("Booting worker", WORKERS)
+    with shop.load(hosts["A"]):
+        hosts["A"].reload()
+    with blocking.connect(shop.url, timeout=TIMEOUT) as cluster:
+        cluster.counter("order-numbers").get()  # this takes the client to the leader
+        leader = cluster._wait(cluster._inner.client.status(timeout=TIMEOUT)).node_id
+    crashed = hosts.pop(leader)
+    survivor, other = hosts.values()
+    with shop.load(survivor):
+        shop.kill(crashed.master)
+    shop.check(other)
+    survivor.stop()
+    other.stop()
+
+
+@pytest.mark.long
+def test_a_master_with_a_node_keeps_serving_after_usr2(tmp_path, running):
+    shop = Shop(tmp_path, running, "A")
+    service = Service(shop, "flask_shop", NODE="A")
+    with shop.load(service):
+        service.master.send_signal(signal.SIGUSR2)
+        service.wait_for("another process has this store open", 1)
+    shop.check(service)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("module", "workers"), [("django_shop", "sync"), ("flask_shop", "gevent")])
+def test_a_client_survives_a_reload_and_an_upgrade(tmp_path, running, module, workers):
+    shop = Shop(tmp_path, running, "A")
+    shop.start(["paxos", "node", "--node", "A"], {})
+    service = Service(shop, module, f"--worker-class={workers}", PAXOS_CLUSTER=shop.url)
+    with shop.load(service):
+        service.reload()
+    with shop.load(service):
+        service.master.send_signal(signal.SIGUSR2)
+        service.wait_for("Booting worker", 3 * WORKERS)
+        service.stop()
+    shop.check(service)
