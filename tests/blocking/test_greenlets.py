@@ -27,7 +27,7 @@ WORKERS = {"gevent": "gevent", "eventlet": "sync"}
 """Current versions of gunicorn have no worker for eventlet. The application patches its process."""
 
 PROGRAM = """
-import gc, logging, os, threading, time
+import contextlib, gc, logging, os, threading, time
 from paxos import blocking
 
 class Yields(logging.Handler):
@@ -58,6 +58,16 @@ with blocking.join("cluster.toml", "A") as cluster:
     for worker in workers:
         worker.join()
     assert next(cluster.counter("sum").watch()) == 45
+
+    lost = threading.Event()
+    def on_lost():
+        cluster.counter("losses").add()
+        lost.set()
+    with blocking.connect("cluster.toml", session_ttl=2) as client:
+        with contextlib.suppress(blocking.LockLostError), client.lock("x", on_lost=on_lost):
+            cluster.force_release(cluster.contenders("x")[0])
+            lost.wait()
+    assert cluster.counter("losses").get() == 1
 
     files = []
     for _ in range(10):

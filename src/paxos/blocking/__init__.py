@@ -16,13 +16,12 @@ their calls. After a fork, the child must open the cluster again.
 from __future__ import annotations
 
 import random
-import threading
 from collections.abc import Callable, Generator
 from datetime import timedelta
 from functools import cached_property
-from inspect import iscoroutine, iscoroutinefunction
+from inspect import iscoroutine
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from paxos._compat import compatible
 from paxos.blocking.base import Blocking, Connected
@@ -120,19 +119,6 @@ __all__ = [
 R = TypeVar("R")
 
 
-class _Locking(Blocking):
-    def _hold(
-        self, make: Callable[..., Any], on_lost: OnLost, *args: object, **options: object
-    ) -> ThreadBlock[HeldLock]:
-        if iscoroutinefunction(on_lost):
-            raise MisuseError("`on_lost` runs in a thread here: define it without `async`")
-
-        def start() -> None:
-            threading.Thread(target=on_lost, daemon=False).start()
-
-        return self._block(make(*args, on_lost=start if callable(on_lost) else on_lost, **options))
-
-
 class Transaction(Blocking):
     """Provides `dict`, `set`, `queue` and `counter`, as `paxos.objects.Transaction` does."""
 
@@ -148,7 +134,7 @@ class Transaction(Blocking):
 
 
 @compatible
-class Calling(_Locking):
+class Calling(Blocking):
     """The base class of `ObjectCluster`, with the calls of your own state machine."""
 
     _async_class = client.Calling
@@ -264,7 +250,7 @@ class ObjectCluster(Calling, Connected):
         return self._wait(self._inner.force_release(claim))
 
 
-class ReadWriteLock(_Locking):
+class ReadWriteLock(Blocking):
     """A lock for many readers or one writer. Get one with `cluster.rwlock("config")`."""
 
     _async_class = locks.ReadWriteLock
@@ -288,7 +274,7 @@ class ReadWriteLock(_Locking):
 
 
 @compatible
-class Election(_Locking):
+class Election(Blocking):
     """A leader election. Get one with `cluster.election("scheduler")`."""
 
     _async_class = locks.Election

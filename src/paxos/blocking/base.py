@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Callable, Coroutine, Generator
 from contextlib import AbstractAsyncContextManager
-from inspect import isfunction
+from functools import partial
+from inspect import iscoroutinefunction, isfunction
 from types import TracebackType
 from typing import Any, Never, Self, TypeVar, get_args
 
 from paxos.blocking.loop_thread import LoopThread
 from paxos.blocking.portal import Portal, ThreadBlock
+from paxos.errors import MisuseError
 
 T = TypeVar("T")
 B = TypeVar("B", bound="Blocking")
@@ -69,6 +71,15 @@ class Blocking:
 
     def _block(self, inner: AbstractAsyncContextManager[T]) -> ThreadBlock[T]:
         return ThreadBlock(self._thread, inner)
+
+    def _hold(
+        self, make: Callable[..., Any], on_lost: object, *args: object, **options: object
+    ) -> ThreadBlock[Any]:
+        """Return the block of a lock. `on_lost` gets a thread, so that it may call the cluster."""
+        if iscoroutinefunction(on_lost):
+            raise MisuseError("`on_lost` runs in a thread here: define it without `async`")
+        callback = partial(self._thread.spawn, on_lost) if callable(on_lost) else on_lost
+        return self._block(make(*args, on_lost=callback, **options))
 
     def _call(self, function: Callable[[], T]) -> T:
         """Call a function in the event loop, because it is not thread-safe."""

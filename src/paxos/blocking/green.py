@@ -21,7 +21,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 POLL_INTERVAL: Final = 0.05
-"""Seconds between a greenlet's checks for a native thread's log records and for its exit."""
+"""Seconds between a greenlet's checks for calls on a native thread's behalf, and for its exit."""
 
 LOGGERS: Final = ("asyncio", "paxos.objects", "paxos.runtime")
 
@@ -83,8 +83,10 @@ class NativeThread:
         self._ident: int | None = None
         self._is_green = _is_patched()
         self._has_ended = False
-        self._records = deque[logging.LogRecord]()
-        companion = self._relay_logs if self._is_green else self._run
+        self._relayed = deque[Callable[[], None]]()
+        """What a greenlet has to call for this thread."""
+
+        companion = self._relay if self._is_green else self._run
         self._thread = threading.Thread(target=companion, name=name, daemon=True)
 
     @property
@@ -100,6 +102,17 @@ class NativeThread:
         """Wait until the thread has exited, if it was started."""
         if self._thread.is_alive():
             self._thread.join()
+
+    def spawn(self, function: Callable[[], object]) -> None:
+        """From this thread, start an ordinary one, or a greenlet beside the application's."""
+
+        def start() -> None:
+            threading.Thread(target=function, name="paxos callback", daemon=False).start()
+
+        if self._is_green:
+            self._relayed.append(start)
+        else:
+            start()
 
     def _run(self) -> None:
         self._ident = self._get_ident()
@@ -118,17 +131,16 @@ class NativeThread:
             if "eventlet.hubs" in sys.modules:
                 sys.modules["eventlet.hubs"].get_hub().abort(wait=True)
 
-    def _relay_logs(self) -> None:
+    def _relay(self) -> None:
         """Start the thread, and log on its behalf: a handler's green lock would deadlock there."""
         loggers = [*map(logging.getLogger, LOGGERS)]
         for logger in loggers:
             logger.filters = [*logger.filters, self._divert]
         _unpatched("start_new_thread")(self._run_beside_greenlets, ())
         process = os.getpid()  # a greenlet survives a fork
-        while (not self._has_ended or self._records) and os.getpid() == process:
-            if self._records:
-                record = self._records.popleft()
-                logging.getLogger(record.name).callHandlers(record)
+        while (not self._has_ended or self._relayed) and os.getpid() == process:
+            if self._relayed:
+                self._relayed.popleft()()
             else:
                 time.sleep(POLL_INTERVAL)
         for logger in loggers:
@@ -138,5 +150,5 @@ class NativeThread:
 
     def _divert(self, record: logging.LogRecord) -> bool:
         if self.is_current:
-            self._records.append(record)
+            self._relayed.append(lambda: logging.getLogger(record.name).callHandlers(record))
         return not self.is_current

@@ -73,11 +73,11 @@ class LoopThread:
         self._ending = asyncio.Event()
         self._failure: BaseException | None = None
         self._started = Wakeup()
-        self._thread = NativeThread(self._serve, "paxos client")
+        self.native = NativeThread(self._serve, "paxos client")
 
     def start(self) -> None:
         """Start the thread. Raises the error that keeps it from starting an event loop."""
-        self._thread.start()
+        self.native.start()
         self._started.wait()
         if self._failure is not None:
             raise self._failure
@@ -109,7 +109,7 @@ class LoopThread:
 
         Raises `ClosedError` once the gate is closing, or the thread has ended.
         """
-        if not self.is_forked and self._thread.is_current:
+        if not self.is_forked and self.native.is_current:
             coroutine.close()
             raise MisuseError("a blocking call cannot be made from the cluster's own event loop")
         call = ThreadCall(coroutine, gate)
@@ -186,4 +186,4 @@ class LoopThread:
         self._is_ending = True
         self._post(self._ending.set)
         if not self.is_forked:
-            self._thread.join()
+            self.native.join()

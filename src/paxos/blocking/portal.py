@@ -93,6 +93,10 @@ class Portal:
         """Run cleanup code without waiting for it."""
         self._thread.soon(coroutine)
 
+    def spawn(self, function: Callable[[], object]) -> None:
+        """Call a function in a new thread. Only the loop's thread may do this."""
+        self._thread.native.spawn(function)
+
     # Blocks.
 
     def enter(self, block: TaskBlock[T]) -> T:

@@ -21,14 +21,16 @@ class UnavailableError(FaultError, TimeoutError):
 @compatible
 @dataclass(frozen=True, slots=True)
 class HeldLock:
-    """A held lock, as a `lock` or `lead` block receives it.
+    """A held lock, as the block of a lock, a semaphore or an election receives it.
 
     Pass it as `holding` to make a write conditional on the lock.
 
     Attributes:
         lock: The name of the lock.
         fencing_token: A number that is higher than that of every earlier holder of any lock. Send
-            it to other services, so that they can reject requests with a lower one.
+            it to other services, so that they can reject requests with a lower one. That works only
+            for exclusive holders: readers, and the holders of a semaphore, have different tokens
+            at the same time.
     """
 
     lock: str
