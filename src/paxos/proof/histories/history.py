@@ -157,7 +157,7 @@ def _read_events(file: BinaryIO, ignored: set[str]) -> Iterator[tuple[int, Event
         line = read.removeprefix(BOM_UTF8) if number == 1 else read
         if len(line) > MAX_LINE_BYTES and not line.lstrip().startswith(b"["):
             remedy = "record a hash of a long value"
-            raise HistoryError(number, f"the line exceeds {MAX_LINE_BYTES} bytes: {remedy}")
+            raise HistoryError(number, f"more than {MAX_LINE_BYTES} bytes: {remedy}")
         if not line.strip():
             continue
         try:
