@@ -98,6 +98,10 @@ def operations(cluster: ObjectCluster, size: int) -> dict[str, Any]:
         "put": lambda: jobs.put(1),
         "queue.pop": jobs.pop,
         "take": lambda: enter(jobs.take()),
+        "put later": lambda: jobs.put(1, delay=1),
+        "attempt": lambda: enter(jobs.take_with_attempt()),
+        "stats": jobs.stats,
+        "prefix": lambda: cluster.set[str]("names").copy(prefix="1"),
         "queue.copy": jobs.copy,
         "lock": lambda: enter(cluster.lock("invoices")),
         "semaphore": lambda: enter(cluster.semaphore("gpu", limit=2)),
@@ -123,6 +127,7 @@ async def steps_of_operations(size: int) -> dict[str, list[int]]:
                 (stock.set(n, 1), online.set(n, 1, ephemeral=True), seen.add(n), jobs.put(n))
                 for n in range(first, first + BATCH)
             ]
+            writes.append([local.set[str]("names").add(str(first + n)) for n in range(BATCH)])
             await asyncio.gather(*(write for group in writes for write in group))
         runs, found = operations(cluster, size), {}
         runs["a program ends"] = lambda: end_program(program, local.dict[int, int]("online"))
