@@ -189,3 +189,24 @@ async def test_a_cancelled_node_leaves_nothing_behind(moment: str, one: LogLoopb
         assert other_tasks() == set(), run.name
         async with joined() as cluster:
             await check_nothing_is_left(cluster, run)
+
+
+@pytest.mark.parametrize("moment", first_quick(MOMENTS))
+def test_a_cancelled_transaction_writes_everything_or_nothing(moment: str) -> None:
+    async def sweep(local: AsyncLocalCluster) -> None:
+        async def program(run: Run) -> None:
+            async def write(tx: Any) -> None:
+                await tx.counter(f"{run.name} count").add()
+                await tx.queue[int](run.name).put(7)
+                if not run.is_done:  # one conflict
+                    run.is_done = True
+                    await local.counter(f"{run.name} count").add(2)
+
+            await local.transact(write)
+
+        async for run in at_every_point(program, lambda _: local.counter("hits").add(), moment):
+            await asyncio.sleep(0.5)
+            count = await local.counter(f"{run.name} count").get()
+            assert (count, await local.queue[int](run.name).size()) in {(0, 0), (2, 0), (3, 1)}
+
+    on_local_nodes(sweep, nodes="A")()
