@@ -6,7 +6,7 @@ import pytest
 
 from lab.claims import facts_of, is_true
 from lab.reader import LOG, Reader
-from paxos.lab._html.diagram import parting, with_all_rules
+from paxos.lab._html.diagram import parting
 from paxos.lab._text.captions import text_of_broken
 from paxos.lab.play import played
 from paxos.lab.state import pack
@@ -28,7 +28,7 @@ def test_without_a_rule_two_drinks_are_chosen_and_with_it_one() -> None:
 
 def test_two_runs_diverge_at_the_first_different_message() -> None:
     run = played(shipped()["break-adopts-a-vote"])
-    right = with_all_rules(run)
+    right = run.with_all_rules()
     at = parting(run, right)
     assert at is not None
     assert run.beats[at].caption.text == "B and C said yes. So B asks for votes for coffee."
@@ -59,7 +59,7 @@ def test_a_violation_in_a_log_is_described_without_raw_bytes() -> None:
 )
 def test_the_right_run_breaks_nothing_and_its_captions_are_true(name: str) -> None:
     run = played(shipped()[name])
-    right = with_all_rules(run)
+    right = run.with_all_rules()
     assert right.last == run.last
     assert "agreement" not in right.broken
     told = [beat.caption.text for beat in right.beats]

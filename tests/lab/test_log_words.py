@@ -8,8 +8,7 @@ import pytest
 
 from codec.samples import LOG_MESSAGES as SAMPLES
 from paxos.engine.rpc import Offer, Part, Piece, Want
-from paxos.lab._text.log_captions import log_says
-from paxos.lab._text.log_words import say
+from paxos.lab._text.log_words import say, says
 from paxos.log.messages import LOG_MESSAGES
 
 
@@ -33,7 +32,7 @@ def test_a_command_is_said_plainly(command: str, said: str) -> None:
 
 def test_every_message_of_a_log_has_a_plain_sentence() -> None:
     parts = Offer(3, 9, b""), Want(3, 0), Piece(3, 0, b"x"), Piece(0, 0, b"")
-    said = {message: log_says(message) for message in (*SAMPLES.values(), *parts)}
+    said = {message: says(message) for message in (*SAMPLES.values(), *parts)}
     assert {*map(type, said)} == {*LOG_MESSAGES, *get_args(Part)}
     assert [
         each for each in said.values() if " " not in each or not each.endswith((".", "?"))

@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 
 from paxos.errors import MisuseError
 from paxos.heartbeat import HeartbeatNode, Stance, Timing
+from paxos.lab._text.log_words import says
 from paxos.messages import (
     NO_PROPOSAL,
     NO_VALUE,
@@ -41,7 +42,6 @@ from paxos.proof.scenario.words import (
     parse_proposal,
     parse_seconds,
     parse_value,
-    says,
     split_words,
     text_of_accepted,
     text_of_durable,

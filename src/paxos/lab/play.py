@@ -16,7 +16,6 @@ import msgspec
 
 from paxos.errors import MisuseError
 from paxos.lab._html import page
-from paxos.lab._html.diagram import with_all_rules
 from paxos.lab._html.dialogs import ORDER
 from paxos.lab._model.quiz import ELSEWHERE, possible_answers, text_without
 from paxos.lab._model.recording import PREPARATION, OwnCodeError, Recording
@@ -178,7 +177,7 @@ class Page(PageState):
 
     def do_restore(self, *_: str) -> None:
         """Replay the run with all rules, skipping the steps that become impossible."""
-        self._begin(with_all_rules(self.recording).text_until(self.at), settles=True)
+        self._begin(self.recording.with_all_rules().text_until(self.at), settles=True)
         self.note = "All rules hold now. These are the same steps, as far as they are possible."
 
     def do_seek(self, *_: str) -> None:

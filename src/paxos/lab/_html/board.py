@@ -9,7 +9,7 @@ from paxos.lab._model.ballot_status import needs_of, retry_command
 from paxos.lab._model.recording import Letter, Recording
 from paxos.lab._model.tally import missing, up_to
 from paxos.lab._model.view import LogView, SlotView
-from paxos.lab._text.glossary import message_text
+from paxos.lab._text.log_words import message_text
 from paxos.lab.state import PageState
 from paxos.messages import ProposalID
 from paxos.node import Phase
@@ -55,7 +55,7 @@ def _letter(run: Recording, state: PageState, copies: list[Letter], kind: str) -
     (sender, recipient), message = letter.ends, letter.message
     line, is_up = run.line_of(letter, state.at), run.beats[state.at].nodes[recipient].is_up
     count = f"{len(copies)} \u00d7 " * (len(copies) > 1)
-    said = count + message_text(run, message, paper=state.paper)
+    said = count + message_text(message, paper=state.paper)
     title = f"Deliver to {recipient}: {said}" if is_up else f"{recipient} is down: restart it"
     css, key = f"{kind} {color(run, letter.ballot)}", f"letter-{letter.id}"
     if kind == "stamp":

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
 
 from paxos.lab._html.markup import Child, Html, button, el
 from paxos.lab._model.recording import Recording
 from paxos.lab._model.tally import up_to
-from paxos.lab._text.glossary import in_paper_terms, message_text
+from paxos.lab._text.glossary import in_paper_terms
+from paxos.lab._text.log_words import message_text
 from paxos.lab.state import PageState
 from paxos.log.messages import ChosenBelow
 from paxos.proof.scenario.diagram.chart import ballot_of
@@ -70,11 +70,10 @@ def picture_of(
         picture.outages += [] if crash is None else [(name, crash, None)]
     marked = {(mark.node_id, mark.step) for mark in picture.marks}
     arrived = [a for a in picture.arrows if a.fate == "arrived" and a.sender != a.recipient]
-    for end, a in {(a.recipient, a.end): a for a in arrived}.items():
+    for end, arrow in {(a.recipient, a.end): a for a in arrived}.items():
         if end not in marked:
-            picture.marks.append(
-                PictureMark(*end, "", "silent", ballot_of(a.message), False, a.label)
-            )
+            ballot = ballot_of(arrow.message)
+            picture.marks.append(PictureMark(*end, "", "silent", ballot, tooltip=arrow.label))
     return picture
 
 
@@ -83,12 +82,11 @@ def _arrows(run: Recording, at: int, first: int, *, paper: bool) -> Iterator[Pic
     visible = {*run.visible_nodes}
     for letter in run.letters:
         lost = () if letter.lost is None else (letter.lost,)
-        if letter.sent > at or max((letter.sent, *letter.arrived, *lost)) < first - 1:
-            continue
-        if not {*letter.ends} <= visible:
+        is_old = max((letter.sent, *letter.arrived, *lost)) < first - 1
+        if letter.sent > at or is_old or not {*letter.ends} <= visible:
             continue
         message, recipient, ends = letter.message, letter.ends[1], (*letter.ends, letter.sent)
-        label = message_text(run, message, paper=paper)
+        label = message_text(message, paper=paper)
         for step in letter.arrived:
             is_known = isinstance(message, ChosenBelow) and recipient not in run.beats[step].marks
             if first <= step <= at and not is_known:
@@ -116,16 +114,6 @@ ROOM = 290
 """The combined height of the node rows of both pictures (pixels)."""
 
 
-def with_all_rules(run: Recording) -> Recording:
-    """Replay a run with all rules, beat by beat, skipping the steps that become impossible."""
-    opening, *steps = run.steps_until(0)
-    right = Recording(re.sub(r" breaks=\S+", "", opening))
-    right.keep_pace(steps, is_first=True)
-    for at in range(1, run.last + 1):
-        right.keep_pace(run.steps_of(at))
-    return right
-
-
 def parting(run: Recording, right: Recording) -> int | None:
     """Return the first beat at which the runs differ or an invariant is violated, or None."""
     violations = {at for at, _ in run.broken.values()}
@@ -137,7 +125,7 @@ def parting(run: Recording, right: Recording) -> int | None:
 
 def side_by_side(run: Recording, state: PageState, width: int) -> Html:
     """Draw both runs up to this beat, one above the other."""
-    right, at = with_all_rules(run), state.at
+    right, at = run.with_all_rules(), state.at
     parts_at, rule = parting(run, right), "our code" if run.own_code else "the rule"
     row = max(40, min(64, ROOM // (2 * len(run.visible_nodes))))
     above = picture_of(run, at, width, row, 13, paper=state.paper)

@@ -14,6 +14,7 @@ from paxos.lab._html.markup import Child, Html, button, buttons, el
 from paxos.lab._model.recording import Recording
 from paxos.lab._text.glossary import in_paper_terms, meanings, table
 from paxos.lab._text.lessons import COURSE, LESSONS, lesson_name
+from paxos.lab._text.log_words import says
 from paxos.lab._text.stories import FIRST, headline_of, titles, told_in
 from paxos.lab.state import PageState
 from paxos.log.log import Log
@@ -271,7 +272,7 @@ def _code_behind(run: Recording, at: int) -> tuple[Any, str]:
     for letter in run.letters:
         (sender, recipient), kind = letter.ends, type(letter.message).__name__
         if at in letter.arrived and not letter.is_own and kind in BEHIND:
-            said = f"{recipient} received from {sender}: “{run.says(letter.message)}” So this ran:"
+            said = f"{recipient} received from {sender}: “{says(letter.message)}” So this ran:"
             return getattr(*BEHIND[kind]), said
         if letter.sent == at and kind == "Prepare":
             found = Proposer[Any].prepare, f"{sender} started a ballot. So this ran:"

@@ -11,6 +11,7 @@ from paxos.lab._model.recording import Recording
 from paxos.lab._text.glossary import in_paper_terms
 from paxos.lab._text.hints import after_a_loss, new_word, what_to_try
 from paxos.lab._text.lessons import CONDITIONS, COURSE, LESSONS, SEQUENCE, lesson_name
+from paxos.lab._text.log_words import says
 from paxos.lab._text.stories import (
     DROPPED,
     EXERCISE,
@@ -186,7 +187,7 @@ def _question(run: Recording, command: Deliver, guess: int) -> tuple[str, Child]
     if 0 <= guess < len(answers):
         return _correction(run, command, answers, [*answers][guess])
     choices = [[button(text, f"guess {i}", data_home=not i), " "] for i, text in enumerate(answers)]
-    heard, ballot = run.says(envelope.message), str(ballot_of(envelope.message))
+    heard, ballot = says(envelope.message), str(ballot_of(envelope.message))
     of_it = "" if ballot in heard else f" in ballot {ballot}"
     return f"{envelope.recipient} receives{of_it}: \u201c{heard}\u201d What will it say?", choices
 

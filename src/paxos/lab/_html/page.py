@@ -28,6 +28,9 @@ DOORS = (
     ("lecture 1", "Give a lecture", "Large text, step by step."),
 )
 
+MENU = {"Lessons": "lessons", "Stories": "stories", "Cluster": "cluster", "Glossary": "words"}
+"""The dialogs that the header links to."""
+
 
 def body(run: Recording, state: PageState, width: int) -> Html:
     """Return the contents of the page's body."""
@@ -59,10 +62,8 @@ def _header(state: PageState) -> Html:
         menu = ahead * (state.lecture <= len(state.stories))
         menu += buttons({"Choose stories": "open lecture", "End the lecture": "start"})
     else:
-        menu = buttons(
-            {"Start over": "start", "Lessons": "open lessons", "Stories": "open stories"}
-        )
-        menu += buttons({"Cluster": "open cluster", "Glossary": "open words"})
+        menu = [button(text, f"open {dialog}") for text, dialog in MENU.items()]
+        menu.insert(0, button("Start over", "start"))
         menu.append(button("Break a rule", "open rules", cls="danger"))
     return el("header", el("h1", "Paxos lab"), el("nav", terms, menu))
 

@@ -10,6 +10,7 @@ from contextlib import suppress
 
 from paxos.errors import ConflictError, MisuseError
 from paxos.lab._model.recording import Recording
+from paxos.lab._text.log_words import says
 from paxos.messages import (
     NO_VALUE,
     Accept,
@@ -27,7 +28,6 @@ from paxos.proof.rules.mutants import MUTANTS
 from paxos.proof.rules.table import CHAPTERS, rule_of
 from paxos.proof.scenario.commands import Deliver, parse
 from paxos.proof.scenario.diagram.chart import ballot_of
-from paxos.proof.scenario.words import says
 
 ROLE_RULES = [rule.id for _, rules in CHAPTERS[:3] for rule in rules if rule.classes]
 """The rules of acceptors, proposers and learners."""

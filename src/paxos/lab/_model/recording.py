@@ -6,8 +6,9 @@ This module implements no Paxos: all its data comes from nodes, disks, messages 
 
 from __future__ import annotations
 
+import re
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from copy import copy, deepcopy
 from dataclasses import dataclass, field, replace
@@ -18,7 +19,8 @@ from paxos.errors import MisuseError
 from paxos.lab._model.tally import VoteCount
 from paxos.lab._model.view import view_of, view_of_log_node
 from paxos.lab._text.captions import Caption, StepFacts, caption, caption_of_links, text_of_broken
-from paxos.lab._text.log_captions import log_caption, log_says
+from paxos.lab._text.log_captions import log_caption
+from paxos.lab._text.log_words import says
 from paxos.log.events import EntryChosen
 from paxos.log.messages import Confirm, Confirmed
 from paxos.messages import Envelope, Heartbeat, HeartbeatAnswer, LeaderChanged, ProposalID
@@ -39,11 +41,10 @@ from paxos.proof.scenario.happenings import (
     Question,
     Replied,
     SaveEnded,
-    Told,
     TraceEvent,
 )
 from paxos.proof.scenario.opening import parse_opening
-from paxos.proof.scenario.words import says, text_of_envelope
+from paxos.proof.scenario.words import text_of_envelope
 from paxos.proof.sim.log.cluster import LogCluster
 from paxos.proof.sim.log.commands import Arrive
 from paxos.proof.sim.player import PlayedStep, Player
@@ -168,9 +169,6 @@ class Recording:
         cluster = parse_opening(opening)
         self.is_log = isinstance(cluster, LogCluster)
         self.cluster: Any = cluster
-        self.says: Callable[[Any], str] = log_says if self.is_log else says
-        """Puts a message into words."""
-
         self.tally = VoteCount(cluster.real_quorums)
         self.player = Player(cluster, self._listen)
         self.beats = [Beat(Caption(""), self._look(), frozenset(), story, steps=1)]
@@ -244,21 +242,23 @@ class Recording:
         ]:
             self.perform(str(player.delivery_of(own[0])))
 
-    def keep_pace(self, steps: Iterable[str], *, is_first: bool = False) -> None:
-        """Play the steps of another run's beat as one beat, skipping impossible ones."""
-        if not is_first:
-            self.beats.append(Beat(Caption("", -2), self.beats[-1].nodes, self.player.cut))
-        self._keeps_pace = True
-        for line in steps:
-            try:
-                self.perform(line)
-            except MisuseError as error:
-                told = Caption(f"That is impossible here: {_why_impossible(line, error)}.", -1)
-                self.beats[-1].caption = max(self.beats[-1].caption, told, key=attrgetter("rank"))
-        self._keeps_pace = False
-        self.beats[-1].cut = self.player.cut
-        if not self.beats[-1].caption.text:
-            self.beats[-1].caption = NOTHING_NEW
+    def with_all_rules(self) -> Recording:
+        """Replay this run with all rules, beat by beat, skipping steps that become impossible."""
+        right = Recording(re.sub(r" breaks=\S+", "", self._steps[0]))
+        right._keeps_pace = True
+        for at in range(len(self.beats)):
+            if at:
+                right.beats.append(Beat(Caption("", -2), right.beats[-1].nodes, right.player.cut))
+            beat = right.beats[-1]
+            for line in self.steps_of(at)[0 if at else 1 :]:
+                try:
+                    right.perform(line)
+                except MisuseError as error:
+                    told = Caption(f"That is impossible here: {_why_impossible(line, error)}.", -1)
+                    beat.caption = max(beat.caption, told, key=attrgetter("rank"))
+            beat.caption = beat.caption if beat.caption.text else NOTHING_NEW
+        right._keeps_pace = False
+        return right
 
     def in_flight(self, at: int) -> list[Letter]:
         """Return the messages between nodes that are in flight after this beat."""
@@ -388,15 +388,16 @@ class Recording:
 
     def _track(self, happening: Any) -> None:
         """Track leaders, learned slots, pending client requests and violated invariants."""
-        match happening:
-            case Told(node_id, LeaderChanged(leader)):
-                self.has_leader[node_id] = leader.number > 0
-            case Told(node_id, EntryChosen(slot, proposal)):
-                self.learned[node_id, slot] = proposal.id
+        match getattr(happening, "event", happening):
+            case LeaderChanged(leader):
+                self.has_leader[happening.node_id] = leader.number > 0
+            case EntryChosen(slot, proposal):
+                self.learned[happening.node_id, slot] = proposal.id
             case Broke(invariant):
                 told = text_of_broken(happening, is_log=self.is_log)
                 self.broken.setdefault(invariant, (self.last, told))
-            case Heard(question) | Replied(question):
+            case Heard() | Replied():
+                question = happening.question
                 self.unanswered = {
                     asked: is_lost
                     for asked, is_lost in self.unanswered.items()

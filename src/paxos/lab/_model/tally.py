@@ -106,7 +106,7 @@ class VoteCount:
 
     def _read(self, sender: Identity, message: Any, at: int) -> list[Vote]:
         """Record a message's ballot and proposal. Return its vote, if it is one that counts."""
-        if isinstance(message, (Prepare, Accept, PrepareFrom, AcceptIn)):
+        if type(message) in (Prepare, Accept, PrepareFrom, AcceptIn):
             self.ballots.setdefault(ballot_of(message), at)
             self.places.setdefault(ballot_of(message), len(self.places))
         if (proposed := proposal_in(message)) is not None:

@@ -230,7 +230,8 @@ def _asks_for_votes(facts: StepFacts, value: str) -> Caption:
         return Caption(f"{node} proposes {value}{not_its_own}.", 3, mark)
     if before.phase is Phase.LEADING:
         return Caption(f"{node} leads, and asks for votes for {value}.", 3, mark)
-    promisers = sorted({*before.supporters, *([heard.envelope.sender.node_id] if heard else [])})
+    last: set[str] = {heard.envelope.sender.node_id} if heard else set()
+    promisers = sorted(last.union(before.supporters))
     if not breaks and (why := _must_propose(facts, promisers, value, not_its_own)):
         return Caption(why, 3, f"must propose {value}")
     return Caption(f"{names(promisers)} said yes. So {node} asks for votes for {value}.", 3, mark)

@@ -3,13 +3,8 @@
 from __future__ import annotations
 
 import re
-from typing import Any
 
 from paxos.lab._html.markup import Html, el
-from paxos.lab._model.recording import Recording
-from paxos.lab._text.log_words import say_entry
-from paxos.log import messages as log
-from paxos.messages import NOTHING_ACCEPTED, Accept, Accepted, Chosen, Nack, Prepare, Promise
 from paxos.proof.scenario.diagram.picture import LEGEND
 
 WORDS = (
@@ -70,28 +65,6 @@ def in_paper_terms(text: str) -> str:
     for pattern, replacement in PAPER.items():
         text = re.sub(pattern, replacement, text)
     return text
-
-
-def message_text(run: Recording, message: Any, *, paper: bool) -> str:
-    """Return a message as a person would say it, or as a paper would write it."""
-    match message if paper else None:
-        case Prepare(id):
-            return f"Prepare({id})"
-        case Promise(id, vote):
-            voted = "none" if vote is NOTHING_ACCEPTED else f"{vote.value} in {vote.id}"
-            return f"Promise({id}, {voted})"
-        case Accept(proposal) | Accepted(proposal) | Chosen(proposal):
-            return f"{type(message).__name__}({proposal.id}, {proposal.value})"
-        case Nack(id, promised):
-            return f"Nack({id}, promised {promised})"
-        case log.PrepareFrom() | log.PromiseFrom():
-            return f"{type(message).__name__[:-4]}({message.id}, slots \u2265 {message.slot})"
-        case log.AcceptIn():
-            return f"Accept(slot {message.slot}, {say_entry(message.proposal.value)})"
-        case log.AcceptedIn(slot, id):
-            return f"Accepted({id}, slot {slot})"
-        case _:
-            return run.says(message)
 
 
 def meanings(text: str) -> str:

@@ -1,4 +1,4 @@
-"""Captions for the steps of a log, and plain-English versions of its messages."""
+"""Captions for the steps of a log."""
 
 from __future__ import annotations
 
@@ -18,7 +18,6 @@ from paxos.log import messages as log
 from paxos.log.events import EntryChosen, MembersChanged
 from paxos.messages import LeadershipAcquired, LeadershipLost, Nack
 from paxos.proof.scenario.happenings import Crashed, Replied, Restarted, StayedDown
-from paxos.proof.scenario.words import says
 from paxos.proof.sim.log.commands import Applied, CallNode, TookOn
 from paxos.proof.sim.log.key_value import decode_answer
 from paxos.state_machine.sessions import Verdict
@@ -81,11 +80,11 @@ def _event(facts: StepFacts, event: Any) -> Caption | None:  # noqa: C901, PLR09
         case EntryChosen(slot, proposal):
             text = f"Now {node} knows slot {slot}: {say_entry(proposal.value)}"
             return Caption(text + _after_applying(facts), 2, "knows")
-        case Replied(_, calls.Answered(_, outcome)):
+        case Replied(reply=calls.Answered(outcome=outcome)):
             answer = decode_answer(outcome.answer) if outcome.verdict is Verdict.ANSWERED else None
             what = "" if answer is None else f": {answer}"
             return Caption(f"{node} answers its client{what}.", 2, "answers")
-        case Replied(_, calls.NotLeader(_, leader)):
+        case Replied(reply=calls.NotLeader(_, leader)):
             who = f"ask {leader}" if leader else "nobody leads"
             return Caption(f"{node} tells its client: {who}.", 2, "answers")
         case _:
@@ -161,49 +160,3 @@ def _asked(facts: StepFacts, asked: calls.LogCall) -> Caption:
     elif view.leads and taken >= facts.run.cluster.window:
         why = f" It waits: {taken} slots are open, and the pipeline is full."
     return Caption(f"A client asks {node}: {say_request(asked)}{why}", 2, "is asked")
-
-
-def log_says(message: Any) -> str:  # noqa: C901, PLR0912 - one line for each message
-    """Return a message in plain English."""
-    match message:
-        case log.PrepareFrom(id, slot):
-            return f"May I begin {id}, from slot {slot} on?"
-        case log.PromiseFrom(_, _, _, _, votes) if votes:
-            slot, vote = votes[0]
-            more = f" and {len(votes) - 1} more" if len(votes) > 1 else ""
-            return f"Yes. Slot {slot}: {say_entry(vote.value)}{more}."
-        case log.PromiseFrom():
-            return "Yes. I have no votes there."
-        case log.AcceptIn(slot, proposal):
-            return f"Slot {slot}: {say_entry(proposal.value)}?"
-        case log.AcceptedIn(slot):
-            return f"Slot {slot}: I vote for it."
-        case log.ChosenBelow(_, slot):
-            few = {0: "Nothing is chosen yet.", 1: "Slot 0 is chosen."}
-            return few.get(slot, f"Slots 0 to {slot - 1} are chosen.")
-        case log.Decisions(slot):
-            return f"Here is slot {slot}, and more."
-        case log.Learn(slot):
-            return f"What is in slot {slot}?"
-        case log.SavedBelow(slot):
-            return f"I have saved all below slot {slot}."
-        case log.TakeOver():
-            return "Please lead from now on."
-        case log.AskToRead():
-            return "What must I know to answer?"
-        case log.ReadFrom(_, slot):
-            return f"Answer if you know slot {slot - 1}." if slot else "You may answer at once."
-        case log.Confirm(id):
-            return f"Is {id} still the highest ballot that you know?"
-        case log.Confirmed(id):
-            return f"Yes, {id} is still the highest."
-        case calls.Offer(slot):
-            return f"I have the state below slot {slot}."
-        case calls.Want(slot):
-            return f"Send me the state below slot {slot}."
-        case calls.Piece(0):
-            return "I have saved more."
-        case calls.Piece(slot):
-            return f"Here is a part of the state below slot {slot}."
-        case _:
-            return says(message)

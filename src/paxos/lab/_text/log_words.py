@@ -1,4 +1,4 @@
-"""Plain-English descriptions of a log's commands."""
+"""Plain-English descriptions of messages, and of a log's commands."""
 
 from __future__ import annotations
 
@@ -8,7 +8,20 @@ from functools import lru_cache
 from typing import Any
 
 from paxos.codec.decision import MalformedError
-from paxos.engine.rpc import LogCall
+from paxos.engine import rpc as calls
+from paxos.log import messages as log
+from paxos.messages import (
+    NOTHING_ACCEPTED,
+    Accept,
+    Accepted,
+    Chosen,
+    Heartbeat,
+    HeartbeatAnswer,
+    Nack,
+    Prepare,
+    Promise,
+    Request,
+)
 from paxos.proof.sim.log.commands import words_of_call, words_of_request
 from paxos.proof.sim.log.sentences import text_of_entry
 
@@ -60,12 +73,12 @@ def say(words: Sequence[str]) -> str:
     return text + number
 
 
-def say_call(call: LogCall) -> str:
+def say_call(call: calls.LogCall) -> str:
     """Describe a client's call."""
     return say(words_of_call(call))
 
 
-def say_request(call: LogCall) -> str:
+def say_request(call: calls.LogCall) -> str:
     """Describe a client's call as a request that ends a sentence."""
     verb = words_of_call(call)[0]
     wish = {"put": "write ", "cas": "write "}.get(verb, "") + _cut(say_call(call))
@@ -89,3 +102,91 @@ def _say_encoded(data: bytes) -> str:
         return say(words_of_request(data))
     except MalformedError:
         return "nonsense"
+
+
+def says(message: Any) -> str:  # noqa: C901, PLR0912 - one case for each message
+    """Paraphrase a message in everyday English."""
+    match message:
+        case Prepare(id):
+            return f"May I begin ballot {id}?"
+        case Promise(_, accepted) if accepted is not NOTHING_ACCEPTED:
+            return f"Yes. In {accepted.id}, I voted for {accepted.value}."
+        case Promise():
+            return "Yes. I have not voted yet."
+        case Accept(proposal):
+            return f"Please vote for {proposal.value}."
+        case Accepted(proposal):
+            return f"I vote for {proposal.value}."
+        case Nack(_, promised):
+            return f"No. I have promised {promised}."
+        case Chosen(proposal):
+            return f"{proposal.value} is chosen!"
+        case Request(value):
+            return f"Please propose {value}."
+        case Heartbeat(leading):
+            return f"I lead with {leading}." if leading.number else "May I lead?"
+        case HeartbeatAnswer(follows):
+            return f"I follow {follows}." if follows.number else "I hear no leader."
+        case log.PrepareFrom(id, slot):
+            return f"May I begin {id}, from slot {slot} on?"
+        case log.PromiseFrom(_, _, _, _, votes) if votes:
+            slot, vote = votes[0]
+            more = f" and {len(votes) - 1} more" if len(votes) > 1 else ""
+            return f"Yes. Slot {slot}: {say_entry(vote.value)}{more}."
+        case log.PromiseFrom():
+            return "Yes. I have no votes there."
+        case log.AcceptIn(slot, proposal):
+            return f"Slot {slot}: {say_entry(proposal.value)}?"
+        case log.AcceptedIn(slot):
+            return f"Slot {slot}: I vote for it."
+        case log.ChosenBelow(_, slot):
+            few = {0: "Nothing is chosen yet.", 1: "Slot 0 is chosen."}
+            return few.get(slot, f"Slots 0 to {slot - 1} are chosen.")
+        case log.Decisions(slot):
+            return f"Here is slot {slot}, and more."
+        case log.Learn(slot):
+            return f"What is in slot {slot}?"
+        case log.SavedBelow(slot):
+            return f"I have saved all below slot {slot}."
+        case log.TakeOver():
+            return "Please lead from now on."
+        case log.AskToRead():
+            return "What must I know to answer?"
+        case log.ReadFrom(_, slot):
+            return f"Answer if you know slot {slot - 1}." if slot else "You may answer at once."
+        case log.Confirm(id):
+            return f"Is {id} still the highest ballot that you know?"
+        case log.Confirmed(id):
+            return f"Yes, {id} is still the highest."
+        case calls.Offer(slot):
+            return f"I have the state below slot {slot}."
+        case calls.Want(slot):
+            return f"Send me the state below slot {slot}."
+        case calls.Piece(0):
+            return "I have saved more."
+        case calls.Piece(slot):
+            return f"Here is a part of the state below slot {slot}."
+        case _:
+            return str(message)
+
+
+def message_text(message: Any, *, paper: bool) -> str:
+    """Return a message as a person would say it, or as a paper would write it."""
+    match message if paper else None:
+        case Prepare(id):
+            return f"Prepare({id})"
+        case Promise(id, vote):
+            voted = "none" if vote is NOTHING_ACCEPTED else f"{vote.value} in {vote.id}"
+            return f"Promise({id}, {voted})"
+        case Accept(proposal) | Accepted(proposal) | Chosen(proposal):
+            return f"{type(message).__name__}({proposal.id}, {proposal.value})"
+        case Nack(id, promised):
+            return f"Nack({id}, promised {promised})"
+        case log.PrepareFrom() | log.PromiseFrom():
+            return f"{type(message).__name__[:-4]}({message.id}, slots \u2265 {message.slot})"
+        case log.AcceptIn():
+            return f"Accept(slot {message.slot}, {say_entry(message.proposal.value)})"
+        case log.AcceptedIn(slot, id):
+            return f"Accepted({id}, slot {slot})"
+        case _:
+            return says(message)

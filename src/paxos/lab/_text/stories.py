@@ -12,7 +12,7 @@ from paxos.proof.rules.rule import OUTCOMES
 from paxos.proof.rules.table import rule_of
 from paxos.proof.scenario.transcript import Line, parse, shipped
 
-FIRST = (
+FIRST: tuple[str, ...] = (
     "01-three-nodes-agree",
     "02-accepted-is-not-chosen",
     "03-a-dead-proposers-value-lives",

@@ -243,8 +243,8 @@ class Crash(OfNode):
         return cls(node_id, _ENDINGS[how], **moment)
 
 
-_ENDINGS = {ending.value: ending for ending in Ending}
-_ENDINGS |= {"kill written": Ending.KILL_WRITTEN, "power old": Ending.POWER_OLD}
+_SPELLED_OUT = {"kill written": Ending.KILL_WRITTEN, "power old": Ending.POWER_OLD}
+_ENDINGS = {ending.value: ending for ending in Ending} | _SPELLED_OUT
 
 
 class Tear(OfNode):

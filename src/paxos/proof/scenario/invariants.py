@@ -171,10 +171,12 @@ def _one_value_an_id(moment: Moment) -> str | None:
 
 
 def _promise_kept(moment: Moment) -> str | None:
-    vote, voter = moment.message, _sender(moment.new)
-    for promise in moment.sent(Promise, voter) if isinstance(vote, Accepted) else ():
-        if promise.id > vote.proposal.id:
-            return f"{voter} promised {promise.id}, and afterwards votes for {vote.proposal.id}"
+    if isinstance(moment.message, Nack):
+        return None
+    id, voter = about(moment.new).proposal.id, _sender(moment.new)
+    for promise in moment.sent(Promise, voter):
+        if promise.id > id:
+            return f"{voter} promised {promise.id}, and afterwards votes for {id}"
     return None
 
 

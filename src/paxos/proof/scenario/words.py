@@ -249,31 +249,6 @@ def parse_message(words: Sequence[str]) -> Message[str]:
     return kind(*fields)
 
 
-def says(message: Message[str]) -> str:  # noqa: C901 - one line for each message
-    """Paraphrase a message in everyday English."""
-    match message:
-        case Prepare(id):
-            return f"May I begin ballot {id}?"
-        case Promise(_, accepted) if accepted is not NOTHING_ACCEPTED:
-            return f"Yes. In {accepted.id}, I voted for {accepted.value}."
-        case Promise():
-            return "Yes. I have not voted yet."
-        case Accept(proposal):
-            return f"Please vote for {proposal.value}."
-        case Accepted(proposal):
-            return f"I vote for {proposal.value}."
-        case Nack(_, promised):
-            return f"No. I have promised {promised}."
-        case Chosen(proposal):
-            return f"{proposal.value} is chosen!"
-        case Request(value):
-            return f"Please propose {value}."
-        case Heartbeat(leading):
-            return f"I lead with {leading}." if leading.number else "May I lead?"
-        case HeartbeatAnswer(follows):
-            return f"I follow {follows}." if follows.number else "I hear no leader."
-
-
 def text_of_envelope(envelope: Envelope[Message[str]]) -> str:
     """Format an envelope, as in `A>B prepare 1.A`. `A:2` is A's second incarnation."""
     sender = envelope.sender.node_id

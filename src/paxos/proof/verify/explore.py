@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Generic, Self, TypeVar
+from typing import Any, Generic, Self, TypeVar
 
 from paxos.errors import MisuseError
 from paxos.immutable import Immutable
@@ -184,7 +184,8 @@ def bounds_of(rule: Rule, *, broken: bool = True) -> Bounds:
             f"it is found by {rule.found_by.value} ({rule.test})"
         )
     # Most mutants are found without hints, and sooner.
-    named = {"proposals": (("A", "a"), ("B", "b")), "ballots": 2, "hints": False, **rule.bounds}
+    named: dict[str, Any] = {"proposals": (("A", "a"), ("B", "b")), "ballots": 2, "hints": False}
+    named |= rule.bounds
     members, proposers = named.pop("members", ("A", "B", "C")), named.pop("proposers", ())
     cluster = ClusterModel(members, proposers=proposers, breaks=rule.id if broken else None)
     return Bounds(cluster, **named)

@@ -352,8 +352,8 @@ def log_of(local: Running) -> Log[str]:
 
 def _known(log: Log[str]) -> dict[int, Proposal[Entry[str]]]:
     """Return the chosen entries that a log remembers, by slot."""
-    learned = enumerate((node.learner.chosen for node in log.slots.nodes), log.slots.first)
-    return {slot: chosen for slot, chosen in learned if chosen is not NOTHING_CHOSEN}
+    nodes = enumerate(log.slots.nodes, log.slots.first)
+    return {at: known for at, node in nodes if (known := node.learner.chosen) is not NOTHING_CHOSEN}
 
 
 def _out_of_order(log: Log[str], next_slot: int, event: EntryChosen[str]) -> list[Violation]:

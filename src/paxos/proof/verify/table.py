@@ -12,7 +12,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from functools import cache, partial, reduce
-from operator import or_
 from typing import NamedTuple, TypeAlias
 
 from paxos.errors import MisuseError
@@ -323,7 +322,7 @@ class Table:
                 return state
 
     def _sent_at_once(self, node: int, key: int) -> int:
-        return reduce(or_, (move.sent for move in self.replies_of(node, key)), 0)
+        return reduce(int.__or__, (move.sent for move in self.replies_of(node, key)), 0)
 
     def replies_of(self, node: int, key: int) -> list[Move]:
         """Return the replies of one node in its present state."""
@@ -361,7 +360,9 @@ class Table:
         local = encoding.number_of(node, effect.local)
         facts = (*effect.facts, *(Sent(e.sender.node_id, e.message) for e, _ in effect.sent))
         bits = [encoding.bit_of(fact) if is_remembered(fact) else 0 for fact in facts]
-        sent = reduce(or_, [*bits, *(encoding.bit_of(Deliver(e)) for e, _ in effect.sent)], 0)
+        sent = reduce(
+            int.__or__, [*bits, *(encoding.bit_of(Deliver(e)) for e, _ in effect.sent)], 0
+        )
         on_disk = (Sent(e.sender.node_id, e.message, disk) for e, disk in effect.sent)
         judgement = self.judge.judgement(effect.wrong, on_disk, facts, bits)
         is_crash, is_timeout = isinstance(action, CRASHES), isinstance(action, Timer)

@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from functools import reduce
-from operator import or_
 from typing import Any, NamedTuple, TypeAlias
 
 from paxos.log.messages import AcceptedIn, AcceptIn, PromiseFrom
@@ -133,7 +132,7 @@ class StepJudge:
         if facts not in self._judgements:
             if not any(self._judging[fact] for fact in facts):
                 return None
-            concern = reduce(or_, bits, self._concern(facts, self._facts))
+            concern = reduce(int.__or__, bits, self._concern(facts, self._facts))
             self._judgements[facts] = Judgement(facts, bits, concern=concern)
         return self._judgements[facts]
 
