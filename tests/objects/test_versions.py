@@ -17,6 +17,7 @@ def version_in(cluster: ObjectCluster) -> int:
     return cluster.server.replica.machine.objects.active_version
 
 
+@pytest.mark.long
 @in_event_loop
 async def test_a_new_version_is_activated_once_all_nodes_support_it(
     three: LogLoopback, monkeypatch: pytest.MonkeyPatch
@@ -30,6 +31,19 @@ async def test_a_new_version_is_activated_once_all_nodes_support_it(
         for new in (a.counter("hits").add(ttl=60), a.counter("hits").ttl(), a.list_objects()):
             with pytest.raises(RefusedError, match=r"objects 3 .* C is not connected"):
                 await new
+        jobs = a.queue[int]("jobs", retry_delay=1)
+        for new in (
+            jobs.put(1, delay=1),
+            jobs.stats(),
+            jobs.take().__aenter__(),
+            a.set[str]("seen").copy(prefix="a"),
+            anext(a.set[str]("seen").watch(prefix="a")),
+        ):
+            with pytest.raises(RefusedError, match="C is not connected"):
+                await new
+        a.timeout = 60
+        with pytest.raises(TimeoutError, match="C is not connected"):  # before the refusal is final
+            await jobs.take(timeout=0).__aenter__()
         async with joined(three, "C") as (c,):
             await until(lambda: version_in(a) == version_in(c) == Objects.version)
 

@@ -76,6 +76,12 @@ class Calling:
         self.timeout = DEFAULT_TIMEOUT if timeout is None else timeout
         self._awaits_leader = server is not None and timeout is None
         self._leader_wait = asyncio.Lock()
+        self.refusal = ""
+        """Why the latest attempt to activate a version was refused, or "".
+
+        :meta private:
+        """
+
         self._session_ttl = session_ttl
         self.locks = Locks(self, session_ttl)
         self.poller = ChangePoller(self._changes_of)
@@ -322,11 +328,14 @@ class Calling:
         deadline = loop.time() + self.timeout
         while True:
             try:
-                return await self.client.activate_version(version)
-            except RefusedError as error:
-                if loop.time() >= deadline:  # an older leader prints the version as one long number
-                    reason = str(error).replace(str(version), version_text(version))
-                    raise RefusedError(reason) from error
+                await self.client.activate_version(version)
+            except RefusedError as error:  # an older leader prints the version as one long number
+                self.refusal = str(error).replace(str(version), version_text(version))
+                if loop.time() >= deadline:
+                    raise RefusedError(self.refusal) from error
+            else:
+                self.refusal = ""
+                return
             await asyncio.sleep(RETRY_DELAY)
 
 

@@ -296,9 +296,10 @@ class Locks:
                 await granted
         except TimeoutError:
             if not request.is_there:  # otherwise, only `_identify` is late
+                refusal = self._cluster.refusal and f", or {self._cluster.refusal}"
                 raise UnavailableError(
                     f"{what} was not granted in time, because the cluster did not respond: check "
-                    "that a quorum of its nodes is running and reachable"
+                    f"that a quorum of its nodes is running and reachable{refusal}"
                 ) from None
         if self._is_closing:
             raise MisuseError(CLOSED)
