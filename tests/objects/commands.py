@@ -6,6 +6,8 @@ import random
 from collections.abc import Iterator
 from typing import Any
 
+from paxos.objects.records import Retry
+
 NAMES = {"a": "dict", "b": "dict", "jobs": "queue", "mail": "queue"}
 LOCKS = ["x", "y"]
 LEASES = range(1, 6)
@@ -21,11 +23,16 @@ def random_calls(objects: Any, rng: random.Random) -> Iterator[Any]:
         earlier = rng.sample(LEASES, rng.randrange(3))
         if lease not in objects.leases and rng.random() < 0.7:
             yield calls.open_lease.call(lease, rng.choice([1000, 3000]))
+        retry = Retry(rng.choice([0, 500]), 1 + number % 2, "mail")
         timed = [
             calls.put_for.call(name, "dict", key, value, 1000 * number),
             calls.swap_for.call(name, "dict", key, None, value, 1000 * number),
             calls.swap_under.call(name, "dict", key, None, value, lease),
             calls.add_for.call("hits", "counter", 1, 1000 * number),
+            calls.append_later.call(queue, "queue", value, 1000 * number),
+            calls.take_job.call(queue, "queue", retry, lease, number),
+            *[calls.attempt.call(lease, number, retry)] * 2,
+            calls.refund.call(lease, number),
             calls.transact.call(
                 {name: ("dict", {key: None})},
                 [calls.put.call(name, "dict", it, value).payload for it in (key, b"0")],
