@@ -29,7 +29,7 @@ WIDE = Lease(WINDOW, 0.5)
 # Mutants.
 
 
-class CountsItsSecondsInFull(Leases):
+class IgnoresClockDrift(Leases):
     """As a leader it takes its own clock to be as fast as all others."""
 
     def granted(self, member: str, ballot: ProposalID, seconds: float) -> Self:
@@ -37,14 +37,14 @@ class CountsItsSecondsInFull(Leases):
         return replace(self, grantors=tuple(sorted(grantors.items())))
 
 
-class ForgetsItsLeasesAtARestart(Leases):
+class ForgetsLeasesOnRestart(Leases):
     """A new process promises at once."""
 
     def forbid(self, prepare: PrepareFrom, now: float) -> bool:
         return Leases.forbid(replace(self, silent_until=float("-inf")), prepare, now)
 
 
-class KeepsItsLeaseWhenItHandsOver(Leases):
+class KeepsLeaseAfterTransfer(Leases):
     """It reads on under a lease that its successor need not wait for."""
 
     def give_up(self, ballot: ProposalID) -> Self:
@@ -126,9 +126,9 @@ def clocks_differ(made: Made, lease: Lease = WIDE) -> None:
 
 
 SCENES: list[Any] = [
-    pytest.param(ForgetsItsLeasesAtARestart, an_acceptor_restarts, id="restart"),
-    pytest.param(KeepsItsLeaseWhenItHandsOver, the_leader_hands_over, id="hand-over"),
-    pytest.param(CountsItsSecondsInFull, clocks_differ, id="clocks"),
+    pytest.param(ForgetsLeasesOnRestart, an_acceptor_restarts, id="restart"),
+    pytest.param(KeepsLeaseAfterTransfer, the_leader_hands_over, id="hand-over"),
+    pytest.param(IgnoresClockDrift, clocks_differ, id="clocks"),
 ]
 
 

@@ -41,7 +41,7 @@ from paxos.proof.rules import (
     roles,
     worlds,
 )
-from paxos.proof.rules.breakage import UNBROKEN, DiskBetween, WorldBetween
+from paxos.proof.rules.breakage import UNBROKEN, DiskProxy, WorldProxy
 from paxos.proof.rules.mutants import LOG_MUTANTS, MUTANTS
 from paxos.proof.rules.table import RULES
 from paxos.proof.scenario.cluster import ClusterModel, Kind
@@ -56,7 +56,7 @@ REAL = (
     Acceptor,
     Caller,
     Changes,
-    DiskBetween,
+    DiskProxy,
     Bootstrapper,
     HeartbeatNode,
     Heartbeats,
@@ -79,7 +79,7 @@ REAL = (
     Thrifty,
     Ticker,
     Timing,
-    WorldBetween,
+    WorldProxy,
 )
 CLASSES = sorted(
     {each for mutants in (MUTANTS, LOG_MUTANTS) for m in mutants.values() for each in m.classes},
@@ -136,7 +136,7 @@ def test_a_real_node_uses_its_disk_directly() -> None:
 def test_a_node_without_a_storage_mutant_uses_its_disk_directly() -> None:
     disk = object()
     assert MUTANTS["vote-survives"].disk(disk) is disk
-    assert isinstance(MUTANTS["saved-means-synced"].disk(disk), DiskBetween)
+    assert isinstance(MUTANTS["saved-means-synced"].disk(disk), DiskProxy)
 
 
 # The tests that catch them. -----------------------------------------------------------------

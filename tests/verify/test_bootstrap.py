@@ -9,7 +9,7 @@ import pytest
 from paxos.engine.bootstrap import Bootstrapper
 from paxos.errors import MisuseError
 from paxos.immutable import replace
-from paxos.proof.rules.bootstrap import VotesUnjoined
+from paxos.proof.rules.bootstrap import VotesBeforeAllJoin
 from paxos.proof.verify.bootstrap import (
     BootstrapBounds,
     BootstrapModel,
@@ -40,7 +40,7 @@ def test_no_second_log_begins_while_a_disk_of_the_first_one_exists(bounds: Boots
 
 
 def test_without_the_rule_a_second_log_forgets_the_first_one() -> None:
-    assert explore_bootstrap(BootstrapBounds(lost=2), VotesUnjoined).way == (
+    assert explore_bootstrap(BootstrapBounds(lost=2), VotesBeforeAllJoin).way == (
         "A0 joins A0+B0+C0",
         "A0 may vote",
         "B0 joins A0+B0+C0",

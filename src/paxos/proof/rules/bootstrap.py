@@ -5,7 +5,7 @@ from __future__ import annotations
 from paxos.engine.bootstrap import Bootstrapper, BootstrapPlan
 
 
-class VotesUnjoined(Bootstrapper):
+class VotesBeforeAllJoin(Bootstrapper):
     """Votes as soon as it has joined a plan, without waiting for the others to join it."""
 
     def _is_agreed(self, plan: BootstrapPlan) -> bool:

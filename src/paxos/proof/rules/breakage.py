@@ -20,10 +20,10 @@ T = TypeVar("T")
 AnyNode: TypeAlias = Node[str] | HeartbeatNode[str]
 AnyMachine: TypeAlias = Machine[Any, DurableState[str], str]
 
-Asking: TypeAlias = tuple[T, Accept[str] | None]
+WithAccept: TypeAlias = tuple[T, Accept[str] | None]
 """A proposer after it receives a promise, and the Accept that it sends, if any."""
 
-Telling: TypeAlias = tuple[T, Chosen[str] | None]
+WithChosen: TypeAlias = tuple[T, Chosen[str] | None]
 """A learner after it receives a vote, and the Chosen that it sends, if any."""
 
 AnyService: TypeAlias = Service[Any, Any]
@@ -32,7 +32,7 @@ AnySave: TypeAlias = Save[Any]
 Perform: TypeAlias = Callable[[AnyService, AnyWorld, AnySave | None], None]
 
 
-class DiskBetween:
+class DiskProxy:
     """A proxy between a store and its real or simulated disk. Storage mutants override a method.
 
     A new proxy is created each time the store is opened.
@@ -45,7 +45,7 @@ class DiskBetween:
         return getattr(self._disk, name)
 
 
-class WorldBetween:
+class WorldProxy:
     """A proxy between `perform` and a world. Mutants override a method."""
 
     def __init__(self, service: AnyService, world: AnyWorld) -> None:
@@ -55,7 +55,7 @@ class WorldBetween:
     def __getattr__(self, name: str) -> Any:
         return getattr(self.world, name)
 
-    def hear(self, own: Iterable[Envelope[Any]]) -> None:
+    def deliver(self, own: Iterable[Envelope[Any]]) -> None:
         """Deliver the messages that the node sent to itself."""
         for envelope in own:
             self.service.receive(envelope, self.world.now())
@@ -63,20 +63,20 @@ class WorldBetween:
     @classmethod
     def perform(cls, service: AnyService, world: AnyWorld, saved: AnySave | None = None) -> None:
         """Perform a service's effects through this proxy."""
-        between: Any = cls(service, world)
-        perform(service, between, saved)
+        proxy: Any = cls(service, world)
+        perform(service, proxy, saved)
 
 
-class SendsAtOnce(LogMachine[Any]):
-    """A machine, single-decree or log, that sends some messages before their state is on disk."""
+class SendsEarly(LogMachine[Any]):
+    """The base of mutants that send messages of the `early` types before saving their state."""
 
-    hasty: ClassVar[tuple[type, ...]]
-    is_hasty_to_others: ClassVar[bool] = True
+    early: ClassVar[tuple[type, ...]]
+    includes_peers: ClassVar[bool] = True
 
     def _route(self, envelopes: Iterable[Envelope[Any]]) -> None:
         for envelope in envelopes:
             to_itself = envelope.recipient == envelope.sender.node_id
-            if isinstance(envelope.message, self.hasty) and (to_itself or self.is_hasty_to_others):
+            if isinstance(envelope.message, self.early) and (to_itself or self.includes_peers):
                 self._send += (envelope,)
             else:
                 super()._route([envelope])
@@ -93,12 +93,9 @@ class Breakage:
 
     @classmethod
     def named(cls, *classes: str) -> Self:
-        """Import mutant classes from this package by names such as `roles.SaysItOnce`."""
-        found: list[type] = []
-        for path in classes:
-            file, name = path.split(".")
-            found.append(getattr(import_module(f"paxos.proof.rules.{file}"), name))
-        return cls(tuple(found))
+        """Import mutant classes from this package by names such as `roles.NeverRetransmits`."""
+        paths = (path.split(".") for path in classes)
+        return cls(tuple(getattr(import_module(f"paxos.proof.rules.{m}"), n) for m, n in paths))
 
     def part(self, real: type[T]) -> type[T]:
         """Return the mutant that derives from this class, or else the class itself."""
@@ -121,14 +118,14 @@ class Breakage:
 
     def disk(self, disk: T) -> T:
         """Wrap a disk in the mutant's proxy, if any. Call this each time the store is opened."""
-        between: Any = self.part(DiskBetween)
-        return disk if between is DiskBetween else between(disk)
+        proxy: Any = self.part(DiskProxy)
+        return disk if proxy is DiskProxy else proxy(disk)
 
     @property
     def perform(self) -> Perform:
         """The function that performs effects."""
-        between = self.part(WorldBetween)
-        return perform if between is WorldBetween else between.perform
+        proxy = self.part(WorldProxy)
+        return perform if proxy is WorldProxy else proxy.perform
 
     def made_part(self, real: type[T], value: T) -> T:
         """Return the same value as an instance of the mutant class."""

@@ -1,7 +1,7 @@
 # ruff: noqa: D102 - the class docstring describes each mutant
 """Mutants that each break one lock rule in the client, the node or the replicated state.
 
-The Markdown file of the same name has the rules.
+The rules are described in the Markdown file of the same name.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from paxos.objects.ticking import Ticker
 from paxos.state_machine.application import Call, command, query
 
 
-class HoldsUntilItIsTold(Holder):
+class HoldsUntilNotified(Holder):
     """Assumes that it holds its locks until the log reports them lost."""
 
     def _extend(self, sent_at: float) -> None:
@@ -28,7 +28,7 @@ class HoldsUntilItIsTold(Holder):
         self.good_until = NEVER
 
 
-class CountsFromTheAnswer(Holder):
+class StartsLeaseAtReply(Holder):
     """Measures a lease from the reply to its renewal, not from the request."""
 
     def _renew(self, now: float) -> Order:
@@ -43,7 +43,7 @@ class CountsFromTheAnswer(Holder):
         return Order(order.call, answered, order.failed)
 
 
-class CountsSinceItsStart(Ticker):
+class IgnoresEarlierTicks(Ticker):
     """Ignores earlier ticks, its own and those of other nodes, when it measures elapsed time."""
 
     def elapsed(self, objects: Objects, now: float) -> int:
@@ -93,7 +93,7 @@ class KeepsOldTTLs(Objects):
         ObjectStore._set(self, stored, name, key, value)
 
 
-class GrantsOneTokenForAll(Objects):
+class ReusesFencingToken(Objects):
     """Gives the same fencing token to the next holder."""
 
     def _grant(self, lock: str) -> None:
@@ -109,13 +109,13 @@ class GrantsAPermitTooMany(Objects):
 
 
 class LetsReadersJoinAWriter(Objects):
-    """Asks only the waiter how many holders it tolerates."""
+    """Checks only the waiter's limit on holders, and not the limits of the current holders."""
 
     def _has_room(self, line: list[QueuedClaim], holders: int) -> bool:
         return holders < line[holders].limit
 
 
-class HeedsOldTokens(Objects):
+class AcceptsStaleTokens(Objects):
     """Applies a write from a client that has lost the lock."""
 
     @command

@@ -1,7 +1,7 @@
 # ruff: noqa: D102 - the class docstring describes each mutant
 """Mutants that each break one rule about slots, and log mutants for the single-decree rules.
 
-The Markdown file of the same name has the rules.
+The rules are described in the Markdown file of the same name.
 """
 
 from __future__ import annotations
@@ -37,10 +37,10 @@ Page: TypeAlias = PromiseFrom[bytes]
 State: TypeAlias = LogState[bytes]
 CommandList: TypeAlias = tuple[bytes, ...]
 
-# Promises for many slots at once.
+# Promises for many slots.
 
 
-class TakesAPageForThePromise(AnyLog):
+class TrustsFirstPromisePage(AnyLog):
     """Treats the first page of a promise as a promise for all later slots."""
 
     def _receive_promise(self, sender: str, page: Page) -> Step:
@@ -55,15 +55,15 @@ class IgnoresTrims(AnyLog):
         return super()._receive_promise(sender, whole)
 
 
-class TellsOfOneVote(AnyLog):
+class ReportsOnlyFirstVote(AnyLog):
     """Reports only the first vote in its promise for many slots."""
 
     def _receive_prepare(self, sender: str, prepare: PrepareFrom) -> Step:
         step: Step = super()._receive_prepare(sender, prepare)
-        return replace(step, messages=tuple(map(_of_one_vote, step.messages)))
+        return replace(step, messages=tuple(map(_with_first_vote_only, step.messages)))
 
 
-def _of_one_vote(envelope: Envelope[LogMessage[bytes]]) -> Envelope[LogMessage[bytes]]:
+def _with_first_vote_only(envelope: Envelope[LogMessage[bytes]]) -> Envelope[LogMessage[bytes]]:
     page = envelope.message
     if not isinstance(page, PromiseFrom):
         return envelope
@@ -78,7 +78,7 @@ class PromisesForNewSlotsOnly(AnyLog):
         return replace(raised, slots=replace(raised.slots, nodes=self.slots.nodes))
 
 
-class PromisesWhereItHasVoted(AnyLog):
+class PromisesAfterVoting(AnyLog):
     """Promises a ballot again after voting in it, and does not report the vote."""
 
     def _receive_prepare(self, sender: str, prepare: PrepareFrom) -> Step:
@@ -92,7 +92,7 @@ class PromisesWhereItHasVoted(AnyLog):
 # Proposals of a leader, and their slots.
 
 
-class BeginsBehindItsNewestVote(AnyProposer):
+class SkipsUnchosenSlots(AnyProposer):
     """Assumes that all its votes are chosen when it becomes the leader."""
 
     def lead_or_wait(self, slots: AnySlots) -> ProposerStep[bytes]:
@@ -110,7 +110,7 @@ class LeavesHoles(AnyProposer):
         return (None, self) if slot < slots.end else super()._next_entry(slots, slot)
 
 
-class ForgetsWhatItWasTold(AnyLog):
+class IgnoresReportedVotes(AnyLog):
     """Ignores reported votes when it becomes the leader."""
 
     def _receive_promise(self, sender: str, page: Page) -> Step:
@@ -127,7 +127,7 @@ class ProposesBeyondTheWindow(AnyProposer):
         return replace(step, slots=replace(step.slots, limits=limits))
 
 
-class ProposesAgainElsewhere(AnyLog):
+class RequeuesProposedCommands(AnyLog):
     """Queues its proposed commands again after it has lost its ballot."""
 
     def abandon(self) -> Self:
@@ -141,8 +141,8 @@ class ProposesAgainElsewhere(AnyLog):
         return replace(log, proposer=replace(log.proposer, queue=queue))
 
 
-class RefusesWhatItProposed(AnyLog):
-    """Refuses commands that it has proposed when it is deposed."""
+class RefusesProposedCommands(AnyLog):
+    """Refuses even its already proposed commands when it is deposed."""
 
     def drop_queue(self) -> Step:
         proposed: CommandList = ()
@@ -151,14 +151,13 @@ class RefusesWhatItProposed(AnyLog):
             if vote is not NOTHING_ACCEPTED and vote.id == self.ballot:
                 proposed += getattr(vote.value, "commands", ())
         proposer = replace(self.proposer, queue=self.proposer.queue + proposed)
-        log = replace(self, proposer=proposer)
-        return super(RefusesWhatItProposed, log).drop_queue()
+        return super(RefusesProposedCommands, replace(self, proposer=proposer)).drop_queue()
 
 
 # Chosen entries.
 
 
-class TrustsTheIndexAlone(AnyLog):
+class TrustsCommitIndexOnly(AnyLog):
     """Assumes that all its votes below the announced slot are chosen."""
 
     def _receive_chosen_below(self, sender: str, message: ChosenBelow) -> Step:
@@ -172,22 +171,22 @@ class TrustsTheIndexAlone(AnyLog):
         return then(step, step.node._learn_from(sender, message.slot))
 
 
-class ClaimsThoughDeposed(AnyLog):
+class LeadsAfterPreemption(AnyLog):
     """Continues its ballot after it has learned of a decision in a higher one."""
 
     def abandon(self) -> Self:
         return self
 
 
-class TellsItsVoteAsADecision(AnyLog):
+class ReportsVoteAsDecision(AnyLog):
     """Reports its vote as a decision."""
 
     def _receive_accept(self, sender: str, accept: AcceptIn[bytes]) -> Step:
         step: Step = super()._receive_accept(sender, accept)
         if not any(isinstance(envelope.message, AcceptedIn) for envelope in step.messages):
             return step
-        told = Decisions(accept.slot, (accept.proposal,), accept.slot + 1)
-        return replace(step, messages=step.messages + step.node.to(sender, told))
+        decision = Decisions(accept.slot, (accept.proposal,), accept.slot + 1)
+        return replace(step, messages=step.messages + step.node.to(sender, decision))
 
 
 class ReportsOutOfOrder(AnyLog):
@@ -203,12 +202,12 @@ class ReportsOutOfOrder(AnyLog):
         return step
 
 
-class ForgetsBeforeItIsOnDisk(AnyLog):
+class TrimsUnsavedSlots(AnyLog):
     """Forgets chosen slots after any write, even one that started before they were chosen."""
 
     def persist_ended(self) -> Step:
         log = replace(self, slots=replace(self.slots, saving_below=self.chosen_below))
-        return super(ForgetsBeforeItIsOnDisk, log).persist_ended()
+        return super(TrimsUnsavedSlots, log).persist_ended()
 
 
 # Thrifty replication.
@@ -231,7 +230,7 @@ class ReportsOpenSlotsAsChosen(Thrifty):
 # Single-decree rules, broken in a log.
 
 
-class ForgetsTheNumberOfItsBallot(AnyLog):
+class ForgetsLogBallotNumber(AnyLog):
     """Does not save its ballot number."""
 
     @property

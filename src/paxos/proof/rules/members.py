@@ -1,7 +1,7 @@
 # ruff: noqa: D102 - the class docstring describes each mutant
 """Mutants that each break one membership rule.
 
-The Markdown file of the same name has the rules.
+The rules are described in the Markdown file of the same name.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from paxos.proof.rules.log import AnyLog, AnyProposer, AnySlots, State, Step
 from paxos.store.jobs import KeepNote
 
 
-class ChangesAtOnce(AnyLog):
+class AppliesChangeEarly(AnyLog):
     """Applies a membership change from the next slot on."""
 
     def _having_changed(self, slot: int, change: Change) -> tuple[Self, MembersChanged]:
@@ -33,7 +33,7 @@ class ChangesAtOnce(AnyLog):
         return replace(self, slots=slots), MembersChanged(change.configuration, slot + 1)
 
 
-class UsesNewMembersUnasked(AnyProposer):
+class SkipsPrepareForNewMembers(AnyProposer):
     """Counts promises of the old members for slots that the new ones decide."""
 
     def propose(self, slots: AnySlots) -> ProposerStep[bytes]:
@@ -43,8 +43,7 @@ class UsesNewMembersUnasked(AnyProposer):
         leader = replace(slots.blank.proposer, phase=Phase.LEADING, promised_by=())
         blank = replace(slots.blank, proposer=leader)
         step = super().propose(replace(slots, blank=blank, promises=Promises(everybody)))
-        known = replace(step.slots, blank=slots.blank, promises=slots.promises)
-        return replace(step, slots=known)
+        return replace(step, slots=replace(step.slots, blank=slots.blank, promises=slots.promises))
 
 
 class LeavesEarly(AnyLog):
@@ -57,7 +56,7 @@ class LeavesEarly(AnyLog):
         return super().handle(sender, message)
 
 
-class GoesUnreleased(AnyLog):
+class ReportsRemovalEarly(AnyLog):
     """Reports that it can be shut down as soon as it has lost its vote."""
 
     def _advance(self) -> Step:
@@ -68,7 +67,7 @@ class GoesUnreleased(AnyLog):
         return replace(step, node=log, events=(*step.events, Removed()))
 
 
-class KeepsItsMembersInMemory(AnyLog):
+class DoesNotSaveMembership(AnyLog):
     """Does not write to disk that the former members' slots are chosen."""
 
     def is_saved_by(self, saved: State) -> bool:
@@ -76,7 +75,7 @@ class KeepsItsMembersInMemory(AnyLog):
         return super().is_saved_by(replace(saved, chosen_below=known))
 
 
-class ChangesWithoutTheLog(AnyLog):
+class ChangesMembersLocally(AnyLog):
     """Applies a requested membership change immediately, and only on the leader."""
 
     def change_members(self, configuration: Configuration) -> Step:
@@ -87,35 +86,35 @@ class ChangesWithoutTheLog(AnyLog):
         return LogStep(log, (), (changed,))
 
 
-class CountsThePromiseOfALostDisk(AnyLog):
+class CountsLostDiskPromise(AnyLog):
     """Counts a promise although its sender's disk has been replaced since."""
 
     def _without_promises_of_other_disks(self) -> Self:
         return self
 
 
-class CallsBackWhoIsLeaving(AnyProposer):
+class ReaddsLeavingMember(AnyProposer):
     """Adds a removed member again before it has left."""
 
     def may_change(self, slots: AnySlots) -> bool:
         return self.knows_what_was_accepted(slots)
 
 
-class LearnsFromAskersNever(AnyLog):
-    """Learns nothing from requests for slots that it does not know."""
+class IgnoresPeerProgress(AnyLog):
+    """Does not catch up from a peer whose request shows that the peer is ahead."""
 
     def _receive_learn(self, sender: Identity, slot: int) -> Step:
         return super()._receive_learn(sender, min(slot, self.chosen_below))
 
 
-class LeadsWithoutTheLockedOut(LogNode[bytes]):
+class IgnoresHigherPromises(LogNode[bytes]):
     """Ignores members that have promised a higher ballot than its own."""
 
     def _has_lost(self, member: str, nack: Nack, now: float) -> bool:
         return False
 
 
-class NamesNoDisks(AnyLog):
+class DoesNotRecordDisks(AnyLog):
     """Does not record the disks of the initial members in the log."""
 
     def name_disks(self) -> Step:
@@ -129,8 +128,8 @@ class VotesForNonMembers(LogNode[bytes]):
         return False
 
 
-class ChangesWhatItDoesNotKnow(AnyProposer):
-    """Changes members as soon as it leads in one slot."""
+class ChangesMembersBeforeAllPromises(AnyProposer):
+    """Changes the membership before it has promises for all slots."""
 
     def has_all_reports(self, slots: AnySlots) -> bool:
         return self.leads
@@ -144,15 +143,15 @@ class AcceptsStalePeers(PeerDisks):
             super().check(node_id, incarnation, report, synced)
 
 
-class VotesAlthoughRefused(PeerDisks):
+class VotesWhileStale(PeerDisks):
     """Keeps voting although a peer reports that its data directory is stale."""
 
     def refused(self, reason: str) -> KeepNote | None:
         return None
 
 
-class RefusesTheDisk(PeerDisks):
-    """Rejects the original too, once it has rejected a copy of its data directory."""
+class RejectsOriginalOfCopy(PeerDisks):
+    """Rejects a peer's original data directory too, once it has rejected a copy."""
 
     def check(self, node_id: str, incarnation: str, report: bytes, synced: int = 0) -> None:
         try:
@@ -176,7 +175,7 @@ class RecordsInheritedBatches(PeerDisks):
         return {it.run for it in lineage}
 
 
-class AlwaysAccuses(PeerDisks):
+class ReportsPeerWhileStale(PeerDisks):
     """Reports a peer as stale although its own data directory lacks what that peer has recorded."""
 
     def _may_accuse(self, recorded: DiskPosition | None, synced: int) -> bool:

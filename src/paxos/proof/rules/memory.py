@@ -1,7 +1,7 @@
 # ruff: noqa: D102 - the class docstring describes each mutant
 """Mutants that lose state, send too early, or put too much trust in a disk or a peer.
 
-The Markdown file of the same name has the rules.
+The rules are described in the Markdown file of the same name.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from paxos.messages import (
     Proposal,
 )
 from paxos.node import DurableState, Learner, Node, Phase, Proposer
-from paxos.proof.rules.breakage import AnyMachine, Asking, DiskBetween, SendsAtOnce, Telling
+from paxos.proof.rules.breakage import AnyMachine, DiskProxy, SendsEarly, WithAccept, WithChosen
 from paxos.quorum import Quorums
 
 Found: TypeAlias = DurableState[str] | None
@@ -32,7 +32,7 @@ Found: TypeAlias = DurableState[str] | None
 # State that must survive a crash.
 
 
-class ForgetsItsNumber(Node[str]):
+class ForgetsBallotNumber(Node[str]):
     """Does not save its ballot number."""
 
     @property
@@ -56,7 +56,7 @@ class ForgetsItsVote(Node[str]):
         return replace(super().durable, accepted=NOTHING_ACCEPTED)
 
 
-class RemembersOneNumber(Node[str]):
+class MergesPromiseAndVoteIDs(Node[str]):
     """Uses the promised ID as the ID of its vote after a restart."""
 
     @classmethod
@@ -69,7 +69,7 @@ class RemembersOneNumber(Node[str]):
         return replace(node, acceptor=replace(held, accepted=vote))
 
 
-class TrustsWhatWasTorn(Node[str]):
+class TrustsTornWrite(Node[str]):
     """Trusts the promise on its disk, even if the vote next to it is newer."""
 
     @classmethod
@@ -93,14 +93,14 @@ class ResumesItsBallot(Node[str]):
 # Senders that a node ignores.
 
 
-class ListensToTheWiped(Node[str]):
+class AcceptsWipedMember(Node[str]):
     """Accepts messages from a member that has lost its disk."""
 
     def _reason_to_refuse(self, envelope: Envelope[object]) -> str | None:
-        return super(ListensToTheWiped, replace(self, incarnations=()))._reason_to_refuse(envelope)
+        return super(AcceptsWipedMember, replace(self, incarnations=()))._reason_to_refuse(envelope)
 
 
-class ListensToAnybody(Node[str]):
+class AcceptsAnySender(Node[str]):
     """Handles every envelope, even one meant for another cluster."""
 
     def _reason_to_refuse(self, envelope: Envelope[object]) -> str | None:
@@ -110,32 +110,31 @@ class ListensToAnybody(Node[str]):
 # When messages are sent.
 
 
-class SendsPreparesAtOnce(SendsAtOnce):
-    """Sends a Prepare before its number is on disk."""
+class SendsUnsavedPrepares(SendsEarly):
+    """Sends a Prepare before its ballot number is on disk."""
 
-    hasty = (Prepare,)
+    early = (Prepare,)
 
 
-class SendsPromisesAtOnce(SendsAtOnce):
+class SendsUnsavedPromises(SendsEarly):
     """Sends a Promise before it is on disk."""
 
-    hasty = Promise, PromiseFrom
+    early = Promise, PromiseFrom
 
 
-class SendsVotesAtOnce(SendsAtOnce):
+class SendsUnsavedVotes(SendsEarly):
     """Sends a vote before it is on disk."""
 
-    hasty = Accepted, AcceptedIn
+    early = Accepted, AcceptedIn
 
 
-class HearsItselfAtOnce(SendsAtOnce):
+class CountsOwnUnsavedVote(SendsUnsavedVotes):
     """Counts its own vote before it is on disk."""
 
-    hasty = Accepted, AcceptedIn
-    is_hasty_to_others = False
+    includes_peers = False
 
 
-class AnswersDuplicatesAtOnce(AnyMachine):
+class AnswersDuplicatesEarly(AnyMachine):
     """Answers a repeated message while the state that the reply reports is still being saved."""
 
     def ready(self) -> Ready[DurableState[str], str]:
@@ -146,7 +145,7 @@ class AnswersDuplicatesAtOnce(AnyMachine):
         return replace(ready, send_after_persist=answers)
 
 
-class TakesAllForSaved(AnyMachine):
+class AssumesLatestStateSaved(AnyMachine):
     """Assumes that later changes are saved too when a write completes."""
 
     def persisted(self, now: float | None = None) -> None:
@@ -154,7 +153,7 @@ class TakesAllForSaved(AnyMachine):
         self._saved = self._node.durable
 
 
-class PapersOverAFailure(AnyMachine):
+class IgnoresDiskFailure(AnyMachine):
     """Ignores that its disk has failed."""
 
     def failed(self, error: FaultError) -> None:
@@ -165,14 +164,14 @@ class PapersOverAFailure(AnyMachine):
 # Disks.
 
 
-class NeverSyncs(DiskBetween):
+class NeverSyncs(DiskProxy):
     """Writes, but never syncs."""
 
     def sync(self, file: int) -> None:
         pass
 
 
-class SyncsAgain(DiskBetween):
+class RetriesFailedSync(DiskProxy):
     """Retries a failed sync, and trusts the second one."""
 
     def sync(self, file: int) -> None:
@@ -182,7 +181,7 @@ class SyncsAgain(DiskBetween):
             self._disk.sync(file)
 
 
-class WritesNothingTwice(DiskBetween):
+class SkipsRedundantWrites(DiskProxy):
     """Skips a write that would change nothing, and the sync after it."""
 
     _is_changed = False
@@ -198,22 +197,22 @@ class WritesNothingTwice(DiskBetween):
             self._disk.sync(file)
 
 
-class StopsAtNoConflict(Proposer[str]):
+# Two values under one ID.
+
+
+class IgnoresConflictingPromises(Proposer[str]):
     """Keeps the first of two values reported under one ID, instead of halting."""
 
-    def receive_promise(self, sender: str, promise: Promise[str]) -> Asking[Self]:
+    def receive_promise(self, sender: str, promise: Promise[str]) -> WithAccept[Self]:
         try:
             return super().receive_promise(sender, promise)
         except ConflictError:
             return super().receive_promise(sender, Promise(promise.id, self.adopted))
 
 
-# Two values under one ID.
-
-
-class LooksAtIDsAlone(Learner[str]):
+class IgnoresConflictingVotes(Learner[str]):
     """Treats two values under one ID as the same proposal."""
 
-    def receive_accepted(self, sender: str, accepted: Accepted[str]) -> Telling[Self]:
+    def receive_accepted(self, sender: str, accepted: Accepted[str]) -> WithChosen[Self]:
         alike = [vote for _, vote in self.votes if vote.id == accepted.proposal.id]
         return super().receive_accepted(sender, Accepted(alike[0]) if alike else accepted)

@@ -1,7 +1,7 @@
 # ruff: noqa: D102 - the class docstring describes each mutant
 """Mutants that each break one liveness rule. They are safe, but may never decide.
 
-The Markdown file of the same name has the rules.
+The rules are described in the Markdown file of the same name.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from paxos.node import Node, Proposer
 from paxos.quorum import Quorums
 
 
-class BacksOffAlike(Timing):
+class UsesFixedBackoff(Timing):
     """Uses the same delay as all other nodes, no matter how often it has failed."""
 
     def delay(self, node_id: str, attempt: int) -> float:
@@ -43,24 +43,23 @@ class LeadsWithoutFollowers(Heartbeats):
         return replace(super().count(answers), waits_until=NEVER)
 
 
-class MindsNoHangingDisk(Heartbeats):
+class IgnoresHungDisk(Heartbeats):
     """Continues to lead and to answer while its disk hangs."""
 
     def persist_began(self, now: float) -> Self:
         return self
 
 
-class AsksNobody(Heartbeats):
+class SkipsPreVote(Heartbeats):
     """Starts a ballot without asking whether the others have a live leader."""
 
     def ask(self, now: float) -> Reaction:
         reaction = super().ask(now)
-        if reaction.heartbeats.stance is not Stance.ASKING:
-            return reaction
-        return reaction.heartbeats.challenge(now)
+        is_asking = reaction.heartbeats.stance is Stance.ASKING
+        return reaction.heartbeats.challenge(now) if is_asking else reaction
 
 
-class AsksForPromisesOnly(Heartbeats):
+class PreVotesForPhase1Only(Heartbeats):
     """Starts a ballot when enough members agree to promise, but too few to vote."""
 
     def receive_answer(self, sender: str, answer: HeartbeatAnswer, now: float) -> Reaction:
@@ -73,14 +72,14 @@ class AsksForPromisesOnly(Heartbeats):
 
 
 class PromisesLatePrepares(Heartbeats):
-    """Promises a late Prepare, although it follows an established leader."""
+    """Answers a late Prepare with a promise, although it follows an established leader."""
 
     def ignores(self, prepare: ProposalID, now: float) -> bool:
         return False
 
 
 class CountsLateAnswers(Heartbeats):
-    """Counts a reply from its arrival, no matter how old the heartbeat is."""
+    """Treats a reply as fresh when it arrives, no matter how old its heartbeat is."""
 
     def receive_answer(self, sender: str, answer: HeartbeatAnswer, now: float) -> Reaction:
         return super().receive_answer(sender, HeartbeatAnswer(answer.follows, now), now)
@@ -90,25 +89,25 @@ class FollowsOldRounds(Heartbeats):
     """Follows a leader again after a late or repeated heartbeat."""
 
     def _follow(self, heartbeat: Heartbeat, now: float) -> Self:
-        forgetful = replace(self, heard=Heartbeat(NO_PROPOSAL, -NEVER))
-        return super(FollowsOldRounds, forgetful)._follow(heartbeat, now)
+        reset = replace(self, heard=Heartbeat(NO_PROPOSAL, -NEVER))
+        return super(FollowsOldRounds, reset)._follow(heartbeat, now)
 
 
-class FollowsWhomItRefuses(Heartbeats):
+class FollowsOutdatedLeader(Heartbeats):
     """Follows a leader whose proposals it would refuse."""
 
     def receive_heartbeat(self, heartbeat: Heartbeat, promised: ProposalID, now: float) -> Reaction:
         return super().receive_heartbeat(heartbeat, NO_PROPOSAL, now)
 
 
-class GivesNoChance(Heartbeats):
+class DoesNotYieldToBallots(Heartbeats):
     """Does not wait when another node has started a ballot."""
 
     def receive_prepare(self, prepare: ProposalID, now: float) -> Self:
         return self
 
 
-class ChallengesForever(Heartbeats):
+class WaitsForPromisesForever(Heartbeats):
     """Waits for promises forever."""
 
     def _turn(self, stance: Stance, waits_until: float, **changes: Any) -> Self:
@@ -127,14 +126,14 @@ class KeepsItsTimeoutFixed(Heartbeats):
         return reaction._replace(heartbeats=fixed)
 
 
-class KeepsItsValue(HeartbeatNode[str]):
+class DoesNotForwardValue(HeartbeatNode[str]):
     """Keeps its value instead of sending it to its leader."""
 
     def _hand_on(self, *recipients: str) -> tuple[Envelope[Message[str]], ...]:
         return ()
 
 
-class AsksPromisersAlone(Node[str]):
+class SendsAcceptToPromisersOnly(Node[str]):
     """Sends its Accept only to members that have promised."""
 
     def handle(self, sender: str, message: Message[str]) -> Step[Any, str]:
@@ -145,14 +144,14 @@ class AsksPromisersAlone(Node[str]):
         return step._replace(messages=tuple(e for e in step.messages if e.recipient in promisers))
 
 
-class TellsNobody(Node[str]):
+class WithholdsDecision(Node[str]):
     """Stops replying after it has learned the decision."""
 
     def tell(self, late_comer: str) -> Step[Any, str]:
         return Step(self)
 
 
-class BelievesOldNacks(Proposer[str]):
+class CountsStaleNacks(Proposer[str]):
     """Applies nacks of earlier ballots to the current one."""
 
     def receive_nack(self, sender: str, nack: Nack) -> Self:
@@ -167,7 +166,7 @@ class GivesUpAtOneNack(Proposer[str]):
         return proposer.abandon() if nack.id == self.ballot else proposer
 
 
-class SaysItOnce(Proposer[str]):
+class NeverRetransmits(Proposer[str]):
     """Never repeats a message."""
 
     @property

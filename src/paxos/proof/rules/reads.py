@@ -1,7 +1,7 @@
 # ruff: noqa: D102 - the class docstring describes each mutant
 """Leaders that each break one rule about reads or leases.
 
-The Markdown file of the same name has the rules.
+The rules are described in the Markdown file of the same name.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from paxos.quorum import Quorums
 # Reads.
 
 
-class ReadsWithoutAsking(LogNode[bytes]):
+class ReadsWithoutQuorum(LogNode[bytes]):
     """Answers reads without asking whether it still leads."""
 
     def _read(self, number: int, now: float) -> Step:
@@ -31,7 +31,7 @@ class ReadsWithoutAsking(LogNode[bytes]):
         return super()._read(number, now)
 
 
-class ReadsWhatIsKnownToBeChosen(Reads):
+class ReadsBeforeLastProposal(Reads):
     """Reads without waiting for the last slot that was proposed or reported."""
 
     def begin(self, quorums: tuple[Quorums, ...], slot: int) -> Self:
@@ -39,36 +39,36 @@ class ReadsWhatIsKnownToBeChosen(Reads):
 
 
 class ReadsBeforeAllPromises(AnyProposer):
-    """Answers reads as soon as it leads in one slot."""
+    """Answers reads before it has promises for all slots."""
 
     def knows_what_was_accepted(self, slots: AnySlots) -> bool:
         return self.leads
 
 
-class ReadsPastAFoundChange(AnyProposer):
+class ReadsDuringOpenChange(AnyProposer):
     """Answers reads although it has found an unfinished membership change."""
 
     def open_changes(self, slots: AnySlots) -> tuple[Configuration, ...]:
         return ()
 
 
-class AsksThePresentMembersAlone(Reads):
+class ConfirmsWithOldMembersOnly(Reads):
     """Does not ask the new members to confirm a read."""
 
     def confirm(self, member: str, number: int) -> tuple[Self, tuple[Reader, ...]]:
         asked = replace(self, quorums=self.quorums[:1])
-        reads, confirmed = super(AsksThePresentMembersAlone, asked).confirm(member, number)
+        reads, confirmed = super(ConfirmsWithOldMembersOnly, asked).confirm(member, number)
         return (replace(reads, quorums=self.quorums) if reads.is_open else reads), confirmed
 
 
-class UsesARoundTwice(Reads):
+class ReusesRoundNumber(Reads):
     """Gives every round of confirmations the number 1."""
 
     def begin(self, quorums: tuple[Quorums, ...], slot: int) -> Self:
         return replace(super().begin(quorums, slot), last_round=1)
 
 
-class ReadsForLateComers(Reads):
+class JoinsRoundInProgress(Reads):
     """Lets a read join a round of confirmations that is already in progress."""
 
     def wait(self, *readers: Reader) -> Self:
@@ -80,7 +80,7 @@ class ReadsForLateComers(Reads):
 # Leases.
 
 
-class CountsItsSecondsInFull(Leases):
+class IgnoresClockDrift(Leases):
     """Does not shorten its lease to allow for clock drift."""
 
     def granted(self, member: str, ballot: ProposalID, seconds: float) -> Self:
@@ -88,15 +88,15 @@ class CountsItsSecondsInFull(Leases):
         return replace(self, grantors=tuple(sorted(grantors.items())))
 
 
-class ForgetsItsLeasesAtARestart(Leases):
+class ForgetsLeasesOnRestart(Leases):
     """Promises immediately after a restart, without waiting for leases to expire."""
 
     def forbid(self, prepare: PrepareFrom, now: float) -> bool:
-        forgetful = replace(self, silent_until=float("-inf"))
-        return super(ForgetsItsLeasesAtARestart, forgetful).forbid(prepare, now)
+        reset = replace(self, silent_until=float("-inf"))
+        return super(ForgetsLeasesOnRestart, reset).forbid(prepare, now)
 
 
-class KeepsItsLeaseWhenItHandsOver(Leases):
+class KeepsLeaseAfterTransfer(Leases):
     """Keeps its lease when it transfers leadership."""
 
     def give_up(self, ballot: ProposalID) -> Self:

@@ -1,7 +1,7 @@
 # ruff: noqa: D102 - the class docstring describes each mutant
 """Replicas, state machines and a client that each break one rule.
 
-The Markdown file of the same name has the rules.
+The rules are described in the Markdown file of the same name.
 """
 
 from __future__ import annotations
@@ -28,8 +28,8 @@ class AppliesRetries(Replica[KeyValueMachine]):
         return answered(request.session, request.sequence, run, request.command, self.limits)
 
 
-class DiffersByItsPast(KeyValueMachine):
-    """Exposes how many commands it has applied since it was created, which is in no snapshot."""
+class NondeterministicMachine(KeyValueMachine):
+    """Makes its state depend on a counter that snapshots do not include."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -43,7 +43,7 @@ class DiffersByItsPast(KeyValueMachine):
         return answer
 
 
-class ReturnsToItsSnapshot(Replica[KeyValueMachine]):
+class RollsBackToSnapshot(Replica[KeyValueMachine]):
     """Undoes not only the command that failed, but also all others since the last snapshot."""
 
     def _undo(self, here: SessionID, errors: Iterable[BaseException]) -> None:
@@ -52,8 +52,8 @@ class ReturnsToItsSnapshot(Replica[KeyValueMachine]):
         super()._undo(here, errors)
 
 
-class LeavesItAsItIs(Changes):
-    """Does not separate objects that a command has put into the state twice."""
+class KeepsAliases(Changes):
+    """Does not copy an object that a command has put into the state twice."""
 
     __slots__ = ()
 
@@ -66,17 +66,17 @@ class SharesARecord(RecordMachine):
     """Keeps one record in two places, although a snapshot restores two records."""
 
     def __init__(self, *_args: object, **_kwargs: object) -> None:
-        vars(self)[Changes.KEY].__class__ = LeavesItAsItIs
+        vars(self)[Changes.KEY].__class__ = KeepsAliases
 
 
-class KnowsTheFirstMembersAlone(Caller):
+class NeverUpdatesMembers(Caller):
     """Never updates its list of members."""
 
     def _update_members(self, status: LogStatus) -> None:
         pass
 
 
-class BelievesTheLastReport(Caller):
+class TrustsLastReport(Caller):
     """Trusts the membership report that arrived last."""
 
     def _update_members(self, status: LogStatus) -> None:

@@ -1,7 +1,7 @@
 # ruff: noqa: D102 - the class docstring describes each mutant
 """Acceptors, proposers, learners and quorums that each break one rule.
 
-The Markdown file of the same name has the rules.
+The rules are described in the Markdown file of the same name.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from paxos.messages import (
     ProposalID,
 )
 from paxos.node import Acceptor, Learner, Node, Phase, Proposer
-from paxos.proof.rules.breakage import Asking, Telling
+from paxos.proof.rules.breakage import WithAccept, WithChosen
 from paxos.quorum import Quorums
 
 # Acceptors.
@@ -41,12 +41,12 @@ class AcceptsBelowItsPromise(Acceptor[str]):
         return replace(acceptor, promised=max(self.promised, acceptor.promised)), reply
 
 
-class PromisesWhateverIsAsked(Acceptor[str]):
+class LowersItsPromise(Acceptor[str]):
     """Replaces a higher promise by a lower one."""
 
     def receive_prepare(self, prepare: Prepare) -> tuple[Self, Promise[str] | Nack | None]:
         unbound = replace(self, promised=NO_PROPOSAL)
-        return super(PromisesWhateverIsAsked, unbound).receive_prepare(prepare)
+        return super(LowersItsPromise, unbound).receive_prepare(prepare)
 
 
 class AcceptsWithoutPromising(Acceptor[str]):
@@ -66,7 +66,7 @@ class KeepsItsFirstVote(Acceptor[str]):
         return self, Nack(accept.proposal.id, self.promised)
 
 
-class PromisesWithoutTelling(Acceptor[str]):
+class OmitsVoteFromPromise(Acceptor[str]):
     """Promises without reporting its vote."""
 
     def receive_prepare(self, prepare: Prepare) -> tuple[Self, Promise[str] | Nack | None]:
@@ -86,7 +86,7 @@ class ReportsThePromisedID(Acceptor[str]):
         return acceptor, reply
 
 
-class AnswersFromThePresent(Acceptor[str]):
+class RepromisesWithCurrentVote(Acceptor[str]):
     """Answers a repeated Prepare with its current vote."""
 
     def receive_prepare(self, prepare: Prepare) -> tuple[Self, Promise[str] | Nack | None]:
@@ -101,7 +101,7 @@ class AnswersFromThePresent(Acceptor[str]):
 class AdoptsNothing(Proposer[str]):
     """Proposes its own value, whatever the promises report."""
 
-    def receive_promise(self, sender: str, promise: Promise[str]) -> Asking[Self]:
+    def receive_promise(self, sender: str, promise: Promise[str]) -> WithAccept[Self]:
         return super().receive_promise(sender, Promise(promise.id, NOTHING_ACCEPTED))
 
 
@@ -111,7 +111,7 @@ class AdoptsTheLowest(Proposer[str]):
     def _prefer(self, votes: Iterable[Proposal[str]]) -> Proposal[str]:
         return min(votes, key=lambda vote: vote.id)
 
-    def receive_promise(self, sender: str, promise: Promise[str]) -> Asking[Self]:
+    def receive_promise(self, sender: str, promise: Promise[str]) -> WithAccept[Self]:
         votes: Any = self.adopted, promise.accepted
         if promise.id != self.ballot or NOTHING_ACCEPTED in votes:
             return super().receive_promise(sender, promise)
@@ -130,14 +130,14 @@ class AdoptsTheGreatestValue(AdoptsTheLowest):
 class CountsStalePromises(Proposer[str]):
     """Counts promises of earlier ballots for the current one."""
 
-    def receive_promise(self, sender: str, promise: Promise[str]) -> Asking[Self]:
+    def receive_promise(self, sender: str, promise: Promise[str]) -> WithAccept[Self]:
         return super().receive_promise(sender, Promise(self.ballot, promise.accepted))
 
 
-class CountsPromisesNotPromisers(Proposer[str]):
+class CountsDuplicatePromises(Proposer[str]):
     """Counts a repeated promise as one from another member."""
 
-    def receive_promise(self, sender: str, promise: Promise[str]) -> Asking[Self]:
+    def receive_promise(self, sender: str, promise: Promise[str]) -> WithAccept[Self]:
         if promise.id == self.ballot and sender in self.promised_by:
             sender = next(m for m in self.quorums.members if m not in self.promised_by)
         return super().receive_promise(sender, promise)
@@ -146,7 +146,7 @@ class CountsPromisesNotPromisers(Proposer[str]):
 class ChangesItsProposal(Proposer[str]):
     """Adopts a vote that is reported after it has proposed, in the same ballot."""
 
-    def receive_promise(self, sender: str, promise: Promise[str]) -> Asking[Self]:
+    def receive_promise(self, sender: str, promise: Promise[str]) -> WithAccept[Self]:
         vote = promise.accepted
         if self.phase is Phase.PREPARING or promise.id != self.ballot or vote is NOTHING_ACCEPTED:
             return super().receive_promise(sender, promise)
@@ -176,10 +176,10 @@ class SharesItsIDs(Proposer[str]):
 # Learners.
 
 
-class AddsUpBallots(Learner[str]):
+class CountsVotesAcrossBallots(Learner[str]):
     """Adds up votes for one value from different ballots."""
 
-    def receive_accepted(self, sender: str, accepted: Accepted[str]) -> Telling[Self]:
+    def receive_accepted(self, sender: str, accepted: Accepted[str]) -> WithChosen[Self]:
         learner, chosen = super().receive_accepted(sender, accepted)
         value = accepted.proposal.value
         voters = [voter for voter, vote in learner.votes if vote.value == value]
@@ -188,10 +188,10 @@ class AddsUpBallots(Learner[str]):
         return learner.receive_chosen(Chosen(accepted.proposal)), Chosen(accepted.proposal)
 
 
-class CountsVotesNotVoters(Learner[str]):
+class CountsDuplicateVotes(Learner[str]):
     """Counts a repeated vote as one from another member."""
 
-    def receive_accepted(self, sender: str, accepted: Accepted[str]) -> Telling[Self]:
+    def receive_accepted(self, sender: str, accepted: Accepted[str]) -> WithChosen[Self]:
         if (sender, accepted.proposal) in self.votes:
             voters = [voter for voter, _ in self.votes]
             sender = next(m for m in self.quorums.members if m not in voters)
@@ -225,7 +225,7 @@ class HalfIsEnough(Quorums):
         return 2 * self.weight(voters) >= self.weight(self.members)
 
 
-class EverybodyVotes(Quorums):
+class CountsNonMembers(Quorums):
     """Counts every node, member or not."""
 
     def is_member(self, node_id: str) -> bool:
@@ -238,7 +238,7 @@ class EverybodyVotes(Quorums):
 # Nodes.
 
 
-class AsksItselfToo(Node[str]):
+class SendsToItselfAsNonMember(Node[str]):
     """Sends its messages to itself too, although it is not a member."""
 
     def to_members(self, message: Message[str]) -> tuple[Envelope[Message[str]], ...]:
