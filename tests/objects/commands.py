@@ -9,7 +9,7 @@ from typing import Any
 from paxos.objects.records import Retry
 
 NAMES = {"a": "dict", "b": "dict", "jobs": "queue", "mail": "queue"}
-LOCKS = ["x", "y"]
+LOCKS = ["x", "y", "gpu", "config"]
 LEASES = range(1, 6)
 
 
@@ -28,6 +28,9 @@ def random_calls(objects: Any, rng: random.Random) -> Iterator[Any]:
             calls.put_for.call(name, "dict", key, value, 1000 * number),
             calls.swap_for.call(name, "dict", key, None, value, 1000 * number),
             calls.swap_under.call(name, "dict", key, None, value, lease),
+            calls.claim_as.call("semaphore(limit=2)", 2, "gpu", lease, number, ""),
+            calls.claim_as.call("rwlock", 1 if number == 1 else 99, "config", lease, number, ""),
+            calls.identify.call(lease, "web-1", number),
             calls.add_for.call("hits", "counter", 1, 1000 * number),
             calls.append_later.call(queue, "queue", value, 1000 * number),
             calls.take_job.call(queue, "queue", retry, lease, number),
@@ -49,7 +52,7 @@ def random_calls(objects: Any, rng: random.Random) -> Iterator[Any]:
                 calls.pop_first.call(queue, "queue"),
                 *[calls.take.call(queue, "queue", lease, number)] * 2,
                 calls.finish.call(lease, number),
-                *[calls.claim.call(rng.choice(LOCKS), lease, number, "")] * 3,
+                *[calls.claim.call(rng.choice(LOCKS[:2]), lease, number, "")] * 3,
                 calls.release.call(lease, number),
                 calls.renew.call(lease, number, rng.sample(range(1, 5), 2)),
                 calls.end_lease.call(lease),
