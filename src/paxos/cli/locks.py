@@ -14,18 +14,10 @@ import time
 from contextlib import suppress
 from typing import Final
 
-from msgspec.structs import asdict
-
 from paxos.cli.client import read_log_cluster, run_request
 from paxos.cli.output import FAILED, OK, Answer, Output
 from paxos.objects.cluster import ObjectCluster, connect
-from paxos.objects.errors import (
-    LockLostError,
-    OverloadedError,
-    UnavailableError,
-    UnknownOutcomeError,
-    UnreachableError,
-)
+from paxos.objects.errors import FaultError, LockLostError
 from paxos.objects.records import Contender, LockInfo
 
 UNAVAILABLE, BUSY, LOST = 69, 75, 76
@@ -59,13 +51,7 @@ def _show(found: list[LockInfo], out: Output) -> Answer:
             out.print(f"  {_describe(claim, each.kind)}")
     if not found:
         out.print("No lock is held")
-    return OK, {
-        "locks": [
-            asdict(each)
-            | {"holders": [*map(asdict, each.holders)], "waiters": [*map(asdict, each.waiters)]}
-            for each in found
-        ]
-    }
+    return OK, {"locks": found}
 
 
 def _describe(claim: Contender, kind: str) -> str:
@@ -84,8 +70,7 @@ async def _force_release(cluster: ObjectCluster, name: str, out: Output) -> Answ
     tokens = [claim.token for claim in holders if await cluster.force_release(claim)]
     if not tokens:
         return FAILED, {"error": f"the lock {name!r} is not held: `paxos locks` lists the locks"}
-    for token in tokens:
-        out.print(f"Released {name!r}. Its holder, with token {token}, finds out within 7 seconds")
+    out.print(f"Released {name!r}. Each former holder finds out within 7 seconds")
     return OK, {"released": tokens}
 
 
@@ -101,7 +86,7 @@ def lock(options: argparse.Namespace, _: Output) -> Answer:
         return asyncio.run(_run_locked(options))
     except LockLostError as error:
         return LOST, {"ran": True, "error": f"{error}. The command was terminated"}
-    except (UnavailableError, UnreachableError, OverloadedError, UnknownOutcomeError) as error:
+    except FaultError as error:  # including `UnavailableError`, which is also a `TimeoutError`
         return UNAVAILABLE, {"ran": False, "error": str(error)}
     except TimeoutError:
         error_text = f"the lock {options.name!r} is busy: `paxos locks` shows its holder"

@@ -7,7 +7,7 @@ import random
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from datetime import timedelta
-from functools import cached_property, partial
+from functools import cached_property
 from inspect import isawaitable
 from pathlib import Path
 from typing import Any, Never, Protocol, TypeVar, cast
@@ -19,12 +19,11 @@ from paxos.objects.base import Shared
 from paxos.objects.client import Calling
 from paxos.objects.combined import Nothing, with_objects
 from paxos.objects.containers import Counter, Dict, Queue, Set
-from paxos.objects.contexts import ReusableContext, block
-from paxos.objects.lease_client import semaphore_of
+from paxos.objects.contexts import block
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.locks import LEASE_DURATION, Election, OnLost, ReadWriteLock, Timeout
 from paxos.objects.machine import LARGEST, Objects
-from paxos.objects.records import Claim, LockInfo, ObjectInfo
+from paxos.objects.records import Claim, LockInfo, ObjectInfo, semaphore_of
 from paxos.objects.serializers import check_seconds, milliseconds
 from paxos.objects.signals import cancel_on_sigterm
 from paxos.objects.ticking import Ticker, ticking
@@ -234,9 +233,7 @@ class ObjectCluster(Calling):
                 of `TimeoutError`.
             LockLostError: The lock was lost while the block was running.
         """
-        return ReusableContext(
-            partial(self.locks.hold, name, note, timeout, on_lost), "cluster.lock(...) as held"
-        )
+        return self.locks.block("cluster.lock(...)", name, note, timeout, on_lost)
 
     def semaphore(
         self,
@@ -258,8 +255,8 @@ class ObjectCluster(Calling):
         """
         if type(limit) is not int or not 0 < limit < LARGEST:
             raise MisuseError(f"`limit` must be a positive 64-bit integer, not {shown(limit)}")
-        hold = partial(self.locks.hold, name, note, timeout, on_lost, semaphore_of(limit))
-        return ReusableContext(hold, "cluster.semaphore(...) as held")
+        terms = semaphore_of(limit)
+        return self.locks.block("cluster.semaphore(...)", name, note, timeout, on_lost, terms)
 
     def rwlock(self, name: str) -> ReadWriteLock:
         """Return the read-write lock with this name."""

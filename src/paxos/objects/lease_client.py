@@ -17,11 +17,11 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import chain, islice
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, TypeAlias
 
 from paxos.heartbeat import NEVER
-from paxos.objects.machine import LARGEST, Objects
-from paxos.objects.records import Retry
+from paxos.objects.machine import Objects
+from paxos.objects.records import PLAIN, Retry, Terms
 from paxos.state_machine.application import Call
 
 RETRY_DELAY: Final = 0.1
@@ -41,23 +41,8 @@ RENEWALS: Final = 3
 LONGEST_SILENCE: Final = 10.0 / RENEWALS
 """The most seconds between two renewals, whose results reveal a forced release."""
 
-
-class Terms(NamedTuple):
-    """How a request shares a lock."""
-
-    kind: str = "lock"
-    """The kind of the lock, on which all contenders must agree."""
-
-    limit: int = 1
-    """The most holders that the request tolerates, itself included."""
-
-
-PLAIN, READ, WRITE = Terms(), Terms("rwlock", LARGEST), Terms("rwlock", 1)
-
-
-def semaphore_of(limit: int) -> Terms:
-    """Return the terms of a semaphore."""
-    return Terms(f"semaphore(limit={limit})", limit)
+Process: TypeAlias = tuple[str, int] | None
+"""A host name and a process ID, if they are to be recorded."""
 
 
 def claim_of(lock: str, note: str, terms: Terms, lease: int, number: int) -> Call[int | None]:
@@ -143,16 +128,11 @@ class Holder:
     """The lease of one client. Not thread-safe. Times are monotonic seconds."""
 
     def __init__(
-        self,
-        duration: float,
-        rng: random.Random,
-        grace: float = 0.0,
-        process: tuple[str, int] | None = None,
+        self, duration: float, rng: random.Random, grace: float = 0.0, process: Process = None
     ) -> None:
         """Start without a lease.
 
         Each lease lasts `duration` seconds, and in the log at least `grace` seconds longer.
-        `process` is the host name and process ID to record for it.
         """
         self.good_until = -NEVER
         """When the locks are lost, unless a renewal succeeds first."""

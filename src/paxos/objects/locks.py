@@ -19,21 +19,10 @@ from paxos._compat import compatible
 from paxos.errors import FaultError, MisuseError, PaxosError
 from paxos.heartbeat import NEVER
 from paxos.objects.contexts import ReusableContext, timed
-from paxos.objects.lease_client import (
-    PLAIN,
-    READ,
-    RETRY_DELAY,
-    WRITE,
-    Ephemeral,
-    Holder,
-    LockRequest,
-    Order,
-    Terms,
-    claim_of,
-)
+from paxos.objects.lease_client import RETRY_DELAY, Ephemeral, Holder, LockRequest, Order, claim_of
 from paxos.objects.lock_handle import HeldLock, LockLostError, UnavailableError
 from paxos.objects.machine import LARGEST, Objects
-from paxos.objects.records import Claim, Retry
+from paxos.objects.records import PLAIN, READ, WRITE, Claim, Retry, Terms
 from paxos.objects.serializers import check_seconds, check_text, milliseconds
 from paxos.objects.signals import is_shutdown
 from paxos.runtime.log_client import answers
@@ -121,14 +110,13 @@ class Locks:
         self._stepper: asyncio.Task[None] | None = None
         self._is_closing = self._is_closed = self._is_step_scheduled = False
 
+    def block(self, usage: str, *arguments: Any) -> ReusableContext[HeldLock]:
+        """Return a reusable `hold` with these arguments. Errors show `usage` as its expression."""
+        return ReusableContext(partial(self.hold, *arguments), f"{usage} as held")
+
     @asynccontextmanager
     async def hold(
-        self,
-        lock: str,
-        note: str | None,
-        timeout: Timeout,
-        on_lost: OnLost = None,
-        terms: Terms = PLAIN,
+        self, lock: str, note: str | None, timeout: Timeout, on_lost: OnLost, terms: Terms = PLAIN
     ) -> AsyncGenerator[HeldLock]:
         """Acquire a lock, and hold it for the block."""
         if note is None:
@@ -144,7 +132,7 @@ class Locks:
             timeout = milliseconds("timeout", timeout, may_be_zero=True) / 1000
         check_seconds(timeout)  # a plain lock has always accepted any number
         caller = CALLING_THREAD.get() or asyncio.current_task()
-        may_nest = timeout is not None or 1 < terms.limit < LARGEST  # a semaphore
+        may_nest = timeout is not None or 1 < terms.limit < READ.limit  # a semaphore
         if not may_nest and any(
             request.lock == lock and block.what == LOCK and (block.thread or block.task) is caller
             for request, block in self._blocks.items()
@@ -485,10 +473,8 @@ class Locks:
             self._fail_waiters(error, about)
             if isinstance(about, Ephemeral):
                 self._holder.drop(about)
-        for waiting in [
-            ephemeral for ephemeral in self._waiting if isinstance(ephemeral, Ephemeral)
-        ]:
-            if about is waiting or not self._holder.lease:
+        for waiting in self._waiting:
+            if isinstance(waiting, Ephemeral) and (about is waiting or not self._holder.lease):
                 self._fail_waiters(error, waiting)
         if isinstance(error, FaultError) or about not in self._waiting:
             log.warning("%s failed: %s", order.call.name, error)
@@ -525,15 +511,13 @@ class ReadWriteLock:
         self, *, note: str | None = None, timeout: Timeout = None, on_lost: OnLost = None
     ) -> AbstractAsyncContextManager[HeldLock]:
         """Return a context manager that holds the lock for the block, along with other readers."""
-        hold = partial(self._cluster.locks.hold, self.name, note, timeout, on_lost, READ)
-        return ReusableContext(hold, "rwlock.read() as held")
+        return self._cluster.locks.block("rwlock.read()", self.name, note, timeout, on_lost, READ)
 
     def write(
         self, *, note: str | None = None, timeout: Timeout = None, on_lost: OnLost = None
     ) -> AbstractAsyncContextManager[HeldLock]:
         """Return a context manager that holds the lock exclusively for the block."""
-        hold = partial(self._cluster.locks.hold, self.name, note, timeout, on_lost, WRITE)
-        return ReusableContext(hold, "rwlock.write() as held")
+        return self._cluster.locks.block("rwlock.write()", self.name, note, timeout, on_lost, WRITE)
 
 
 @compatible
@@ -567,10 +551,7 @@ class Election:
                 of `TimeoutError`.
             LockLostError: The leadership was lost while the block was running.
         """
-        return ReusableContext(
-            partial(self._cluster.locks.hold, self.name, note, timeout, on_lost),
-            "election.lead(...) as held",
-        )
+        return self._cluster.locks.block("election.lead(...)", self.name, note, timeout, on_lost)
 
     async def leader(self) -> str | None:
         """Return the note of the current leader, or None if there is no leader."""

@@ -1,6 +1,9 @@
 """The records in the replicated state of objects. `Since` marks the version that added a field."""
 
-from typing import Annotated  # no future annotations: evaluating strings slows the import
+from typing import (  # no future annotations: evaluating strings slows the import
+    Annotated,
+    NamedTuple,
+)
 
 from msgspec import Struct
 
@@ -181,7 +184,7 @@ class QueuedClaim(Claim, frozen=True):
     """The most holders that the claim tolerates, itself included."""
 
 
-class Contender(Claim, frozen=True):
+class Contender(Claim, frozen=True, array_like=False):
     """A `Claim` with the process that made it, as `ObjectCluster.list_locks` returns it.
 
     Attributes:
@@ -195,7 +198,7 @@ class Contender(Claim, frozen=True):
     pid: int | None
 
 
-class LockInfo(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class LockInfo(Struct, frozen=True, forbid_unknown_fields=True):
     """A lock that is held, as `ObjectCluster.list_locks` returns it.
 
     Attributes:
@@ -209,3 +212,21 @@ class LockInfo(Struct, frozen=True, array_like=True, forbid_unknown_fields=True)
     kind: str
     holders: list[Contender]
     waiters: list[Contender]
+
+
+class Terms(NamedTuple):
+    """How a request shares a lock."""
+
+    kind: str = "lock"
+    """The kind of the lock, on which all contenders must agree."""
+
+    limit: int = 1
+    """The most holders that the request tolerates, itself included."""
+
+
+PLAIN, READ, WRITE = Terms(), Terms("rwlock", 1 << 62), Terms("rwlock", 1)
+
+
+def semaphore_of(limit: int) -> Terms:
+    """Return the terms of a semaphore."""
+    return Terms(f"semaphore(limit={limit})", limit)

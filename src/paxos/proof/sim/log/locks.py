@@ -10,8 +10,8 @@ import math
 from collections import defaultdict
 from typing import TYPE_CHECKING, Protocol
 
-from paxos.objects.lease_client import READ, WRITE, semaphore_of
 from paxos.objects.machine import Objects
+from paxos.objects.records import READ, WRITE, semaphore_of
 from paxos.proof.scenario.commands import SetClock
 from paxos.proof.scenario.happenings import Commanded
 from paxos.proof.sim.claims import Verdicts

@@ -18,9 +18,9 @@ from paxos.engine.long_poll import CHANGED, when_changed
 from paxos.engine.rpc import Answered, Ask
 from paxos.heartbeat import NEVER
 from paxos.objects.combined import MARK
-from paxos.objects.lease_client import PLAIN, RETRY_DELAY, Holder, LockRequest, Order, Terms
+from paxos.objects.lease_client import RETRY_DELAY, Holder, LockRequest, Order
 from paxos.objects.machine import Objects
-from paxos.objects.records import Retry
+from paxos.objects.records import PLAIN, Retry, Terms
 from paxos.proof.sim.clock import Clock
 from paxos.proof.sim.log.activity import Activity
 from paxos.proof.sim.log.calls import Calls, ClientTransport
