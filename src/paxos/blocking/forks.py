@@ -41,7 +41,8 @@ async def reconnected(cluster: ObjectCluster, keep: list[object]) -> AsyncGenera
         )
         # Dicts, locks and watches that were created before the fork refer to these three objects.
         # So each of them keeps its identity, and shares all attributes with its replacement.
-        pairs = (cluster.client, client), (cluster.locks, fresh.locks), (cluster, fresh)
+        pairs: list[tuple[object, object]]
+        pairs = [(cluster.client, client), (cluster.locks, fresh.locks), (cluster, fresh)]
         fresh.client, fresh.locks = cluster.client, cluster.locks
         for old, new in pairs:
             keep.append(vars(old))

@@ -55,7 +55,8 @@ def find_cluster(cluster: Cluster | Path | str | None = None) -> Cluster:
                 return find_cluster(named or "cluster.toml")
             except MisuseError as error:
                 raise MisuseError(f"{error} (PAXOS_CLUSTER is {named or 'not set'})") from error
-    raise MisuseError(f"a cluster is a paxos:// URL or the path of a file, not {cluster!r:.100}")
+        case _:
+            raise MisuseError(f"expected a paxos:// URL or the path of a file, not {cluster!r:.99}")
 
 
 def _parse(url: str) -> Cluster:
