@@ -7,7 +7,7 @@ This is the API of `paxos.objects` without `await`, and it raises the same error
         stock.set("bolt", 3)
 
 Any number of threads or greenlets can share a cluster. An event loop on a background thread runs
-their calls. After a fork, the child must open the cluster again.
+their calls. A forked child reconnects on its first call, as a client with its own session.
 """
 
 # Methods have only a summary line here. `Blocking` adds the rest from `paxos.objects`.
