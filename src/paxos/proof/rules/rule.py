@@ -35,6 +35,7 @@ OUTCOMES = {
     "an old holder's write succeeds": "old-tokens-fail",
     "a lock is never released": "locks-come-free",
     "a queue item is lost": "items-are-kept",
+    "a job runs too early or too often": "items-are-kept",
     "an ephemeral key outlives its owner, or is lost": "ephemeral-keys",
     "a key expires early": "keys-expire",
     "a watcher sees a state that never existed": "watches-follow",

@@ -15,7 +15,7 @@ from paxos.proof.rules.rule import Rule
 
 FILES = (
     *("roles", "memory", "progress"),
-    *("log", "bootstrap", "members", "reads", "replicas", "locks", "worlds"),
+    *("log", "bootstrap", "members", "reads", "replicas", "locks", "jobs", "worlds"),
 )
 """The Markdown files, in reading order."""
 

@@ -1,0 +1,31 @@
+"""Mutants that each break one rule of job queues.
+
+The Markdown file of the same name has the rules.
+"""
+
+from __future__ import annotations
+
+from paxos.objects.machine import Objects
+from paxos.objects.records import Retry, Stored, Taken
+
+
+class IgnoresDelays(Objects):
+    """Makes every item ready immediately."""
+
+    def _enqueue(self, queue: Stored, name: str, item: bytes, attempts: int, delay: int) -> None:
+        super()._enqueue(queue, name, item, attempts, 0)
+
+
+class ForgetsAttempts(Objects):
+    """Does not keep the attempt count of an item that goes back to its queue."""
+
+    def _enqueue(self, queue: Stored, name: str, item: bytes, attempts: int, delay: int) -> None:
+        super()._enqueue(queue, name, item, 0, delay)
+
+
+class DropsDeadLetters(Objects):
+    """Discards an item after its last attempt."""
+
+    def _fail(self, taken: Taken, name: str, retry: Retry) -> None:
+        if taken.attempts != retry.max_attempts:
+            super()._fail(taken, name, retry)
