@@ -1,4 +1,4 @@
-"""When nothing happens any more by itself, what should be decided is decided, and known."""
+"""Once the cluster is quiet, the highest ballot has decided, and the nodes know the decision."""
 
 from __future__ import annotations
 

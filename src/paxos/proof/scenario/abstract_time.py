@@ -2,7 +2,7 @@
 
 An explorer that tracked real timestamps would try only one clock speed, and would never terminate.
 Instead, each deadline is reduced to one of three values: pending, expired or unset. The clock
-always reads 0, so heartbeats contain nothing that grows.
+always reads 0, so the number of states stays finite.
 
 This deliberately allows more behaviors than real clocks do, so a property that holds here holds for
 all clocks. In particular, a late or duplicated heartbeat round counts as a new one.
@@ -28,10 +28,10 @@ EXPIRED = -NEVER
 
 CHALLENGE, ROUND, LEADER, PERSIST, SETTLE = "challenge", "round", "leader", "persist", "settle"
 ANSWER = "answer-of-"
-"""Prefix of a timer name, followed by a member's ID. That member's heartbeat reply expires."""
+"""The prefix of the timer that expires a member's heartbeat reply. The member's ID follows it."""
 
 _FIELDS = {CHALLENGE: "waits_until", ROUND: "round_at", PERSIST: "persist_due"}
-"""The timers whose deadline is a field of `Heartbeats`."""
+"""Maps each timer whose deadline is a field of `Heartbeats` to the name of that field."""
 
 
 def normalised(node: HeartbeatNode[str]) -> HeartbeatNode[str]:
@@ -42,16 +42,16 @@ def normalised(node: HeartbeatNode[str]) -> HeartbeatNode[str]:
         since = NOW
     beats = replace(
         beats,
-        followed=Leader(ballot, since, _class_of(until)),
-        answers=tuple((member, _class_of(until)) for member, until in beats.answers),
+        followed=Leader(ballot, since, _abstracted(until)),
+        answers=tuple((member, _abstracted(until)) for member, until in beats.answers),
         heard=Heartbeat(beats.heard.leading, EXPIRED),
-        attempt=0,  # it only makes backoffs longer
-        **{field: _class_of(getattr(beats, field)) for field in _FIELDS.values()},
+        attempt=0,  # the attempt count only lengthens backoffs
+        **{field: _abstracted(getattr(beats, field)) for field in _FIELDS.values()},
     )
     return replace(node, heartbeats=beats)
 
 
-def _class_of(instant: float) -> float:
+def _abstracted(instant: float) -> float:
     return NEVER if instant == NEVER else PENDING if instant > NOW else EXPIRED
 
 
@@ -72,7 +72,7 @@ def timers(node: HeartbeatNode[str]) -> tuple[str, ...]:
 
 
 def fired(node: HeartbeatNode[str], name: str) -> HeartbeatNode[str]:
-    """Return the node with this timer, and no other, due now."""
+    """Return the node with the deadline of this timer set to the current time."""
     beats = node.heartbeats
     if name in _FIELDS:
         beats = replace(beats, **{_FIELDS[name]: NOW})
@@ -86,7 +86,7 @@ def fired(node: HeartbeatNode[str], name: str) -> HeartbeatNode[str]:
 
 
 def fire(machine: M, command: Timer) -> M:
-    """Return the machine with the timer due. Raises `MisuseError` if it has no such timer."""
+    """Return the machine with a timer set to fire now. Raises `MisuseError` if it is not armed."""
     node: AnyNode = _real(machine).node
     armed = timers(node) if isinstance(node, HeartbeatNode) else ()
     if not isinstance(node, HeartbeatNode) or command.name not in (*armed, SETTLE):

@@ -26,10 +26,10 @@ CLUSTER_NAME = "scenario"
 FIRST_INCARNATION = "1"
 
 QUORUMS_MEET = "quorums-meet"
-"""The rule that must be broken to allow `phase1` and `phase2` sizes that do not intersect."""
+"""The ID of the rule to break in order to allow quorum sizes that need not intersect."""
 
 MAX_CHECKED = 16
-"""The largest cluster whose quorums are compared pair by pair."""
+"""The maximum cluster size for checking that every pair of custom quorums intersects."""
 
 
 class Kind(enum.StrEnum):
@@ -82,7 +82,7 @@ class ClusterModel:
 
     @property
     def cluster(self) -> ClusterModel:
-        """This cluster, for code that reads `counterexample.opening.cluster`."""
+        """The cluster itself, for older code that reads `counterexample.opening.cluster`."""
         return self
 
     @property
@@ -107,7 +107,7 @@ class ClusterModel:
 
     @cached_property
     def own_quorums(self) -> Quorums | None:
-        """The user's `Quorums` subclass, or quorums too small to intersect; otherwise None."""
+        """The user's custom quorums, or deliberately nonintersecting ones, or else None."""
         total = len(self.members)
         phase1, phase2 = (size or total // 2 + 1 for size in (self.phase1, self.phase2))
         if self.breaks == QUORUMS_MEET and phase1 + phase2 <= total:
@@ -194,9 +194,9 @@ def options_of(cluster: Any, *others: str) -> Iterator[str]:
 
 
 Cluster = ClusterModel
-"""The former name of `ClusterModel`."""
+"""A deprecated alias of `ClusterModel`."""
 
 
 def plain_node(node: AnyNode) -> Node[str]:
-    """Return the node without its heartbeats."""
+    """Return the single-decree `Node` inside a `HeartbeatNode`, or a plain node unchanged."""
     return node.node if isinstance(node, HeartbeatNode) else node

@@ -29,7 +29,7 @@ from paxos.proof.scenario.words import (
 )
 
 Link: TypeAlias = tuple[str, str]
-"""Sender and recipient."""
+"""A one-way network link: the IDs of the sender and the recipient."""
 
 
 class Instruction(Immutable):
@@ -77,7 +77,7 @@ class OfLink(Instruction):
 
 
 class ProposeValue(OfNode):
-    """An application asks this node to propose a value."""
+    """Ask the node to propose a value, as its application would."""
 
     form = "propose NODE VALUE"
     value: str
@@ -102,13 +102,13 @@ class Deliver(Instruction):
 
 
 class TickNode(OfNode):
-    """Tick the node, so that it handles any expired timers."""
+    """Let the node handle any expired timers."""
 
     form = "tick NODE"
 
 
 class Timeout(OfNode):
-    """Advance the node's clock to its next deadline, then tick it."""
+    """Advance the node's clock to its next deadline, and let it handle that timer."""
 
     form = "timeout NODE"
 
@@ -121,7 +121,7 @@ class Timer(OfNode):
 
 
 class At(Instruction):
-    """Advance simulated time to this many seconds, without ticking any node."""
+    """Advance simulated time to this many seconds, without firing any timers."""
 
     form = "at SECONDS"
     seconds: float
@@ -151,7 +151,7 @@ class Finish(OfNode):
 
 
 class Hang(OfNode):
-    """Hang the node's disk: from now on, only a `persist` command completes a persist."""
+    """Hang the node's disk, so that its writes complete only on the `persist` command."""
 
     form = "hang NODE"
 
@@ -212,7 +212,7 @@ class Crash(OfNode):
     """
 
     step: int | None = None
-    """For a crash during disk work: the last completed step, modulo the number of steps."""
+    """The last step of the current disk work that completes. Larger numbers wrap around."""
 
     def __post_init__(self) -> None:
         if self.opening == 0:
@@ -262,11 +262,11 @@ class Rot(OfNode):
 
     form = "rot NODE [PLACE]"
     place: int = 0
-    """The index of the sector to corrupt among those synced last, modulo their number."""
+    """Which of the most recently synced sectors to corrupt. Larger numbers wrap around."""
 
 
 class Wipe(OfNode):
-    """Replace the node's disk with a new one: same node ID, new incarnation."""
+    """Replace the node's disk with an empty one. The node keeps its ID."""
 
     form = "wipe NODE"
 
@@ -323,7 +323,7 @@ class RunUntilQuiet(Instruction):
     """Deliver messages in the order they were sent, until none is left.
 
     A message is lost if its link is cut or its recipient is down. With `seconds`, time advances by
-    that much, and nodes are ticked as their timers expire.
+    that much, and timers fire as they expire.
     """
 
     form = "run [SECONDS]"
@@ -377,7 +377,7 @@ class ConnectOnly(_OfLinks):
 
 
 class Heal(_OfLinks):
-    """Restore these links, or all of them."""
+    """Restore these links, or all links if none is given."""
 
     form = "heal [A>B|A-B ...]"
     links: tuple[Link, ...] = ()

@@ -24,7 +24,7 @@ R = TypeVar("R")
 
 
 class Values(dict[K, V]):
-    """A dict of immutable values, which a deep copy shares instead of copying."""
+    """A dict whose keys and values are immutable, so that a deep copy need not copy them."""
 
     def __deepcopy__(self, _: object) -> Values[K, V]:
         return Values(self)
@@ -41,10 +41,10 @@ class AtNode(TraceEvent):
 
 
 class Commanded(TraceEvent):
-    """A command starts. It causes all events up to the next `Commanded`."""
+    """A command starts. All events up to the next `Commanded` are its consequences."""
 
     command: object
-    """A primitive command of `paxos.proof.scenario.commands`; `str` returns its line."""
+    """The command, from `paxos.proof.scenario.commands`. `str` formats it as a scenario line."""
 
 
 class TimePassed(TraceEvent):
@@ -60,10 +60,10 @@ class Asked(AtNode):
 
 
 class Ticked(AtNode):
-    """A node is ticked."""
+    """A node checks its timers."""
 
     now: float
-    """The time on the node's own clock (seconds)."""
+    """The time on the node's own clock, in seconds."""
 
 
 class Left(TraceEvent):
@@ -125,7 +125,7 @@ class Question(Immutable, Generic[C], eq=False):
 
 
 class Heard(TraceEvent, Generic[C], gc=True):
-    """A node receives a call."""
+    """A node receives a client call."""
 
     question: Question[C]
 
@@ -162,7 +162,7 @@ class Damaged(AtNode):
     """A node's disk is damaged by something other than a crash."""
 
     how: str
-    """As in the command: "rot" or "wipe"."""
+    """The kind of damage, such as "rot" or "wipe"."""
 
 
 class Restarted(AtNode):
@@ -212,11 +212,11 @@ class Narrator:
         return lines
 
     def is_notable(self) -> bool:
-        """Whether the latest events include more than heartbeats and duplicate messages.
+        """Whether the last `take` covered any event other than heartbeats and duplicate messages.
 
         An event counts as a duplicate only if an earlier call of this method saw it.
         """
-        keys = [key for event in self._latest if (key := _identity_of(event))]
+        keys = [key for event in self._latest if (key := _duplicate_key(event))]
         is_new = not self._seen.issuperset(keys)
         self._seen.update(keys)
         return is_new
@@ -265,7 +265,7 @@ class Narrator:
                 return None
 
 
-def _identity_of(event: TraceEvent) -> tuple[type, object] | None:
+def _duplicate_key(event: TraceEvent) -> tuple[type, object] | None:
     """Return the key by which duplicates of an event are recognized, or None for routine events."""
     match event:
         case Left(envelope) | Arrived(envelope) | Lost(envelope):

@@ -63,27 +63,28 @@ Facts: TypeAlias = Collection[Fact]
 
 
 class Moment(Immutable):
-    """A new fact, together with all earlier ones."""
+    """The input to an invariant: a new fact, together with all earlier ones."""
 
     quorums: Quorums
     before: Facts
     new: Fact
 
     def sent(self, kind: Any, by: str | None = None) -> list[Any]:
-        """Return the earlier messages of a type or union, from any node or from this one."""
+        """Return the earlier messages of a given type, optionally only those sent by one node."""
         sent = (fact for fact in self.before if isinstance(fact, Sent))
         return [f.message for f in sent if isinstance(f.message, kind) and by in (None, f.sender)]
 
     @property
     def message(self) -> Any:
-        """The new fact's message or, if it has none, the fact itself."""
+        """The message that the new fact records, or the fact itself if it is not a message."""
         return about(self.new)
 
 
 class Invariant(Immutable):
     """A property that must always hold, and a situation that exercises it.
 
-    Invariants about time, disks or clients define no functions: the simulator checks them.
+    Invariants about time, disks or clients have no check functions, because the simulator checks
+    them itself.
     """
 
     id: str
@@ -99,7 +100,7 @@ class Invariant(Immutable):
     """
 
     broken_by: Callable[[Moment], str | None] = lambda moment: None
-    """Describes the violation that the new fact causes, or returns None."""
+    """A function that describes the violation that a new fact causes, or returns None."""
 
     reached_by: Callable[[Moment], bool] = lambda moment: False
     """Whether the new fact meets the "sometimes" condition."""
@@ -227,8 +228,8 @@ DURABLE_FIRST = Invariant(
     broken_by=_durable_first,
     reached_by=lambda moment: isinstance(moment.message, Accepted),
 )
-"""The only invariant that depends on the disk. Facts compare equal regardless of the disk, so even
-a duplicate message can violate it.
+"""The only invariant that depends on the sender's disk. It must also be checked for duplicate
+messages, because the disk may have changed.
 """
 
 INVARIANTS: tuple[Invariant, ...] = (
@@ -294,7 +295,7 @@ INVARIANTS: tuple[Invariant, ...] = (
     ),
     DURABLE_FIRST,
 )
-"""The invariants of the simulator and the explorer. `sim` adds timed ones, such as progress."""
+"""The invariants that both the simulator and the explorer check."""
 
 # The simulator and the explorer each check the following in their own way.
 

@@ -18,7 +18,7 @@ USAGE = (
 )
 
 Parsers: TypeAlias = Mapping[str, Callable[[str], Any]]
-"""The parser of each option."""
+"""Maps the name of each option to its parser."""
 
 
 def parse_opening(line: str) -> ClusterModel | LogCluster:

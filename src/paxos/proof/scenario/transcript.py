@@ -1,6 +1,6 @@
 """Scenario files: commands, each followed by its output.
 
-    # Comments tell the story.
+    # Comments explain the run.
     cluster node A B C
 
     propose A x
@@ -31,7 +31,7 @@ RULE = "----"
 """The separator between commands and their output."""
 
 NO_EFFECT = "no effect:"
-"""Starts the output of a command that changed nothing."""
+"""The prefix of the output of a command that changed nothing."""
 
 SUFFIX = ".scenario"
 
@@ -102,7 +102,7 @@ def numbered(line: Line, action: Callable[[Line], T]) -> T:
 
 
 def difference(expected: str, found: str) -> str:
-    """Return a unified diff of the recorded and the actual transcript; empty if they match."""
+    """Return a unified diff of the recorded and actual transcripts, or "" if they match."""
     wanted, played = (  # files from earlier releases have no "no effect" lines
         [line for line in text.splitlines() if not line.startswith(NO_EFFECT)]
         for text in (render(parse(expected)), found)

@@ -1,10 +1,10 @@
-"""The witness: an observer that checks every message of a log against the rules of the paper.
+"""Checks every message of a log against the rules of *Paxos Made Simple*.
 
-A message about many slots is treated as one message per slot. The witness never inspects nodes: it
+A message about many slots is treated as one message per slot. `Witness` never inspects nodes: it
 derives each slot's members and chosen entry from the votes that were sent. A node whose disk was
 replaced after it joined counts as a different node.
 
-The simulator feeds it a whole run. The explorer feeds it only the facts that a verdict depends on.
+The simulator passes it a whole run. The explorer passes it only the messages that one check needs.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ Voter: TypeAlias = tuple[str, str]
 
 
 def too_early(sender: str, message: Any, disk: LogState[Any]) -> str | None:
-    """Describe the violation if a message asserts state that is not on its sender's disk."""
+    """Describe the violation if a message reports state that is not on its sender's disk."""
     match message:
         case PrepareFrom(id) if disk.ballot < id.number:
             return f"{sender} prepares {id} before its disk knows of it"
@@ -134,7 +134,8 @@ class Witness:
     def check_chosen(self, node_id: str, slot: int, proposal: AnyProposal) -> None:
         """Check a proposal that a node, or its store, reports as chosen.
 
-        Its ID may be higher than the chosen one: by P2b, the value is the same.
+        The proposal may have a higher ID than the one that was chosen first. Its value must be the
+        same (P2b in *Paxos Made Simple*).
         """
         chosen = self._slots[slot].chosen
         self.reached.add("learns-what-is-chosen")
@@ -208,7 +209,7 @@ class Witness:
         self._check_proposal(sender, slot, proposal)
 
     def _check_proposal(self, sender: str, slot: int, proposal: AnyProposal) -> None:
-        """Check P2c: a phase-1 quorum reported no vote, or its highest vote has this value."""
+        """Check that the value is the highest vote that a phase-1 quorum reported, if any (P2c)."""
         quorums, proposed = self.configurations.at(slot).quorums, self._slots[slot].proposed
         reports: dict[str, ProposalID] = {}
         for voter, page in self._promises[proposal.id]:

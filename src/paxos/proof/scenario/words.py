@@ -40,7 +40,7 @@ from paxos.proof.rules.breakage import AnyNode
 from paxos.proof.scenario.cluster import CLUSTER_NAME, FIRST_INCARNATION, plain_node
 
 MAX_VALUE_BYTES = 1024
-"""The maximum size of a value in a scenario, in UTF-8 bytes. It easily fits one slot of a store."""
+"""The maximum size of a value in a scenario, in UTF-8 bytes. Such a value fits in any store."""
 
 _NODE = re.compile(r"[A-Za-z0-9_]{1,64}")
 _ID = re.compile(r"([1-9][0-9]{0,17})\.([A-Za-z0-9_]{1,64})")
@@ -140,7 +140,7 @@ def _parse_accepted(word: str) -> Proposal[str] | NothingAccepted:
     return NOTHING_ACCEPTED if word == "nothing" else parse_proposal(word)
 
 
-# Forms. A form is the syntax of a line: keywords, FIELDS in capitals, and choices such as a|b.
+# Forms. A *form* describes the syntax of a line, with keywords, FIELDS and choices such as a|b.
 
 
 def parse_count(word: str) -> int:
@@ -182,7 +182,7 @@ _FIELDS: dict[str, tuple[Callable[[Any], str], Callable[[str], Any]]] = {
 
 
 def text_in_form(form: str, value: Any) -> str:
-    """Format an object by substituting its fields, in order, for the fields of the form."""
+    """Format an object as a line, by filling its attributes into the fields of a form."""
     kind = cast("Any", type(value))
     values = [getattr(value, name) for name in kind.__match_args__]
     if form.endswith("]") and values[-1] == kind.__struct_defaults__[-1]:
@@ -228,7 +228,7 @@ _MESSAGES: dict[type[Message[str]], str] = {
     Heartbeat: "heartbeat ID|none round SECONDS",
     HeartbeatAnswer: "answer ID|none round SECONDS",
 }
-"""The form of each message."""
+"""The syntax of each message type."""
 
 
 def text_of_message(message: Message[str]) -> str:

@@ -10,7 +10,7 @@ To see how it works, read these modules in order:
 
 1. `model`: the effect of one action on one node and its disk.
 2. `table`: the possible moves in a state of the whole cluster, as integers.
-3. `search`: how each state is visited once, and a shortest path to a violation is found.
+3. `search`: the breadth-first search, which finds a shortest path to a violation.
 
 Single decisions and logs share these modules; `decision_model` and `log_model` add the differences.
 `verdicts` checks the invariants at each step, and `explore` has the entry points.

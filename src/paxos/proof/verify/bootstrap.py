@@ -7,8 +7,8 @@ The model drives the real `Bootstrapper`. A node may act on any combination of r
 others ever sent, which covers restarts and lost, delayed and duplicated messages. A crash may occur
 between any two effects: unsaved state is lost, and saved state may be reported at any later time.
 
-The invariant is that a second log never decides anything while a disk that bootstrapped the first
-one still exists. Such a disk shows that there is data to lose.
+The invariant is that a second log never chooses an entry while any disk that bootstrapped the first
+log still exists, because that disk may hold acknowledged data.
 """
 
 from __future__ import annotations
@@ -46,15 +46,15 @@ class NodeState(NamedTuple):
     """The state of one initial member."""
 
     record: BootstrapRecord
-    """The record on its disk."""
+    """The bootstrap record on the node's disk."""
 
     votes: bool = False
     lost: int = 0
-    """How many disks it has lost."""
+    """How many disks the node has lost."""
 
     @property
     def answer(self) -> Answer:
-        """Its reply to the other nodes."""
+        """The node's reply to the other nodes."""
         plan = self.record.plan
         if plan is None or not self.votes:
             return self.record
@@ -67,26 +67,26 @@ Sent: TypeAlias = tuple[int, ...]
 
 
 class State(NamedTuple):
-    """The nodes, and the logs that have decided something, oldest first."""
+    """The nodes, and the bootstrapped logs that have chosen an entry, oldest first."""
 
     nodes: tuple[int, ...]
-    """The node states, as numbers, which are faster to compare."""
+    """The index of each node's state. Indexes are faster to compare than states."""
 
     decided: tuple[BootstrapPlan, ...] = ()
 
 
 Point: TypeAlias = tuple[State, Sent]
 Step: TypeAlias = tuple[str, Point]
-"""An event, and the point that it leads to."""
+"""A description of an event, and the point (state and sent replies) that it leads to."""
 
 
 class BootstrapModel:
-    """The possible events of the initial members, within bounds."""
+    """A model of the initial members, which generates their possible events."""
 
     def __init__(
         self, bounds: BootstrapBounds, bootstrapper: type[Bootstrapper] = Bootstrapper
     ) -> None:
-        """`bootstrapper` is the class under test: the real one, or a mutant."""
+        """Create a model of `bootstrapper`, which is the real class or a mutant."""
         self._bounds = bounds
         self._bootstrapper = bootstrapper
         self._nodes = Numbered[NodeState]()
@@ -95,7 +95,7 @@ class BootstrapModel:
         self._after = cache(self._after_answers)
 
     def walk(self) -> Walk[Point]:
-        """Return a search from the initial point, at which each disk has its ID."""
+        """Return a search from the initial state, in which each disk has only its ID."""
         members, edited = self._bounds.members, self._bounds.edited
         files = dict.fromkeys(edited, edited) | dict.fromkeys(members, members)
         records = (BootstrapRecord(name, f"{name}0", files[name]) for name in sorted(files))
@@ -104,10 +104,10 @@ class BootstrapModel:
         return Walk((state, self._seen[state][0]), self._new_steps)
 
     def _new_steps(self, point: Point) -> Iterator[Step]:
-        """Yield the steps that lead to something new.
+        """Yield the steps that lead to a point that is not covered yet.
 
-        A point is skipped if another one has the same node states and at least the same sent
-        replies, because everything that can follow this one can follow the other.
+        A point is covered if another one has the same node states and at least the same sent
+        replies, because everything that can follow the first can also follow the second.
         """
         for event, (state, sent) in self.steps(point) if point[1] in self._seen[point[0]] else ():
             known = self._seen[state]
@@ -120,7 +120,7 @@ class BootstrapModel:
         return [self._nodes[number] for number in point[0].nodes]
 
     def steps(self, point: Point) -> Iterator[Step]:
-        """Yield everything that can happen next."""
+        """Yield each possible event at this point, with the point that it leads to."""
         (_, decided), sent = point
         nodes = self.nodes_of(point)
         for at, node in enumerate(nodes):
@@ -156,7 +156,7 @@ class BootstrapModel:
         bootstrapper.replies |= {answer.node_id: answer for answer in answers[1:]}
         try:
             for answer in answers[:1]:
-                bootstrapper.receive(answer)  # it decides only on the last reply
+                bootstrapper.receive(answer)  # one call is enough to trigger a decision
         except MisuseError:
             return None
         if bootstrapper.may_vote:
@@ -167,7 +167,7 @@ class BootstrapModel:
         return f"{record.disk} {change_in(record)}", node._replace(record=record)
 
     def _faults(self, nodes: list[NodeState], node: NodeState) -> Iterator[tuple[str, NodeState]]:
-        """Yield the loss of this node's disk, and an edit of its cluster file."""
+        """Yield the possible faults of a node: a lost disk, or an edited cluster file."""
         name, bounds = node.record.node_id, self._bounds
         if sum(peer.lost for peer in nodes) < bounds.lost:
             lost = node.lost + 1
@@ -198,7 +198,7 @@ def _covers(sent: Sent, other: Sent) -> bool:
 
 
 def has_quorum(nodes: list[NodeState], plan: BootstrapPlan) -> bool:
-    """Whether enough nodes vote in this log."""
+    """Whether a quorum of nodes votes in the log that this plan bootstraps."""
     voters = {peer.record.node_id for peer in nodes if peer.votes and peer.record.plan == plan}
     return has_quorums(plan.configuration.quorums, voters)
 

@@ -41,7 +41,7 @@ def counterexample(search: Search, broken: BrokenStep) -> Counterexample:
 
 
 def actions_to(search: Search, broken: BrokenStep) -> tuple[list[Action], Violation]:
-    """Return a shortest path to a violation, and the violation with this path's node names."""
+    """Return a shortest path to a violation, and the violation in terms of that path's nodes."""
     table, state = search.table, search.table.start()
     moves: list[Move] = []
     for wanted in path_to(search, broken.state)[1:]:
@@ -56,7 +56,7 @@ def actions_to(search: Search, broken: BrokenStep) -> tuple[list[Action], Violat
 
 
 def _last_steps(table: Table, state: int, broken: BrokenStep) -> tuple[list[Action], Violation]:
-    """Return the steps that cause the same violation from `state`, whose node names may differ."""
+    """Return the steps that cause the violation from `state`, in which nodes may be renamed."""
     if broken.move is None:
         silent = [table.encoding.actions[n] for end in table.quiet_ends(state) for n in end.actions]
         return silent, table.undecided(state) or broken.violation
@@ -82,7 +82,7 @@ def path_to(search: Search, state: int) -> list[int]:
 
 
 def _replies(table: Table, state: int) -> list[Move]:
-    """Return the replies that are sent immediately, in a valid order."""
+    """Return the moves that `Table.with_replies` applies to a state, in a valid order."""
     given: list[Move] = []
     while True:
         before = state
@@ -122,7 +122,7 @@ class LogCounterexample(Immutable):
 
     @property
     def steps(self) -> int:
-        """How many steps the path has."""
+        """The number of steps in the path."""
         return len(self.actions)
 
     @property
@@ -133,7 +133,7 @@ class LogCounterexample(Immutable):
 
 
 def text_of_action(action: Action) -> str:
-    """Return a step as a sentence."""
+    """Describe a step in one sentence."""
     match action:
         case Deliver(envelope):
             message: object = envelope.message

@@ -1,5 +1,5 @@
 # ruff: noqa: D102 - `NodeModel` says what its methods return
-"""The model of single-decree nodes: their bounds, and the facts to check. See `model`."""
+"""The explorer's model of single-decree nodes, and its bounds. `model` has the base class."""
 
 from __future__ import annotations
 
@@ -71,23 +71,23 @@ class Bounds:
     cluster: ClusterModel
 
     proposals: tuple[tuple[str, str], ...]
-    """Pairs of node and value. The node may be asked to propose the value any number of times."""
+    """The (node, value) pairs. A node may be asked to propose its value any number of times."""
 
-    ballots: int = field(metadata={"help": "ballots of all proposers together (default: 2)"})
+    ballots: int = field(metadata={"help": "total number of ballots (default: 2)"})
 
     number: int | None = None
     """The highest ballot number that a node may use. 1 gives each proposer one ballot."""
 
-    crashes: int = option(0, "kills and power cuts (default: 0)")
-    restarts: bool = option(True, "crashed nodes start again")
-    timeouts: int = option(0, "timers that may fire, with --kind heartbeat (default: 2)")
-    slow_disks: bool = option(False, "disks may be slow, with --kind heartbeat")
-    hints: bool = option(True, "deliver refusals and decisions; there are fewer states without")
+    crashes: int = option(0, "maximum number of crashes (default: 0)")
+    restarts: bool = option(True, "restart crashed nodes")
+    timeouts: int = option(0, "number of timeouts, with --kind heartbeat (default: 2)")
+    slow_disks: bool = option(False, "allow slow disks, with --kind heartbeat")
+    hints: bool = option(True, "deliver nacks and decisions, which adds many states")
     """Hints (nacks and decisions) only make a node do less, as if it received no more messages. So
-    without them, the other nodes can still reach the same states. But see `left_out`.
+    the other nodes can reach the same states without hints, with the exceptions in `left_out`.
     """
 
-    every_step: bool = option(False, "include states that no node can tell from others")
+    every_step: bool = option(False, "do not merge states that no node can tell apart")
 
     def __post_init__(self) -> None:
         check_counts(self.ballots, self.crashes, self.timeouts, self.number or 0)
@@ -97,12 +97,12 @@ class Bounds:
 
     @property
     def left_out(self) -> str | None:
-        """The cases that even a complete exploration misses, or None.
+        """A description of the cases that even a complete search would miss, or None.
 
         A proposer that gets a nack may start its next ballot. So without hints, the search is
-        complete only if there is no next ballot: with `number=1`, or with two ballots in total,
-        because it takes one of them to reject the other. Nodes with heartbeats react to hints in
-        further ways.
+        complete only if there is no next ballot. That is the case with `number=1`, and with two
+        ballots in total, because a nack requires two ballots already. Nodes with heartbeats react
+        to hints in other ways too.
         """
         if (disjoint := self.cluster.disjoint_quorums) is not None:
             first, second = (" ".join(quorum) for quorum in disjoint)
@@ -126,10 +126,10 @@ SOMETIMES = {
     "leadership-lost": "A leader stops leading.",
     "vote-kept": "A node restarts with a vote on its disk.",
 }
-"""Situations that a good exploration reaches, in addition to those of the invariants."""
+"""The coverage conditions that a search should reach, in addition to those of the invariants."""
 
 SHOWN_BY: dict[type, str] = {BallotLost: "ballot-lost", LeadershipLost: "leadership-lost"}
-"""Situations that a single event shows."""
+"""Maps event types to the coverage conditions that they satisfy."""
 
 ALWAYS_WHEN_QUIET = (
     "Once the cluster is quiet, the highest ballot has decided, unless its proposer crashed; "
@@ -138,7 +138,7 @@ ALWAYS_WHEN_QUIET = (
 
 
 class DecisionModel(NodeModel):
-    """Single-decree nodes."""
+    """The model of single-decree nodes."""
 
     bounds: Bounds
 
@@ -152,7 +152,7 @@ class DecisionModel(NodeModel):
         # Assume that the applications proposed their values before anything else happened.
         self.rules = Rulebook(cluster.real_quorums, [Proposed(*it) for it in bounds.proposals])
 
-        # Members that never propose are alike, but a node with heartbeats may propose by itself.
+        # Members that never propose are interchangeable, unless heartbeats can make them propose.
         # With only two such members, symmetry costs as much as it saves.
         voters = tuple(member for member in cluster.members if member not in dict(bounds.proposals))
         words = {CLUSTER_NAME, FIRST_INCARNATION, *(value for _, value in bounds.proposals)}
@@ -184,7 +184,7 @@ class DecisionModel(NodeModel):
         return actions
 
     def crashes(self, node_id: str, local: Running) -> list[Action]:
-        """Return the only kind of crash that needs exploring. See `model`."""
+        """Return a crash that loses unsynced data. See `model` for why that suffices."""
         is_saving = local.writing is not None
         ending = commands.Ending.POWER_OLD if is_saving else commands.Ending.KILL_WRITTEN
         return [commands.Crash(node_id, ending)]
@@ -200,7 +200,7 @@ class DecisionModel(NodeModel):
         return effect._replace(reached=("vote-kept",) if has_vote else ())
 
     def is_delivered(self, envelope: AnyEnvelope) -> bool:
-        """If two quorums are disjoint, use only those: that leads straight to two chosen values."""
+        """Whether to deliver a message. If two quorums are disjoint, only they get requests."""
         if self._disjoint is not None and type(envelope.message) in (Prepare, Accept):
             promisers, voters = self._disjoint
             return envelope.recipient in (voters if type(envelope.message) is Accept else promisers)
@@ -218,7 +218,7 @@ class DecisionModel(NodeModel):
         """
         node: AnyNode = snapshot.node
         if isinstance(node, HeartbeatNode):
-            # Its value still matters after its last ballot, because it may forward it.
+            # Keep the value after the node's last ballot, because the node may forward it.
             node = abstract_time.normalised(replace(node, node=self._with_peers(node.node)))
         else:
             node = self._ended(self._with_peers(node))
@@ -238,12 +238,12 @@ class DecisionModel(NodeModel):
         return replace(node, proposer=replace(proposer, value=value, highest_seen=seen))
 
     def observed(self, step: ModelStep) -> Effect:
-        """Return the effect of a step, with the situations that it reaches and the facts to check.
+        """Return the effect of a step, with its coverage conditions and the facts to check.
 
         The invariants check each decision that a node learns, whether or not it reports it, unless
         it has just received it in a `Chosen`. A node may report only what it has learned itself. So
-        every claim was checked when its sender learned it, and it stays true, because votes only
-        accumulate. As a result, a `Chosen` is checked even if it is never delivered.
+        every reported decision was checked when its sender learned it, and it stays true, because
+        votes only accumulate. As a result, a `Chosen` is checked even if it is never delivered.
         """
         node, events = plain_node(step.node), cast("list[Event[str]]", step.events)
         messages: list[Message[str]] = [sending.envelope.message for sending in step.sent]
@@ -269,9 +269,9 @@ class DecisionModel(NodeModel):
                 wrong.append(Violation("learns-what-is-chosen", sentence))
         return Effect(step.after, tuple(step.sent), tuple(facts), tuple(reached), tuple(wrong))
 
-    # Liveness. Paxos guarantees none for dueling proposers. But if no node starts a higher ballot,
-    # the highest one must finish. And once any node knows a decision, all members learn it, as does
-    # each node that started a ballot, because it has asked.
+    # Liveness. Paxos does not guarantee progress while proposers duel. But if no node starts a
+    # higher ballot, the highest one must finish. And once any node knows a decision, all members
+    # must learn it, and so must each node that has started a ballot.
 
     def undecided(self, nodes: list[Local]) -> str | None:
         bounds, cluster = self.bounds, self.bounds.cluster
@@ -294,7 +294,7 @@ class DecisionModel(NodeModel):
             must_know = [node for node in running if node.node_id in {*cluster.members, *begun}]
         for node in must_know:
             if highest != NO_PROPOSAL and node.chosen is NOTHING_CHOSEN:
-                return f"nobody outbids {highest}, and {node.node_id} knows of no decision"
+                return f"no ballot exceeds {highest}, but {node.node_id} knows of no decision"
         return None
 
 

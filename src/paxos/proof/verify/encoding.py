@@ -29,27 +29,27 @@ COUNTER_BITS = MAX_COUNT.bit_length()
 
 
 class StateEncoding:
-    """Numbers the parts of all states."""
+    """Assigns numbers to local states, actions, messages and facts, and decodes states."""
 
     def __init__(self, node_ids: tuple[str, ...], remember: Callable[[int, Fact], None]) -> None:
-        """`remember` is called with each new fact and its bit."""
+        """Start with nothing numbered. `remember` is called with each new fact and its bit."""
         nodes = range(len(node_ids))
         self.node_ids = node_ids
         self.met_local: Callable[[int, int], None] = lambda node, number: None
         self.met_bit: Callable[[int, Deliver | Fact], None] = lambda bit, of: None
-        """Callbacks for each new local state, message and fact. They may add more."""
+        """Callbacks for each new local state, message and fact. They may number further ones."""
 
         self.shifts = [node * LOCAL_BITS for node in nodes]
         self.counters_at = len(node_ids) * LOCAL_BITS
         self.base = self.counters_at + 3 * COUNTER_BITS
-        """The first bit of messages and facts."""
+        """The position of the first bit that represents a message or a fact."""
 
         counters = (1 << 3 * COUNTER_BITS) - 1 << self.counters_at
         self.keymasks = [LOCAL_MASK << shift | counters for shift in self.shifts]
-        """For each node, the part of a state on which its moves depend."""
+        """For each node, a mask of the bits of a state on which its moves depend."""
 
         self.messages: list[list[tuple[int, int]]] = [[] for _ in nodes]
-        """For each node, the bit and the delivery action number of each message sent to it."""
+        """For each node, the messages sent to it, as pairs of bit and delivery action number."""
 
         self.actions = Numbered[Action]()
         self.bits = Numbered[Deliver | Fact]()
@@ -66,7 +66,7 @@ class StateEncoding:
         return number
 
     def bit_of(self, of: Deliver | Fact) -> int:
-        """Return the bit of a message or fact. A new one gets a new bit."""
+        """Return the bit of a message or fact, assigning one if necessary."""
         known, bit = len(self.bits), 1 << self.base + self.bits.number(of)
         if len(self.bits) == known:
             return bit
@@ -82,7 +82,7 @@ class StateEncoding:
     # The contents of a state.
 
     def local(self, state: int, node: int) -> Local:
-        """Return the local state of one node (by its index)."""
+        """Return the local state of the node with this index."""
         return self.locals[node][state >> self.shifts[node] & LOCAL_MASK]
 
     def sent(self, state: int) -> list[Deliver]:

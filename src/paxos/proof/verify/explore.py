@@ -40,7 +40,7 @@ class Always(Immutable):
 
 
 class Sometimes(Immutable):
-    """A situation that a good exploration reaches, and whether this one did."""
+    """A coverage condition: a situation that the search should reach, and whether it did."""
 
     id: str
     sentence: str
@@ -54,7 +54,7 @@ class Explored(Generic[AnyBounds, AnyCounterexample]):
     bounds: AnyBounds
     progress: Progress
     stopped: str | None
-    """Why some states were not visited. None if all were, or if a violation was found."""
+    """Why the search was incomplete, or None if it was complete or found a violation."""
 
     local_states: int
     messages: int
@@ -121,8 +121,8 @@ class SearchPlan:
     """
 
     only: str | None = None
-    """The ID of the only invariant to check, or None for all. Useful when a mutant breaks others
-    first.
+    """The ID of the only invariant to check, or None for all. Use it when a mutant violates other
+    invariants first.
     """
 
     depth_first: bool = False

@@ -40,7 +40,7 @@ from paxos.proof.verify.table import Table
 from paxos.proof.verify.verdicts import Violation
 
 NO_BALLOT = -1
-"""The specification counts ballots from 0."""
+"""The ballot number that means "none" in the specification, which counts ballots from 0."""
 
 EXACT_COUNT = "exact-count"
 TLC_COUNTS = {(2, 1, 2): 81, (2, 2, 2): 145, (3, 1, 2): 1_681, (3, 2, 2): 3_921}
@@ -48,7 +48,7 @@ TLC_COUNTS = {(2, 1, 2): 81, (2, 2, 2): 145, (3, 1, 2): 1_681, (3, 2, 2): 3_921}
 
 SpecMessage: TypeAlias = tuple[str | int, ...]
 SpecState: TypeAlias = tuple[tuple[tuple[int, int, str], ...], frozenset[SpecMessage]]
-"""For each acceptor maxBal, maxVBal, maxVal; and the messages."""
+"""A state of the specification: each acceptor's (maxBal, maxVBal, maxVal), and the messages."""
 
 SpecGraph = dict[SpecState, set[SpecState]]
 
@@ -72,8 +72,7 @@ class Specification(Immutable):
     """The number of distinct states of the specification."""
 
     depth: int
-    """Steps from the initial state to the farthest one. TLC counts states, so it prints one more.
-    """
+    """The number of steps to the farthest state. TLC counts states, so it prints one more."""
 
     states: int
     """The number of explorer states that were projected onto the specification."""
@@ -128,12 +127,12 @@ def compare_with_specification(bounds: Bounds, plan: SearchPlan) -> Result:
     right = TLC_COUNTS.get((len(bounds.cluster.members), len(values), bounds.ballots))
     if not (result.exhausted and found.exhausted) or right is None or right == found.distinct:
         return result
-    sentence = f"{found.distinct:,} states of Lamport's specification, and it has {right:,}"
+    sentence = f"{found.distinct:,} states were reached, but Lamport's specification has {right:,}"
     return replace(result, violation=Violation(EXACT_COUNT, sentence))
 
 
 def _state(table: Table, state: int) -> SpecState:
-    """Project one of our states."""
+    """Project a state of the explorer onto the specification."""
     members = range(len(table.model.bounds.cluster.members))
     acceptors = tuple(_acceptor(table.encoding.local(state, node)) for node in members)
     sent = (spec_message(action.envelope) for action in table.encoding.sent(state))
@@ -150,7 +149,7 @@ def _vote(vote: Proposal[str] | NothingAccepted) -> tuple[int, str]:
 
 
 def spec_message(envelope: Envelope[Message[str]]) -> SpecMessage | None:
-    """Return the same message in the specification, or None if it has no counterpart."""
+    """Return the specification's counterpart of a message, or None if there is none."""
     sender = envelope.sender.node_id
     match envelope.message:
         case Prepare(id):
@@ -166,5 +165,5 @@ def spec_message(envelope: Envelope[Message[str]]) -> SpecMessage | None:
 
 
 def _ballot(proposal_id: ProposalID) -> int:
-    """Return the number of a ballot in the specification: that of its proposer."""
+    """Return a ballot's number in the specification, which is the index of its proposer."""
     return int(proposal_id.node_id[1:]) - 1 if proposal_id.number else NO_BALLOT

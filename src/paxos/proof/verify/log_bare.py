@@ -23,7 +23,7 @@ from paxos.node import Phase
 
 
 class BeginBallot(Immutable):
-    """An input: start a ballot, even if there is a leader."""
+    """An input that makes a node start a ballot, even if there is a leader."""
 
 
 class AskNode(Immutable):
@@ -40,9 +40,9 @@ class AskNode(Immutable):
                 return f"{self.node_id} is asked for {' '.join(commands)}"
             case ChangeMembers(configuration):
                 names = "+".join(member.node_id for member in configuration.members)
-                return f"{self.node_id} is asked for other members: {names}"
+                return f"{self.node_id} is asked to change the members to {names}"
             case Tick():
-                return f"{self.node_id} sends again what is unanswered"
+                return f"{self.node_id} resends its unanswered messages"
 
 
 class CrashTorn(Immutable):
@@ -53,9 +53,8 @@ class CrashTorn(Immutable):
 
     def __str__(self) -> str:
         if not self.records:
-            return f"{self.node_id} crashes, and loses what was not on its disk"
-        kept = f"of what was on its way, its disk has {self.records} record(s)"
-        return f"{self.node_id} crashes; {kept}"
+            return f"{self.node_id} crashes, and loses its unsynced data"
+        return f"{self.node_id} crashes after writing {self.records} record(s)"
 
 
 BareInput: TypeAlias = (
@@ -80,7 +79,7 @@ class BareLog(Immutable):
 
     @property
     def deadline(self) -> None:
-        """None: it has no timers."""
+        """Always None, because the node has no timers."""
         return None
 
     def is_saved_by(self, saved: LogState[str]) -> bool:
@@ -120,7 +119,7 @@ class BareLog(Immutable):
         return self._followed(step)
 
     def _followed(self, step: LogStep[Log[str], str]) -> LogStep[Self, str]:
-        """Do the same as `LogNode` after each step of its log."""
+        """Apply the follow-up that `LogNode` performs after each step of its log."""
         log, events = step.node, step.events
         if self.log.is_member and not log.is_member:
             log = log.abandon()
@@ -134,7 +133,7 @@ class LogDisk(LogState[str]):
     """An immutable model of a disk. It keeps the newest record of each kind and slot."""
 
     def with_records(self, records: Iterable[Record[str]]) -> Self:
-        """Return the disk with these records."""
+        """Return the disk after these records are written to it."""
         disk = self
         for record in records:
             match record:
@@ -149,7 +148,7 @@ class LogDisk(LogState[str]):
 
     @property
     def chosen(self) -> tuple[Proposal[Entry[str]] | NothingAccepted, ...]:
-        """The entries that it marks as chosen, slot by slot."""
+        """The entries that the disk marks as chosen, in slot order."""
         return tuple(self.vote(slot) for slot in range(self.chosen_below))
 
     def state(self, initial: Configurations, window: int) -> LogState[str]:
@@ -168,7 +167,7 @@ class LogDisk(LogState[str]):
         )
 
     def decisions(self, slot: int, page: int) -> Decisions[str] | None:
-        """Return the chosen entries from this slot on, or None if it lacks any."""
+        """Return a page of chosen entries from this slot on, or None if any is missing."""
         entries: Any = self.chosen[slot : slot + page]
         if not entries or NOTHING_ACCEPTED in entries:
             return None

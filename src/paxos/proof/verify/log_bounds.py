@@ -23,7 +23,7 @@ class LogRules:
 
     breakage: Breakage = UNBROKEN
     records: Callable[[LogState[str], LogState[str]], tuple[Record[str], ...]] = records_since
-    """Returns the records of a persist, in order."""
+    """A function that returns the records that a persist writes, in order."""
 
 
 @dataclass(frozen=True)
@@ -42,50 +42,50 @@ class LogBounds:
     not members have no vote.
     """
 
-    slots: int = option(2, "slots to fill (default: 2)")
-    ballots: int = option(2, "ballots of all proposers together (default: 2)")
+    slots: int = option(2, "number of slots to fill (default: 2)")
+    ballots: int = option(2, "total number of ballots (default: 2)")
 
     number: int | None = None
     """The highest ballot number that a node may use. 1 gives each proposer one ballot."""
 
-    once: bool = option(False, "each proposer begins at most one ballot")
-    """This gives fewer states, and misses only runs in which one node starts two ballots."""
+    once: bool = option(False, "let each proposer start at most one ballot")
+    """Setting `once` reduces the states, but misses runs in which one node starts two ballots."""
 
     late: tuple[str, ...] = ()
-    """Has no effect: any proposer may start at any time."""
+    """Kept for compatibility, and has no effect: any proposer may start at any time."""
 
-    crashes: int = option(0, "kills and power cuts (default: 0)")
+    crashes: int = option(0, "maximum number of crashes (default: 0)")
 
     crashing: tuple[str, ...] | None = None
     """The nodes that may crash (default: all)."""
 
-    restarts: bool = option(True, "crashed nodes start again")
-    window: int = option(2, "slots open at once (default: 2)")
-    page: int = option(8, "the most entries in one message (default: 8)")
+    restarts: bool = option(True, "restart crashed nodes")
+    window: int = option(2, "pipeline window, in slots (default: 2)")
+    page: int = option(8, "maximum number of entries per message (default: 8)")
 
     asked: tuple[str, ...] | None = option(
         None, "proposers that get commands, such as P+Q (default: all)"
     )
-    """Other proposers only finish the proposals that they find."""
+    """Proposers that are not in `asked` only complete the proposals that promises report."""
 
     changes: tuple[tuple[str, ...], ...] = option(
-        (), "members that a leader may be asked for, such as A+B+D (repeatable)", "change"
+        (), "a membership that may be requested, such as A+B+D (repeatable)", "change"
     )
-    refusals: bool = option(False, "deliver refusals: they only make proposers do less", "hints")
+    refusals: bool = option(False, "deliver nacks, which adds many states", "hints")
 
     taught: tuple[str, ...] | None = option(
         None, "nodes that receive decisions, such as A+Q, or none (default: all)"
     )
-    """Other nodes know only the decisions whose votes they counted themselves. If no node receives
-    decisions, the exploration proves nothing about nodes that do.
+    """Nodes that are not in `taught` learn a decision only by counting its votes. If no node
+    receives decisions, the search proves nothing about nodes that do.
     """
 
-    again: bool = option(False, "proposers repeat messages that got no answer")
-    """Any message may arrive twice even without this option. But a resent Prepare may start at a
+    again: bool = option(False, "let proposers retransmit unanswered messages")
+    """Any message may arrive twice even without `again`. But a resent Prepare may start at a
     different slot than the original.
     """
 
-    every_step: bool = option(False, "include states that no node can tell from others")
+    every_step: bool = option(False, "do not merge states that no node can tell apart")
     rules: LogRules = field(default_factory=LogRules)
 
     # There are no timers here, and a disk's speed does not matter.
@@ -108,7 +108,7 @@ class LogBounds:
 
     @property
     def newcomers(self) -> tuple[str, ...]:
-        """Nodes that may become members."""
+        """The nodes that are not members initially, but may become members."""
         named = dict.fromkeys(member for members in self.changes for member in members)
         return tuple(member for member in named if member not in self.members)
 
@@ -139,7 +139,7 @@ class LogBounds:
 
     @property
     def limits(self) -> Limits[str]:
-        """The limits of each node. A batch is one command, so each entry has one name."""
+        """The limits of each node. Each entry holds a single command, which identifies it."""
         return Limits(window=self.window, batch=1, page=self.page)
 
     @property
@@ -149,7 +149,7 @@ class LogBounds:
 
     @property
     def left_out(self) -> str | None:
-        """The cases that even a complete exploration misses, or None.
+        """A description of the cases that even a complete search would miss, or None.
 
         A proposer that gets a nack may start its next ballot, whose number depends on the messages
         that it received. So without nacks, the search is complete only if there is no next ballot
@@ -160,7 +160,7 @@ class LogBounds:
         return None
 
     def commands(self, node_id: str) -> tuple[str, ...]:
-        """Return the command for each slot that this node may get."""
+        """Return the commands that this node may be asked to propose, one for each slot."""
         if node_id not in (self.proposers if self.asked is None else self.asked):
             return ()
         return tuple(f"{node_id.lower()}{slot}" for slot in range(self.slots))

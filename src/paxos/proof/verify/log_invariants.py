@@ -32,7 +32,7 @@ from paxos.proof.verify.verdicts import AnyFact, Rulebook
 
 
 class LearnedIn(Immutable):
-    """A node believes that this is chosen in this slot."""
+    """The fact that a node considers a proposal chosen in a slot."""
 
     node_id: str
     slot: int
@@ -45,7 +45,7 @@ BELIEVED = Invariant(
     "PMS 2.3: a learner finds out that a proposal was accepted by a majority",
     "A node sends a chosen entry to another one.",
 )
-"""`LogModel` checks this invariant and `IN_ORDER` itself."""
+"""`LogModel` checks this invariant and `IN_ORDER` directly, without a `Witness`."""
 
 _BASE = {invariant.id: invariant for invariant in INVARIANTS}
 
@@ -56,7 +56,7 @@ OF_A_LOG: tuple[Invariant, ...] = (
     replace(_BASE["promise-tells-all"], kinds=(PromiseFrom,)),
     Invariant(
         "learns-what-is-chosen",
-        "A node calls an entry chosen only if a quorum of the members that govern its slot voted "
+        "A node reports an entry as chosen only if a quorum of the slot's members voted "
         "for it in one ballot.",
         "PMS 2.1; 3",
         "A node learns an entry.",
@@ -64,19 +64,19 @@ OF_A_LOG: tuple[Invariant, ...] = (
     ),
     Invariant(
         "chosen-below-is-chosen",
-        "If a leader says that all slots below one are chosen, they are, and votes for its own"
-        " proposals there are for what is chosen.",
-        "PMS 3; a vote of another ballot proves nothing by its slot",
+        "If a leader announces that a range of slots is chosen, it is, and the leader's own"
+        " proposals in that range are the chosen entries.",
+        "PMS 3; a vote in another ballot may be for a different entry",
         "A leader reports how far the log is chosen.",
         kinds=(ChosenBelow,),
     ),
     replace(WITHIN_THE_WINDOW, sometimes="A leader proposes a window ahead.", kinds=(AcceptIn,)),
     Invariant(
         "promises-allow-it",
-        "A proposer has the promises of a quorum for the slot, and proposes what the highest vote "
-        "in them demands.",
+        "A proposer has the promises of a quorum for the slot, and proposes the highest vote "
+        "that they report.",
         "PMS 2.2, P2c; 3",
-        "A new leader proposes in a later slot the entry that a promise reported.",
+        "A new leader adopts a reported entry in a slot other than the first.",
         kinds=(AcceptIn,),
     ),
     Invariant(
@@ -133,7 +133,7 @@ class LogRulebook(Rulebook):
         return first <= slot <= last or (may_matter and slot <= last - bounds.window)
 
     def too_early(self, sent: AnyFact) -> str | None:
-        """Return what a message reports that is not on its sender's disk, or None."""
+        """Describe the violation if a message reports state that is not on its sender's disk."""
         return None if sent.disk is None else too_early(sent.sender, sent.message, sent.disk)
 
     def _is_wanted(self, entry: Entry[str]) -> bool:
@@ -151,7 +151,7 @@ class LogRulebook(Rulebook):
 
 
 def _order(fact: AnyFact) -> tuple[bool, int]:
-    """Sort votes by slot, after the proposals. The rest of the order does not matter."""
+    """Return a sort key that puts proposals before votes, and each in slot order."""
     return isinstance(fact.message, AcceptedIn), fact.message.slot
 
 

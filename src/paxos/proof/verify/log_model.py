@@ -1,5 +1,5 @@
 # ruff: noqa: D102 - `NodeModel` says what its methods return
-"""The model of a log's nodes: their possible events, and the facts to check. See `model`.
+"""The explorer's model of a log's nodes. `model` has the base class.
 
 Disks store records, so a crash may keep any prefix of the records being written.
 """
@@ -84,14 +84,14 @@ SOMETIMES = {
     "newcomer": "A node that was not a member at first votes.",
     "released": "A removed member learns that it is no longer needed.",
 }
-"""Situations that a good exploration reaches, in addition to those of the invariants."""
+"""The coverage conditions that a search should reach, in addition to those of the invariants."""
 
 SHOWN_BY: dict[type, str] = {
     MembersChanged: "changed",
     EntriesWanted: "from-disk",
     Removed: "released",
 }
-"""Situations that a single event shows."""
+"""Maps event types to the coverage conditions that they satisfy."""
 
 
 ALWAYS_WHEN_QUIET = (
@@ -101,7 +101,7 @@ ALWAYS_WHEN_QUIET = (
 
 
 class LogModel(NodeModel):
-    """Nodes of a log."""
+    """The model of a log's nodes."""
 
     bounds: LogBounds
     machine = Machine
@@ -110,7 +110,7 @@ class LogModel(NodeModel):
         self.bounds, self.rules, self.steps_wait = bounds, LogRulebook(bounds), bounds.steps_wait
         self._is_last_number_known = bounds.number == 1 or bounds.ballots <= 2
 
-        # Members that only vote are alike, provided that the membership never changes.
+        # Members that only vote are interchangeable, provided that the membership never changes.
         apart = (*bounds.proposers, *(bounds.crashing or ()), *(bounds.taught or ()))
         voters = tuple(member for member in bounds.members if member not in apart)
         self.alike = voters if len(voters) > 1 and not bounds.changes else ()
@@ -164,11 +164,11 @@ class LogModel(NodeModel):
         return actions
 
     def duties(self, node_id: str, local: Running) -> list[Action]:
-        """Return the completion of a persist as a separate step only with `every_step`.
+        """Return the completion of a pending persist, but only if `every_step` is set.
 
-        Otherwise a persist can complete as soon as it starts: the messages that it releases may
-        still arrive late, and with batches of one command, a log does not depend on the disk's
-        speed. So a persist either completes immediately or is interrupted by a crash.
+        Otherwise a persist either completes immediately or is interrupted by a crash. That loses no
+        behavior: the messages that it releases may still arrive late, and with batches of one
+        command, a log does not depend on the disk's speed.
         """
         return super().duties(node_id, local) if self.bounds.every_step else []
 
@@ -255,8 +255,8 @@ class LogModel(NodeModel):
             proposer = replace(proposer, resent_below=0)
         if self._is_last_number_known:
             seen = max(log.ballot, log.promised)
-            nodes = tuple(_having_seen(node, seen) for node in slots.nodes)
-            slots = replace(slots, blank=_having_seen(slots.blank, seen), nodes=nodes)
+            nodes = tuple(_with_highest_seen(node, seen) for node in slots.nodes)
+            slots = replace(slots, blank=_with_highest_seen(slots.blank, seen), nodes=nodes)
         if self._is_promised_enough(log):
             everybody = Promises(tuple((name, 0, EVERY_LATER_SLOT) for name in slots.voters))
             slots = replace(slots, promises=everybody)
@@ -300,7 +300,7 @@ class LogModel(NodeModel):
             sentence = f"{log.node_id} is at slot {log.chosen_below}, but reported {reported}"
             wrong.append(Violation(IN_ORDER.id, sentence))
         for envelope, held in sent:
-            wrong += _unbelieved(log, held, envelope)
+            wrong += _unlearned_claims(log, held, envelope)
             reached += self._shown_by(log, envelope.message)
         return Effect(step.after, tuple(sent), facts, tuple(reached), tuple(wrong))
 
@@ -330,12 +330,12 @@ class LogModel(NodeModel):
             return None
         known = max(max([log.chosen_below - 1, *_known(log)]) for log in logs if log.is_member)
         if known >= owner.chosen_below and owner.node_id not in bounds.who_is_taught:
-            return None  # instead of voting, that member would send it the decision
+            return None  # a member would reply with the decision, which is not delivered
         for log in logs:
             room = log.slots.window_start + log.slots.limits.reach
             if log.is_member and log.node_id not in bounds.who_is_taught and owner.slots.end > room:
                 return None  # that member is too far behind to vote, and cannot catch up
-        why = f"nobody outbids {owner.ballot}, and "
+        why = f"no ballot exceeds {owner.ballot}, but "
         if not owner.leads:
             return f"{why}{owner.node_id} does not lead"
         for slot in range(owner.chosen_below, owner.proposer.next_slot):
@@ -367,12 +367,12 @@ def _out_of_order(log: Log[str], next_slot: int, event: EntryChosen[str]) -> lis
     return []
 
 
-def _unbelieved(log: Log[str], disk: LogDisk, envelope: AnyEnvelope) -> list[Violation]:
+def _unlearned_claims(log: Log[str], disk: LogDisk, envelope: AnyEnvelope) -> list[Violation]:
     """Return a violation if a message claims a decision that its sender has not learned."""
     message: Any = envelope.message
     match message:
         case ChosenBelow(_, slot) | SavedBelow(slot) if slot > log.chosen_below:
-            return [Violation(BELIEVED.id, f"{log.node_id} says that all below {slot} is chosen")]
+            return [Violation(BELIEVED.id, f"{log.node_id} reports unlearned slots below {slot}")]
         case Decisions(slot, proposals):
             known = dict(enumerate(disk.chosen)) | _known(log)
             if any(known.get(at) != proposal for at, proposal in enumerate(proposals, slot)):
@@ -382,7 +382,7 @@ def _unbelieved(log: Log[str], disk: LogDisk, envelope: AnyEnvelope) -> list[Vio
     return []
 
 
-def _having_seen(node: Node[Entry[str]], seen: ProposalID) -> Node[Entry[str]]:
+def _with_highest_seen(node: Node[Entry[str]], seen: ProposalID) -> Node[Entry[str]]:
     if node.proposer.highest_seen == seen:
         return node
     return replace(node, proposer=replace(node.proposer, highest_seen=seen))

@@ -1,4 +1,4 @@
-"""What all searches remember: computed values, numbered values, and the paths to states."""
+"""Data structures that all searches share: caches, numbered values, and paths to states."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ T = TypeVar("T")
 
 
 class Computed(dict[K, T]):
-    """A dictionary that computes each missing value, once. It is faster than `functools.cache`."""
+    """A dict that computes and stores each missing value. It is faster than `functools.cache`."""
 
     def __init__(self, compute: Callable[[K], T]) -> None:
         super().__init__()
@@ -51,7 +51,7 @@ class Walk(Generic[T]):
     """A plain breadth-first search, for models that are too small to need `table` and `search`."""
 
     def __init__(self, start: T, steps: Callable[[T], Iterable[tuple[str, T]]]) -> None:
-        """`steps` returns each possible event in a state, and the state that it leads to."""
+        """Start at `start`. `steps` returns the (event, next state) pairs of a state."""
         self.before: dict[T, tuple[str, T] | None] = {start: None}
         self._steps = steps
 
@@ -78,4 +78,4 @@ class WalkResult(Immutable):
 
     states: int
     way: tuple[str, ...] = ()
-    """A shortest path to a violation, and the violation. Empty if there is none."""
+    """The events on a shortest path to a violation, then the violation. Empty if there is none."""

@@ -46,11 +46,11 @@ Action: TypeAlias = (
     | AskNode
     | CrashTorn
 )
-"""Single-decree actions are scenario commands, so every path is a valid scenario."""
+"""An event at one node. Single-decree actions are scenario commands, so paths can be replayed."""
 
 CRASHES = (commands.Crash, CrashTorn)
 CHOICES = (commands.ProposeValue, commands.Timer, AskNode, *CRASHES)
-"""Optional actions. In contrast, a fair run eventually delivers, persists and restarts."""
+"""The actions that may never happen, unlike deliveries, persists and restarts in a fair run."""
 
 Node: TypeAlias = Any  # a single-decree node, with or without heartbeats, or a log node
 Disk: TypeAlias = Any
@@ -62,17 +62,17 @@ MAX_COUNT = 63
 """The maximum number of ballots, crashes or timeouts, since each counter has six bits."""
 
 MAX_SAVES = 100
-"""The maximum number of persists in one step. The library needs two."""
+"""The maximum number of persists in one step. The library's own nodes need at most two."""
 
 
 def option(default: T, what: str, name: str | None = None) -> T:
-    """Return a bounds field that `paxos explore` exposes as an option, called `name` if given."""
+    """Return a dataclass field that `paxos explore` exposes as a command-line option."""
     made: T = field(default=default, metadata={"help": what, "option": name})
     return made
 
 
 def check_counts(*counts: int) -> None:
-    """Raise `MisuseError` unless the counters of a state can reach these bounds."""
+    """Raise `MisuseError` if a bound does not fit in the counters of a state."""
     if min(counts) < 0 or max(counts) > MAX_COUNT:
         raise MisuseError(f"each bound must be between 0 and {MAX_COUNT}")
 
@@ -82,7 +82,7 @@ class Running(NamedTuple):
 
     snapshot: State
     disk: Disk
-    """The contents of its stable storage, whatever the machine believes."""
+    """The actual contents of the node's stable storage, which a mutant may misjudge."""
 
     writing: Disk = None
     """The data being written, or None."""
@@ -95,7 +95,7 @@ class Down(NamedTuple):
     """A node that crashed."""
 
     durable: Disk
-    """The state that it will recover on restart."""
+    """The state that the node will recover on restart."""
 
 
 Local: TypeAlias = Running | Down
@@ -114,7 +114,7 @@ class Sending(NamedTuple):
 
 
 class ModelStep(NamedTuple):
-    """One step of a machine. `after` is the new local state; `node` is the machine's own node."""
+    """One step of a node. `after` is its normalized local state, and `node` is its actual one."""
 
     before: Running
     action: Action
@@ -140,7 +140,7 @@ class Effect(NamedTuple):
 
 
 def stopped(node_id: str, event: Stopped) -> Violation:
-    """Return the violation of a node that has stopped itself."""
+    """Return the violation to report when a node has stopped itself."""
     return Violation(NO_CONFLICT.id, f"{node_id} has stopped: {event.error}")
 
 
@@ -156,13 +156,13 @@ class NodeModel(ABC):
 
     bounds: Any
     alike: tuple[str, ...]
-    """The nodes that differ only in their names."""
+    """The nodes that are interchangeable, because they differ only in their names."""
 
     always: dict[str, str]
-    """The invariants that are checked: their IDs and sentences."""
+    """The description of each invariant that is checked, by ID."""
 
     sometimes: dict[str, str]
-    """The situations that are possible within the bounds: their IDs and sentences."""
+    """The description of each coverage condition that is reachable within the bounds, by ID."""
 
     may_reply = True
     """Whether a node may send something without changing its own state."""
@@ -174,7 +174,7 @@ class NodeModel(ABC):
 
     @abstractmethod
     def undecided(self, nodes: list[Local]) -> str | None:
-        """Return what should have been decided or learned in a quiescent state, or None."""
+        """Describe a decision that is missing in a quiescent state, or return None."""
 
     # The possible events of a node, besides messages.
 
@@ -208,7 +208,7 @@ class NodeModel(ABC):
     def is_unnoticed(self, before: Local, effect: Effect, judgement: Judgement | None) -> bool:
         """Whether an action that sends nothing and counts toward no bound may be deferred.
 
-        It may if it saves nothing and needs no check.
+        By default, it may be deferred if it saves nothing and needs no invariant check.
         """
         after = effect.local
         if after is before or isinstance(before, Down) or isinstance(after, Down):
@@ -281,9 +281,10 @@ class NodeModel(ABC):
         *,
         at_once: bool = False,
     ) -> Effect:
-        """Perform the machine's effects. `before` is the node before the action.
+        """Perform the machine's effects, and return the `Effect` of the whole action.
 
-        `saved` holds the messages that waited for a persist that has just completed.
+        `before` is the node before the action. `saved` holds the messages that waited for a persist
+        that has just completed.
         """
         world = _World(self, machine, local, at_once)
         perform(machine, world, None if saved is None else Save(None, saved))
@@ -317,12 +318,12 @@ class NodeModel(ABC):
         return durable
 
     def on_disk(self, disk: Disk, writing: Disk) -> Disk:
-        """Return the disk with this data."""
+        """Return the disk after this data is written to it."""
         return writing
 
     @abstractmethod
     def is_delivered(self, envelope: AnyEnvelope) -> bool:
-        """Whether the bounds allow the delivery of such a message."""
+        """Whether the bounds allow this message to be delivered."""
 
     @abstractmethod
     def ballot_of(self, local: Running) -> ProposalID:
@@ -334,7 +335,7 @@ class NodeModel(ABC):
 
     @abstractmethod
     def observed(self, step: ModelStep) -> Effect:
-        """Return the effect of a step, with the situations reached and the facts to check."""
+        """Return the effect of a step, with its coverage conditions and the facts to check."""
 
 
 def _input_of(snapshot: State, action: Action) -> tuple[State, Any]:
@@ -360,7 +361,7 @@ def _check_hashable(effect: Effect | None) -> None:
 
 
 class _World(World[Any]):
-    """Collects what a machine does in one step, with the contents of its disk at that time."""
+    """A `World` that records the effects of one step, and the disk's contents at each send."""
 
     def __init__(self, model: NodeModel, machine: AnyMachine, node: Running, at_once: bool) -> None:
         self.node, self.sent, self.events = node, list[Sending](), list[Any]()

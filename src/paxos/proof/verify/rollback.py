@@ -7,14 +7,15 @@ The model drives the real `PeerDisks`. A copy runs alongside its original, and a
 stay silent forever, which covers the case in which a copy replaces the original. A restart or a
 copy starts with the current records or, as after a kill, with the last saved ones.
 
-Unlike a node, the model knows which run wrote every batch. With that, it checks two properties:
+A *run* is one lifetime of a node's process, and a directory *retires* when it learns that it is
+stale and stops voting. The model knows which run wrote every batch, and checks two properties:
 
-1. *An original is never refused by another original, or retired by any node, unless a copy of it
-   voted in this cluster:* a run of the copy synced a batch, and a member accepted that run's report
-   of it. A copy counts as a member if it is not retired and holds all that the original has
-   recorded for its node, because it is then indistinguishable from the member.
-2. *A rollback that a reachable peer has recorded is refused.* If the peer is a member in that
-   sense, the refused directory retires, and stays retired after a restart.
+1. An original is never refused by another original, and never retires, unless a copy of it has
+   voted in this cluster. A copy has voted if it synced a batch and a member accepted its report of
+   that batch. A copy counts as a member if it has not retired and has every batch that the original
+   has recorded for its node, because it is then indistinguishable from the real member.
+2. A stale directory is refused by every peer that has recorded a batch that it lacks. If that peer
+   counts as a member, the directory retires, and stays retired after a restart.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ from paxos.immutable import Immutable
 from paxos.proof.verify.memory import Numbered, Walk, WalkResult
 
 Batches: TypeAlias = tuple[int, ...]
-"""The run that wrote each batch of a directory."""
+"""For each batch in a data directory, the number of the run that wrote it."""
 
 
 class RollbackBounds(Immutable):
@@ -43,17 +44,17 @@ class RollbackBounds(Immutable):
 
 
 class Knowledge(NamedTuple):
-    """What a node knows, in memory or on disk."""
+    """A node's records about its peers, either in memory or on disk."""
 
     note: bytes
     recorded: tuple[Batches, ...]
-    """What it should have recorded for each node."""
+    """The batches that the node should have recorded for each peer."""
 
     is_retired: bool = False
 
 
 class DataDir(NamedTuple):
-    """A data directory, and the run that uses it."""
+    """A data directory, and the state of the process that runs from it."""
 
     name: str
     node: int
@@ -65,26 +66,27 @@ class DataDir(NamedTuple):
 
 
 class RollbackState(NamedTuple):
-    """The directories, and what is left of the bounds."""
+    """The data directories, and the number of writes and restarts that are still allowed."""
 
     directories: tuple[int, ...]
-    """The originals, then the copies, as numbers, which are faster to compare."""
+    """The index of each directory's state, originals first. Indexes are faster to compare."""
 
     writes: int
     restarts: int
     active: int = 1
-    """How many nodes may write, restart or be copied. Nodes are interchangeable, so they first
-    do that in the order of their names."""
+    """How many nodes may write, restart or be copied. Nodes are interchangeable, so they take their
+    first such step in the order of their names.
+    """
 
 
 class RollbackModel:
-    """The possible events of the data directories, within bounds."""
+    """A model of the data directories, which generates their possible events."""
 
     def __init__(self, bounds: RollbackBounds, detector: type[PeerDisks]) -> None:
-        """`detector` is the class under test: the real one, or a mutant."""
+        """Create a model of `detector`, which is the real class or a mutant."""
         self._bounds, self._detector = bounds, detector
         self._runs = bounds.restarts + 1
-        """How many numbers are reserved for the runs of each directory."""
+        """How many run numbers are reserved for each directory."""
 
         self._directories = Numbered[DataDir]()
         self._number = self._directories.number
@@ -135,7 +137,7 @@ class RollbackModel:
         return self._detector(knowledge.note, (directory.name[0], "disk"))
 
     def _running(self, directory: DataDir) -> PeerDisks:
-        """Rebuild the detector of a run. Starting the same run again changes nothing."""
+        """Rebuild the `PeerDisks` of a running node. Calling `start` again has no effect."""
         detector = self._load(directory, directory.memory)
         detector.start(directory.run, directory.began)
         return detector

@@ -18,14 +18,14 @@ from paxos.proof.verify.table import Move, Table
 from paxos.proof.verify.verdicts import Violation
 
 STATES_PER_CHECK = 20_000
-"""How many states to expand between checks of time and memory: a fraction of a second of work."""
+"""How many states are expanded between checks of the time and memory limits."""
 
 NEW_PER_STATE = 10
-"""Expanding one state finds fewer new states than this, on average."""
+"""An upper estimate of how many new states one expanded state yields, on average."""
 
 
 class BrokenStep(NamedTuple):
-    """A state, the violating move from it (None if the state itself is bad), and the violation."""
+    """A violation, with its state and the move that causes it, or None if no move is needed."""
 
     state: int
     move: Move | None
@@ -39,30 +39,30 @@ class Progress:
     states: int = 1
     transitions: int = 0
     depth: int = 0
-    """Steps from the start to the farthest states."""
+    """The number of steps from the initial state to the farthest ones."""
 
     frontier: int = 1
-    """States found and not yet expanded."""
+    """The number of states that were found but not yet expanded."""
 
     quiet: int = 0
     """The number of quiescent states, which only optional events can change."""
 
     bytes: int = 0
-    """Peak memory, plus the growth expected before the next check."""
+    """The peak memory in bytes, plus the growth expected before the next check."""
 
 
 Watch: TypeAlias = Callable[[Progress], str | None]
-"""Called periodically with the progress. Returns a reason to stop, or None."""
+"""A callback that periodically receives the progress, and returns a reason to stop or None."""
 
 
 @dataclass
 class Search:
-    """One search. After `run`, the fields hold the results."""
+    """A breadth-first search. After `run`, the fields hold the results."""
 
     table: Table
     watch: Watch = lambda _: None
     symmetry: Symmetry | None = None
-    """Maps states that differ only in names to one of them."""
+    """The symmetry reduction, which merges states that differ only in node names."""
 
     progress: Progress = field(default_factory=Progress)
     broken: BrokenStep | None = None

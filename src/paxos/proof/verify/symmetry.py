@@ -32,7 +32,7 @@ from paxos.proof.verify.table import Question, Table
 from paxos.quorum import Quorums
 
 Order: TypeAlias = tuple[int, ...]
-"""A renaming: for each interchangeable node, the index of the node whose name it gets."""
+"""A renaming: for each interchangeable node, the index of the node whose name it takes."""
 
 
 class NamesMatterError(Exception):
@@ -40,14 +40,14 @@ class NamesMatterError(Exception):
 
 
 class Renaming:
-    """Renames nodes in any value that the explorer holds.
+    """Renames the nodes in any state, message or fact.
 
     A local state stores a set of nodes, or of per-node facts, as a sorted tuple. Such tuples are
     sorted again after renaming.
     """
 
     def __init__(self, names: Mapping[str, str], node_ids: Iterable[str]) -> None:
-        """`names` maps old names to new ones, and `node_ids` lists all nodes."""
+        """Create a renaming. `names` maps old names to new ones, and `node_ids` lists all nodes."""
         self._names = dict(names)
         self._node_ids = frozenset(node_ids)
 
@@ -73,7 +73,7 @@ class Renaming:
             return in_order(renamed)
         if all(isinstance(item, tuple) or item in self._node_ids for item in items):
             return tuple(sorted(renamed, key=lambda it: it if isinstance(it, str) else it[0]))
-        return renamed  # one fact about one node
+        return renamed  # a record, not a set
 
 
 _FIELDS = Computed[Any, list[str]](
@@ -89,36 +89,36 @@ class Symmetry:
     """Finds the canonical state for each state."""
 
     def __init__(self, table: Table, names: Iterable[str]) -> None:
-        """`table` must be empty, and `names` lists the interchangeable nodes."""
+        """Attach to `table`, which must be empty. `names` lists the interchangeable nodes."""
         encoding, names = table.encoding, tuple(names)
         node_ids, self._table, self._encoding = encoding.node_ids, table, encoding
         self._free = [node_ids.index(name) for name in names]
         self._fixed = [node for node in range(len(node_ids)) if node not in self._free]
         places = range(len(names))
         self._exchanges = [_exchange(places, one, one + 1) for one in places[:-1]]
-        """The swap of each node with its neighbor. These generate every permutation."""
+        """The renamings that swap two adjacent nodes. Together they generate every permutation."""
 
         self._renamings = Computed(partial(self._renaming, names))
         self._local_image, self._bit_image = cache(self._image_of_local), cache(self._image_of_bit)
-        """The images of local states, and of messages and facts, by the order of the names."""
+        """Caches of the renamed local states, messages and facts, for each renaming."""
 
         self._removals = [Renaming({name: ""}, node_ids) for name in names]
         self._fixed_mask = sum(LOCAL_MASK << encoding.shifts[node] for node in self._fixed)
         self._piece_masks = [LOCAL_MASK << encoding.shifts[node] for node in self._free]
         self._as_first = [Computed(partial(self._moved, place, 0)) for place in places]
-        """For each interchangeable node, its pieces as they would be for the first one."""
+        """For each interchangeable node, a cache of its pieces, renamed to the first such node."""
 
         self._placed = [Computed(partial(self._moved, 0, place)) for place in places]
-        """The first one's pieces as they would be for each other one."""
+        """The inverse of `_as_first`: the first node's pieces, renamed to each other node."""
 
         self._least = Computed(self._least_image)
-        """Caches the smallest image of the other nodes' local states, given the pieces' ranks."""
+        """A cache for `_least_image`."""
 
         encoding.met_local, encoding.met_bit = self._met_local, self._met_bit
 
     @property
     def order(self) -> int:
-        """The number of renamings, including the one that changes nothing."""
+        """The number of renamings, including the identity."""
         return factorial(len(self._free))
 
     # New local states, messages and facts.
@@ -147,12 +147,12 @@ class Symmetry:
         fixed, pieces = state & self._fixed_mask, [state & mask for mask in self._piece_masks]
         alike = [known[piece] for known, piece in zip(self._as_first, pieces)]  # noqa: B905 - the hot path
         ordered = sorted(alike)
-        placed = [known[piece] for known, piece in zip(self._placed, ordered)]  # noqa: B905 - the same
+        placed = [known[piece] for known, piece in zip(self._placed, ordered)]  # noqa: B905 - the hot path
         least = self._least[fixed, tuple(map(ordered.index, alike))]
         return state - fixed - sum(pieces) + least + sum(placed)
 
     def _least_image(self, of: tuple[int, Order]) -> int:
-        """Return the least image of the other nodes under all orders that sort the pieces."""
+        """Rename the other nodes' states in each way that sorts the pieces. Return the least."""
         fixed, ranks = of
         places = range(len(ranks))
         by_rank = sorted(places, key=ranks.__getitem__)
@@ -168,7 +168,7 @@ class Symmetry:
         return self._image_of(piece, [self._free[place]], order)
 
     def _image_of(self, part: int, nodes: Iterable[int], order: Order) -> int:
-        """Rename a part of a state, which holds the local states of these nodes."""
+        """Rename the nodes in a part of a state. `nodes` are those whose local states it holds."""
         encoding = self._encoding
         image = sum(self._bit_image(order, number) for number in bits_of(part >> encoding.base))
         for node in nodes:
@@ -204,15 +204,15 @@ class Symmetry:
             for order in self._exchanges:
                 action = actions.number(self._renamings[order](actions[number]))
                 image = (*self._local_image(order, node, local), action, at_once)
-                if self._answer(asked, order) != self._answer(image):
+                if self._outcome(asked, order) != self._outcome(image):
                     node_id = self._encoding.node_ids[node]
                     raise NamesMatterError(f"{node_id} behaves differently when nodes are renamed")
                 if image not in seen:
                     seen.add(image)
                     todo.append(image)
 
-    def _answer(self, asked: Question, order: Order | None = None) -> object:
-        """Return the result of a step, perhaps under other names."""
+    def _outcome(self, asked: Question, order: Order | None = None) -> object:
+        """Return the result of a step, renamed by `order` if that is given."""
         if (result := self._table.result(asked)) is None:
             return None
         after, sent = (asked[0], result.local), result.sent
@@ -222,6 +222,6 @@ class Symmetry:
 
 
 def _exchange(places: range, one: int, other: int) -> Order:
-    """Return the order in which two nodes have exchanged their names."""
+    """Return the renaming that swaps two nodes."""
     swapped = {one: other, other: one}
     return tuple(swapped.get(place, place) for place in places)

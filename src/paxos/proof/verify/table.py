@@ -2,10 +2,10 @@
 
 The model runs the library's real step once for each local state and action, and the table caches
 the result as integers (see `encoding`). After that, a step of the search is just `state + delta |
-sent`.
+sent`. A node's *key* is the part of a state on which its moves depend.
 
-Two reductions are built in. Steps that other nodes cannot notice are deferred (`paths`), and
-replies that do not change their sender are sent immediately (`with_replies`).
+Two reductions are built in. *Unnoticed* steps, which other nodes cannot observe, are deferred
+(`paths`), and replies that do not change their sender are sent immediately (`with_replies`).
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from paxos.proof.verify.verdicts import DECIDES, Judgement, StepJudge, Violation
 
 
 class StepResult(NamedTuple):
-    """The result of an action on a node in one local state, in integers."""
+    """The result of one action on one local state, encoded as integers."""
 
     effect: Effect
     local: int
@@ -41,7 +41,7 @@ class StepResult(NamedTuple):
     counted: int
     judgement: Judgement | None
     is_unnoticed: bool
-    """Whether it may be deferred until the node's next noticeable step."""
+    """Whether the step is invisible to other nodes, so that it may be deferred."""
 
 
 class Move(NamedTuple):
@@ -53,37 +53,37 @@ class Move(NamedTuple):
     """How to check the move, or None if it cannot violate an invariant."""
 
     is_duty: bool
-    """Whether a fair run eventually takes it: deliveries, persists and restarts."""
+    """Whether a fair run must eventually take the move, such as a delivery, persist or restart."""
 
     actions: tuple[Action, ...]
     """The action, preceded by the deferred actions of the same node."""
 
     is_reply: bool
-    """Whether it only sends hints, and changes nothing else."""
+    """Whether the move only sends hints (nacks or decisions), and changes nothing else."""
 
     @property
     def is_wrong(self) -> bool:
-        """Whether it is a violation in every state, even if it changes nothing."""
+        """Whether the move violates an invariant in every state, even if it changes nothing."""
         return self.judgement is not None and self.judgement.wrong is not None
 
     @property
     def only_tells(self) -> bool:
-        """Whether it changes nothing, and exists only to be checked."""
+        """Whether the move changes nothing, and exists only so that its reports are checked."""
         return not (self.delta or self.sent)
 
     @property
     def what(self) -> tuple[int, int, bool, Judgement | None]:
-        """A key for deduplication: of two valid moves with the same changes, one is enough."""
+        """A key for deduplication. Valid moves that make the same changes have the same key."""
         judged = self.judgement if self.only_tells else None
         return self.delta, self.sent, self.is_wrong, judged
 
 
 Question: TypeAlias = tuple[int, int, int, bool]
-"""A step, as numbers: a node, its local state, an action, and `at_once`."""
+"""An encoded step: the numbers of a node, its local state and an action, and `at_once`."""
 
 
 class BoundsLeft(NamedTuple):
-    """The events that the bounds still allow."""
+    """Whether the bounds still allow another ballot, crash or timeout."""
 
     ballot: bool
     crash: bool
@@ -91,14 +91,14 @@ class BoundsLeft(NamedTuple):
 
 
 class Path(NamedTuple):
-    """A local state that a node can reach unnoticed, and the actions that lead there."""
+    """A local state that a node can reach by deferred steps, and the actions that lead there."""
 
     local: int
     actions: tuple[int, ...]
 
 
 class OwnActions(NamedTuple):
-    """The possible events of a node in one local state besides messages, by number."""
+    """The numbers of the actions that a node can take in a local state, other than deliveries."""
 
     duties: tuple[int, ...]
     asks: tuple[int, ...]
@@ -107,7 +107,7 @@ class OwnActions(NamedTuple):
 
 
 class Table:
-    """The moves of each node in each state."""
+    """A cache of the moves that each node can make in each state."""
 
     def __init__(
         self, model: NodeModel, only: str | None = None, after: Sequence[Action] = ()
@@ -127,19 +127,19 @@ class Table:
         self.reached = self.judge.reached
         self.encoding = StateEncoding(model.bounds.node_ids, self.judge.remember)
         self.moves = [Computed(partial(self.build, node)) for node in nodes]
-        """For each node, its moves by the part of the state on which they depend."""
+        """For each node, a cache of its moves for each key."""
 
         self.own_actions = cache(self._own_actions)
-        """The possible events of a node (by its index) in a local state, besides messages."""
+        """A cache of `OwnActions`, keyed by node index and local state."""
 
         self._unnoticed = cache(lambda *where: Computed(partial(self._unnoticed_by, *where)))
-        """The unnoticed steps of a node from a local state, by the number of their action."""
+        """A cache of the local states that a node's deferred steps lead to, by action number."""
 
         self._ends = cache(lambda *where: Computed(partial(self._moves_by, *where)))
-        """The moves of a node at the end of a path, by the number of their last action."""
+        """A cache of the moves at the end of a path, by the number of their last action."""
 
         self._ends_from = cache(self._ends_after)
-        """The local states that a node can reach unnoticed, by its part of a state."""
+        """A cache of the local states that a node can reach by deferred steps."""
 
         self.results: dict[Question, StepResult | None] = {}
 
@@ -194,7 +194,7 @@ class Table:
         )
 
     def _redundant(self, node: int, key: int, moves: list[Move]) -> set[object]:
-        """Return the moves whose result the node can also reach unnoticed after another move.
+        """Return the moves whose result is also reachable by another move plus deferred steps.
 
         If both moves send the same messages and check the same facts, everything that is possible
         after the omitted move is possible after the other.
@@ -222,10 +222,10 @@ class Table:
     # Deferring unnoticed steps.
 
     def paths(self, node: int, local: int, key: int) -> list[Path]:
-        """Return the local states that a node can reach unnoticed, starting with the current one.
+        """Return the local states that a node can reach by deferred steps, the current one first.
 
         An unnoticed step sends nothing, and commutes with the steps of other nodes. So it can be
-        deferred until just before the node's next noticeable step. If that never comes, or a crash
+        deferred until just before the node's next visible step. If that never comes, or a crash
         comes first, the unnoticed step does not matter.
         """
         paths, left = {local: Path(local, ())}, self.bounds_left(key)
@@ -240,7 +240,7 @@ class Table:
         return list(paths.values())
 
     def _unnoticed_by(self, node: int, local: int, left: BoundsLeft, number: int) -> list[int]:
-        """Return the local states after an action, if it is unnoticed."""
+        """Return the local states that an action leads to, if other nodes cannot observe it."""
         found = list[int]()
         for result in self._results(node, local, left, number):
             if result.is_unnoticed and result.local != local:
@@ -249,7 +249,7 @@ class Table:
         return found
 
     def arriving(self, node: int, key: int) -> list[int]:
-        """Return the deliveries of all messages to a node, by number."""
+        """Return the action numbers of the deliveries of all messages sent to a node."""
         if not key >> self.encoding.base:
             return []
         return [number for bit, number in self.encoding.messages[node] if key & bit]
@@ -325,7 +325,7 @@ class Table:
         return reduce(int.__or__, (move.sent for move in self.replies_of(node, key)), 0)
 
     def replies_of(self, node: int, key: int) -> list[Move]:
-        """Return the replies of one node in its present state."""
+        """Return the replies that a node can send without changing its state."""
         local, arriving = self._local(node, key), self.arriving(node, key)
         moves = self._moves_at(node, local, Path(local, ()), self.bounds_left(key), arriving)
         return [move for move in moves if move.is_reply]
@@ -336,7 +336,7 @@ class Table:
         if result.sent & self.judge.remembered or (judgement and judgement.wrong):
             return False
         for fact in judgement.facts if judgement else ():
-            self.judge.broken_by([], fact)  # only to note the situations that it shows
+            self.judge.broken_by([], fact)  # called only to record coverage
         return True
 
     # The library's real step, run once per input.
@@ -347,7 +347,7 @@ class Table:
         if question not in known and at_once:
             later = self.result((node, local, number, False))
             if later is None or not is_saving(later.effect.local):
-                known[question] = later  # nothing in it depends on the speed
+                known[question] = later  # the step saves nothing, so `at_once` does not matter
         if question not in known:
             self.steps += 1
             before, action = self.encoding.locals[node][local], self.encoding.actions[number]
@@ -374,7 +374,7 @@ class Table:
     # Quiescent states: no delivery, persist or restart changes them in a way that others notice.
 
     def quiet_ends(self, state: int) -> list[Path]:
-        """Return each node's remaining unnoticed steps, until all its messages are delivered."""
+        """Return the deferred steps that each node takes to handle all its remaining messages."""
         starts = [Path(state >> shift & LOCAL_MASK, ()) for shift in self.encoding.shifts]
         return [self._end_of(at, path, self.arriving(at, state)) for at, path in enumerate(starts)]
 
@@ -391,4 +391,4 @@ class Table:
             return None
         ends = enumerate(self.quiet_ends(state))
         why = self.model.undecided([self.encoding.locals[node][end.local] for node, end in ends])
-        return None if why is None else Violation(DECIDES, f"nothing happens any more, {why}")
+        return None if why is None else Violation(DECIDES, f"the cluster is quiet, {why}")

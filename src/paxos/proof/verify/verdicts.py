@@ -33,7 +33,7 @@ DECIDES = "decides-when-quiet"
 NO_ERROR = Invariant(
     "no-error", "No node's code raises an error, or sends an invalid message.", "", ""
 )
-"""The model checks this itself."""
+"""The invariant that `NodeModel.effect` checks directly."""
 
 
 class Rulebook:
@@ -42,7 +42,7 @@ class Rulebook:
     invariants = INVARIANTS
 
     def __init__(self, quorums: Quorums, given: Iterable[Fact]) -> None:
-        """`given` holds the facts that are true from the start."""
+        """Create the rulebook. `given` holds the facts that are true from the start."""
         self._quorums = quorums
         self._given = tuple(given)
 
@@ -51,7 +51,7 @@ class Rulebook:
         return any(invariant.judges(new) and invariant.by(new, old) for invariant in INVARIANTS)
 
     def judge(self, before: list[AnyFact], new: AnyFact) -> tuple[dict[str, str], set[str]]:
-        """Return the invariants that a new fact violates, with messages, and those it exercises."""
+        """Return the invariants that a new fact violates, and the IDs of those it exercises."""
         moment = Moment(self._quorums, [*self._given, *before], new)
         judging = [invariant for invariant in INVARIANTS if invariant.judges(new)]
         found = {invariant.id: invariant.broken_by(moment) for invariant in judging}
@@ -59,40 +59,40 @@ class Rulebook:
         return broken, {invariant.id for invariant in judging if invariant.reached_by(moment)}
 
     def too_early(self, sent: AnyFact) -> str | None:
-        """Return what a message reports that is not on its sender's disk, or None."""
+        """Describe the violation if a message reports state that is not on its sender's disk."""
         return DURABLE_FIRST.broken_by(Moment(self._quorums, (), sent))
 
 
 @dataclass(slots=True, eq=False)
 class Judgement:
-    """The check of one step, depending on the earlier facts."""
+    """The invariant check for one step, and a cache of the states in which it has passed."""
 
     facts: tuple[Fact, ...] = ()
     bits: Sequence[int] = ()
-    """The bit of each fact; 0 for a fact that no state holds."""
+    """The bit that represents each fact in a state, or 0 if states do not store that fact."""
 
     wrong: Violation | None = None
     """A violation that does not depend on earlier facts."""
 
     concern: int = 0
-    """The bits of the facts on which the verdict depends."""
+    """A mask of the earlier facts on which the result depends."""
 
     sound: set[int] = field(default_factory=set[int])
-    """The sets of earlier facts that are known to give no violation."""
+    """The combinations of earlier facts for which the check is known to pass."""
 
 
 class StepJudge:
     """Checks each step against the invariants, and caches the verdicts."""
 
     def __init__(self, only: str | None, rules: Rulebook) -> None:
-        """`only` is the ID of the only invariant to check, or None for all."""
+        """Create a checker. `only` is the ID of the only invariant to check, or None for all."""
         self.only = only
         self._rules = rules
         invariants = [invariant for invariant in rules.invariants if only in (None, invariant.id)]
         self._judging = Computed[Fact, list[str]](
             lambda fact: [invariant.id for invariant in invariants if invariant.judges(fact)]
         )
-        """The IDs of the invariants that judge a new fact."""
+        """A cache of the IDs of the invariants that apply to each fact."""
 
         self._facts: list[tuple[int, Fact]] = []
         self._judgements: dict[tuple[Fact, ...], Judgement] = {}
@@ -101,7 +101,7 @@ class StepJudge:
         """The bits of all facts on which later verdicts may depend."""
 
     def remember(self, bit: int, fact: Fact) -> None:
-        """Note that states may hold this fact from now on, in this bit."""
+        """Register the bit that represents this fact in states from now on."""
         self._facts.append((bit, fact))
         self.remembered |= bit
         for judgement in self._judgements.values():
@@ -151,7 +151,7 @@ class StepJudge:
         return None
 
     def broken_by(self, before: list[Fact], fact: Fact) -> Violation | None:
-        """Return the violation that a new fact causes, and note the situations that it shows."""
+        """Return the violation that a new fact causes, if any, and record its coverage."""
         judging = self._judging[fact]
         broken, reached = self._rules.judge(before, fact) if judging else ({}, set[str]())
         self.reached |= reached.intersection(judging)

@@ -1,4 +1,4 @@
-"""A run as a sequence diagram of its messages and events.
+"""Draws the messages and events of a run as a sequence diagram.
 
 `svg` draws the space-time diagram of Lamport's *Time, Clocks, and the Ordering of Events* (1978): a
 line for each node, and an arrow from the step that sends a message to the step that receives it.

@@ -53,32 +53,32 @@ from paxos.proof.scenario.words import (
 
 @dataclass
 class ChartStep:
-    """One command, with its consequences."""
+    """One command, and the range of events that it caused."""
 
     label: str
-    """The step's number. Empty for commands that stall a disk, since no node acts."""
+    """The step's number, or an empty string for a `hang` command, in which no node acts."""
 
     first: int
     end: int
-    """The place after its last event."""
+    """The index after the step's last event."""
 
     text: str
 
 
 @dataclass
 class Arrow:
-    """One copy of a message."""
+    """One transmission of a message."""
 
     envelope: Envelope[Message[str]]
     left: int
     arrived: int | None = None
-    """None if it never arrives."""
+    """The index of the event at which the message arrives, or None if it never does."""
 
     again: bool = False
-    """Whether another copy had arrived before."""
+    """Whether the message is a duplicate of one that has already arrived."""
 
     lost: int | None = None
-    """None unless the network dropped it."""
+    """The index of the event at which the network drops the message, or None."""
 
 
 @dataclass
@@ -88,11 +88,11 @@ class Bar:
     node_id: str
     began: int
     text: str
-    """The change on the disk."""
+    """A description of what the write changes."""
 
     ended: int | None = None
     fate: str = "in progress"
-    """How it ended: `DONE`, or the failure."""
+    """How the write ended: `DONE`, or a description of the failure."""
 
 
 DONE = "done"
@@ -107,7 +107,7 @@ class Remark(Immutable):
     node_id: str
     text: str
     kind: str
-    """A class of `picture.css`."""
+    """The name of a CSS class in `picture.css`."""
 
     full: str
     detail: str = ""
@@ -115,7 +115,7 @@ class Remark(Immutable):
 
 
 class Chart:
-    """The steps, arrows, disk writes and notes of a run, each in order of their start.
+    """The steps, arrows, disk writes and notes of a run, each sorted by when they start.
 
     Raises `MisuseError` if the events are not a complete run.
     """
@@ -124,14 +124,14 @@ class Chart:
         """Build the chart in one pass over the events."""
         self.cluster, self.happenings = cluster, tuple(happenings)
         self.columns = cluster.proposers + cluster.members
-        """The nodes in drawing order. Those that only propose come first."""
+        """The nodes in drawing order. Proposers that are not members come first."""
 
         self.steps = _steps(self.happenings)
         self.arrows: list[Arrow] = []
         self.bars: list[Bar] = []
         self.notes: list[Remark] = []
         self.breaches = [(at, e) for at, e in enumerate(self.happenings) if isinstance(e, Broke)]
-        """The invariant violations, each with its place."""
+        """The invariant violations, each with the index of its event."""
 
         self._copies = defaultdict[Envelope[Message[str]], list[Arrow]](list)
         self._persists: dict[str, Bar] = {}
@@ -146,7 +146,7 @@ class Chart:
         self.arrows.sort(key=lambda arrow: arrow.left)
 
     def step_at(self, place: int) -> ChartStep:
-        """Return the step to which this place belongs."""
+        """Return the step that contains the event with this index."""
         return self.steps[bisect_right(self.steps, place, key=lambda step: step.first) - 1]
 
     def _read_message(self, place: int, event: Left | Arrived | Lost) -> None:
@@ -181,7 +181,7 @@ class Chart:
 
 
 def _note(place: int, happening: TraceEvent) -> Remark | None:
-    """Return the note for an event, unless an arrow, a bar or another event shows it."""
+    """Return the note for an event, or None if the diagram shows the event in another way."""
     match happening:
         case Commanded(command) if isinstance(command, _NOTED):
             kind = "trouble" if isinstance(command, _DISK_FAULTS) else ""
@@ -233,7 +233,7 @@ def ballot_of(message: object) -> ProposalID:
 
 
 def label_of(message: Message[str]) -> str:
-    """Return the contents of a message in a few words, for an arrow."""
+    """Return a short label for the arrow of a message."""
     if isinstance(message, Heartbeat):
         return f"heartbeat {message.leading}" if message.leading.number else "may I lead?"
     if isinstance(message, HeartbeatAnswer):

@@ -42,7 +42,7 @@ def mermaid(cluster: ClusterModel, happenings: Iterable[TraceEvent], title: str)
 
 
 def _messages(chart: Chart) -> Iterator[tuple[int, str]]:
-    """Yield a line for each message, with its place in the run."""
+    """Yield the event index and the Mermaid line of each message."""
     for arrow in chart.arrows:
         envelope, said = arrow.envelope, text_of_message(arrow.envelope.message)
         sender = _column(chart, envelope.sender.node_id)
@@ -55,7 +55,7 @@ def _messages(chart: Chart) -> Iterator[tuple[int, str]]:
 
 
 def _notes(chart: Chart) -> Iterator[tuple[int, str]]:
-    """Yield a line for everything else, with its place in the run."""
+    """Yield the event index and the Mermaid line of each note."""
     everywhere = ",".join(dict.fromkeys(_column(chart, chart.columns[end]) for end in (0, -1)))
     for bar in chart.bars:
         if bar.fate != DONE:

@@ -25,7 +25,7 @@ COLORS = 6
 """The number of ballot colors in `picture.css`."""
 
 HEAD, FOOT = 30, 30
-"""The space for phases above the nodes, and for milestones below them (pixels)."""
+"""The height in pixels of the phase labels above the nodes, and of the milestones below them."""
 
 PHASES = {"Prepare": 1, "Promise": 1, "Accept": 2, "Accepted": 2}
 FAULTS = ("crash", "restart", "trouble")
@@ -39,7 +39,7 @@ LEGEND = (
 )
 
 Outage: TypeAlias = tuple[str, int, int | None]
-"""A node, the step of its crash, and the step of its restart."""
+"""A node's ID, the step at which it crashes, and the step at which it restarts, if any."""
 
 
 class PictureArrow(NamedTuple):
@@ -54,16 +54,16 @@ class PictureArrow(NamedTuple):
     message: object
     label: str
     action: str = ""
-    """What a click on the arrow does in the lab."""
+    """The action that the lab performs when the arrow is clicked."""
 
     @property
     def phase(self) -> int:
-        """1 or 2, also for the messages of a log; 0 for messages outside both phases."""
+        """The Paxos phase of the message: 1, 2, or 0 if it belongs to neither."""
         return PHASES.get(type(self.message).__name__.removesuffix("From").removesuffix("In"), 0)
 
 
 class PictureMark(NamedTuple):
-    """An event at one node. `kind` is a class of `picture.css`."""
+    """An event at one node. `kind` names a CSS class in `picture.css`."""
 
     node_id: str
     step: int
@@ -99,7 +99,7 @@ class Picture:
     """The step to highlight."""
 
     first: int = 1
-    """Steps before this one are compressed at the left edge."""
+    """The first step to draw in full. Earlier steps are compressed at the left edge."""
 
     parting: int | None = None
     """The step at which another run diverges from this one."""
@@ -178,7 +178,7 @@ class _Drawing:
         return "".join([*parts, *self._marks()])
 
     def _group(self, key: str, css: str, step: int, inside: str, **attributes: str) -> str:
-        """Wrap one element. The lab's script finds it by its key, and animates it at its step."""
+        """Wrap an element in a group, which the lab's script finds by key and animates."""
         css += " new" * (step == self.picture.current)
         more = "".join(f' {k.replace("_", "-")}="{_safe(v)}"' for k, v in attributes.items() if v)
         return f'<g class="{css}" data-key="{_safe(key)}" data-step="{step}"{more}>{inside}</g>'
@@ -225,13 +225,13 @@ class _Drawing:
             yield self._group(f"phase-{steps[0]}", css, steps[0], inside)
 
     def _milestones(self) -> Iterator[str]:
-        """Draw a vertical line for each, and place their labels from right to left."""
+        """Draw a vertical line for each milestone, and place the labels from right to left."""
         picture, size = self.picture, min(self.picture.font, 17)
         limit, top = picture.width - 1.0, picture.height - FOOT + 4
         needed = sum(width_of(milestone.label, size) + 20 for milestone in picture.milestones)
         is_crowded = needed > picture.width or len(picture.milestones) > 5
         labels = [(m, m.short_label if is_crowded else m.label) for m in sorted(picture.milestones)]
-        reserved = 0 if is_crowded else needed  # for the labels further left
+        reserved = 0 if is_crowded else needed  # space for the labels further left
         for i, (milestone, label) in reversed(list(enumerate(labels))):
             x, width = self.x(milestone.step), width_of(label, size) + 14
             right = min(limit, max(x + width / 2, width, reserved - 6))
@@ -257,7 +257,9 @@ class _Drawing:
         if arrow.fate != "arrived":
             x2 = min(x1 + 3 + 11 * (rows - 1), self.picture.width - 6)
             y2, gap = y1 + math.copysign(self.picture.row * 0.5, y2 - y1), 0
-        bend = min(self.pitch / 3, 26) * (rows > 1.5 and arrow.fate == "arrived")  # around dots
+        bend = min(self.pitch / 3, 26) * (
+            rows > 1.5 and arrow.fate == "arrived"
+        )  # avoid other dots
         cx, cy = (x1 + x2) / 2 + bend, (y1 + y2) / 2
         angle, size = math.atan2(y2 - cy, x2 - cx), max(6, self.radius * 1.35)
         dx, dy = math.cos(angle), math.sin(angle)
@@ -284,9 +286,9 @@ class _Drawing:
         )
 
     def _marks(self) -> Iterator[str]:
-        """Draw the dots. The current step and the important events get their labels first."""
+        """Draw a dot for each event. The current step and important events are labeled first."""
         picture = self.picture
-        pull = defaultdict[tuple[str, int], float](float)  # the side of a dot's arrows
+        pull = defaultdict[tuple[str, int], float](float)  # > 0 if a dot's arrows are below it
         for arrow in picture.arrows:
             down = self.y[arrow.recipient] - self.y[arrow.sender]
             pull[arrow.sender, arrow.sent] += down
@@ -352,7 +354,7 @@ def _safe(text: str) -> str:
 
 
 def width_of(text: str, size: float) -> float:
-    """Estimate the width of a text. It errs on the wide side: bold DejaVu Sans fits."""
+    """Estimate the width of a string, generously enough for bold DejaVu Sans."""
     return size * sum(map(_em, text))
 
 
@@ -366,7 +368,7 @@ def _em(character: str) -> float:
 
 
 def shortened(text: str, room: float, size: float) -> str:
-    """Cut the end off a text that is too wide."""
+    """Truncate a string with an ellipsis if it is wider than `room`."""
     if width_of(text, size) <= room:
         return text
     text = text[: int(room / size / 0.42)]

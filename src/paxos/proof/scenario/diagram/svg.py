@@ -77,7 +77,7 @@ def svg(cluster: ClusterModel, happenings: Iterable[TraceEvent], title: str) -> 
 
 
 def _decisions(chart: Chart, step: list[int]) -> Iterator[Milestone]:
-    """Yield the step at which each value first has a quorum of votes."""
+    """Yield a milestone for the step at which each value first has a quorum of votes."""
     voters: dict[Proposal[str], set[str]] = {}
     chosen: set[str] = set()
     for arrow in chart.arrows:

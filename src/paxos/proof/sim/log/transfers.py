@@ -16,7 +16,7 @@ from paxos.state_machine.application import Call
 
 BANK = "accounts", "dict[int, int]"
 ACCOUNTS = [msgpack.encode(number) for number in range(3)]
-"""An account that is missing has a balance of 0, and so have all accounts together."""
+"""The account keys. A missing account has a balance of 0, and all balances add up to 0."""
 
 
 class Transfers(Activity):
@@ -60,7 +60,7 @@ class Transfers(Activity):
             self.verdicts.report(self.claim, f"an audit reads the balances {[*balances.values()]}")
 
     def applied(self, calls: list[AppliedCall], objects: Objects) -> None:
-        """Check the sum."""
+        """Check that the balances add up to 0."""
         balances = [*map(msgpack.decode, entries_of(objects, BANK[0]).values())]
         if sum(balances):
             self.verdicts.report(self.claim, f"the balances {balances} do not add up to 0")
