@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator
 from datetime import timedelta
-from typing import TYPE_CHECKING, Generic, TypeVar, overload
+from typing import TYPE_CHECKING, Generic, TypeVar, Unpack, overload
 
 from paxos._compat import compatible
 from paxos.blocking.base import Blocking, BlockingMaker
@@ -17,6 +17,7 @@ from paxos.objects import cluster as async_cluster
 from paxos.objects import containers
 from paxos.objects.containers import Changed
 from paxos.objects.lock_handle import HeldLock
+from paxos.objects.queues import QueueOptions
 from paxos.objects.records import QueueStats
 
 if TYPE_CHECKING:
@@ -232,26 +233,12 @@ class Queue(Shared, Generic[V]):
 
     _async_class = containers.Queue
 
-    def __init__(
-        self,
-        cluster: Calling,
-        name: str,
-        *,
-        max_attempts: int | None = None,
-        retry_delay: float | timedelta | None = None,
-        dead_letters: str | None = None,
-    ) -> None:
+    def __init__(self, cluster: Calling, name: str, **options: Unpack[QueueOptions]) -> None:
         """Refer to the queue with this name. The options apply to what this handle takes."""
-        self._defer_init(
-            cluster,
-            name,
-            max_attempts=max_attempts,
-            retry_delay=retry_delay,
-            dead_letters=dead_letters,
-        )
+        self._defer_init(cluster, name, **options)
 
     def put(
-        self, item: V, *, delay: float | timedelta = 0, holding: HeldLock | None = None
+        self, item: V, *, delay: float | timedelta | None = None, holding: HeldLock | None = None
     ) -> None:
         """Append an item."""
         self._wait(self._inner.put(item, delay=delay, holding=holding))

@@ -126,16 +126,11 @@ class Shared:
 
     def _reader(self, prefix: str | bytes | None) -> ObjectReader:
         """Return a reader of the keys with this prefix. Raises `MisuseError` for a wrong type."""
-        if prefix is None:
-            return ObjectReader(self.name, self.kind)
-        keys = self._coders[0].kind
-        if keys == "str" and isinstance(prefix, str):
-            return ObjectReader(self.name, self.kind, check_text("`prefix`", prefix).encode())
-        if keys == "bytes" and isinstance(prefix, bytes):
-            return ObjectReader(self.name, self.kind, prefix)
-        raise MisuseError(
-            f"`prefix` needs str or bytes keys of its own type: got {prefix!r:.100} for {self!r}"
-        )
+        data = check_text("`prefix`", prefix).encode() if isinstance(prefix, str) else prefix
+        word = "str" if isinstance(prefix, str) else "bytes" if isinstance(prefix, bytes) else ""
+        if prefix is not None and word != self._coders[0].kind:
+            raise MisuseError(f"`prefix` needs str or bytes keys of its type: {prefix!r:.99}")
+        return ObjectReader(self.name, self.kind, data or b"")
 
     async def _read(self, prefix: str | bytes | None = None, *, stale: bool = False) -> Entries:
         """Return a consistent copy of all entries, or of those whose keys have a prefix."""

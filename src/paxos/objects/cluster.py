@@ -10,7 +10,7 @@ from datetime import timedelta
 from functools import cached_property
 from inspect import isawaitable
 from pathlib import Path
-from typing import Any, Never, Protocol, TypeVar, cast
+from typing import Any, Never, Protocol, TypeVar, Unpack, cast
 
 from paxos._compat import compatible
 from paxos.errors import MisuseError
@@ -23,6 +23,7 @@ from paxos.objects.contexts import block
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.locks import LEASE_DURATION, Election, OnLost, ReadWriteLock, Timeout
 from paxos.objects.machine import LARGEST, Objects
+from paxos.objects.queues import QueueOptions
 from paxos.objects.records import Claim, LockInfo, ObjectInfo, semaphore_of
 from paxos.objects.serializers import check_seconds, milliseconds
 from paxos.objects.signals import cancel_on_sigterm
@@ -91,14 +92,7 @@ class SetMaker(Maker):
 class QueueFactory(Protocol[Q_co]):
     """The type of `cluster.queue[T]`."""
 
-    def __call__(
-        self,
-        name: str,
-        *,
-        max_attempts: int | None = None,
-        retry_delay: float | timedelta | None = None,
-        dead_letters: str | None = None,
-    ) -> Q_co:
+    def __call__(self, name: str, **options: Unpack[QueueOptions]) -> Q_co:
         """Return the queue with this name. `Queue` describes the options."""
         ...
 

@@ -8,7 +8,7 @@ from collections.abc import AsyncGenerator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from datetime import timedelta
 from functools import cached_property, partial
-from typing import ClassVar, Final, Generic, TypeVar
+from typing import ClassVar, Final, Generic, TypedDict, TypeVar
 
 from paxos._compat import compatible
 from paxos.errors import MisuseError
@@ -27,6 +27,14 @@ UNREADABLE_DELAY: Final = 1.0
 """Seconds that `take` waits after it has failed to decode every item of a queue."""
 
 log = logging.getLogger("paxos.objects")
+
+
+class QueueOptions(TypedDict, total=False):
+    """The keyword arguments of `Queue`."""
+
+    max_attempts: int | None
+    retry_delay: float | timedelta | None
+    dead_letters: str | None
 
 
 class _SkipError(Exception):
@@ -63,24 +71,18 @@ class Queue(Shared, Generic[V]):
                 is required by it.
         """
         super().__init__(cluster, name)
-        if (max_attempts is None) != (dead_letters is None) or dead_letters == name:
-            raise MisuseError(
-                "`max_attempts` and `dead_letters`, the name of another queue, require each other, "
-                "so that no item is dropped"
-            )
-        if dead_letters is not None:
-            check_text("`dead_letters`", dead_letters)
+        if max_attempts is not None or dead_letters is not None:
+            if dead_letters is None or check_text("`dead_letters`", dead_letters) == name:
+                raise MisuseError("`max_attempts` requires `dead_letters`: name another queue")
             if type(max_attempts) is not int or not 0 < max_attempts <= LARGEST:
-                raise MisuseError(
-                    f"`max_attempts` must be a positive int, not {max_attempts!r:.99}"
-                )
+                raise MisuseError(f"`max_attempts` must be a positive int: {max_attempts!r:.100}")
         self._retry = None if max_attempts is None else Retry(0, max_attempts, dead_letters)
         if retry_delay is not None:
             delay = milliseconds("retry_delay", retry_delay, may_be_zero=True)
             self._retry = Retry(delay, max_attempts, dead_letters)
 
     async def put(
-        self, item: V, *, delay: float | timedelta = 0, holding: HeldLock | None = None
+        self, item: V, *, delay: float | timedelta | None = None, holding: HeldLock | None = None
     ) -> None:
         """Append an item.
 
@@ -94,7 +96,8 @@ class Queue(Shared, Generic[V]):
         Raises:
             MisuseError: The item is too large, or would not be read back intact.
         """
-        data, wait = self._item.encode(item), milliseconds("delay", delay, may_be_zero=True)
+        data = self._item.encode(item)
+        wait = 0 if delay is None else milliseconds("delay", delay, may_be_zero=True)
         call = Objects.append.call(self.name, self.kind, data)
         later = Objects.append_later.call(self.name, self.kind, data, wait) if wait else call
         await self._cluster.change(later, holding, sized_as=call)
@@ -170,9 +173,8 @@ class Queue(Shared, Generic[V]):
         check_seconds(timeout)
         now = asyncio.get_running_loop().time
         deadline = NEVER if timeout is None else now() + timeout
-        skipped, logged = 0, set[int]()
+        skipped, logged, take = 0, set[int](), self._cluster.locks.take
         while True:
-            take = self._cluster.locks.take
             left = None if timeout is None else max(0.0, deadline - now())
             try:
                 async with take(self.name, self.kind, left, retry) as (data, attempt):
