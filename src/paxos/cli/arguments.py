@@ -153,14 +153,10 @@ def _duration(minimum: float) -> Callable[[str], float]:
 
     def parse(argument: str) -> float:
         found = re.fullmatch(r"([0-9]{1,8}(?:\.[0-9]+)?)([smhd]?)", argument)
-        seconds = (
-            float(found[1]) * {"m": 60, "h": 3600, "d": 86_400}.get(found[2], 1) if found else -1
-        )
-        if seconds < minimum:
-            raise argparse.ArgumentTypeError(
-                f"{argument!r} is not {minimum}s or more, like 30s or 1h"
-            )
-        return seconds
+        units = {"m": 60, "h": 3600, "d": 86_400}
+        if found and (seconds := float(found[1]) * units.get(found[2], 1)) >= minimum:
+            return seconds
+        raise argparse.ArgumentTypeError(f"{argument!r} is not {minimum}s or more, like 30s or 1h")
 
     return parse
 

@@ -76,7 +76,7 @@ async def _force_release(cluster: ObjectCluster, name: str, out: Output) -> Answ
 
 def lock(options: argparse.Namespace, _: Output) -> Answer:
     """Run a command while holding a lock, and exit with its status."""
-    program = options.program[0]
+    program: str = options.program[0]
     if os.name != "posix":
         return FAILED, {"error": "`paxos lock` needs POSIX signals: use `cluster.lock` in Python"}
     if shutil.which(program) is None:  # before a typo uses up a period
@@ -89,8 +89,7 @@ def lock(options: argparse.Namespace, _: Output) -> Answer:
     except FaultError as error:  # including `UnavailableError`, which is also a `TimeoutError`
         return UNAVAILABLE, {"ran": False, "error": str(error)}
     except TimeoutError:
-        error_text = f"the lock {options.name!r} is busy: `paxos locks` shows its holder"
-        return BUSY, {"ran": False, "error": error_text}
+        return BUSY, {"ran": False, "error": f"{options.name!r} is busy: see `paxos locks`"}
     except OSError as error:
         return CANNOT_RUN, {"ran": False, "error": f"cannot run {program!r}: {error.strerror}"}
 
