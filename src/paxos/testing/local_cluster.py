@@ -30,7 +30,6 @@ from paxos.errors import FaultError, MisuseError
 from paxos.heartbeat import Timing
 from paxos.log.entries import Configurations
 from paxos.objects import ObjectCluster, connect
-from paxos.objects._machine.timers import RESOLUTION
 from paxos.objects.cluster import running_node
 from paxos.objects.combined import Nothing
 from paxos.objects.contexts import block
@@ -261,13 +260,15 @@ class AsyncLocalCluster(ObjectCluster):
         """
         left = milliseconds("seconds", seconds, may_be_zero=True)
         objects, _ = await self._log_clock()
-        known = objects.timers_set  # leases that are renewed from here on stay out of the jump
+        known, end = objects.timers_set, 0  # leases renewed from here on stay out of the jump
         while True:
             objects, uncounted = await self._log_clock()
             is_starting = any(number <= known for number, _ in objects.starting.values())
             jump = step = 0 if is_starting else left
-            if not (is_starting or left):  # fire all timers up to the end of the current bucket
-                if not objects.schedule or objects.schedule[0] > objects.now + RESOLUTION:
+            if not (is_starting or left):  # finish each bucket that has a timer due by `end`
+                end = end or objects.now
+                first = objects.buckets[objects.schedule[0]] if objects.schedule else ()
+                if all(objects.deadlines[timer] > end for timer in first):
                     return
                 step = objects.schedule[0] - objects.now
             tick = Objects.elapse.call(objects.now, max(0, uncounted) + max(1, step), known)
