@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import make_dataclass
 from datetime import timedelta
+from typing import Literal
 
 import pytest
 
 from objects.local import on_local_nodes
 from paxos.objects import Changed, CommandError, MisuseError, ObjectInfo
 from paxos.objects.machine import Objects
+from paxos.objects.serializers import milliseconds
 from paxos.testing import AsyncLocalCluster, LocalCluster
 
 DAY = 86_400
@@ -48,6 +51,8 @@ def test_leader_changes_and_restarts_do_not_restart_the_countdown(fault: str) ->
                     local.heal()
                 else:
                     await (local.stop if fault == "stop" else local.crash)(*nodes)
+                    if local.running:  # a restarted node that wins would lose a tick interval
+                        await local.leader()
                     await local.start(*nodes)
 
         lost = 3 * 6 if fault == "crash all" else 3  # a tick interval each, or only an election
@@ -65,7 +70,24 @@ async def test_a_distant_deadline_costs_one_entry_in_ten_seconds(local: AsyncLoc
     before = replica.applied_below
     await asyncio.sleep(60)
     assert 5 <= replica.applied_below - before <= 6
-    assert DAY - 61 < await local.dict[str, int]("seen").ttl("key") < DAY - 50
+
+
+@pytest.mark.long
+@on_local_nodes
+async def test_ttl_counts_down_between_rare_ticks(local: AsyncLocalCluster) -> None:
+    await asyncio.sleep(15)  # idle time before the write does not count
+    await local.dict[str, int]("seen").set("key", 1, ttl=DAY)
+    deadline = local.now + DAY
+    for _ in range(35):
+        for node in local.nodes:
+            left = await local.program(node).dict[str, int]("seen").ttl("key")
+            assert deadline - local.now <= left <= min(DAY, deadline - local.now + 1)
+        await asyncio.sleep(0.7)
+
+
+def test_a_duration_is_rounded_up_only_between_milliseconds() -> None:
+    assert all(milliseconds("ttl", n / 1000) == n for n in range(1, 10_000))
+    assert [milliseconds("ttl", it) for it in (5e-324, 0.0011, 10**9)] == [1, 2, 10**12]
 
 
 def test_each_write_replaces_the_ttl_of_a_key(paxos_cluster: LocalCluster) -> None:
@@ -104,6 +126,21 @@ def test_compare_and_set_with_a_ttl_compares_by_equality(paxos_cluster: LocalClu
     prices = paxos_cluster.dict[str, float]("prices")
     prices.set("bolt", 0.0)
     assert prices.compare_and_set("bolt", -0.0, 1.0, ttl=60)
+
+
+@pytest.mark.long
+def test_a_pop_that_cannot_decode_changes_nothing(paxos_cluster: LocalCluster) -> None:
+    new, old = (make_dataclass("Job", [("by", it)]) for it in (str, Literal["mail"]))
+    with paxos_cluster.connect("other") as other:
+        jobs = other.dict[str, new]("jobs")
+        jobs.set("expiring", new("sms"), ttl=60)
+        jobs.set("ephemeral", new("sms"), ephemeral=True)
+        for key in ("ephemeral", "expiring"):
+            with pytest.raises(MisuseError, match="different definition"):
+                paxos_cluster.dict[str, old]("jobs").pop(key)
+        assert [*jobs] == ["expiring", "ephemeral"]
+    paxos_cluster.advance(60)
+    assert paxos_cluster.dict[str, new]("jobs").size() == 0
 
 
 def test_adding_an_item_again_replaces_its_ttl(paxos_cluster: LocalCluster) -> None:
@@ -255,6 +292,15 @@ def test_sleeps_and_jumps_add_up(paxos_cluster: LocalCluster) -> None:
     assert seen.get("key") == 1
     paxos_cluster.advance(0.5)
     assert seen.get("key") is None
+
+
+@pytest.mark.long
+def test_a_jump_spares_later_deadlines_that_are_close_together(paxos_cluster: LocalCluster) -> None:
+    members = paxos_cluster.set[int]("members")
+    for tenths in range(100, 150):
+        members.add(tenths, ttl=tenths / 10)
+    paxos_cluster.advance(11)
+    assert {*range(113, 150)} <= members.copy() <= {*range(111, 150)}
 
 
 @pytest.mark.long

@@ -151,7 +151,7 @@ class Dict(Shared, Generic[K, V]):
     async def ttl(self, key: K) -> float | None:
         """Return the seconds until a key expires, or None if it is permanent or missing.
 
-        The result is as of the log's latest tick, so it can be up to 10 seconds too high.
+        The result is accurate to about a second. It is 0 while the removal is pending.
         """
         return await self._time_left(await self._stored_key(key))
 
@@ -200,9 +200,11 @@ class Dict(Shared, Generic[K, V]):
             holding: Write only if this lock is still held.
 
         Raises:
-            MisuseError: This client cannot decode the value. The entry is put back.
+            MisuseError: This client cannot decode the value. The entry stays in the dict.
         """
         stored_key = await self._stored_key(key)
+        if not self._value.is_exact and (found := await self._get(stored_key)):
+            self._value.decode(found)  # fail early: putting an entry back loses its TTL or owner
         call = Objects.remove.call(self.name, self.kind, stored_key)
         found = await self._write(call, holding, stored_key, removes=True)
         if found is None:
@@ -292,7 +294,7 @@ class Set(Shared, Generic[V]):
     async def ttl(self, item: V) -> float | None:
         """Return the seconds until an item expires, or None if it is permanent or missing.
 
-        The result is as of the log's latest tick, so it can be up to 10 seconds too high.
+        The result is accurate to about a second. It is 0 while the removal is pending.
         """
         return await self._time_left(await self._stored_key(item))
 
@@ -390,7 +392,7 @@ class Counter(Shared):
     async def ttl(self) -> float | None:
         """Return the seconds until the counter expires, or None if it has no TTL.
 
-        The result is as of the log's latest tick, so it can be up to 10 seconds too high.
+        The result is accurate to about a second. It is 0 while the removal is pending.
         """
         return await self._time_left(ONLY)
 

@@ -143,7 +143,7 @@ def milliseconds(name: str, duration: object, *, may_be_zero: bool = False) -> i
     seconds = duration.total_seconds() if isinstance(duration, timedelta) else duration
     is_allowed = not isinstance(seconds, bool) and (may_be_zero or seconds != 0)
     if isinstance(seconds, int | float) and is_allowed and 0 <= seconds <= LONGEST_DELAY:
-        return ceil(seconds * 1000)
+        return ceil(seconds * 1000 * (1 - 1e-15))  # 2.007 * 1000 is slightly above 2007
     raise MisuseError(
         f"`{name}` must be a {'non-negative' if may_be_zero else 'positive'} number of seconds or "
         f"a timedelta, of at most 100 years, not {duration!r:.100}"

@@ -61,6 +61,7 @@ class Ticker:
         clock = floor(now * 1000)
         if objects.now != self._seen:
             self._seen, self._since = objects.now, self._sent.get(objects.last_tick, clock + 1)
+        objects.uncounted = {self._seen: max(0, clock - self._since)}  # for `ttl`
         return clock - self._since
 
     def due(self, objects: Objects, now: float) -> Call[Any] | None:

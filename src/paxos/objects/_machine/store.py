@@ -58,12 +58,14 @@ def new_query(function: Callable[Concatenate[S, P], T]) -> application.MachineMe
 class ObjectStore(TypedStateMachine):
     """Dicts, sets and counters, by name. An object is created by its first write."""
 
-    __slots__ = ("_touched", "_views")  # not in `vars`, so they are not replicated
+    __slots__ = ("_touched", "_views", "uncounted")  # not in `vars`, so they are not replicated
     if TYPE_CHECKING:
         _touched: Touched
         """The names and leases whose waiting queries may have a new result."""
 
         _views: Views
+        uncounted: dict[int, int]
+        """The log time that this node's ticker last saw, and the milliseconds since then."""
 
     max_changes: ClassVar[int] = MAX_CHANGES
     max_change_bytes: ClassVar[int] = MAX_CHANGE_BYTES
@@ -81,7 +83,7 @@ class ObjectStore(TypedStateMachine):
     def __new__(cls) -> Self:
         """Add the state that is local to this node."""
         store = super().__new__(cls)
-        store._touched, store._views = Touched(), Views()
+        store._touched, store._views, store.uncounted = Touched(), Views(), {}
         return store
 
     # Dicts and sets.

@@ -65,7 +65,7 @@ class TimerStore(LeaseStore):
         if seen != self.now or passed <= 0:
             return False
         for number, lease in () if self.last_tick else self.leases.items():
-            if self._time_left(timer := _timer_of(number)) is None:  # it is from version 2
+            if (timer := _timer_of(number)) not in self.starting:  # it is from version 2
                 self._set_timer(timer, lease.ends - seen if lease.ends else lease.length)
         self.now, self.last_tick = seen + passed, (seen, passed, timers_set)
         known = takewhile(lambda it: it[1][0] <= timers_set, self.starting.items())
@@ -99,9 +99,9 @@ class TimerStore(LeaseStore):
                 del self.buckets[at], self.schedule[bisect_left(self.schedule, at)]
 
     def _time_left(self, timer: Timer) -> int | None:
-        """Return the milliseconds from the latest tick to a deadline, or None if there is none."""
+        """Estimate the milliseconds until a deadline, if there is one. Only for queries."""
         if timer in self.deadlines:
-            return max(0, self.deadlines[timer] - self.now)
+            return max(0, self.deadlines[timer] - self.now - self.uncounted.get(self.now, 0))
         return self.starting[timer][1] if timer in self.starting else None
 
     def _fire(self, timers: list[Timer]) -> None:
