@@ -136,4 +136,4 @@ def test_each_role_has_wrong_answers() -> None:
 def test_a_rule_is_explained_with_the_narration_of_its_story() -> None:
     html = unescape(Reader().do("open rules").do("rule adopts-a-vote").html)
     assert "Without it, for example: A and B vote for tea, so tea is chosen." in html
-    assert "B knows of its vote for tea, and proposes coffee all the same." in html
+    assert "B knows of its vote for tea, but proposes coffee anyway." in html
