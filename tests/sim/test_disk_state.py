@@ -182,7 +182,7 @@ def test_rot_affects_disk_and_cache_and_only_the_given_bytes() -> None:
 @pytest.mark.parametrize("offset", [-1, 3, 512])
 def test_rot_falls_within_a_file(offset: int) -> None:
     state = disk_with(file_of(b"abc"))
-    with pytest.raises(MisuseError, match="has 3 bytes"):
+    with pytest.raises(MisuseError, match="outside the 3 bytes"):
         state.flip(PATH, offset)
 
 
