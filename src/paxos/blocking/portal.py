@@ -73,10 +73,9 @@ class Portal:
     def _reconnect(self) -> None:
         """Replace what a forked child has inherited, unless another thread has just done so."""
         inherited, cluster = self._thread, self._cluster
-        if self.is_closing or not inherited.is_forked or cluster is None:
+        is_real = type(inherited) is LoopThread  # a test cluster exists only in the parent
+        if self.is_closing or not (is_real and inherited.is_forked) or cluster is None:
             return
-        if type(inherited) is not LoopThread:
-            return  # the nodes of a test cluster exist only in the parent
         thread, root = LoopThread(), TaskBlock(reconnected(cluster, inherited.kept))
         try:
             thread.start()

@@ -29,9 +29,7 @@ from paxos.objects.machine import Objects
 from paxos.objects.serializers import Coder
 
 _CLASSES = str, int, float, bool, bytes, list, dict, tuple, set, frozenset, UUID, Decimal, date
-TYPES: Final[dict[str, Any]] = {it.__name__.lower(): it for it in (*_CLASSES, datetime)} | {
-    "Any": Any
-}
+TYPES: dict[str, Any] = {it.__name__.lower(): it for it in (*_CLASSES, datetime)} | {"Any": Any}
 """The names in a declared type that the shell can construct values for."""
 
 
@@ -51,10 +49,8 @@ def objects(options: argparse.Namespace, out: Output) -> Answer:
                 (info.type for info in infos if info.name == options.name), None
             )
             if kind is None:
-                raise MisuseError(
-                    f"there is no object {options.name!r}: list them with `paxos objects`, or "
-                    "create a dict with `set --type 'dict[str, int]'`"
-                )
+                hint = "see `paxos objects`, or create a dict with `set --type 'dict[str, int]'`"
+                raise MisuseError(f"there is no object {options.name!r}: {hint}")
             return await ACTIONS[options.action](Untyped(cluster, options.name, kind), options)
 
     return run_request(run())
@@ -73,10 +69,8 @@ class Untyped(Shared):
             inside = cast("ast.Subscript", ast.parse(self.kind, mode="eval").body).slice
             return Coder(_type_of(getattr(inside, "elts", [inside])[position]))
         except (AttributeError, LookupError, SyntaxError, TypeError, ValueError):
-            raise MisuseError(
-                f"{self.name!r} is a {self.kind}, but the shell can build values only from "
-                f"{', '.join(TYPES)}: use Python"
-            ) from None
+            limit = f"the shell builds values only from {', '.join(TYPES)}: use Python"
+            raise MisuseError(f"{self.name!r} is a {self.kind}, but {limit}") from None
 
     async def key(self, text: str) -> bytes:
         """Return the stored form of a dict's key or a set's item."""
@@ -134,11 +128,10 @@ def _as_text(key: object) -> str:
 
 
 async def _get(shared: Untyped, options: argparse.Namespace) -> Answer:
-    value: object
     if options.key is not None:
         if (found := await shared._get(await shared.key(options.key))) is None:
             return FAILED, {"error": f"{shared.name!r} has no key {options.key!r}"}
-        value = shared.sort == "set" or _plain(found)
+        value: object = shared.sort == "set" or _plain(found)
     elif shared.sort == "dict":
         entries = (await shared._read()).items()
         value = {_as_text(_plain(key)): _plain(data) for key, data in entries}
@@ -155,9 +148,8 @@ async def _get(shared: Untyped, options: argparse.Namespace) -> Answer:
 async def _set(shared: Untyped, options: argparse.Namespace) -> Answer:
     if shared.sort != "dict":
         raise MisuseError(f"{shared.name!r} is a {shared.kind}: `set` changes only dicts")
-    keys, values = shared.coder(0), shared.coder(1)
     typed = Dict[Any, Any](shared._cluster, shared.name)
-    typed._coders = keys, values
+    typed._coders = keys, values = shared.coder(0), shared.coder(1)
     key, value = _parse(keys, options.key, "KEY"), _parse(values, options.value, "VALUE")
     await typed.set(key, value, ttl=options.ttl)
     return OK, {}

@@ -15,12 +15,7 @@ from urllib.parse import unquote
 
 from paxos.errors import MisuseError
 from paxos.quorum import Quorums
-from paxos.runtime.cluster_file import (
-    Address,
-    Cluster,
-    check_name,
-    read_cluster_file,
-)
+from paxos.runtime.cluster_file import Address, Cluster, check_name, read_cluster_file
 from paxos.runtime.tls import TLSFiles
 
 _SCHEME = re.compile(r"\s*[\w+-]+://")

@@ -59,11 +59,8 @@ gevent does not patch this kind of lock, so it works between native threads.
 """
 
 if sys.platform != "win32":
-    os.register_at_fork(
-        before=_creating.acquire,
-        after_in_parent=_creating.release,
-        after_in_child=_creating.release,
-    )
+    os.register_at_fork(before=_creating.acquire, after_in_parent=_creating.release)
+    os.register_at_fork(after_in_child=_creating.release)
     os.register_at_fork(after_in_child=_lookups.clear)  # their threads do not survive
 
 
