@@ -1,4 +1,4 @@
-"""The default limit of 256 KiB per call, and what large values need from the layers below."""
+"""Values of 256 KiB by default, and what large values need from the layers below."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ PAGES = "pages", "dict[str, bytes]"
     ("lines", "limit", "older_limit"),
     [
         ("", 3000, 3000),
-        ('mode = "log"', 262_144, 3000),
+        ('mode = "log"', 266_240, 3000),
         ('mode = "log"\nlimits.value_bytes = 3000', 3000, 3000),
         ('mode = "log"\nlimits.value_bytes = 262144', 262_144, 262_144),
     ],
@@ -68,8 +68,27 @@ async def test_every_object_takes_a_large_value_by_default(cluster: AsyncLocalCl
     await jobs.put(LARGE)
     async with jobs.take() as job:
         assert job == LARGE
-    with pytest.raises(MisuseError, match=r"allows 262144: write less$"):
-        await pages.set("a", bytes(262_144))
+    with pytest.raises(MisuseError, match=r"allows 266240: write less$"):
+        await pages.set("a", bytes(266_240))
+
+
+@on_local_nodes
+async def test_every_write_takes_exactly_256_kib(cluster: AsyncLocalCluster) -> None:
+    key, one, other = "k" * 1000, bytes(256 << 10), b"1" * (256 << 10)
+
+    async def replace_value(it: Any, old: Any, new: Any, **options: Any) -> None:
+        assert await it.dict[str, bytes]("pages").compare_and_set(key, old, new, **options)
+
+    pages, jobs = cluster.dict[str, bytes]("pages"), cluster.queue[bytes]("jobs")
+    async with cluster.lock("lock") as held:
+        for options in ({}, {"ttl": 60, "holding": held}, {"ephemeral": True}):
+            await pages.set(key, one, **options)
+            await replace_value(cluster, one, other, **options)
+        await cluster.transact(lambda tx: replace_value(tx, other, one, ttl=60), holding=held)
+        await cluster.transact(lambda tx: tx.queue[bytes]("jobs").put(one))
+        await jobs.put(other, holding=held)
+    assert await cluster.transact(lambda tx: tx.dict[str, bytes]("pages").pop(key)) == one
+    assert [await jobs.pop(), await jobs.pop()] == [one, other]
 
 
 @on_local_nodes

@@ -47,8 +47,11 @@ MAX_DOTS = 1000
 LARGEST_VALUE_BYTES = capacity(MAX_SLOT_BYTES) - STATE_OVERHEAD
 """The largest value that fits the largest slot of a store."""
 
-LARGEST_COMMAND_BYTES = 256 << 10
-"""A vote is written and sent in one piece, so a larger command would delay heartbeats."""
+LARGEST_COMMAND_BYTES = (256 + 4) << 10
+"""Room for a value of 256 KiB, and for its key and the rest of its call.
+
+A vote is written and sent in one piece, so a much larger command would delay heartbeats.
+"""
 
 
 class DefaultBytes(IntEnum):
@@ -178,7 +181,7 @@ class Cluster:
 
     timing: Timing = Timing()
     value_bytes: int = DEFAULT_VALUE_BYTES
-    """The maximum size of a proposed value or command: 3,000 bytes, or 256 KiB in log mode."""
+    """The maximum size of a proposed value or command: 3,000 bytes, or 260 KiB in log mode."""
 
     is_log: bool = False
     """Whether the cluster decides a log of values instead of one value."""
