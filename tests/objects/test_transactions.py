@@ -10,6 +10,7 @@ from datetime import timedelta
 from typing import Any
 
 import pytest
+from msgspec.msgpack import encode
 
 from objects.local import on_local_nodes, programs
 from paxos import MisuseError
@@ -235,7 +236,7 @@ async def test_a_failed_transaction_changes_nothing(cluster: AsyncLocalCluster) 
         (MisuseError, "as a counter and as a queue", lambda tx: tx.queue[int]("first").put(1)),
         (MisuseError, "expected int", lambda tx: tx.queue[int]("queue").put("1")),
         (MisuseError, "at most 1000", too_many),
-        (MisuseError, "allows 262144", too_large),
+        (MisuseError, "allows 266240", too_large),
         (MisuseError, "pass `holding` to", lambda tx: tx.counter("n").add(holding=lost)),
         *[
             (MisuseError, "a transaction can only", unsupported)
@@ -265,6 +266,59 @@ async def test_a_failed_transaction_changes_nothing(cluster: AsyncLocalCluster) 
         with pytest.raises(CommandError, match="no longer held"):
             await cluster.transact(step, holding=lost)
     assert objects_of(cluster).last == last
+
+
+@on_one_node
+async def test_the_bytes_that_a_commit_hashes_are_limited(cluster: AsyncLocalCluster) -> None:
+    async def read(tx: Transaction, count: int) -> None:
+        for key in range(count):
+            await tx.dict[int, bytes]("pages").get(key)
+
+    value = encode(bytes(256 << 10))
+    for key in range(70):
+        objects_of(cluster).put("pages", "dict[int, bytes]", encode(key), value)
+    await cluster.counter("activates the objects").add()
+    await cluster.transact(lambda tx: read(tx, 64))
+    with pytest.raises(MisuseError, match="reads at most 17 MiB"):
+        await cluster.transact(lambda tx: read(tx, 70))
+
+
+@on_one_node
+async def test_a_new_type_of_an_object_that_was_read_is_a_conflict(
+    cluster: AsyncLocalCluster,
+) -> None:
+    async def run(tx: Transaction, name: str) -> bool:
+        try:
+            await tx.dict[str, int](name).get("a")
+        except CommandError:
+            return True
+        await cluster.counter(name).add()
+        if name == "writes":
+            await tx.counter("n").add()
+        return False
+
+    assert await cluster.transact(lambda tx: run(tx, "reads"))
+    assert await cluster.transact(lambda tx: run(tx, "writes"))
+    assert await cluster.counter("n").get() == 0
+
+
+@on_local_nodes
+async def test_a_type_error_of_a_lagging_node_is_ignored(cluster: AsyncLocalCluster) -> None:
+    async def read(tx: Transaction) -> int | None:
+        await tx.counter("first").get()
+        cluster.cut("reader", *others)  # the next read goes to the lagging node
+        asyncio.get_running_loop().call_later(15, cluster.heal)
+        return await tx.dict[str, int]("retyped").get("a")
+
+    await cluster.counter("retyped").add()
+    await asyncio.sleep(1)
+    leader = await cluster.leader()
+    lagging, *others = sorted("ABC", key=leader.__eq__)
+    cluster.cut(lagging, *others)
+    await cluster.counter("retyped").delete()
+    await cluster.dict[str, int]("retyped").set("a", 1)
+    async with cluster.connect("reader") as reader:
+        assert await reader.transact(read, timeout=60) == 1
 
 
 @on_one_node

@@ -7,13 +7,13 @@ from collections.abc import Sequence
 from typing import Any, Final, NoReturn, TypeVar, cast
 
 from paxos.errors import MisuseError
-from paxos.objects.client import Calling, Place
+from paxos.objects.client import Calling, OlderNodeError, Place
 from paxos.objects.draft import UNSUPPORTED, Draft
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.machine import Objects
 from paxos.objects.serializers import milliseconds
 from paxos.runtime.log_client import UnknownOutcomeError
-from paxos.state_machine.application import Call
+from paxos.state_machine.application import Call, CommandError
 
 R = TypeVar("R")
 
@@ -86,12 +86,15 @@ class Attempt:
         """Run a call in the draft.
 
         Only the first read needs a quorum. It brings the connected node up to date for the others,
-        and the commit validates them all.
+        and the commit validates them all. It cannot validate an error, so a quorum confirms that.
         """
         if holding is not None:
             raise MisuseError("pass `holding` to `transact`, not to a write of the transaction")
         if not self._has_ended and (place := self._draft.missing(call)):
-            value = await self._timed().read(Objects.get.call(*place), stale=self._has_read)
+            try:
+                value = await self._timed().read(Objects.get.call(*place), stale=self._has_read)
+            except (CommandError, OlderNodeError):  # the client may have moved to a lagging node
+                value = await self._timed().read(Objects.get.call(*place))
             self._draft.load(*place, value)
             self._has_read = True
         if self._has_ended:

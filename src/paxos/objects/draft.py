@@ -21,6 +21,9 @@ R = TypeVar("R")
 MAX_OPERATIONS: Final = 1000
 """How many keys a transaction may read, plus how many writes it may make."""
 
+MAX_READ_BYTES: Final = 17 << 20
+"""Room for 64 of the largest values. Nodes hash them in one step, which delays their heartbeats."""
+
 UNSUPPORTED: Final = (
     "a transaction can only read and write single keys of dicts and sets, `add` to and `get` "
     "counters, and `put` items into queues, all without `ephemeral` and `holding`"
@@ -40,7 +43,7 @@ class Draft:
         self._known = set[tuple[str, bytes | None]]()
         """The keys that were read or written, so that `_copy` has their values."""
 
-        self._operations = 0
+        self._operations = self._read_bytes = 0
         self._copy = Objects()
         self._copy.active_version = Objects.version
 
@@ -52,6 +55,9 @@ class Draft:
     def load(self, name: str, kind: str, key: bytes, value: bytes | None) -> None:
         """Record the value of a key, unless a concurrent call has read or written it meanwhile."""
         if (name, key) not in self._known:
+            if (size := self._read_bytes + len(value or b"")) > MAX_READ_BYTES:
+                raise MisuseError(f"a transaction reads at most {MAX_READ_BYTES >> 20} MiB")
+            self._read_bytes = size
             self._admit(name, kind, key)[key] = fingerprint(value)
             if value is not None:
                 self._copy.put(name, kind, key, value)

@@ -14,9 +14,10 @@ class TransactionStore(ObjectStore):
 
     @new_query
     def is_current(self, reads: Reads) -> bool:
-        """Return whether all these keys still have the values that were read."""
+        """Return whether all these keys still have the types and values that were read."""
         return all(
-            fingerprint(self.get(name, kind, key)) == seen
+            (name not in self.objects or self.objects[name].kind == kind)
+            and fingerprint(self.get(name, kind, key)) == seen
             for name, (kind, keys) in reads.items()
             for key, seen in keys.items()
         )
