@@ -41,8 +41,7 @@ def broken_for_cut_off_clients(*new_members: str) -> list[str]:
     """Return the violations of a run with unreachable clients and these new members."""
     plan = draw_log_plan(0, LogSimOptions(3, 3, faults=()))
     profile = replace(plan.profile, loss=1.0, pace=1.0)
-    cluster = replace(plan.cluster, window=8)  # so that a spare counts as caught up at any time
-    run = Run(replace(plan, cluster=cluster, profile=profile, turns=(), retires=True))
+    run = Run(replace(plan, profile=profile, turns=(), retires=True))
     driver = LogWorkload(run, run.plan)
     run.begin(driver)
     run.time.run_until(1.0)

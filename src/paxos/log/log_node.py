@@ -44,6 +44,7 @@ from paxos.log.events import (
 )
 from paxos.log.log import Log
 from paxos.log.messages import (
+    EVERY_LATER_SLOT,
     MAX_READS,
     AcceptedIn,
     AcceptIn,
@@ -90,8 +91,8 @@ class LogNode(Immutable, Generic[C]):
     handover: TakeOver | None = None
     """The leader's request to take over, kept until this node has caught up."""
 
-    silent_from: tuple[tuple[str, float], ...] = ()
-    """When to forget each non-voting node, unless it sends another request before then."""
+    targets: tuple[tuple[str, tuple[float, int]], ...] = ()
+    """When to forget each non-voting node, unless it reaches this slot before then."""
 
     @classmethod
     def recover(
@@ -215,9 +216,8 @@ class LogNode(Immutable, Generic[C]):
                 return self._receive_for_log(sender, Learn(slot), now)
             case AcceptIn(slot=slot) if slot >= self.log.chosen_below and self._has_no_vote(sender):
                 return self._follow_up(self.log.ask_to_learn(sender.node_id), now)
-            case Learn() if self._has_no_vote(sender):
-                step = self._follow_up(self.log.handle(sender, message), now)
-                return replace(step, node=step.node._having_heard(sender.node_id, now))
+            case Learn(slot) if self._has_no_vote(sender):
+                return self._teach(sender, slot, now)
             case _:
                 return self._follow_up(self.log.handle(sender, message), now)
 
@@ -231,16 +231,28 @@ class LogNode(Immutable, Generic[C]):
         """
         return sender.node_id not in self.log.voters
 
-    def _having_heard(self, learner: str, now: float) -> Self:
-        """Record that a non-voting node is alive. It sends a request once per window."""
-        silent_from = dict(self.silent_from)
-        silent_from[learner] = now + 2 * self.heartbeats.timing.window
-        known = [each.node_id for each, _ in self.log.proposer.learners]
-        return replace(self, silent_from=tuple([(name, silent_from[name]) for name in known]))
+    def _teach(self, learner: Identity, slot: int, now: float) -> LogStep[Self, C]:
+        """Answer a non-voting node, and record whether it keeps up.
+
+        It starts to catch up once per election timeout, so in a busy log it is usually many slots
+        behind. Its target is the slot that is current then. It counts as caught up while it comes
+        within the pipeline window of each target in two election timeouts.
+        """
+        step = self._follow_up(self.log.handle(learner, Learn(slot)), now)
+        log, heard, earlier = step.node.log, dict(self.targets), dict(self.log.proposer.learners)
+        until, target = heard.get(learner.node_id, (now, 0))
+        has_reached = slot >= target - log.slots.limits.window
+        if is_in_time := learner in earlier and now < until:
+            progress = EVERY_LATER_SLOT if has_reached else earlier[learner]
+            log = replace(log, proposer=log.proposer.having_heard(log.slots, learner, progress))
+        if has_reached or not is_in_time:
+            heard[learner.node_id] = now + 2 * self.heartbeats.timing.window, log.chosen_below
+        targets = [(each.node_id, heard[each.node_id]) for each, _ in log.proposer.learners]
+        return replace(step, node=replace(step.node, log=log, targets=tuple(targets)))
 
     def _without_silent_learners(self, now: float) -> Self:
-        """Forget nodes that were silent for two windows, so that they cannot become members now."""
-        silent = [name for name, since in self.silent_from if since <= now]
+        """Forget nodes that are silent or too slow, so that they cannot become members now."""
+        silent = [name for name, (since, _) in self.targets if since <= now]
         if not silent:
             return self
         return replace(self, log=self.log.without_learners(silent))
