@@ -154,6 +154,13 @@ def test_a_successor_takes_over_without_a_delay():
     assert cluster.service("C").leads
 
 
+def test_a_stopping_leader_leaves_no_follower_behind():
+    cluster = Cluster("A B C D E")
+    cluster.write(3)
+    cluster.do("stop A", "run")
+    assert [cluster.applied(name) for name in "BCDE"] == [4] * 4
+
+
 def test_an_idle_leader_wakes_only_for_heartbeats():
     cluster = Cluster()
     cluster.do("timeout A", "run")

@@ -306,6 +306,7 @@ class LogService(Generic[M]):
             case PeerConnected() | PeerLost() | RefusedByNode():
                 self._on_peer_change(input)
             case Stop() | StepDown():
+                self._thrifty.flush()
                 self._leader_transfer.begin(now, leads=self.leads, stops=isinstance(input, Stop))
             case _:
                 assert_never(input)

@@ -65,6 +65,10 @@ class Thrifty:
             is_stable = len(slots.configurations.steps) == 1
             self.quorum = (*earlier, envelope.sender.node_id) if earlier and is_stable else ()
 
+    def flush(self) -> None:
+        """Make the delayed messages due, so that a node that stops leaves no member behind."""
+        self.due = -NEVER if self._held else NEVER
+
     def filter(self, envelopes: tuple[AnyEnvelope, ...], now: float) -> tuple[AnyEnvelope, ...]:
         """Return the messages to send now: the urgent ones, and the delayed ones that are due.
 
