@@ -37,7 +37,7 @@ def disks(request, monkeypatch):
 
 async def idle_leader(server):
     """Wait until a cluster of one has nothing left to save."""
-    await until(lambda: server.leads and server.world._disk._busy_since is None)
+    await until(lambda: server.leads and server.world.disk._busy_since is None)
 
 
 def propose(server):
@@ -105,7 +105,7 @@ async def test_a_job_that_fails_on_the_disk_stops_the_node(log_of_one, monkeypat
         async with log_of_one.serve("A") as server:
             monkeypatch.setattr(KeepNote, "__call__", fail)
             server.world.work(KeepNote(b""))
-            await until(lambda: server.world._disk._busy_since is None)
+            await until(lambda: server.world.disk._busy_since is None)
             await turns(10)
 
 

@@ -1,11 +1,12 @@
 """Saves on the event loop itself: when they happen, and what a hung one does."""
 
 import asyncio
+import signal
 import subprocess
 import sys
 import threading
 import time
-from contextlib import ExitStack, asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager, contextmanager
 from pathlib import Path
 
 import pytest
@@ -143,8 +144,10 @@ async def test_a_hung_save_is_reported_from_the_thread(clock):
         assert disk.perform_soon(hang, fail)
 
 
-@pytest.mark.long
-def test_a_frozen_leader_loses_its_clients_and_returns_after_the_thaw(tmp_path):
+@contextmanager
+def nodes_that_can_freeze(tmp_path):
+    """Run three processes. Yield their cluster, and the processes by node ID."""
+    nodes = {}
     with free_addresses(3) as addresses, ExitStack() as stack:
         cluster = Cluster(
             "shop",
@@ -158,15 +161,35 @@ def test_a_frozen_leader_loses_its_clients_and_returns_after_the_thaw(tmp_path):
             create_store(cluster, name, tmp_path / name)
             command = [sys.executable, Path(__file__).with_name("frozen_node.py"), "node", name]
             output = stack.enter_context((tmp_path / f"{name}.log").open("w"))
-            node = subprocess.Popen(command, cwd=tmp_path, stdout=output, stderr=output)
+            node = nodes[name] = subprocess.Popen(
+                command, cwd=tmp_path, stdout=output, stderr=output
+            )
             stack.enter_context(node)
             stack.callback(node.kill)
-        longest = asyncio.run(asyncio.wait_for(freeze_the_leader(cluster, tmp_path), 90))
+        yield cluster, nodes
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
+def test_a_signal_ends_a_node_whose_sync_never_returns(tmp_path, number):
+    with nodes_that_can_freeze(tmp_path) as (cluster, nodes):
+        name, _ = asyncio.run(asyncio.wait_for(freeze_the_leader(cluster, tmp_path), 90))
+        nodes[name].send_signal(number)
+        assert nodes[name].wait(30) == 1
+    assert f"saving to {name} has hung for" in (tmp_path / f"{name}.log").read_text()
+
+
+@pytest.mark.long
+def test_a_frozen_leader_loses_its_clients_and_returns_after_the_thaw(tmp_path):
+    with nodes_that_can_freeze(tmp_path) as (cluster, _):
+        name, longest = asyncio.run(asyncio.wait_for(freeze_the_leader(cluster, tmp_path), 90))
+        (tmp_path / f"{name}.frozen").unlink()
+        asyncio.run(asyncio.wait_for(until_equal(cluster), 90))
     assert cluster.timing.window / 2 < longest < SILENCE_TIMEOUTS * cluster.timing.window
 
 
 async def freeze_the_leader(cluster, root):
-    """Write until the leader has reported its frozen disk. Return the longest write, in seconds."""
+    """Write until the leader has reported its frozen disk. Return it, and the longest write."""
     name, longest = await leader(cluster), 0.0
     frozen, log = root / f"{name}.frozen", root / f"{name}.log"
     async with LogClient(cluster) as client:
@@ -178,6 +201,4 @@ async def freeze_the_leader(cluster, root):
             longest = max(longest, time.monotonic() - started)
     assert "a sync hangs and blocks the node" in log.read_text()
     assert " in sync (" in log.read_text()
-    frozen.unlink()
-    await until_equal(cluster)
-    return longest
+    return name, longest

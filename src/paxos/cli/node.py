@@ -5,7 +5,6 @@ from __future__ import annotations
 import argparse
 import asyncio
 import logging
-import signal
 from contextlib import AsyncExitStack, suppress
 from functools import partial
 from pathlib import Path
@@ -14,6 +13,7 @@ from paxos import durable
 from paxos.cli.key_values import KeyValues
 from paxos.cli.logs import LoggedOutput, begin_log
 from paxos.cli.output import FAILED, OK, Answer, Output, json_value, plural
+from paxos.cli.signals import stop_on_signal
 from paxos.cli.status import status_as_json
 from paxos.durable import write_ahead_log
 from paxos.durable.errors import LostError, StorageError
@@ -136,7 +136,8 @@ async def _serve_until_signal(
     """Serve a single decision, or a log with shared objects and the key-value state machine."""
     stop = asyncio.Event()
     if not cluster.is_log:
-        async with serve(cluster, data_dir) as server:
+        async with AsyncExitStack() as signals, serve(cluster, data_dir) as server:
+            signals.enter_context(stop_on_signal(stop, server.world.disk))
             await _run_until(stop, server.identity.node_id, cluster, out)
             return server.status()
     # Importing the objects is slow, and not every node needs them.
@@ -144,7 +145,7 @@ async def _serve_until_signal(
     from paxos.objects.ticking import ticking  # noqa: PLC0415 - see above
 
     serving = partial(serve_log, cluster, data_dir, node_id=node_id, worker=InlineDisk)
-    async with AsyncExitStack() as stack:
+    async with AsyncExitStack() as signals, AsyncExitStack() as stack:
         try:
             machine = with_objects(KeyValues)
             machine.may_be_added = False  # a user's own state machine can still be added later
@@ -157,6 +158,8 @@ async def _serve_until_signal(
         await stack.enter_async_context(ticking(log))
         tasks = await stack.enter_async_context(asyncio.TaskGroup())
         removal = tasks.create_task(_stop_once_removed(log, stop, out))
+        # Only now, because startup may take long. It lasts until the node has stopped.
+        signals.enter_context(stop_on_signal(stop, log.world.disk))
         own_id, is_member = log.identity.node_id, log.node.log.is_member
         await _run_until(stop, own_id, cluster, out, is_member=is_member)
         removal.cancel()
@@ -176,8 +179,6 @@ async def _stop_once_removed(server: LogServer, stop: asyncio.Event, out: Output
 async def _run_until(
     stop: asyncio.Event, node_id: str, cluster: Cluster, out: Output, *, is_member: bool = True
 ) -> None:
-    for name in (signal.SIGTERM, signal.SIGINT):  # only now, because startup may take long
-        asyncio.get_running_loop().add_signal_handler(name, stop.set)
     _print(out, f"{node_id} of {cluster.name} listens at {cluster.bind(node_id)}")
     if not is_member:
         _print(

@@ -197,11 +197,8 @@ class LogClient:
         targets = {node_id: str(address) for node_id, address in self._cluster.addresses.items()}
         first = self._first or self.rng.choice(list(targets))
         silence = SILENCE_TIMEOUTS * self._cluster.timing.window
-        self._loop, self._context, self._timer_at = (
-            asyncio.get_running_loop(),
-            copy_context(),
-            NEVER,
-        )
+        self._loop, self._context = asyncio.get_running_loop(), copy_context()
+        self._timer_at = NEVER
         self._caller = Caller(targets, first, pinned=self._pinned, silence=silence, rng=self.rng)
         self._perform()
         return self

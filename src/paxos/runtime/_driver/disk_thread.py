@@ -83,6 +83,9 @@ class DiskThread:
     on_hang: tuple[float, Callable[[], object]] = 0.0, bool
     """After how many seconds such a task counts as hung, and what another thread calls then."""
 
+    _watched_until = 0.0
+    """The thread wakes at this time to look for a hung save. After it, nobody would notice one."""
+
     def __init__(self, close: Callable[[], None], data_dir: Path) -> None:
         """Take ownership of the open store in `data_dir`, which `close` closes."""
         self._close_store = close
@@ -169,16 +172,24 @@ class DiskThread:
             now = self._loop.time()
             deadline = max(started, self._ended_at) + timeout  # a slow disk may have a backlog
             if now >= deadline:
-                hung = now - (self._busy_since or started)
-                raise SyncHungError(
-                    f"saving to {self.data_dir} has hung for {hung:.1f} seconds. Unacknowledged "
-                    "writes may be lost. Check the disk before you restart this node"
-                )
+                raise self._hung(now - (self._busy_since or started))
             with suppress(TimeoutError):
                 async with asyncio.timeout(deadline - now):
                     await self._closed.wait()
         if self._close_error is not None:
             raise self._close_error
+
+    def inline_hang(self, timeout: float) -> SyncHungError | None:
+        """Return an error if a task has blocked the event loop for that long. Thread-safe."""
+        with self._handoff:
+            seconds = perf_counter() - self._watched_until + self.on_hang[0]
+            return self._hung(seconds) if self.is_inline and seconds >= timeout else None
+
+    def _hung(self, seconds: float) -> SyncHungError:
+        return SyncHungError(
+            f"saving to {self.data_dir} has hung for {seconds:.1f} seconds. Unacknowledged "
+            "writes may be lost. Check the disk before you restart this node"
+        )
 
     def _run(self) -> None:
         while (task := self._next()) is not None:
@@ -214,9 +225,6 @@ class InlineDisk(DiskThread):
     a node. The other members notice the missing heartbeats, as they would if the process were
     paused. Clients would wait much longer, so the otherwise idle thread disconnects them.
     """
-
-    _watched_until = 0.0
-    """The thread wakes at this time to look for a hung save. After it, nobody would notice one."""
 
     def perform_soon(self, work: Callable[[], object], done: WhenDone) -> bool:
         """Run `work` on this thread. After a pause, use the other one, so that it starts to watch.

@@ -109,7 +109,7 @@ class AsyncioWorld(World[D], Generic[D, E]):
         self.tls = tls
         self._service = service
         self._hooks = hooks
-        self._disk, disk.on_hang = disk, (cluster.timing.window, self._connections.cut_off_clients)
+        self.disk, disk.on_hang = disk, (cluster.timing.window, self._connections.cut_off_clients)
         self._tasks = tasks
         self._loop = asyncio.get_running_loop()
         self._failure: asyncio.Future[None] = self._loop.create_future()
@@ -143,7 +143,7 @@ class AsyncioWorld(World[D], Generic[D, E]):
         if self.tls is not None:
             watching = watch_certificates(self._own, self.tls, partial(self._step_down, self.tls))
             self._watching.append(self._tasks.create_task(watching))
-        watching = self._alarms.watch_space(self._disk)
+        watching = self._alarms.watch_space(self.disk)
         self._watching.append(self._tasks.create_task(watching))
         self._perform()
 
@@ -261,7 +261,7 @@ class AsyncioWorld(World[D], Generic[D, E]):
             while (save := self._to_save) is not None:
                 self._to_save = None
                 work = partial(self._write, save.state)
-                if self._disk.perform_soon(work, partial(self._saved, save)):
+                if self.disk.perform_soon(work, partial(self._saved, save)):
                     self.peers.report_disk_soon()
                     perform(self._service, self, save)
         except Exception as error:  # noqa: BLE001 - raised where the server is awaited
@@ -305,14 +305,14 @@ class AsyncioWorld(World[D], Generic[D, E]):
 
     def save(self, save: Save[D]) -> bool:
         """Start a save on the disk thread. With a fast disk, defer it until after other effects."""
-        if self._disk.is_quick:
+        if self.disk.is_quick:
             self._to_save = save
         else:
             self._begin_save(save)
         return False
 
     def _begin_save(self, save: Save[D]) -> None:
-        self._disk.perform(partial(self._write, save.state), partial(self._saved, save))
+        self.disk.perform(partial(self._write, save.state), partial(self._saved, save))
 
     def _write(self, state: D) -> None:
         """Save a state on the disk thread, retrying while no file descriptor is free.
@@ -324,7 +324,7 @@ class AsyncioWorld(World[D], Generic[D, E]):
                 self._hooks.save(state)
                 return
             except NoHandleError as error:
-                if self.is_closed or self._disk.is_inline:
+                if self.is_closed or self.disk.is_inline:
                     raise
                 self._warn(f"{self._own}: waiting for a free file descriptor: {error}")
                 time.sleep(DESCRIPTOR_RETRY_DELAY)
@@ -333,7 +333,7 @@ class AsyncioWorld(World[D], Generic[D, E]):
         if self.is_closed:
             self.late_failure = self.late_failure or error
         elif error is None:
-            took = self._disk.took
+            took = self.disk.took
             self.peers.report_disk_soon()
             self._perform(save)
             if took > self._alarms.window:  # last, because the log handler may raise
@@ -354,11 +354,11 @@ class AsyncioWorld(World[D], Generic[D, E]):
         if self._to_save is not None:  # the save was requested before the job
             self._begin_save(self._to_save)
             self._to_save = None
-        self._disk.perform(partial(self._hooks.work, job), partial(self._worked, job))
+        self.disk.perform(partial(self._hooks.work, job), partial(self._worked, job))
 
     async def _restore(self, job: Restore[Any]) -> None:
         try:
-            result = await self._disk.run_blocking(job.perform, lambda _: None)
+            result = await self.disk.run_blocking(job.perform, lambda _: None)
         except Exception as error:  # noqa: BLE001 - the service handles it
             self._worked(job, None, error)
         else:

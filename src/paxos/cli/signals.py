@@ -1,0 +1,57 @@
+"""Stops `paxos node` on SIGTERM or SIGINT, even while a sync blocks its event loop."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import socket
+import threading
+from collections.abc import Generator
+from contextlib import contextmanager
+
+from paxos.cli.logs import log
+from paxos.cli.output import FAILED
+from paxos.runtime._driver.disk_thread import DiskThread
+from paxos.runtime._driver.loop import DISK_TIMEOUT
+
+SIGNALS = signal.SIGTERM, signal.SIGINT
+
+POLL_INTERVAL = 0.1
+"""Seconds between checks for a hung sync, once a signal has arrived."""
+
+
+@contextmanager
+def stop_on_signal(stop: asyncio.Event, disk: DiskThread) -> Generator[None]:
+    """Set `stop` on a signal. After that, exit the process if a sync hangs on the event loop.
+
+    A thread that waits for a disk runs no signal handlers. So this one blocks the signals, which
+    makes the kernel deliver them to another thread, and a watcher reads them from the wakeup fd.
+    """
+    loop, ended = asyncio.get_running_loop(), threading.Event()
+    reader, writer = socket.socketpair()
+
+    def watch() -> None:
+        if any(number[0] in SIGNALS for number in iter(lambda: reader.recv(1), b"")):
+            loop.call_soon_threadsafe(stop.set)
+        while not ended.wait(POLL_INTERVAL):
+            if error := disk.inline_hang(DISK_TIMEOUT):
+                log.error("%s", error)
+                os._exit(FAILED)  # as safe as a crash
+
+    for number in SIGNALS:
+        loop.add_signal_handler(number, stop.set)
+    writer.setblocking(False)
+    watcher = threading.Thread(target=watch, name="paxos signals", daemon=True)
+    watcher.start()
+    wakeup_fd = signal.set_wakeup_fd(writer.fileno())
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, SIGNALS)
+    try:
+        yield
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+        signal.set_wakeup_fd(wakeup_fd)
+        ended.set()
+        writer.close()
+        watcher.join()
+        reader.close()
