@@ -247,6 +247,14 @@ def test_a_large_command_waits_longer_for_an_overloaded_node():
     assert delays == pytest.approx([0.01, 0.17])
 
 
+def test_a_large_query_waits_longer_for_an_overloaded_node():
+    made = caller()
+    made.begin(PendingOperation(Ask(0, bytes(256 << 10), stale=False), changes=False))
+    (sent,) = sent_by(made, 0.0)
+    made.heard(Overloaded(sent.number), 0.0)
+    assert made.deadline == pytest.approx(0.17)
+
+
 def test_a_silent_node_is_left():
     made = caller()
     made.begin(query())

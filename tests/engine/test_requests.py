@@ -156,6 +156,14 @@ def test_a_request_beyond_the_pending_limit_is_refused_as_overloaded():
     assert replies(node) == [Overloaded(2), Overloaded(3)]
 
 
+def test_large_queries_count_toward_the_pending_limit_by_their_size():
+    node = Node()
+    for number in range(1, 130):
+        ask(node, Ask(0, bytes(256 << 10), False), number)
+    ask(node, Ask(0, Ledger.count.call("tea").payload, False), 130)
+    assert [it.number for it in replies(node) if isinstance(it, Overloaded)] == [128, 129]
+
+
 def test_two_runs_of_a_node_number_their_reads_apart():
     """A late answer to a read of the last run would be taken for one to a read of this run."""
     one, other = next(read_numbers(0.25)), next(read_numbers(0.5))

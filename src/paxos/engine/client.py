@@ -47,7 +47,7 @@ RETRY_DELAY = 0.02
 MAX_RETRY_DELAY = 0.5
 
 RETRY_BYTES = 16 << 10
-"""A refused command waits one more delay per this many bytes, because resending it adds load."""
+"""A refused request waits one more delay per this many bytes, because resending it adds load."""
 
 MEMBERS_INTERVAL = 60.0
 """Seconds between refreshes of the member list."""
@@ -375,7 +375,8 @@ class Caller:
 
     def _send_later(self, operation: PendingOperation, now: float) -> None:
         operation.refused("the leader is overloaded", Problem.OVERLOADED)
-        weight = 1 + len(operation.command or b"") // RETRY_BYTES
+        query: bytes = getattr(operation.call, "query", b"")
+        weight = 1 + len(operation.command or query) // RETRY_BYTES
         operation.again_at = now + weight * self._jittered_delay()
 
     def _end(self, operation: PendingOperation) -> None:

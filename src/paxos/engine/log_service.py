@@ -468,8 +468,8 @@ class LogService(Generic[M]):
         if is_stale and not self._snapshot.is_gathering:
             self._requests.answer(query)
             return
-        without_read_point = len(self._reading.waiting) + sum(map(len, self._reads.values()))
-        if self._requests.waiting + without_read_point >= self._max_waiting:
+        without_read_point = [self._reading.waiting, *self._reads.values()]
+        if self._requests.waiting_before(query, without_read_point) >= self._max_waiting:
             self._reply(query.client, Overloaded(query.number))
         elif is_stale:
             # A query may change the state temporarily, which would corrupt the snapshot.

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from heapq import heappop, heappush
+from itertools import chain
 from typing import Any, Generic, TypeVar
 
 from paxos.engine.events import Client, Note, Outbox
@@ -22,7 +23,7 @@ MAX_BATCH_DELAY = 0.004
 """The maximum seconds that a request waits for its batch to fill. A lone client never waits."""
 
 REQUEST_BYTES = 4096
-"""Every this many bytes of pending commands count as one more request, which bounds memory."""
+"""Every this many bytes of pending requests count as one more request, which bounds memory."""
 
 T = TypeVar("T")
 
@@ -109,6 +110,17 @@ class PendingRequests:
     def waiting(self) -> int:
         """The number of pending requests. Large commands count several times."""
         return len(self._commands) + len(self._queries) + self._bytes // REQUEST_BYTES
+
+    def waiting_before(self, query: Query, batches: list[list[Query]]) -> int:
+        """Return `waiting`, plus the queries of these batches, which have no read point yet.
+
+        Large queries count several times too, but only against a large `query`: summing is slow.
+        """
+        count = self.waiting + sum(map(len, batches))
+        if len(query.payload) < REQUEST_BYTES:
+            return count
+        queries = chain((it for _, _, it in self._queries), *batches)
+        return count + sum(len(it.payload) for it in queries) // REQUEST_BYTES
 
     def wait_for(self, request: bytes, client: Client, number: int) -> bool:
         """Reply to this client once the request is applied. Return False for a duplicate."""
