@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from dataclasses import dataclass
+from itertools import count
 
 import pytest
 
@@ -13,6 +14,10 @@ from paxos.proof.scenario.happenings import Commanded
 from paxos.proof.sim.claims import Verdicts
 from paxos.proof.sim.log.activity import AppliedCall
 from paxos.proof.sim.log.locks import LockChecker
+from paxos.proof.sim.log.plan import LogSimOptions, draw_log_plan
+from paxos.proof.sim.log.programs import Program
+from paxos.proof.sim.log.workloads import operation_of
+from paxos.proof.sim.outcome import simulate
 from paxos.proof.sim.timeline import Timeline
 from paxos.state_machine.sessions import Outcome, Verdict
 
@@ -96,6 +101,15 @@ def test_a_holder_whose_clock_is_slower_than_a_nodes_has_no_guarantee(ahead: flo
     assert court.broken == ([] if ahead else ["locks-exclude"])
 
 
+@pytest.mark.parametrize("rate", [0.6, 1.0])
+@pytest.mark.parametrize("token", [1, 3])
+def test_only_a_slow_clock_excuses_entering_after_a_successor(token: int, rate: float) -> None:
+    court = Court()
+    court.checker.enters(Held(2))
+    court.checker.enters(Held(token, rate=rate))
+    assert court.broken == ([] if (token, rate) == (1, 0.6) else ["locks-exclude"])
+
+
 def test_two_locks_have_two_tokens() -> None:
     court = Court()
     court.checker.enters(Held(1))
@@ -121,3 +135,22 @@ def test_a_write_with_an_old_token_fails_in_the_log() -> None:
     assert court.verdicts.reached == {"old-tokens-fail"}
     court.write(token=1)
     assert court.broken == ["old-tokens-fail"]
+
+
+@pytest.mark.long
+def test_a_backlog_of_writes_does_not_starve_a_client_on_a_lossy_connection(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    stop, stopped = Program.stop, []
+
+    def stop_with_backlog(program: Program) -> None:
+        for _ in range(100):
+            program.line.begin(operation_of(Objects.release.call(1, 1)))
+        stop(program)
+        stopped.append(program)
+
+    monkeypatch.setattr(Program, "stop", stop_with_backlog)
+    plans = (draw_log_plan(seed, LogSimOptions()) for seed in count())
+    seed = next(plan.seed for plan in plans if plan.sharing and plan.profile.loss == 0.1)
+    assert not simulate(seed, LogSimOptions()).broken, f"seed {seed}"
+    assert stopped

@@ -106,18 +106,30 @@ class ClientTransport:
         self._caller = calls.plan.cluster.breakage.part(Caller)(
             addresses, rng.choice(members), pinned=False, silence=self._profile.silence, rng=rng
         )
-        self._callbacks: dict[PendingOperation, Action] = {}
+        self._callbacks: dict[PendingOperation, Action | None] = {}
         self._connection: ClientConnection | None = None
         self._wakes_at = math.inf
         self._is_closed = False
 
     def begin(self, operation: PendingOperation, ended: Action | None = None) -> None:
-        """Start an operation. `ended` is called when the operation completes or times out."""
+        """Start an operation. `ended` is called when the operation completes or times out.
+
+        Without `ended`, it has no timeout, so that it may take effect long after it was started.
+        """
+        self._callbacks[operation] = ended
         if ended is not None:
-            self._callbacks[operation] = ended
             self._time.put_in(self._profile.timeout, self._give_up, operation)
         self._caller.begin(operation)
         self._perform()
+
+    def time_out_backlog(self) -> None:
+        """Abandon the pending operations that have no timeout.
+
+        Each new connection resends them all, and each call may break it. So with a few dozen of
+        them, no connection would last until a reply. A real client's calls time out instead.
+        """
+        for operation in [it for it, ended in self._callbacks.items() if ended is None]:
+            self._give_up(operation)
 
     def _give_up(self, operation: PendingOperation) -> None:
         """Abandon an operation. Its `problem` then says whether it may have taken effect."""
@@ -127,8 +139,8 @@ class ClientTransport:
             self._end(operation)
 
     def _end(self, operation: PendingOperation) -> None:
-        if operation in self._callbacks:
-            self._callbacks.pop(operation)()
+        if ended := self._callbacks.pop(operation, None):
+            ended()
 
     def close(self) -> None:
         """Close the connection without notice, as when the client process dies."""

@@ -75,7 +75,9 @@ class LockChecker:
             sentence = f"token {token} was granted twice, for {first.lock!r} and {lock!r}"
             self._verdicts.report("tokens-rise", sentence)
         others = [other for other in self._inside[lock] if other.is_held()]
-        together = [holding, *filter(self._may_rely_on, others)]
+        # With a slow clock, it may enter after its lease has expired and others have succeeded it.
+        below = math.inf if self._may_rely_on(holding) else token
+        together = [holding, *(it for it in others if self._may_rely_on(it) and it.token < below)]
         if len(together) > min(it.limit for it in together):
             tokens = " and ".join(f"token {it.token}" for it in together)
             self._verdicts.report("locks-exclude", f"{lock!r} is held with {tokens}")

@@ -138,6 +138,7 @@ class Program:
     def stop(self) -> None:
         """Release all locks, and stop requesting new ones."""
         self.is_stopped, self._paused_until = True, 0.0
+        self.line.time_out_backlog()
         for block in self._blocks:
             block.leave_at = -NEVER
 
