@@ -144,6 +144,22 @@ def test_a_forced_release_kills_the_command_and_its_children(url: str, capsys) -
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("kill", [os.kill, os.killpg])
+@pytest.mark.parametrize("trap", ["", "trap '' TERM;"])
+@pytest.mark.usefixtures("url")
+def test_the_command_and_its_children_do_not_outlive_a_killed_holder(trap: str, kill: Any) -> None:
+    """The output ends only when all of them are gone."""
+    script = f"{trap} trap 'echo forwarded' USR1; sleep 100 & echo ready; wait; sleep 100"
+    with started(*PAXOS, "lock", "x", "--", "sh", "-c", script, process_group=0) as holder:
+        assert holder.stdout.readline() == "ready\n"
+        holder.send_signal(signal.SIGUSR1)  # is forwarded only once the watchdog has its target
+        assert holder.stdout.readline() == "forwarded\n"
+        kill(holder.pid, signal.SIGKILL)
+        holder.communicate(timeout=30)
+        assert holder.returncode == -signal.SIGKILL
+
+
+@pytest.mark.long
 @pytest.mark.usefixtures("url")
 def test_the_command_can_read_from_a_terminal() -> None:
     ours, theirs = pty.openpty()

@@ -8,11 +8,12 @@ import os
 import shutil
 import signal
 import socket
-import subprocess
 import sys
 import time
-from contextlib import suppress
-from typing import Final
+from collections.abc import Generator
+from contextlib import contextmanager, suppress
+from subprocess import DEVNULL, PIPE, Popen
+from typing import IO, Final, cast
 
 from paxos.cli.client import read_log_cluster, run_request
 from paxos.cli.output import FAILED, OK, Answer, Output
@@ -30,6 +31,11 @@ FORWARDED: Final = ("SIGHUP", "SIGINT", "SIGQUIT", "SIGTERM", "SIGUSR1", "SIGUSR
 
 KILL_AFTER: Final = 1.5
 """Seconds from SIGTERM to SIGKILL. An expired lock passes on after 2 seconds at the earliest."""
+
+WATCHDOG: Final = f"""import os, signal, sys, time
+for target in map(int, sys.stdin.readlines()):
+    os.kill(target, signal.SIGTERM), time.sleep({KILL_AFTER}), os.kill(target, signal.SIGKILL)"""
+"""Terminates the command when its input ends, which happens even if `paxos lock` gets SIGKILL."""
 
 
 def locks(options: argparse.Namespace, out: Output) -> Answer:
@@ -100,7 +106,8 @@ async def _run_locked(options: argparse.Namespace) -> Answer:
         if options.once_per and not await _claim_period(cluster, options.name, options.once_per):
             return OK, {"ran": False}
         async with cluster.lock(options.name, timeout=options.timeout) as held:
-            status = await _run(options, held.fencing_token)
+            with _watchdog() as watchdog:
+                status = await _run(options, held.fencing_token, watchdog)
     return status, {"ran": True, "status": status, "fencing_token": held.fencing_token}
 
 
@@ -110,7 +117,18 @@ async def _claim_period(cluster: ObjectCluster, name: str, period: float) -> boo
     return await runs.compare_and_set(int(time.time() // period), None, owner, ttl=2 * period)
 
 
-async def _run(options: argparse.Namespace, token: int) -> int:
+@contextmanager
+def _watchdog() -> Generator[IO[bytes]]:
+    """Run `WATCHDOG` out of reach of our signals, and yield its input: the target for `kill`."""
+    command = sys.executable, "-ISc", WATCHDOG
+    with Popen(command, bufsize=0, stdin=PIPE, stderr=DEVNULL, process_group=0) as it:  # noqa: S603 - our own script
+        try:
+            yield cast("IO[bytes]", it.stdin)
+        finally:
+            it.kill()
+
+
+async def _run(options: argparse.Namespace, token: int, watchdog: IO[bytes]) -> int:
     """Run the command, and return its status as a shell would. A cancellation terminates it.
 
     It gets a process group, so that signals reach its children too. But only the foreground group
@@ -128,12 +146,14 @@ async def _run(options: argparse.Namespace, token: int) -> int:
     for number in (signal.Signals[name] for name in FORWARDED):
         if signal.getsignal(number) is not signal.SIG_IGN:  # as under nohup
             loop.add_signal_handler(number, send, number)
-    child = subprocess.Popen(  # noqa: ASYNC220, S603 - no handler may run before `child` is set
+    child = Popen(  # noqa: ASYNC220, S603 - no handler may run before `child` is set
         options.program,
         env=os.environ | {"PAXOS_FENCING_TOKEN": str(token)},
         stdout=sys.stderr if options.json else None,
         process_group=0 if has_group else None,
     )
+    with suppress(BrokenPipeError):  # the command must be awaited even if the watchdog is gone
+        watchdog.write(b"%d" % (-child.pid if has_group else child.pid))
     exited = loop.run_in_executor(None, child.wait)
     try:
         status = await asyncio.shield(exited)
