@@ -10,7 +10,8 @@ import socket
 import threading
 from contextlib import AsyncExitStack, suppress
 from datetime import timedelta
-from itertools import permutations
+from functools import partial, wraps
+from itertools import permutations, product
 from typing import Any
 
 import pytest
@@ -33,6 +34,7 @@ BLOCKS = {
     "read": lambda cluster, **options: cluster.rwlock("x").read(**options),
     "write": lambda cluster, **options: cluster.rwlock("x").write(**options),
 }
+NEED_ARGUMENTS = lambda _held: None, lambda *, error: error, threading.Event.set, [].append
 
 
 async def enter(block: Any) -> None:
@@ -132,6 +134,16 @@ async def test_on_lost_may_be_a_coroutine_function(local: AsyncLocalCluster) -> 
     assert await losses.get() == 1
 
 
+@on_local_nodes
+async def test_on_lost_must_be_callable_without_arguments(local: AsyncLocalCluster) -> None:
+    decorated = wraps(NEED_ARGUMENTS[0])(lambda: None)
+    for on_lost in (print, dict, os.getpid, decorated, lambda _held=None: None, partial(abs, 1)):
+        await enter(local.lock("x", on_lost=on_lost))
+    for make, on_lost in product(BLOCKS.values(), NEED_ARGUMENTS):
+        with pytest.raises(MisuseError, match="without arguments: missing a required"):
+            await enter(make(local, on_lost=on_lost))
+
+
 def test_an_exception_in_on_lost_is_logged(caplog: pytest.LogCaptureFixture) -> None:
     async def lose(local: AsyncLocalCluster) -> None:
         async with local.connect("holder", session_ttl=2) as holder:
@@ -179,7 +191,7 @@ def test_bad_arguments_are_refused_and_change_nothing() -> None:
             with pytest.raises(MisuseError, match="`limit`"):
                 local.semaphore("x", limit=limit)
         for kind, make in BLOCKS.items():
-            for on_lost in (1, "stop", callback):
+            for on_lost in (1, "stop", callback, *NEED_ARGUMENTS):
                 with pytest.raises(MisuseError, match="`on_lost`"):
                     make(local, on_lost=on_lost).__enter__()
             for timeout in ["1"] if kind in {"lock", "lead"} else ["1", -1, True, math.nan]:

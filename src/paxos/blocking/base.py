@@ -12,6 +12,7 @@ from typing import Any, Never, Self, TypeVar, get_args
 from paxos.blocking.loop_thread import LoopThread
 from paxos.blocking.portal import Portal, ThreadBlock
 from paxos.errors import MisuseError
+from paxos.objects.locks import check_on_lost
 
 T = TypeVar("T")
 B = TypeVar("B", bound="Blocking")
@@ -78,7 +79,8 @@ class Blocking:
         """Return the block of a lock. `on_lost` gets a thread, so that it may call the cluster."""
         if iscoroutinefunction(on_lost):
             raise MisuseError("`on_lost` runs in a thread here: define it without `async`")
-        callback = partial(self._thread.spawn, on_lost) if callable(on_lost) else on_lost
+        check_on_lost(on_lost)
+        callback = partial(self._thread.spawn, on_lost) if callable(on_lost) else None
         return self._block(make(*args, on_lost=callback, **options))
 
     def _call(self, function: Callable[[], T]) -> T:

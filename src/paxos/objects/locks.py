@@ -12,7 +12,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
-from inspect import isawaitable
+from inspect import isawaitable, signature
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
 from paxos._compat import compatible
@@ -125,8 +125,7 @@ class Locks:
         check_text("the name of a lock", lock)
         check_text("a note", note)
         self._cluster.marked(claim_of(lock, note, terms, LARGEST, LARGEST))  # check the size
-        if on_lost is not None and not callable(on_lost):
-            raise MisuseError(f"`on_lost` must be a function without arguments: {on_lost!r:.100}")
+        check_on_lost(on_lost)
         self._check_usable()
         if timeout is not None and (terms != PLAIN or isinstance(timeout, timedelta)):
             timeout = milliseconds("timeout", timeout, may_be_zero=True) / 1000
@@ -484,6 +483,18 @@ class Locks:
         changed = await self._cluster.read_when_changed(call, self._polled)
         self._polled = self._polled if changed is None else changed
         return None if self._polled is None else call.decode(self._polled)
+
+
+def check_on_lost(on_lost: Any) -> None:
+    """Refuse a callback now that would otherwise fail just when it is needed."""
+    try:
+        with suppress(ValueError):  # some built-in functions have no signature
+            if on_lost is not None:
+                signature(on_lost, follow_wrapped=False).bind()  # a decorator may add arguments
+    except TypeError as error:
+        raise MisuseError(
+            f"`on_lost` must be a function without arguments: {error!s:.99}"
+        ) from None
 
 
 async def _call_back(on_lost: Callable[[], object]) -> None:
