@@ -1,7 +1,6 @@
 """Which process holds which lock. Operators read this, and no grant depends on it."""
 
-from itertools import islice  # no future annotations: evaluating strings slows the import
-
+# No future annotations: evaluating strings slows the import.
 from paxos.objects._machine.leases import QUEUE, LeaseStore
 from paxos.objects._machine.store import new_query, size_of
 from paxos.objects.records import Contender, LockInfo, QueuedClaim
@@ -26,9 +25,8 @@ class ProcessStore(LeaseStore):
 
         The order is reversed, for the same reason as in `page`.
         """
-        end = len(self.locks) if end is None else min(end, len(self.locks))
-        names = islice(reversed(self.locks), len(self.locks) - end, None)
-        page = self._page(map(self._described, islice(names, self.page_items)))
+        end, names = self._names_before(end, self.locks)
+        page = self._page(map(self._described, names))
         return end - len(page), [lock for lock in page if not lock.name.startswith(QUEUE)]
 
     def _described(self, name: str) -> tuple[int, LockInfo]:

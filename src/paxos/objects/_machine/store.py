@@ -159,9 +159,8 @@ class ObjectStore(TypedStateMachine):
     @new_query
     def catalog(self, end: int | None) -> tuple[int, list[ObjectInfo]]:
         """Return the next `end`, and a page of the first `end` objects. See `page`."""
-        end = len(self.objects) if end is None else min(end, len(self.objects))
-        names = islice(reversed(self.objects), len(self.objects) - end, None)
-        found = ((name, self.objects[name]) for name in islice(names, self.page_items))
+        end, names = self._names_before(end, self.objects)
+        found = ((name, self.objects[name]) for name in names)
         infos = (ObjectInfo(name, it.kind, len(it.entries)) for name, it in found)
         page = self._page((size_of(it.name + it.type, None, None), it) for it in infos)
         return end - len(page), page
@@ -278,6 +277,11 @@ class ObjectStore(TypedStateMachine):
             for it in islice(entries, self.page_items)
         )
         return len(page), [*filter(None, page)]
+
+    def _names_before(self, end: int | None, named: dict[str, T]) -> tuple[int, Iterable[str]]:
+        """Limit `end` to the number of names. Return it, and a page of names backward from it."""
+        skipped = 0 if end is None else max(len(named) - end, 0)
+        return len(named) - skipped, islice(reversed(named), skipped, skipped + self.page_items)
 
     def _page(self, items: Iterable[tuple[int, T]]) -> list[T]:
         """Take as many (size, item) pairs as fit into one result, but at least one."""
