@@ -1,4 +1,4 @@
-"""`python -m paxos` is the command `paxos`."""
+"""Runs the `paxos` command as `python -m paxos`."""
 
 import sys
 

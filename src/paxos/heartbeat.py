@@ -77,7 +77,7 @@ from paxos.quorum import Quorums
 NEVER = float("inf")
 
 MAX_DOUBLINGS = 6
-"""The backoff stops growing at 64 times its initial length, which outlasts most partitions."""
+"""The backoff stops growing at 64 times its initial length, longer than most partitions last."""
 
 MAX_CHALLENGE_WINDOWS = 7
 """A challenge times out after one window, plus one for each failure, up to this many. Two syncs of
@@ -123,7 +123,7 @@ class Timing:
 
 
 class Stance(enum.Enum):
-    """A node's role in leader election: see the table at the top of this module."""
+    """A node's role in leader election. The module docstring lists the transitions."""
 
     FOLLOWING = "following"
     ASKING = "asking"
@@ -132,7 +132,7 @@ class Stance(enum.Enum):
 
 
 class Leader(NamedTuple):
-    """The leader that a node follows (perhaps itself), since when, and when that expires."""
+    """The leader that a node follows (possibly itself), and the period for which it does so."""
 
     ballot: ProposalID
     since: float
@@ -143,7 +143,7 @@ NOBODY = Leader(NO_PROPOSAL, since=NEVER, until=NEVER)
 
 
 class Reaction(NamedTuple):
-    """The next `Heartbeats`, messages to send, and whether to start, repeat or end the ballot."""
+    """The result of an election step: the next state, messages, and an action for the ballot."""
 
     heartbeats: Heartbeats
     to_members: Heartbeat | None = None
@@ -154,26 +154,28 @@ class Reaction(NamedTuple):
 
 
 class Heartbeats(Immutable):
-    """This node's view of who leads. It is immutable: each method returns the next state."""
+    """This node's leader election state. It is immutable: each method returns the next state."""
 
     node_id: str
     quorums: Quorums
     timing: Timing
 
     waits_until: float
-    """When this stance times out: then a follower asks, and a challenger or leader gives up."""
+    """When the current stance times out. A follower then starts a pre-vote, and a challenger or
+    leader abandons its ballot.
+    """
 
     stance: Stance = Stance.FOLLOWING
     followed: Leader = NOBODY
 
     ballot: ProposalID = NO_PROPOSAL
-    """The ballot with which it challenges or leads."""
+    """The ballot that this node is running as a challenger or leader."""
 
     heard: Heartbeat = Heartbeat(NO_PROPOSAL, -NEVER)
-    """The latest heartbeat of the last leader followed. Older ones are ignored as duplicates."""
+    """The latest heartbeat from the most recent leader. Older ones are ignored as duplicates."""
 
     round_at: float = NEVER
-    """When to retransmit this stance's message."""
+    """When to retransmit the heartbeat or Prepare of the current stance."""
 
     answers: tuple[tuple[str, float], ...] = ()
     """The members that agreed (sorted), and when each reply expires. That is one window after the
@@ -209,7 +211,7 @@ class Heartbeats(Immutable):
 
     @property
     def leads(self) -> bool:
-        """Whether this node leads, as far as it knows."""
+        """Whether this node believes that it is the leader."""
         return self.stance is Stance.LEADING
 
     def follows(self, now: float) -> ProposalID:
@@ -234,7 +236,7 @@ class Heartbeats(Immutable):
     # Ask, challenge, lead.
 
     def ask(self, now: float) -> Reaction:
-        """Ask all members "may I lead?", unless there is a leader or the disk hangs."""
+        """Start a pre-vote, unless there is a live leader or the disk is hung."""
         if self.stance is not Stance.FOLLOWING or self.follows(now) != NO_PROPOSAL:
             return Reaction(self)
         if now >= self.persist_due:
@@ -242,9 +244,10 @@ class Heartbeats(Immutable):
         return self._turn(Stance.ASKING, NEVER, followed=NOBODY)._round(now)
 
     def receive_answer(self, sender: str, answer: HeartbeatAnswer, now: float) -> Reaction:
-        """Count a reply. A leader counts its followers; an asking node, the leaderless members.
+        """Count a heartbeat reply.
 
-        An asking node starts a ballot once it has quorums of both phases.
+        A leader counts its followers. A node in a pre-vote counts the members that have no leader,
+        and starts a ballot once they form quorums of both phases.
         """
         until = answer.round + self.timing.window
         is_asking = self.stance is Stance.ASKING
@@ -275,9 +278,9 @@ class Heartbeats(Immutable):
         return replace(self, answers=tuple(sorted(answers.items())), waits_until=waits_until)
 
     def challenge(self, now: float) -> Reaction:
-        """Start a ballot, because quorums allow it or the leader transfers its leadership.
+        """Start a ballot, after a successful pre-vote or a leadership transfer.
 
-        Do nothing while the disk hangs, because the Prepare would be sent too late to be useful.
+        Do nothing while the disk is hung, because the Prepare would be sent too late to be useful.
         """
         if now >= self.persist_due:
             return Reaction(self)
@@ -288,7 +291,7 @@ class Heartbeats(Immutable):
         return challenger._round(now)._replace(challenge=True)
 
     def take_over(self, now: float) -> Reaction:
-        """Start a ballot without asking, because the leader of a log transfers its leadership."""
+        """Start a ballot without a pre-vote, because the leader is transferring leadership here."""
         return self.challenge(now) if self.stance is Stance.FOLLOWING else Reaction(self)
 
     def lead(self, now: float) -> Reaction:
@@ -299,7 +302,7 @@ class Heartbeats(Immutable):
         return leading.count(followers)._round(now)
 
     def end_ballot(self, reason: str, now: float) -> Reaction:
-        """Stop leading or challenging, and back off for longer than last time."""
+        """Abandon the current ballot, and back off for longer than last time."""
         attempt = self.attempt + 1
         until = now + self.disk_lag + self.timing.delay(self.node_id, attempt)
         return Reaction(self.hold_back(until, followed=NOBODY, attempt=attempt), ended=reason)
@@ -348,10 +351,10 @@ class Heartbeats(Immutable):
         return self.hold_back(now + self.timing.window + self.disk_lag + delay)
 
     def ignores(self, prepare: ProposalID, now: float) -> bool:
-        """Whether to ignore a Prepare: it is from our own ended ballot, or a leader is established.
+        """Whether to ignore a Prepare, because its ballot has ended or a leader is established.
 
-        A slow network or a hung disk may delay a Prepare until it is useless. But while a leader is
-        new, the Prepare comes from a competing proposer, and the higher ballot should win.
+        A slow network or a hung disk may delay a Prepare until it is useless. But while the leader
+        is new, a Prepare comes from a competing proposer, and the higher ballot should win.
         """
         if prepare.node_id == self.node_id:
             return prepare != self.ballot
@@ -363,7 +366,7 @@ class Heartbeats(Immutable):
         return self._turn(Stance.FOLLOWING, until, ballot=NO_PROPOSAL, **changes)
 
     def persist_began(self, now: float) -> Self:
-        """Expect the disk to be done within one window, or later if it has been slow."""
+        """Set the deadline for a persist: one election timeout, or more on a slow disk."""
         return replace(self, persist_due=now + self.timing.window + self.disk_lag)
 
     def persist_ended(self, now: float = -NEVER) -> Self:
@@ -381,13 +384,13 @@ class Heartbeats(Immutable):
         return replace(self, persist_due=NEVER, disk_lag=lag if lag > window else 0.0)
 
     def _turn(self, stance: Stance, waits_until: float, **changes: Any) -> Self:
-        """Change the stance. Earlier answers no longer count, and no round is scheduled."""
+        """Change the stance, discard earlier replies, and cancel the next heartbeat round."""
         return replace(
             self, stance=stance, waits_until=waits_until, answers=(), round_at=NEVER, **changes
         )
 
     def _round(self, now: float, *, send_again: bool = False) -> Reaction:
-        """Send this stance's heartbeat to all members, and schedule the next round."""
+        """Send a heartbeat to all members, and schedule the next round."""
         question = None if self.stance is Stance.CHALLENGING else Heartbeat(self.ballot, now)
         state = replace(self, round_at=now + self.timing.interval)
         return Reaction(state, question, send_again=send_again)
@@ -397,7 +400,7 @@ Envelopes: TypeAlias = tuple[Envelope[Any], ...]
 
 
 class _Contender(Protocol):
-    """A `Node` or a log. `Node` documents these methods."""
+    """The interface that leader election needs from a `Node` or a log. See `Node` for details."""
 
     @property
     def promised(self) -> ProposalID: ...
@@ -418,7 +421,7 @@ LeadershipEvent: TypeAlias = LeadershipLost | LeadershipAcquired | LeaderChanged
 def consequence(
     before: _Contender, after: _Contender, heartbeats: Heartbeats, now: float
 ) -> Reaction:
-    """Return the reaction to a contender's step: to a new promise, or a ballot won or lost."""
+    """Update the election state after the node made a promise, or won or lost a ballot."""
     if after.promised > before.promised:
         heartbeats = heartbeats.receive_prepare(after.promised, now)
     if after.phase is before.phase:
@@ -431,7 +434,7 @@ def consequence(
 def carry_out(
     reaction: Reaction, contender: Contending
 ) -> tuple[Contending, Heartbeats, Envelopes]:
-    """Apply a reaction to a contender. Returns the next state of both, and the messages to send."""
+    """Apply a `Reaction` to a node. Return the next node and election states, and the messages."""
     heartbeats = reaction.heartbeats
     messages: Envelopes = ()
     if reaction.to_members is not None:
@@ -451,7 +454,7 @@ def carry_out(
 def changes(
     before: Heartbeats, after: Heartbeats, ended: str | None
 ) -> tuple[LeadershipEvent, ...]:
-    """Report leadership lost or acquired, then a change of leaders."""
+    """Return the events for a change of leadership: lost or acquired first, then the new leader."""
     events: tuple[LeadershipEvent, ...] = ()
     if before.leads and not after.leads:
         events += (LeadershipLost(before.ballot, ended or "it begins a higher ballot"),)
@@ -569,7 +572,7 @@ class HeartbeatNode(Immutable, Generic[V]):
         return self._react(reaction, Step(node, messages))
 
     def _receive_answer(self, sender: str, message: HeartbeatAnswer, now: float) -> Step[Self, V]:
-        """Count a reply. If it names a leader, an asking node forwards its value to the sender."""
+        """Count a reply. If it names a leader in a pre-vote, forward our value to the sender."""
         reaction = self.heartbeats.receive_answer(sender, message, now)
         is_told = message.follows != NO_PROPOSAL and reaction.heartbeats.stance is Stance.ASKING
         messages = self._hand_on(sender) if is_told else ()
@@ -588,7 +591,7 @@ class HeartbeatNode(Immutable, Generic[V]):
         return tuple([each for other in others for each in self.node.to(other, Request(value))])
 
     def _take(self, step: Step[Node[V], V], now: float) -> Step[Self, V]:
-        """Apply the node's step, and its consequences for leadership unless a value is chosen."""
+        """Apply a node's step, and update the election state unless a value is chosen."""
         if step.node.chosen is not NOTHING_CHOSEN:
             return Step(replace(self, node=step.node), step.messages, step.events)
         return self._react(consequence(self.node, step.node, self.heartbeats, now), step)

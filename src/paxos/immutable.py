@@ -1,8 +1,8 @@
 """The base classes of messages, events and states.
 
-These are structs of msgspec, because a node spends most of its time on creating its next state, and
-a struct is created ten times faster than a frozen dataclass. The functions of `dataclasses` accept
-them, too.
+These are msgspec structs, because a node spends most of its time creating its next state, and
+creating a struct is ten times faster than creating a frozen dataclass. The functions in
+`dataclasses` accept them too.
 """
 
 from __future__ import annotations

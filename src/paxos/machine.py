@@ -79,8 +79,8 @@ S = TypeVar("S")
 def refuse_input(input: Never) -> NoReturn:
     """Raise `MisuseError` for an object that is not an input for this kind of node."""
     raise MisuseError(
-        f"{input!r} is not an input for this kind of node: put a message into its Envelope, and a"
-        " value into Propose"
+        f"{input!r} is not an input for this kind of node: wrap a message in an Envelope, and a "
+        "value in Propose"
     )
 
 
@@ -129,7 +129,7 @@ class Ready(Immutable, Generic[D, V], gc=True):
 
     events: tuple[Event[V], ...]
 
-    # The other effects are those of a service.
+    # The remaining effects are used only by services.
 
     replies: Sequence[tuple[Any, Any]] = ()
     """Pairs of client and reply. They report only chosen entries, so they need no persist."""
@@ -282,7 +282,9 @@ class Machine(Generic[N, D, V]):
             if self._stopped:
                 return
             if self._saving is None:
-                raise MisuseError("nothing is being persisted: call this once for each persist")
+                raise MisuseError(
+                    "nothing is being persisted: call persisted() once for each persist"
+                )
             self._saved, self._saving = self._saving, None
             self._now = self._now if now is None else max(self._now, now)
             self._step(PersistEnded())
@@ -383,7 +385,7 @@ def check_possible(value: object) -> None:
 
 
 def _newest(envelopes: tuple[Envelope[M], ...]) -> tuple[Envelope[M], ...]:
-    """Return the newer half of a full queue, and all messages of the node to itself."""
+    """Return the newer half of a full queue, plus all messages that the node sent to itself."""
     half = MAX_QUEUED // 2
     older, newer = envelopes[:half], envelopes[half:]
     return tuple(e for e in older if e.recipient == e.sender.node_id) + newer

@@ -84,7 +84,7 @@ class Proposal(Encodable, Generic[V]):
 
 
 class Absent(enum.Enum):
-    """Markers for "no value" and "no proposal". Never None, never falsy."""
+    """Markers for "no value" and "no proposal". They are truthy, and distinct from None."""
 
     NO_VALUE = "no value"
     NOTHING_ACCEPTED = "nothing accepted"
@@ -371,7 +371,7 @@ def _flaw_in_proposals(part: Any) -> str | None:
 
 @cache
 def _fields_with_proposals(kind: Any) -> list[tuple[str, bool]]:
-    """Return each field that holds a proposal ID or proposals, and whether it holds an ID."""
+    """Return each field that holds a proposal ID or proposals, and whether it is an ID field."""
     return [
         (f.name, f.type in (ProposalID, IDOrNone))
         for f in fields(kind)
@@ -380,10 +380,10 @@ def _fields_with_proposals(kind: Any) -> list[tuple[str, bool]]:
 
 
 class CompactIDs:
-    """Proposal IDs as plain integers that keep their order: number above, node index below.
+    """Packs proposal IDs into integers that sort in the same order.
 
-    The index is a node's place among the sorted node IDs, so every node must be given the same
-    members. `NO_PROPOSAL` is 0.
+    The high bits hold the number, and the low bits hold the node's index among the sorted node IDs.
+    Every node must therefore be given the same members. `NO_PROPOSAL` is 0.
 
     >>> compact = CompactIDs(["A", "B", "C"], bits=16)
     >>> compact.pack(ProposalID(5, "C"))

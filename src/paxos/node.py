@@ -61,10 +61,10 @@ class Acceptor(Immutable, Generic[V]):
     """
 
     promised: ProposalID = NO_PROPOSAL
-    """Invariant: it never decreases, and is at least the accepted ID, since accepting promises."""
+    """The highest promise. It never decreases, and is at least the ID of the accepted proposal."""
 
     accepted: Proposal[V] | NothingAccepted = NOTHING_ACCEPTED
-    """Invariant: its ID never decreases."""
+    """The latest accepted proposal. Its ID never decreases."""
 
     def receive_prepare(self, prepare: Prepare) -> tuple[Self, Promise[V] | Nack | None]:
         """Promise, unless a higher ID was promised (PMS 2.2, phase 1b).
@@ -236,7 +236,7 @@ class Learner(Immutable, Generic[V]):
     """
 
     chosen: Proposal[V] | NothingChosen = NOTHING_CHOSEN
-    """Invariant: once set, it stays."""
+    """The chosen proposal. Once set, it never changes."""
 
     def receive_accepted(self, sender: str, accepted: Accepted[V]) -> tuple[Self, Chosen[V] | None]:
         """Count a vote. A quorum of votes in one ballot chooses its value (PMS 2.2, 2.3).
@@ -366,7 +366,7 @@ class Node(Immutable, Generic[V]):
 
     @property
     def phase(self) -> Phase:
-        """The phase of that ballot."""
+        """The phase of this node's newest ballot."""
         return self.proposer.phase
 
     @property
@@ -382,7 +382,7 @@ class Node(Immutable, Generic[V]):
 
     @property
     def deadline(self) -> None:
-        """None: a bare node has no timers. See `heartbeat` for progress."""
+        """Always None, because a bare node has no timers. `HeartbeatNode` adds them."""
         return None
 
     def step(self, input: Input[V], now: float) -> Step[Self, V]:
@@ -536,7 +536,7 @@ class Node(Immutable, Generic[V]):
         return Step(self, self.to(late_comer, Chosen(self.chosen)))
 
     def _asked(self, sender: str, message: Prepare | Accept[V]) -> Step[Self, V]:
-        """Answer as an acceptor. After the decision, tell the proposer what was chosen."""
+        """Reply as an acceptor. If a value is already chosen, send the decision to the proposer."""
         if self.chosen is not NOTHING_CHOSEN:
             return self.tell(sender)
         reply: Message[V] | None
@@ -554,7 +554,7 @@ class Node(Immutable, Generic[V]):
         return Step(node, (), (BallotLost(nack.id, proposer.highest_seen),) if lost else ())
 
     def _tell_others(self, step: Step[Self, V], chosen: Chosen[V] | None) -> Step[Self, V]:
-        """Tell all other members the decision, if this node has just counted a quorum."""
+        """Send the decision to all other members, if this node has just counted a quorum."""
         if chosen is None:
             return step
         others = (member for member in self.quorums.members if member != self.node_id)

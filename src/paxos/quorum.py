@@ -26,13 +26,13 @@ class Quorums:
     """
 
     weights: tuple[tuple[str, int], ...]
-    """Sorted by member, so that nothing ever depends on the order of a set."""
+    """Each member and its weight, sorted by member so that iteration is deterministic."""
 
     phase1: int
-    """The weight of promises that makes a quorum."""
+    """The total weight of promises needed for a phase-1 quorum."""
 
     phase2: int
-    """The weight of votes in one ballot that makes a quorum: a value is then chosen."""
+    """The total weight of votes in one ballot needed to choose a value."""
 
     members: tuple[str, ...] = field(init=False, repr=False, compare=False)
     """The members, sorted."""
@@ -58,12 +58,12 @@ class Quorums:
 
     @classmethod
     def majority(cls, members: Iterable[str]) -> Self:
-        """More than half of the members, in both phases."""
+        """Return quorums that need more than half of the members in both phases."""
         return cls.weighted(_once_each(members))
 
     @classmethod
     def flexible(cls, members: Iterable[str], *, phase1: int, phase2: int) -> Self:
-        """Any `phase1` members for promises, any `phase2` members for votes."""
+        """Return quorums that need any `phase1` members to promise, and any `phase2` to vote."""
         return cls.weighted(_once_each(members), phase1=phase1, phase2=phase2)
 
     @classmethod
@@ -74,7 +74,7 @@ class Quorums:
         phase1: int | None = None,
         phase2: int | None = None,
     ) -> Self:
-        """Members with weighted votes. By default, a quorum has more than half of the weight."""
+        """Return quorums with weighted votes. By default, each needs over half of the weight."""
         more_than_half = sum(weights.values()) // 2 + 1
         return cls(
             tuple(sorted(weights.items())),

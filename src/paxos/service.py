@@ -19,7 +19,8 @@ from paxos.messages import Envelope
 __all__ = ["ClientService", "Save", "Service", "World", "perform"]
 
 ENOUGH_OUTPUTS = 256
-"""Collect the outputs before the next input once there are this many: a machine's queue is bounded.
+"""The number of pending outputs at which to call `ready` before the next input, because a machine's
+queue is bounded.
 """
 
 Envelopes: TypeAlias = Sequence[Envelope[Any]]
@@ -68,7 +69,7 @@ class ClientService(Service[I_contra, D], Protocol[I_contra, D]):
 
     @property
     def may_stop(self) -> bool:
-        """After `Stop`: whether the cluster no longer depends on this node's leadership."""
+        """Whether the node may exit after `Stop`, because it is no longer needed as the leader."""
         ...
 
     def give_up(self) -> None:
@@ -181,7 +182,7 @@ def _save(service: Service[Any, D], world: World[D], save: Save[D]) -> Save[D] |
 
 
 def _tell(world: World[Any], ready: Ready[Any, Any]) -> None:
-    """Perform the effects that no other node waits for."""
+    """Perform the effects that do not delay other nodes: events, replies, jobs and logging."""
     for job in ready.jobs:
         world.work(job)
     for recipient, part in ready.parts:

@@ -25,5 +25,5 @@ def test_an_envelope_is_written_as_ever(name: str) -> None:
 
 def test_a_value_above_the_bound_is_refused() -> None:
     data = envelope_to_json(ENVELOPES["request"])
-    with pytest.raises(MalformedError, match="a value of 7 bytes: at most 6 are allowed here"):
+    with pytest.raises(MalformedError, match="the value has 7 bytes, but at most 6 are allowed"):
         envelope_from_json(data, value_bytes=6)

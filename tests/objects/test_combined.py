@@ -52,7 +52,7 @@ def test_objects_are_unknown_until_the_log_activates_them() -> None:
 
 
 def test_code_without_objects_stops_when_they_are_activated() -> None:
-    with pytest.raises(OutdatedError, match="1 with objects 1, and this node's code knows 2"):
+    with pytest.raises(OutdatedError, match="1 with objects 1, but this node supports only 2"):
         apply_next(Replica(Inventory), OBJECTS)
 
 

@@ -113,5 +113,5 @@ async def test_a_machine_without_typed_methods_is_served(log_of_one: LogLoopback
 
 
 def test_a_name_that_does_not_fit_a_handshake_is_refused() -> None:
-    with pytest.raises(MisuseError, match="write a machine_name of 64 letters"):
+    with pytest.raises(MisuseError, match="set a machine_name of at most 64 characters"):
         name_of(type("M" * 65, (Orders,), {})())

@@ -126,10 +126,7 @@ class Careless(TypedStateMachine):
 
 def test_state_in_variables_of_the_module_is_warned_of():
     adding, answering = warnings_of(Careless)
-    assert (
-        "add changes the variable TOTALS of its module, which is not included in snapshots"
-        in adding
-    )
+    assert "add changes the module variable TOTALS, which is not included in snapshots" in adding
     assert "answer changes the variable answers" in answering
 
 

@@ -35,7 +35,7 @@ def test_each_command_has_its_outcome_in_order() -> None:
 def test_a_slot_that_is_not_the_next_is_refused(slot: int) -> None:
     replica = Replica(Journal)
     replica.apply(0, NO_OP)
-    with pytest.raises(MisuseError, match="slot 1 comes next"):
+    with pytest.raises(MisuseError, match="expected slot 1"):
         replica.apply(slot, NO_OP)
     replica.apply(1, NO_OP)
 
@@ -205,7 +205,7 @@ def test_code_that_is_too_old_for_the_log_stops_and_says_so() -> None:
     replica = Replica(Journal)
     entry = Commands((encode_request(ActivateVersion(2, 5)),))
     for _ in range(2):
-        with pytest.raises(OutdatedError, match="version 2, and this node's code knows 1"):
+        with pytest.raises(OutdatedError, match="version 2, but this node supports only 1"):
             replica.apply(0, entry)
     assert replica.applied_below == 0
 

@@ -65,7 +65,7 @@ def test_a_request_is_sent_again_with_the_same_sequence() -> None:
     sequence, data = client.request(b"x")
     assert client.encoded(sequence) == data
     client.receive(Outcome(ID, sequence, Verdict.ANSWERED))
-    with pytest.raises(MisuseError, match="not waiting"):
+    with pytest.raises(MisuseError, match="is not pending"):
         client.encoded(sequence)
 
 

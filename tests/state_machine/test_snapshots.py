@@ -204,7 +204,7 @@ def test_a_machine_that_cannot_restore_is_refused_and_the_old_one_stays() -> Non
     description, chunks = taken(filled())
     replica = Replica(Journal, limits=LIMITS)
     machine = replica.machine
-    with pytest.raises(SnapshotError, match="it cannot be restored"):
+    with pytest.raises(SnapshotError, match="the snapshot cannot be restored"):
         replica.restore(description, chunks)
     assert replica.machine is machine
 

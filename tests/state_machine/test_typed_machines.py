@@ -133,7 +133,7 @@ def test_a_restored_state_is_equal_and_in_the_same_order(count: int) -> None:
 
 def test_a_value_that_has_no_parts_comes_once() -> None:
     (*_, moved) = Inventory().snapshot()
-    with pytest.raises(TypeError, match="int has no parts"):
+    with pytest.raises(TypeError, match="int cannot be split into parts"):
         Inventory().restore([moved, moved])
 
 

@@ -72,7 +72,7 @@ def test_a_version_may_be_a_time(older: int) -> None:
 
 
 def test_a_nanosecond_timestamp_is_too_high_a_version_for_objects() -> None:
-    with pytest.raises(MisuseError, match="count from 1"):
+    with pytest.raises(MisuseError, match="number versions from 1"):
         version_of(1, 1704067200000000000)
 
 

@@ -299,7 +299,7 @@ def test_chunks_that_fail_leave_nothing_behind() -> None:
 def test_an_older_snapshot_does_not_replace_a_newer_one() -> None:
     store = opened(filled(10))
     store.save_snapshot(8, NEW_MEMBERS, [b"newer"])
-    with pytest.raises(MisuseError, match="keep it"):
+    with pytest.raises(MisuseError, match="the current one already covers"):
         store.save_snapshot(7, NEW_MEMBERS, [b"older"])
     assert store.snapshot is not None
     assert store.snapshot.chosen_below == 8

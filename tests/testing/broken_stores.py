@@ -315,7 +315,10 @@ class TakesAnEmptyFileForANewStore(ReplacingStore):
         return super().decoded(data) if data else b""
 
 
-@fails("test_a_lost_file_is_a_fault_or_costs_nothing", "All was lost, and open changed the disk")
+@fails(
+    "test_a_lost_file_is_a_fault_or_costs_nothing",
+    "The directory was missing, and open changed the disk",
+)
 class StartsAnewWithoutItsFolder(ReplacingStore):
     @classmethod
     def open(cls, disk: Disk, folder: Path) -> Self:

@@ -76,7 +76,7 @@ class Wire(Struct, array_like=True, forbid_unknown_fields=True, frozen=True, gc=
 
 
 class _Promise(Wire, tag="promise", frozen=True):
-    """A `Promise`. "Nothing accepted" is null."""
+    """The wire form of a `Promise`, in which null means that nothing was accepted."""
 
     id: ProposalID
     accepted: Proposal[Value] | None
@@ -227,7 +227,7 @@ def _envelope_of(wire: WireEnvelope[_WireMessage], value_bytes: int) -> Envelope
         case _:
             pass
     if size > value_bytes:
-        raise MalformedError(f"a value of {size} bytes: at most {value_bytes} are allowed here")
+        raise MalformedError(f"the value has {size} bytes, but at most {value_bytes} are allowed")
     return wire.opened(message)
 
 

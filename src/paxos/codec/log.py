@@ -83,7 +83,7 @@ def decode_envelope(data: bytes) -> Envelope[LogMessage[bytes]]:
     """Decode an envelope. Raises only `MalformedError`."""
     if len(data) > MAX_MESSAGE_BYTES:
         raise MalformedError(
-            f"a message of {len(data)} bytes: at most {MAX_MESSAGE_BYTES} are allowed"
+            f"the message has {len(data)} bytes, but at most {MAX_MESSAGE_BYTES} are allowed"
         )
     wire = decoded(_to_envelope, data)
     message = wire.message
@@ -141,7 +141,7 @@ def record_headers(batch: bytes) -> Iterator[RecordHeader]:
     at, end = 0, len(batch)
     while at < end:
         if end - at < RECORD_HEADER_BYTES:
-            raise MalformedError("a record is cut off in its header")
+            raise MalformedError("a record header is truncated")
         kind, length, number = _HEADER.unpack_from(batch, at)
         at += RECORD_HEADER_BYTES
         if not PROMISE <= kind <= CHOSEN or length > end - at or number > MAX_NUMBER:

@@ -104,7 +104,7 @@ class Disk(Protocol):
 
 LOCK_FILE = "lock"
 _HANDLES: set[int] = set()
-"""All handles that real disks have open in this process."""
+"""The handles that all `PosixDisk` instances in this process have open."""
 
 
 def _opened(handle: int) -> int:
@@ -416,11 +416,11 @@ class Guard:
 
     @property
     def is_usable(self) -> bool:
-        """Whether it is open, and no call has failed."""
+        """Whether the store is open, and no call has failed."""
         return not self._closed and self.failure is None
 
     def require_usable(self) -> None:
-        """Raise `MisuseError` once it is closed, `BrokenError` after a failure."""
+        """Raise `MisuseError` if the store is closed, or `BrokenError` after a failure."""
         if self._closed:
             raise MisuseError(f"this {self._name} is closed: open it again")
         if self.failure is not None:

@@ -60,7 +60,7 @@ class Manifest:
     """
 
     secret: bytes = field(repr=False)
-    """The source of salts and free sectors. It must never leave the store."""
+    """The seed from which salts and free sectors are derived. It must never leave the store."""
 
     segment_bytes: int
     first: int = 1
@@ -89,11 +89,11 @@ class Manifest:
 
 @dataclass(frozen=True, slots=True)
 class Content:
-    """The contents of a sound log's segments."""
+    """The result of reading the segments of an undamaged log."""
 
     what: str
     serial: int
-    """The serial of the next batch."""
+    """The serial number of the next batch."""
 
     batches: int
     torn: bool = False
@@ -112,7 +112,7 @@ NOTHING_READ = Content("a log without a batch", 1, 0)
 
 
 def is_of_a_log(state: bytes) -> bool:
-    """Whether the state of a store is the manifest of a log, in any format."""
+    """Whether a store's state is a log manifest, in any format version."""
     return state.startswith(_MAGIC)
 
 
@@ -159,7 +159,7 @@ def read_segments(
 def _read_segment(
     file: File, secret: bytes, number: int, first: int, until: int | None, replay: Replay
 ) -> Content:
-    """Read one segment. `until` is the first serial of the next one, if there is one."""
+    """Read one segment. `until` is the first serial number of the next segment, if there is one."""
     image = file.read_at(0, file.size)
     salt, free = salt_of(secret, number), free_sector(secret, number)
     newest = [SECTOR_BYTES]

@@ -93,7 +93,7 @@ def place_of(position: int) -> tuple[str, int]:
 
 
 def encode_header(owner: Owner, number: int, segment_bytes: int, serial: int) -> bytes:
-    """Return a segment's first sector. `serial` is that of its first batch."""
+    """Return a segment's first sector. `serial` is the serial number of its first batch."""
     fields = _HEADER.pack(_MAGIC, FORMAT_VERSION, segment_bytes, number, serial, *owner.encoded)
     return with_checksum(fields, SECTOR_BYTES)
 
@@ -198,7 +198,8 @@ class TailEvidence:
     """Some good sectors belong to batches after n."""
 
     strange: bool
-    """Some good sectors cannot belong to any batch: their serial is too low, or their index wrong.
+    """Some good sectors cannot belong to any batch: their serial is too low, or their index is
+    wrong.
     """
 
 
@@ -243,7 +244,7 @@ TABLE: tuple[Row[TailEvidence], ...] = (
 
 @dataclass(frozen=True, slots=True)
 class Tail:
-    """The end of the last segment: the row of the table that applies, and the bad sectors."""
+    """The diagnosis of the last segment's tail: the matching recovery rule and the bad sectors."""
 
     row: Row[TailEvidence]
     torn: bool
@@ -257,9 +258,9 @@ class Tail:
 
 
 def judge_tail(image: bytes, at: int, serial: int, salt: int, free: bytes) -> Tail:
-    """Find the row of the table that matches the sectors after the last complete batch.
+    """Find the recovery rule that matches the sectors after the last complete batch.
 
-    `serial` is the serial of the next batch, and `free` the contents of a free sector.
+    `serial` is the serial number of the next batch, and `free` is the contents of a free sector.
     """
     bad: list[int] = []
     claims: set[tuple[int, int]] = set()  # the batch's length and checksum, per good sector

@@ -38,7 +38,7 @@ class SnapshotID(NamedTuple):
     """A snapshot's number, and the size in bytes and BLAKE2b digest of its stream."""
 
     number: int = 0
-    """0 if there is none."""
+    """The snapshot's number, or 0 if there is no snapshot."""
 
     size: int = 0
     digest: bytes = bytes(DIGEST_BYTES)
@@ -53,7 +53,7 @@ def snapshot_name(number: int) -> str:
 
 
 def digest_of_stream() -> blake2b:
-    """Return an empty digest for a snapshot's stream."""
+    """Return a new hash object for a snapshot's stream."""
     return blake2b(digest_size=DIGEST_BYTES)
 
 
@@ -185,7 +185,7 @@ class SnapshotReader:
             raise
 
     def read(self, offset: int, length: int) -> bytes:
-        """Return a part of the stream, shorter at its end.
+        """Read a part of the stream. The result is shorter only at the end of the stream.
 
         Raises `CorruptError` for a damaged block.
         """

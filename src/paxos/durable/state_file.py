@@ -34,7 +34,7 @@ FORMAT_VERSION = 1
 SECTOR_BYTES = 512
 BLOCK_BYTES = 4096
 MAX_SLOT_BYTES = 1 << 20
-"""A save writes a whole slot. For more than 1 MiB, use a log."""
+"""The maximum slot size, because each save writes a whole slot. Use a log for larger states."""
 
 MAX_NAME_BYTES = 64
 MAX_SERIAL = 1 << 63
@@ -138,8 +138,8 @@ def encode_slot(slot: int, slot_bytes: int, serial: int, state: bytes, *, saved:
     """Return a slot's bytes. `saved` is False for the initial state."""
     if len(state) > capacity(slot_bytes):
         raise MisuseError(
-            f"the state has {len(state)} bytes, and a slot of {slot_bytes} bytes holds"
-            f" {capacity(slot_bytes)}: save less, or init a store with larger slots"
+            f"the state has {len(state)} bytes, but a slot of {slot_bytes} bytes holds "
+            f"{capacity(slot_bytes)}: save less, or init a store with larger slots"
         )
     sectors: list[bytes] = []
     for number in range(slot_bytes // SECTOR_BYTES):
@@ -196,20 +196,20 @@ class SlotEvidence:
     """Facts about the other slot, relative to the newest complete one, whose serial is s."""
 
     same: bool
-    """Whether it also contains serial s."""
+    """Whether the other slot also contains serial s."""
 
     stale: int
-    """How many distinct serials below s it contains."""
+    """The number of distinct serials below s in the other slot."""
 
     later: int
-    """How many distinct serials above s it contains."""
+    """The number of distinct serials above s in the other slot."""
 
     rot: bool
-    """Whether it contains bad sectors."""
+    """Whether the other slot contains bad sectors."""
 
     @property
     def explained(self) -> bool:
-        """Whether saves, crashes and bit rot can explain this: see the last row of the table."""
+        """Whether some sequence of saves, crashes and bit rot can produce this evidence."""
         return not self.same and self.stale <= 1
 
 
@@ -268,7 +268,7 @@ TABLE: tuple[Row[SlotEvidence], ...] = (
 
 @dataclass(frozen=True, slots=True)
 class Recovery:
-    """The matching row of the table, and the newest complete slot: 0, 1 or None."""
+    """The matching recovery rule, and the index of the newest complete slot: 0, 1 or None."""
 
     row: Row[SlotEvidence]
     newest: int | None
@@ -277,7 +277,7 @@ class Recovery:
 
 
 def recover(first: SlotReading, second: SlotReading) -> Recovery:
-    """Find the row of the table for these two slots."""
+    """Find the recovery rule that matches these two slots."""
     readings = (first, second)
     whole = [slot for slot in (0, 1) if readings[slot].is_whole]
     if not whole:

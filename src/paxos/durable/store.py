@@ -48,7 +48,8 @@ from paxos.errors import MisuseError
 
 STATE_FILE = "state"
 UNFINISHED_FILE = "state.new"
-"""`init` writes this file and then renames it. `open` ignores it, and another `init` overwrites it.
+"""The temporary file that `init` writes and then renames. `open` ignores a leftover one, and `init`
+overwrites it.
 """
 
 

@@ -79,7 +79,7 @@ MANIFEST_BYTES = 32 << 10
 
 NOTE_FILE = "peer-disks"
 NOTE_BYTES = 64 << 10
-"""The size of each of the two slots in this file, which are written alternately."""
+"""The size of each of the two slots in the note file, which are written alternately."""
 
 _NOTE = Struct(">IQI")  # CRC-32 of all that follows, the number of the note, its length
 
@@ -153,7 +153,7 @@ class WriteAheadLog:
         self._spare: File | None = None
         self._spare_steps: SpareSteps | None = None
         self._spare_bytes_due = 0
-        """How many bytes of the spare are due to be written. Negative if ahead of schedule."""
+        """How many bytes of the spare segment are due to be written. Negative if ahead."""
 
         self._readers: dict[int, File] = {}
         self._snapshots = manifest.snapshot.number
@@ -178,7 +178,7 @@ class WriteAheadLog:
 
     @property
     def is_usable(self) -> bool:
-        """Whether it accepts batches: it is open, and nothing has failed."""
+        """Whether the log accepts batches: it is open, and nothing has failed."""
         return self._guard.is_usable
 
     def fits(self, payload: bytes) -> bool:

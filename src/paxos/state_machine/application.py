@@ -125,10 +125,10 @@ class StateMachine(ABC):
         """
 
     def has_converted(self, chunks: Iterable[bytes]) -> bool:
-        """Return whether `restore` lost nothing from these chunks, which other code wrote.
+        """Return whether `restore` loaded these chunks from another code version without loss.
 
-        Called if the restored machine's `snapshot` yields different chunks. If this returns False,
-        the snapshot is rejected.
+        This is called if the restored machine's `snapshot` yields different chunks. If it returns
+        False, the snapshot is rejected.
         """
         return False
 
@@ -157,7 +157,7 @@ def name_of(machine: StateMachine) -> str:
     name = machine.machine_name or type(machine).__name__
     if len(name) > MAX_NAME_LENGTH:
         raise MisuseError(
-            f"{name} is too long: write a machine_name of {MAX_NAME_LENGTH} letters or fewer"
+            f"{name} is too long: set a machine_name of at most {MAX_NAME_LENGTH} characters"
         )
     return name
 
@@ -288,7 +288,7 @@ class MachineMethod(Generic[S, P, R]):
 
 
 Operation = MachineMethod
-"""The former name."""
+"""The former name of `MachineMethod`."""
 
 
 @overload
@@ -476,7 +476,7 @@ def _changes_of(machine: TypedStateMachine) -> Changes:
 
 
 def _checking_state(init: Callable[..., None]) -> Callable[..., None]:
-    """Wrap an `__init__`, to reject an initial state that no snapshot could hold."""
+    """Wrap an `__init__` so that it rejects an initial state that cannot be encoded."""
 
     @wraps(init)
     def checked_init(machine: TypedStateMachine, /, *args: Any, **kwargs: Any) -> None:

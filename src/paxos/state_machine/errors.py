@@ -69,17 +69,17 @@ class Reach(IntEnum):
 
     EVERYWHERE = 0
     DEEP = 1
-    """Nodes with less stack to spare, which depends on the Python version and the caller."""
+    """Nodes with less available stack depth, which depends on the Python version and the caller."""
 
     SHORT = 2
     """Nodes that are currently out of memory, disk space or file descriptors."""
 
     HERE = 3
-    """Possibly only this node: a signal, or a field that nodes with old code lack."""
+    """Possibly only this node, for example because of a signal, or a field that old nodes lack."""
 
 
 def causes_of(error: BaseException, before: BaseException | None = None) -> list[BaseException]:
-    """Return an error and its causes, except `before`, which was already being handled."""
+    """Return an error and its causes, excluding `before`, which was already being handled."""
     found: list[BaseException] = []
     causes: list[BaseException | None] = [error]
     while causes:
@@ -125,7 +125,7 @@ def with_deeper_stack(run: Callable[[], R]) -> R:
 
 
 def is_from_signal(error: BaseException, *numbers: int) -> bool:
-    """Whether one of these signals, by default any, may have caused this exception."""
+    """Whether one of these signals (any signal by default) may have caused this exception."""
     is_default = signal.getsignal(signal.SIGINT) is signal.default_int_handler
     return (is_default and isinstance(error, KeyboardInterrupt)) or _is_from_handler(
         error, *numbers

@@ -87,7 +87,7 @@ MAX_MISTAKES = 16
 """The maximum length of `Replica.mistakes`."""
 
 MAX_STEPS: Final = 1 << 20
-"""The maximum number of commands in a savepoint. A node normally takes a snapshot long before."""
+"""The maximum number of commands in a savepoint. Snapshots normally keep it far smaller."""
 
 SAVEPOINT_CHECK_INTERVAL: Final = 1 << 12
 """How many slots are applied between two checks of `MAX_STEPS`."""
@@ -99,7 +99,7 @@ QUERY_LIMITS: Final = SessionLimits(window=1, answer_bytes=MAX_VALUE_BYTES)
 """Query results are not cached, so they may be as large as a message."""
 
 CACHES_ALL: Final = 3
-"""The version of shared objects from which all their results are cached."""
+"""The first version of shared objects in which sessions cache results of any size."""
 
 RESTORED_FROM: Final = 1 << 40
 """Only a cluster that was restored from a backup reaches this slot."""
@@ -113,14 +113,14 @@ class WithObjects(Protocol):
 
     @classmethod
     def for_log_of(cls, name: str) -> Any:
-        """Return the class that runs this machine in a log of the machine with this name."""
+        """Return the class that runs this machine in a log created for the named machine."""
 
     def start_tokens_at(self, position: int) -> None:
-        """Skip the fencing tokens below this position. Repeating this has no effect."""
+        """Skip the fencing tokens below this position. Idempotent."""
 
 
 def adapted(make: Make[M], name: str) -> Make[M]:
-    """Adapt a machine factory to an existing log of the machine with this name."""
+    """Adapt a machine factory to an existing log that was created for the named machine."""
     given: object = make
     return given.for_log_of(name) if isinstance(given, WithObjects) else make
 
@@ -188,7 +188,7 @@ class Replica(Generic[M]):
         """
 
         self.is_blank = True
-        """Whether no command was applied since the cluster was created or restored."""
+        """True until a command is applied after the cluster was created or restored."""
 
         self._clock = clock
         self._unkept: dict[int, bytes] = {}
@@ -346,7 +346,10 @@ class Replica(Generic[M]):
         self._check_fits(description)
         found = digest_of(chunks)
         if (found.size, found.value()) != (description.size, description.state_digest):
-            raise SnapshotError(f"damaged: wrong digest, {found.size} of {description.size} bytes")
+            raise SnapshotError(
+                f"the snapshot is damaged: wrong digest after reading {found.size} of "
+                f"{description.size} bytes"
+            )
         return self._load_snapshot(description, chunks)
 
     def take_on(self, restored: Restored[M]) -> None:
@@ -418,7 +421,7 @@ class Replica(Generic[M]):
         raise CommandError(f"the state machine failed with {name}") from error
 
     def _recurs(self, here: SessionID, command: bytes, error: BaseException) -> bool:
-        """Whether a command fails in the same way again. If not, a signal caused its exit."""
+        """Whether a command fails the same way when rerun. If not, a signal caused the failure."""
         try:
             with traceable_interrupts():
                 self._run(here, command, is_retry=True)
@@ -429,7 +432,7 @@ class Replica(Generic[M]):
     def _undo(self, here: SessionID, errors: Iterable[BaseException]) -> None:
         """Undo the changes of a command that failed with these errors.
 
-        Generators that it left open are closed now, not whenever the garbage collector runs.
+        Generators that the command left open are closed now, not when the garbage collector runs.
         """
         try:
             for error in errors:
@@ -484,8 +487,8 @@ class Replica(Generic[M]):
     def _activate(self, here: SessionID, request: ActivateVersion) -> Outcome:
         if not knows(self.machine.version, request.version):
             self._failure = OutdatedError(
-                f"slot {here.slot} activates version {version_text(request.version)}, and this "
-                f"node's code knows {version_text(self.machine.version)}: install newer code, "
+                f"slot {here.slot} activates version {version_text(request.version)}, but this "
+                f"node supports only {version_text(self.machine.version)}: install newer code, "
                 "and restart the node"
             )
             raise self._failure
@@ -500,7 +503,8 @@ class Replica(Generic[M]):
     def _fail(self, here: SessionID, error: BaseException) -> NoReturn:
         self._failure = MachineError(
             f"slot {here.slot}, command {here.place}: {words(error)}. This error may be specific "
-            "to this node, so it stops to avoid diverging. Fix the cause, and restart it"
+            "to this node, so the node is stopping to avoid divergence. Fix the cause, and "
+            "restart it"
         )
         if isinstance(error, Exception):
             raise self._failure from error
@@ -526,7 +530,7 @@ class Replica(Generic[M]):
         except BaseException as error:
             if is_from_signal(error):
                 raise
-            raise SnapshotError(f"it cannot be restored: {words(error)}") from error
+            raise SnapshotError(f"the snapshot cannot be restored: {words(error)}") from error
         if not is_same:
             raise SnapshotError("the restored machine's snapshot differs: check `restore`")
         savepoint = None
@@ -583,13 +587,14 @@ class Replica(Generic[M]):
             self._check_no_snapshot()
         if slot != self.applied_below:
             raise MisuseError(
-                f"slot {self.applied_below} comes next, not {slot}: apply the slots in order"
+                f"expected slot {self.applied_below}, got {slot}: apply the slots in order"
             )
 
     def _check_fits(self, description: Description) -> None:
         if description.chosen_below < self.applied_below:
             raise SnapshotError(
-                f"it ends below slot {description.chosen_below}, but {self.applied_below} is next"
+                f"the snapshot ends below slot {description.chosen_below}, but this replica is "
+                f"already at slot {self.applied_below}"
             )
         if not knows(self.machine.version, description.active_version):
             raise SnapshotError(
@@ -597,11 +602,14 @@ class Replica(Generic[M]):
                 f"this node supports only {version_text(self.machine.version)}: install newer code"
             )
         if description.limits != self.limits:
-            raise SnapshotError(f"it has {description.limits}: give this replica the same limits")
+            raise SnapshotError(
+                f"the snapshot was taken with {description.limits}: give this replica the same "
+                "limits"
+            )
 
 
 def _stream(sessions: Sessions, machine: StateMachine) -> Iterator[bytes]:
-    """Yield everything that is replicated. It stays valid if the machine's snapshot does."""
+    """Yield the replicated state, which stays valid as long as the machine's snapshot does."""
     chunks = machine.snapshot()
     parts = list(sessions.parts()) if machine.snapshot_stays else sessions.parts()
     return chunks_of(

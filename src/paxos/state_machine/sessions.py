@@ -44,7 +44,7 @@ ANSWER_OVERHEAD: Final = 128
 """The approximate memory overhead of a cached result, in bytes."""
 
 WINDOW_BYTES: Final = 2 << 20
-"""A client sends no further command while its pending ones have this many bytes."""
+"""A client stops sending commands while its pending ones total this many bytes."""
 
 SESSIONS_PER_PART: Final = 64
 """How many sessions are encoded at a time for a snapshot."""
@@ -53,7 +53,7 @@ ORIGIN_MARK: Final = b"\xc1"
 """The first byte of the snapshot part that holds the `Origin`. msgpack never uses it."""
 
 MAX_POSITION: Final = 1 << 48
-"""In the request that records an `Origin`, the four bits above this hold its version of objects."""
+"""The limit of `Origin.position`. When encoded, the next four bits hold `Origin.objects`."""
 
 
 class SessionID(NamedTuple):
@@ -65,7 +65,7 @@ class SessionID(NamedTuple):
 
 
 class Origin(NamedTuple):
-    """What distinguishes a cluster from earlier ones: see `paxos.engine.identity`."""
+    """Distinguishes a cluster from earlier ones with the same name: see `paxos.engine.identity`."""
 
     cluster_id: Number
     """A random number below 2**62."""
@@ -74,9 +74,9 @@ class Origin(NamedTuple):
     """Derived from the creation time, and below `MAX_POSITION`. Fencing tokens start here."""
 
     objects: Number = 0
-    """The version of shared objects that all nodes supported, if any. It counts as active, but
-    becomes part of the state only with the first write. Until then, code without objects can run
-    the log.
+    """The version of shared objects that all initial members supported, or 0. It counts as active,
+    but becomes part of the state only with the first write to an object. Until then, code without
+    shared objects can still apply the log.
     """
 
 
@@ -87,8 +87,8 @@ class ClientRequest(Wire, tag="request", frozen=True):
     """None for a command that may be applied twice. Its result is not cached."""
 
     sequence: Number
-    """Its number in the session, from 0. Without a session, it is a random number that the outcome
-    echoes.
+    """The request's number in its session, starting at 0. Without a session, it is a random number
+    that the outcome echoes.
     """
 
     acknowledged_below: Number
@@ -107,7 +107,7 @@ class OpenSession(Wire, tag="open", frozen=True):
 
 
 class CloseSession(Wire, tag="close", frozen=True):
-    """The client no longer needs its session."""
+    """Close a session that the client no longer needs."""
 
     session: SessionID
 
@@ -157,7 +157,9 @@ def encode_request(request: Request) -> bytes:
 def decode_request(data: bytes) -> Request:
     """Decode a request. Raises only `MalformedError`."""
     if len(data) > MAX_VALUE_BYTES:
-        raise MalformedError(f"{len(data)} bytes: a request has at most {MAX_VALUE_BYTES}")
+        raise MalformedError(
+            f"the request has {len(data)} bytes, but the limit is {MAX_VALUE_BYTES}"
+        )
     if data[:1] != REQUEST_VERSION:
         raise MalformedError(
             f"unsupported request version {data[:1].hex()}, expected {REQUEST_VERSION.hex()}"
@@ -274,13 +276,13 @@ class _Session(Struct, array_like=True, forbid_unknown_fields=True):
 
     id: SessionID
     number: Number
-    """The number in the `OpenSession` that opened it."""
+    """The random number of the `OpenSession` request that opened the session."""
 
     first: Number = 0
     """All requests below this one are acknowledged."""
 
     answers: dict[Number, Outcome] = {}
-    """The first outcome of each applied request, by sequence, from `first` on."""
+    """The first outcome of each applied request from `first` on, by sequence number."""
 
     kept: Number = 0
     """The size of these results in bytes, including overhead."""
@@ -296,7 +298,7 @@ class Sessions:
         self.limits = limits
         self.origin: Origin | None = None
         self._sessions: OrderedDict[SessionID, _Session] = OrderedDict()
-        """The least recently used session comes first. Invariant: within the limits."""
+        """The open sessions, least recently used first. They always stay within the limits."""
         self._opened_by: dict[int, SessionID] = {}
         self._kept = 0
 
@@ -304,7 +306,7 @@ class Sessions:
         return len(self._sessions)
 
     def open(self, id: SessionID, number: int) -> Outcome:
-        """Open a session under this ID, unless this number has already opened one."""
+        """Open a session with this ID, unless a request with this number has already opened one."""
         before = self._opened_by.get(number)
         if before is not None:
             self._sessions.move_to_end(before)
@@ -388,9 +390,9 @@ class Sessions:
             self._evict()
 
     def _forget(self, session: _Session, below: int) -> None:
-        """Drop the results below this number.
+        """Drop the results below this sequence number.
 
-        A client may skip far more numbers than it has results.
+        The range may be much larger than the number of results, because a client can skip numbers.
         """
         answers = session.answers
         count = below - session.first
@@ -470,7 +472,7 @@ class SessionClient:
     def encoded(self, sequence: int) -> bytes:
         """Encode a pending request to send or retry it. Raises `MisuseError` if not pending."""
         if sequence not in self._commands:
-            raise MisuseError(f"request {sequence} is not waiting for an answer")
+            raise MisuseError(f"request {sequence} is not pending")
         return encode_request(
             ClientRequest(self.id, sequence, self.acknowledged_below, self._commands[sequence])
         )

@@ -29,7 +29,7 @@ from paxos.state_machine.sessions import SessionLimits
 M = TypeVar("M", bound=StateMachine)
 
 DESCRIPTION_VERSION: Final = 1
-"""The version of descriptions, and of the streams that they describe."""
+"""The format version of snapshot descriptions and streams."""
 
 CHUNK_BYTES: Final = 1 << 18
 """The size of each chunk in bytes, except the last. At 10 MB/s, a chunk delays a heartbeat by at
@@ -51,7 +51,7 @@ class SnapshotError(FaultError):
 
 
 class PartKind(Enum):
-    """The kinds of parts in a stream. They come in this order."""
+    """The kinds of parts in a snapshot stream, in the order in which they appear."""
 
     SESSIONS = 1
     MACHINE = 2
@@ -118,7 +118,8 @@ def decode_description(data: bytes) -> Description:
         raise MalformedError(f"invalid snapshot description: {error}") from error
     if version != DESCRIPTION_VERSION:
         raise MalformedError(
-            f"a snapshot of version {version}; this library reads {DESCRIPTION_VERSION}"
+            f"unsupported snapshot version {version}: this library reads version "
+            f"{DESCRIPTION_VERSION}"
         )
     return Description(below, Configurations(steps), active, limits, log, state, size)
 
@@ -173,7 +174,9 @@ def parts_in(chunks: Iterable[bytes]) -> Iterator[tuple[PartKind, bytes]]:
             yield _kind(stream[0]), bytes(stream[_HEADER_BYTES:end])
             del stream[:end]
     if stream:
-        raise MalformedError(f"the stream ends within a part, after {len(stream)} bytes of it")
+        raise MalformedError(
+            f"the snapshot is truncated: its last part has only {len(stream)} bytes"
+        )
 
 
 def machine_parts(chunks: Iterable[bytes]) -> Iterator[bytes]:
@@ -257,7 +260,7 @@ class SnapshotStream:
 
 
 class Savepoint(Generic[M]):
-    """Undo for machines that lack their own: a snapshot, and the commands applied since."""
+    """A snapshot and the commands applied since. It provides undo for machines without any."""
 
     def __init__(
         self,

@@ -25,11 +25,11 @@ ANCHOR_VERSION: Final = 1
 
 MAX_STEPS: Final = 1024
 MAX_DESCRIPTION_BYTES: Final = 64 << 10
-"""The maximum number of members, with the longest names and addresses, takes 50,000 bytes."""
+"""The size limit of a description. The largest possible membership takes 50,000 bytes."""
 
 
 class Anchor(Immutable):
-    """Facts about a log that its records do not contain."""
+    """Log metadata that cannot be derived from the log's records."""
 
     window: int
     configurations: Configurations

@@ -19,11 +19,11 @@ PAGE_BYTES = 1 << 20
 """How many bytes of entries are sent at a time to a lagging node."""
 
 TIMEOUT = 30.0
-"""How many seconds a snapshot stays open for a node that does not request its next piece."""
+"""How many seconds a snapshot stays open while waiting for a peer's next request."""
 
 MAX_LENT = 64
-"""How many snapshots are kept open for other nodes. Each takes a file descriptor, and one new node
-can send requests under many names.
+"""The maximum number of snapshots kept open for peers. Each takes a file descriptor, and a joining
+node can send requests under many names.
 """
 
 
@@ -37,7 +37,7 @@ class _Lent:
 
 
 class Archive:
-    """A node's store, and the snapshots that it is writing, fetching, or lending to others."""
+    """Manages a node's store, and the snapshots that it is writing, fetching, or sending."""
 
     def __init__(
         self, store: LogStore, *, kept: int = KEPT_ENTRIES, page_bytes: int = PAGE_BYTES
@@ -76,7 +76,7 @@ class Archive:
             raise JobRefusedError(str(error)) from error
 
     def close(self, state: LogState[bytes] | None = None) -> None:
-        """Close all lent snapshots, and then the store (see `LogStore.close`)."""
+        """Close all snapshots that peers are reading, and then the store (see `LogStore.close`)."""
         try:
             for recipient in tuple(self._lent):
                 self._release(recipient)
@@ -91,11 +91,11 @@ class Archive:
         self.trim(now)
 
     def entries_for(self, recipient: str, slot: int, now: float) -> Entries | SnapshotInfo:
-        """Read entries, or lend the newest snapshot if they were trimmed.
+        """Read entries for a peer, or offer it the newest snapshot if they were trimmed.
 
-        A node that has fetched a snapshot still needs the entries after it. So the snapshot counts
-        as lent until the node reaches the tail that `trim` keeps anyway. Otherwise those entries
-        could be dropped before the node requests them.
+        A peer that has fetched a snapshot still needs the entries after it. So the snapshot stays
+        reserved until the peer reaches the entries that `trim` always keeps. Otherwise the log
+        could be trimmed before the peer requests them.
         """
         store = self.store
         if slot >= store.first_kept:
@@ -112,7 +112,7 @@ class Archive:
     def read_snapshot(
         self, reader: str, below: int, offset: int, size: int, now: float
     ) -> tuple[SnapshotInfo, bytes] | None:
-        """Read from the snapshot that is lent to this reader, lending the newest one if needed.
+        """Read from the snapshot that is open for this reader, or else from the newest one.
 
         Return None if no snapshot covers all slots below `below`.
         """
@@ -126,7 +126,7 @@ class Archive:
         return lent.info, lent.reader.read(offset, size)
 
     def lent_to(self, recipient: str, chosen_below: int, now: float) -> SnapshotReader | None:
-        """Return the snapshot that `recipient` is fetching, if it is still lent."""
+        """Return the snapshot that `recipient` is fetching, if it is still open."""
         lent = self._lent.get(recipient)
         if lent is None or lent.info.chosen_below != chosen_below:
             return None  # a newer one is offered when the node asks for entries again

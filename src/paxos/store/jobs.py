@@ -78,7 +78,7 @@ class ReadEntries(Job):
 
 
 class ReadPiece(Job):
-    """Read a piece of the snapshot that is lent to a node. The result is empty if none is."""
+    """Read a piece of the snapshot that a peer is fetching. The result is empty if it expired."""
 
     recipient: str
     chosen_below: int

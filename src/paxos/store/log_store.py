@@ -37,9 +37,10 @@ _UNDESCRIBED = SnapshotInfo(0, NO_CONFIGURATIONS, 1 << 62, b"")
 """Placeholder for our own snapshot, until all its chunks are written."""
 
 MANIFEST_BYTES = 128 << 10
-"""The manifest's size. It fits the maximum number of members with the longest names twice: for the
-log, and in the snapshot's description. Each pending membership change needs as much again; with
-typical names, a full pipeline window of changes fits. It is written once per segment.
+"""The manifest's size in bytes. It fits the largest possible membership twice: once for the log,
+and once in the snapshot's description. Each pending membership change needs the same space again;
+with typical names, a full pipeline window of changes fits. The manifest is written once per
+segment.
 """
 
 _MAX_HEAD_BYTES = 320
@@ -148,7 +149,7 @@ class IncomingSnapshot:
 
     @property
     def is_whole(self) -> bool:
-        """Whether all its bytes are written."""
+        """Whether all bytes of the snapshot have been written."""
         return self.writer.size == self.info.size
 
     def add(self, offset: int, data: bytes) -> int:
@@ -218,8 +219,8 @@ class LogStore:
         self._index = found.index
         self._encoder = encoder
         self._chosen_below = self._marked_below = found.state.chosen_below
-        """All slots below the first are known to be chosen. The second is the mark on disk, which
-        may lag.
+        """The first slot that is not known to be chosen, in memory and as recorded on disk. The
+        value on disk may lag.
         """
 
         self._promise = encoder.record(PromiseRecord(found.state.ballot, found.state.promised))
@@ -422,7 +423,7 @@ class LogStore:
         return first - numbers.start
 
     def tail(self, end: int, at_most: int) -> int:
-        """Return how many slots before `end` are worth keeping in addition to the snapshot."""
+        """Return how many slots before `end` to keep in the log after a snapshot covers them."""
         room = max_log_bytes(self.snapshot)
         for count in range(at_most):
             room -= self._index.place(end - 1 - count)[1]
@@ -502,8 +503,8 @@ class LogStore:
             raise SnapshotRefusedError(str(error)) from error
         if size > self._log.label_capacity:
             raise SnapshotRefusedError(
-                f"its members and pending membership changes take {size} bytes, but the limit"
-                f" is {self._log.label_capacity}"
+                f"the snapshot's members and pending membership changes take {size} bytes, but "
+                f"the limit is {self._log.label_capacity}"
             )
         return anchor
 
@@ -511,12 +512,13 @@ class LogStore:
         info = incoming.info
         if not incoming.is_whole or incoming.writer.digest() != info.digest:
             raise SnapshotRefusedError(
-                f"{incoming.wanted} bytes do not match the announced {info.size}-byte snapshot"
+                f"received {incoming.wanted} bytes, but the announced size of the snapshot is "
+                f"{info.size}"
             )
         if self.snapshot is not None and info.chosen_below < self.snapshot.chosen_below:
             raise MisuseError(
-                f"this snapshot covers the slots below {info.chosen_below}, but the current one"
-                f" covers those below {self.snapshot.chosen_below}: keep it"
+                f"this snapshot covers the slots below {info.chosen_below}, but the current one "
+                f"already covers those below {self.snapshot.chosen_below}"
             )
 
 

@@ -87,7 +87,7 @@ class Records:
             raise self.corrupt(position, str(error)) from error
 
     def corrupt(self, position: int, what: str) -> CorruptError:
-        """Return the error that names the file and the offset."""
+        """Return a `CorruptError` with the file and offset of this log position."""
         name, offset = place_of(position)
         return CorruptError(self.data_dir / name, offset, f"invalid record: {what}")
 

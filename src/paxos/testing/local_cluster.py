@@ -85,7 +85,7 @@ class AsyncLocalCluster(ObjectCluster):
         """The seed. Pass it to another cluster to reproduce this run."""
 
         if isinstance(nodes, int):
-            raise MisuseError('`nodes` are names, as in nodes="ABCDE"')
+            raise MisuseError('`nodes` must be node IDs, not a count, as in nodes="ABCDE"')
         self.nodes = tuple(sorted(nodes))
         addresses = {node: Address(HOST, port) for port, node in enumerate(self.nodes, 1)}
         self._own_settings = Cluster(

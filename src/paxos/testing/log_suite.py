@@ -130,7 +130,7 @@ class WriteAheadLogSuite(StoreSuite):
         return (b"%07d," % number * (size // 8 + 1))[:size]
 
     def saved(self) -> tuple[DiskState, Acceptable]:
-        """Return a disk to damage: a log with batches of all sizes."""
+        """Return a disk for corruption tests, holding a log with batches of all sizes."""
         disk = self.created()
         store = self.open(disk)
         for number in range(9):
@@ -140,7 +140,7 @@ class WriteAheadLogSuite(StoreSuite):
         return disk.state.flush(), expected
 
     def test_a_crash_during_an_append_costs_nothing(self) -> None:
-        """This holds for batches of all sizes, including those at a file boundary."""
+        """A crash during an append loses no acknowledged batch, whatever its size or position."""
         disk = self.created()
         for number in range(2 * len(self.batch_sizes)):
             crashes, acceptable = self._crashes_of_a_save(disk, self.batch(number))
@@ -150,7 +150,7 @@ class WriteAheadLogSuite(StoreSuite):
                 self._require_next_save(crashes, acceptable)
 
     def test_damage_to_two_sectors_is_a_fault_or_costs_nothing(self) -> None:
-        """Adjacent sectors often fail together."""
+        """Damage to two adjacent sectors either raises a fault or loses nothing."""
         state, expected = self.saved()
         for path, at in self.sectors(state):
             size = len(state.content(path))
@@ -174,7 +174,7 @@ class WriteAheadLogSuite(StoreSuite):
 
     @pytest.mark.parametrize("error", [errno.EIO, errno.ENOSPC], ids=["EIO", "ENOSPC"])
     def test_a_trim_whose_disk_fails_loses_no_tail(self, error: int) -> None:
-        """Each disk call fails in turn."""
+        """A trim keeps the newest batches, whichever disk call fails."""
         before = self._log_with(12).state
         for failed in self.failing(
             before, lambda log: log.trim(3, b"trimmed"), error, self.open_log
@@ -193,7 +193,10 @@ class WriteAheadLogSuite(StoreSuite):
             log.close()
             size = sum(len(disk.state.content(path)) for path in disk.state.paths)
             limit = limit or 3 * size
-            check(size <= limit, f"{number} batches, of which 2 are kept, take {size} bytes")
+            check(
+                size <= limit,
+                f"the log takes {size} bytes after {number} batches, though only 2 are kept",
+            )
 
     def _log_with(self, count: int) -> SimulatedDisk:
         """Return a disk with a closed log of this many batches."""

@@ -62,7 +62,7 @@ class StoreSuite(StoreBench):
         self.require(self.created().state, {self.filled("i"): "the initial one"}, "Created.")
 
     def test_what_was_saved_last_is_there_when_it_is_opened_again(self) -> None:
-        """This holds whether the previous state was longer, shorter or empty."""
+        """A save replaces the previous state, whether that was longer, shorter or empty."""
         disk = self.created()
         for state in (self.filled("a"), b"short", b"", self.filled("b"), b"\0", self.filled("c")):
             store = self.open(disk)
@@ -94,7 +94,7 @@ class StoreSuite(StoreBench):
             check(disk.open_handles == 0, "create was refused, and left files open")
             check(
                 self.look(disk.state, "create was refused.") == held,
-                "create was refused, and the store is not what it was",
+                "create was refused, but the store is not what it was",
             )
 
     def test_open_never_creates(self) -> None:
@@ -119,7 +119,7 @@ class StoreSuite(StoreBench):
         self.require(disk.state, {self.filled("a"): "saved last"}, "Opened twice.")
 
     def test_a_store_is_free_again_when_its_process_is_gone(self) -> None:
-        """This holds whether the process closed the store or was killed."""
+        """The lock is released when the process closes the store or is killed."""
         disk = self.created()
         self.open(disk).close()
         check(disk.open_handles == 0, "close left files open")
@@ -130,7 +130,7 @@ class StoreSuite(StoreBench):
         check(disk.open_handles == 0, "close left files open")
 
     def test_a_closed_store_takes_nothing(self) -> None:
-        """Another process may have the store open by now."""
+        """A closed store rejects saves, because another process may have opened it since."""
         disk = self.created()
         store = self.open(disk)
         store.close()
@@ -141,7 +141,7 @@ class StoreSuite(StoreBench):
     # Crashes. No acknowledged state is lost, whenever the crash occurs and whatever was unsynced.
 
     def test_a_save_that_returned_survives_a_power_cut(self) -> None:
-        """Everything that is unsynced when `save` returns may be lost."""
+        """A saved state survives the loss of everything that is unsynced when `save` returns."""
         disk = self.created()
         store = self.open(disk)
         for letter in "abcab":
@@ -162,7 +162,7 @@ class StoreSuite(StoreBench):
         self.require_after_power_cuts(self.created().state, initial, "create returned.")
 
     def test_a_crash_during_create_leaves_a_whole_store_or_none(self) -> None:
-        """A complete store holds the initial state. Without a store, `create` works again."""
+        """After a crash, either the store holds the initial state or `create` can be retried."""
         for crash in self._crashes_of_create():
             self._require_whole_or_none(crash.state, crash)
 
@@ -186,7 +186,7 @@ class StoreSuite(StoreBench):
                 self._require_durable_after_open(crash.state, initial, crash)
 
     def test_a_second_crash_during_opening_costs_nothing_more(self) -> None:
-        """Crash during a save, and again during the next `open`."""
+        """A crash during a save, followed by another during `open`, loses no acknowledged state."""
         checked: set[tuple[DiskState, frozenset[bytes]]] = set()
         crashes, acceptable = self._crashes_of_a_save(self.disk_with("x", "o"))
         for crash in self.some(crashes):
@@ -201,12 +201,12 @@ class StoreSuite(StoreBench):
             self.require_after_power_cuts(disk.state, given, f"{crash}\nopen returned.")
 
     def test_two_saves_that_were_cut_off_never_pass_for_one(self) -> None:
-        """Parts of two attempts must not look like one complete write."""
+        """Parts of two interrupted saves must not look like one complete write."""
         crashes, acceptable = self._crashes_of_a_save(self.disk_with("x", "o"), self.filled("p"))
         self._require_next_save(crashes, acceptable)
 
     def test_no_history_of_crashes_loses_what_was_acknowledged(self) -> None:
-        """Saves, kills, power cuts and failing calls in a seeded random order."""
+        """No acknowledged state is lost in a random sequence of saves, crashes and disk errors."""
         for seed in range(self.histories):
             rng = Random(seed)  # noqa: S311 - must be reproducible
             self._run_history(rng, f"In the history of seed {seed}")
@@ -224,13 +224,13 @@ class StoreSuite(StoreBench):
                 self._require_done_or_fault(failed.disk, failed.fault, failed.how)
 
     def test_a_failed_sync_is_final(self) -> None:
-        """The kernel may have dropped the data, so a second sync would prove nothing."""
+        """`save` must not retry a failed sync, because the kernel may have dropped the data."""
         for failed in self._failing_saves(errno.EIO):
             if failed.call.method in {"sync", "sync_folder"}:
                 check(failed.fault is not None, f"{failed.how} save raised no fault")
 
     def test_after_a_save_that_failed_the_store_takes_no_more(self) -> None:
-        """Even if the disk recovers, its contents are unknown until the store is reopened."""
+        """After a failed save, the store rejects further saves, even if the disk recovers."""
         for failed in self._failing_saves(errno.EIO):
             if failed.fault is None:
                 continue
@@ -301,7 +301,7 @@ class StoreSuite(StoreBench):
     @pytest.mark.parametrize("content", [bytes(SECTOR_BYTES), b"\xff" * SECTOR_BYTES],
                              ids=["zeros", "ones"])  # fmt: skip
     def test_no_damaged_sector_goes_unnoticed(self, content: bytes) -> None:
-        """For example, a sector that can no longer be read."""
+        """An unreadable sector either raises a fault or loses nothing."""
         state, expected = self.saved()
         for path, at in self.sectors(state):
             size = len(state.content(path))
@@ -310,7 +310,7 @@ class StoreSuite(StoreBench):
             self._require_right_or_fault(damaged, expected, how)
 
     def test_no_misplaced_sector_goes_unnoticed(self) -> None:
-        """A valid sector appears at the wrong offset, as after a misdirected write.
+        """A sector that was written to the wrong offset either raises a fault or loses nothing.
 
         Old content at the same offset does not count as damage: nothing in the file can reveal a
         lost write.
@@ -362,7 +362,7 @@ class StoreSuite(StoreBench):
             self.require_after_power_cuts(disk.state, saved, f"{how} A save returned.")
 
     def test_a_file_of_another_length_gives_no_other_state(self) -> None:
-        """The file is truncated or extended, at or near a sector boundary."""
+        """A truncated or extended file either raises a fault or loses nothing."""
         state, expected = self.saved()
         for path in state.paths:
             content = state.content(path)
@@ -375,7 +375,7 @@ class StoreSuite(StoreBench):
     @pytest.mark.parametrize("content", [b"", bytes(8192), b"my diary\n" * 1000],
                              ids=["empty", "zeros", "a-diary"])  # fmt: skip
     def test_somebody_elses_files_are_a_fault_and_left_alone(self, content: bytes) -> None:
-        """Neither `open` nor `create` changes them."""
+        """Neither `open` nor `create` modifies files that do not belong to the store."""
         state, _ = self.saved()
         for path in state.paths:
             state = state.with_content(path, content)
@@ -398,15 +398,15 @@ class StoreSuite(StoreBench):
             check(disk.open_handles == 0, f"{what} failed, and left files open")
 
     def test_a_lost_file_is_a_fault_or_costs_nothing(self) -> None:
-        """Nothing is created in its place."""
+        """A missing file either raises a fault or loses nothing, and is not silently recreated."""
         state, expected = self.saved()
         for path in state.paths:
             self._require_right_or_fault(state.without(path), expected, f"{path} was lost.")
         nothing = state.without(self.folder)
         check(nothing != state, f"the store is not in {self.folder}")
         disk = SimulatedDisk(nothing)
-        self.require_fault("open, where all was lost,", lambda: self.open(disk))
-        check(disk.state == nothing, "All was lost, and open changed the disk")
+        self.require_fault("open, on a missing directory,", lambda: self.open(disk))
+        check(disk.state == nothing, "The directory was missing, and open changed the disk")
 
     # Checks that several tests share.
 

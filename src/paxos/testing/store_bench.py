@@ -1,7 +1,8 @@
 """The test harness for a store: a simulated disk, crashes, and checks of what survives them.
 
-`StoreBench` holds the two methods that you implement, the settings that control thoroughness, and
-the check behind every test: opened on this disk, does the store hold an acceptable state?
+`StoreBench` has the two methods that you implement, and the settings that control thoroughness. It
+also has the check that every test uses: open the store on a given disk, and compare its state with
+the acceptable ones.
 """
 
 from __future__ import annotations
@@ -47,7 +48,7 @@ class CrashOutcome(NamedTuple):
 
     state: DiskState
     how: object
-    """The crash or, for a power cut, the event before it."""
+    """A description of the crash or, for a power cut, of the event before it."""
 
     before: DiskState | None = None
     """The disk just before a power cut. None for a killed process, which loses no data."""
@@ -125,9 +126,9 @@ class StoreBench:
         return disk
 
     def saved(self) -> tuple[DiskState, Acceptable]:
-        """Return a fully synced disk to damage, and the state that its store holds."""
+        """Return a fully synced disk for corruption tests, and the state that its store holds."""
         state = self.disk_with("o", "n").state.flush()
-        check(state.paths, "a store has no file")
+        check(state.paths, "the store created no files")
         return state, {self.filled("n"): "acknowledged"}
 
     def sectors(self, state: DiskState) -> Iterator[tuple[Path, int]]:
@@ -196,7 +197,7 @@ class StoreBench:
         return list(found.values())
 
     def some(self, crashes: list[CrashOutcome]) -> list[CrashOutcome]:
-        """Sample at most `power_cuts_at_most / 4` of these crashes, to continue from."""
+        """Sample at most `power_cuts_at_most / 4` of these crashes, for further testing."""
         return crashes[:: 1 + len(crashes) * 4 // self.power_cuts_at_most]
 
     def attempt(

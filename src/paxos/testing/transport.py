@@ -92,14 +92,14 @@ class TransportSuite(TransportBench):
 
     @in_event_loop
     async def test_what_arrives_is_what_was_sent(self) -> None:
-        """Messages of every kind, and values of every size."""
+        """Messages of every kind, with values of every size, arrive unchanged."""
         async with self.network("AB") as network, network.node("A") as a, network.node("B") as b:
             for message in messages(self.value_bytes):
                 await network.arrives(a, b, Envelope(a.identity, "B", message))
 
     @in_event_loop
     async def test_every_node_reaches_every_other(self) -> None:
-        """Between any two nodes, in both directions."""
+        """Any two nodes can exchange envelopes in both directions."""
         async with self.network("ABC") as network, network.all_nodes() as (a, b, c):
             for one, other in ((a, b), (b, c), (c, a)):
                 await network.talk(one, other)
@@ -116,7 +116,7 @@ class TransportSuite(TransportBench):
 
     @in_event_loop
     async def test_nobody_speaks_for_another(self) -> None:
-        """An envelope from C was sent by C, in the cluster and the incarnation that it names."""
+        """An envelope with a forged node ID, cluster or incarnation is never delivered."""
         async with self.network("ABC") as network, network.all_nodes() as (a, b, c):
             await network.talk(a, b)
             for sender in (
@@ -158,7 +158,7 @@ class TransportSuite(TransportBench):
 
     @in_event_loop
     async def test_sending_never_waits_and_what_waits_is_bounded(self) -> None:
-        """This holds for a stopped peer, and for one that never reads."""
+        """`send` neither blocks nor buffers without limit if a peer is down or never reads."""
         async with self.network("ABC") as network, network.node("A") as a:
             with self.deaf(network.addresses["C"]):
                 tracemalloc.start()
@@ -175,7 +175,7 @@ class TransportSuite(TransportBench):
 
     @in_event_loop
     async def test_a_peer_that_never_reads_does_not_hold_up_another(self) -> None:
-        """Each peer has its own link."""
+        """A peer that never reads does not delay envelopes to other peers."""
         async with self.network("ABC") as network, network.node("A") as a, network.node("B") as b:
             with self.deaf(network.addresses["C"]):
                 for _ in range(20):
@@ -184,7 +184,7 @@ class TransportSuite(TransportBench):
 
     @in_event_loop
     async def test_a_peer_that_comes_back_is_reached_again(self) -> None:
-        """This holds however often the peer restarts at the same address.
+        """A peer is reachable again each time it restarts at the same address.
 
         A peer that has lost its disk has a new incarnation. The transport reports it, and the node
         decides what that means.
@@ -225,7 +225,7 @@ class TransportSuite(TransportBench):
 
     @in_event_loop
     async def test_it_ends_with_everything_that_it_opened(self) -> None:
-        """Another transport may start at the same address."""
+        """Shutdown closes all sockets and tasks, so a new transport can reuse the address."""
         with no_files_left_open():
             async with self.network("AB") as network:
                 for _ in range(3):
@@ -235,7 +235,7 @@ class TransportSuite(TransportBench):
 
     @in_event_loop
     async def test_nothing_is_heard_after_the_end(self) -> None:
-        """This holds even while peers keep sending, and other nodes keep receiving."""
+        """A stopped transport delivers nothing, even while peers keep sending to it."""
         async with self.network("ABC") as network, network.node("A") as a, network.node("C") as c:
             async with network.node("B") as b:
                 await network.talk(a, b)
@@ -276,7 +276,7 @@ class TransportSuite(TransportBench):
     async def _flood(
         self, network: TestedNetwork, sender: TestedNode, recipient: str, size: int
     ) -> None:
-        """Send this many bytes to a node that receives none."""
+        """Send this many bytes to a node that does not read them."""
         for _ in range(size // self.value_bytes // 50 + 1):
             for _ in range(50):
                 value = bytes(self.value_bytes)  # a new object each time, to use memory

@@ -59,7 +59,7 @@ class TestedNode:
     """The received envelopes, in order of arrival."""
 
     judged: int = 0
-    """How many of them have been checked."""
+    """How many of the received envelopes have been checked."""
 
     @property
     def node_id(self) -> str:
@@ -203,7 +203,7 @@ class TestedNetwork:
         return Envelope(sender.identity, recipient, Request(value))
 
     def send(self, sender: TestedNode, envelope: AnyEnvelope) -> None:
-        """Send an envelope that may arrive. It may be refused only as misuse."""
+        """Send an envelope that the recipient may receive. Only `misuse` errors are tolerated."""
         self.sent.add(envelope)
         self.forge(sender, envelope)
 
@@ -231,7 +231,7 @@ class TestedNetwork:
                     await self._wait_for_delivery(recipient)
                     self.judge()
         except TimeoutError as error:
-            who = f"{sender.node_id} sent it {times} times, and {recipient.node_id}"
+            who = f"{sender.node_id} sent this envelope {times} times, but {recipient.node_id}"
             raise ContractError(f"{who} never received it: {envelope}") from error
 
     async def _wait_for_delivery(self, recipient: TestedNode) -> None:
@@ -291,7 +291,9 @@ def in_event_loop(test: Callable[P, Coroutine[Any, Any, None]]) -> Callable[P, N
                 async with asyncio.timeout(2 * patience):  # leave room for an inner timeout
                     await test(*args, **kwargs)
             except TimeoutError as error:
-                raise ContractError(f"it did not finish within {2 * patience} seconds") from error
+                raise ContractError(
+                    f"the test did not finish within {2 * patience} seconds"
+                ) from error
             check_no_tasks()
 
         asyncio.run(main())

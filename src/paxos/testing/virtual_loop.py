@@ -28,13 +28,13 @@ class Pace(enum.Enum):
     """How virtual time advances while the loop is idle."""
 
     SKIP = "skip"
-    """It jumps to the next timer."""
+    """Time jumps to the next timer."""
 
     REAL_TIME = "real time"
-    """It follows real time, because the loop may be waiting for a thread or a real socket."""
+    """Time follows the real clock, because the loop may be waiting for a thread or socket."""
 
     PAUSED = "paused"
-    """It is paused until another thread makes a call."""
+    """Time is paused until another thread makes a call."""
 
 
 class _Selector(selectors.DefaultSelector):
@@ -76,7 +76,7 @@ class VirtualLoop(SelectorEventLoop):
         self._virtual.pace, self._virtual.take_call = self._pace, self._take_call
         self._calls = deque[tuple[asyncio.Handle, Callable[[], object]]]()
         self.pace_of_callers: Callable[[], Pace] = lambda: Pace.SKIP
-        """Returns the pace that the other threads allow, if the loop serves any."""
+        """Returns the pace that the calling threads allow, if other threads use this loop."""
 
         self._jobs = 0
         super().__init__(self._virtual)

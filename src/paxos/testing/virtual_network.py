@@ -257,7 +257,7 @@ class Pipe(asyncio.Transport):
 
     @property
     def context(self) -> Any:
-        """The context in which its protocol is called."""
+        """The context in which this end's protocol callbacks run."""
         return self._context
 
     # Receiving.

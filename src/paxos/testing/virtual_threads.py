@@ -42,7 +42,7 @@ class VirtualDiskThread(DiskThread):
 
     @property
     def is_quick(self) -> bool:
-        """False, so that every job goes through `perform`."""
+        """Return False, so that every job goes through `perform`."""
         return False
 
     def perform(self, work: Callable[[], object], done: WhenDone) -> None:

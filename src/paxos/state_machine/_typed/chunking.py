@@ -135,7 +135,7 @@ def join_parts(whole: dict[Any, Any] | list[Any] | Struct | None, part: Any) -> 
         for name in _collections_of(type(whole)):
             join_parts(getattr(whole, name), getattr(part, name))
     else:
-        raise TypeError(f"{whole.__class__.__name__} has no parts")
+        raise TypeError(f"{whole.__class__.__name__} cannot be split into parts")
 
 
 @cache
@@ -148,7 +148,7 @@ def _has_minimum(shape: CollectionShape) -> bool:
 
 
 def _growing(shape: RecordShape) -> dict[str, CollectionShape]:
-    """Return the dicts and lists among the fields of a struct. Other records have no parts."""
+    """Return the dict and list fields of a struct, or nothing for any other value."""
     found = shape.mutable.items() if shape.is_struct else ()
     return {name: field for name, field in found if isinstance(field, CollectionShape)}
 
@@ -169,7 +169,7 @@ def _fields_to_split(shape: RecordShape, value: Any, view: View) -> dict[str, Co
 
 
 def _weight(shape: Shape | None, values: list[Any], view: View) -> int:
-    """Count these values and the items inside them, and stop when there are too many."""
+    """Count these values and their nested items. Stop counting once the limit is exceeded."""
     weight = len(values)
     for value in values if shape else ():
         if weight > NESTED_ITEMS_PER_PART + 1:

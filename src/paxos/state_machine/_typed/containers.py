@@ -26,7 +26,7 @@ _LIST: Final[type[list[Any]]] = list
 
 
 class _Logged:
-    """What dicts and lists have in common."""
+    """The base class of `StateDict` and `StateList`."""
 
     __slots__ = ()
 
@@ -46,7 +46,7 @@ class _Logged:
         self._journal.seen.setdefault(id(value), (value, None, None))
 
     def _read(self, place: object, value: Any) -> Any:
-        """Prepare a value that the command may change in place."""
+        """Save a value for undo before the command receives it, because it may be mutated."""
         journal, inside = self._journal, self._shape.inside
         if inside is None or id(value) in journal.seen:
             return value
@@ -83,8 +83,9 @@ class StateDict(_Logged, dict[K, V]):
         super().__init__(items)
         self._journal, self._shape = journal, shape
         self._keys: list[K] | None = None
-        """All keys in order, including removed ones, since a command first removed one. Only the
-        last occurrence of a key counts."""
+        """All keys in order, including removed ones. Tracking starts when a command first removes a
+        key. Only the last occurrence of a key counts.
+        """
 
     def __reduce__(self) -> tuple[object, ...]:
         return dict, (dict(self),)  # a copy is a plain dict
@@ -202,7 +203,7 @@ class _Items(ItemsView[Any, Any]):
 
 
 class NestedDict(StateDict[K, V]):
-    """A dict of the state whose values are mutable."""
+    """A `StateDict` with mutable values."""
 
     __slots__ = ()
 
@@ -232,7 +233,7 @@ class StateList(_Logged, list[V]):
         return list, (list(self),)  # a copy is a plain list
 
     def _settle(self, added_at: int, value: V) -> None:
-        """Replace a new value by a copy. Later changes may have shifted it, usually not far."""
+        """Replace a newly added value by a copy, searching outward from its original index."""
         inside, start = self._shape.inside, min(added_at, len(self))
         for distance in range(len(self) + 1):
             for place in (start - distance, start + distance):
@@ -321,7 +322,7 @@ class StateList(_Logged, list[V]):
 
 
 class NestedList(StateList[V]):
-    """A list of the state whose items are mutable."""
+    """A `StateList` with mutable items."""
 
     __slots__ = ()
 

@@ -36,8 +36,8 @@ def check_class_attributes(
 ) -> None:
     """Raise `MisuseError` if a command changes a class attribute without an annotation.
 
-    Reading it is fine: it is a constant. Methods that the command calls are checked, too. Changes
-    that the source does not show are not found.
+    Reading such an attribute is allowed. Methods that the command calls are checked too. The check
+    is static, so it misses changes that are not visible in the source.
     """
     functions = [item for item in [unwrap(command)] if isfunction(item)]
     for function in functions:  # grows during the loop
@@ -65,13 +65,13 @@ def warnings_of(machine: Any) -> Iterator[str]:
     newest = max([*versions, *(item.codec.newest for item in attributes)], default=1)
     if newest > machine.version:
         yield (
-            f"{machine.__name__} has something new since version {newest}, which no cluster can "
-            f"activate: write `version = {newest}` in the class"
+            f"{machine.__name__} uses features of version {newest}, but declares a lower version, "
+            f"so they can never be activated: set `version = {newest}` in the class"
         )
     for function in filter(isfunction, [unwrap(item.function) for item in commands]):
         for name in sorted(_module_variables(function)):
             yield (
-                f"{function.__qualname__} changes the variable {name} of its module, which is not "
+                f"{function.__qualname__} changes the module variable {name}, which is not "
                 "included in snapshots. Unless it is a cache, make it an annotated attribute"
             )
         for name in sorted(_missing_modules(function)):
@@ -159,7 +159,7 @@ def _changed_in(source: ast.AST) -> Iterator[ast.expr]:
 
 
 def _aliases(source: ast.AST, owners: Collection[str]) -> dict[str, str]:
-    """Return the variables that are only ever aliases of an attribute: `names = self.names`."""
+    """Return the local variables that only alias an attribute, as in `names = self.names`."""
     nodes = list(ast.walk(source))
     stored = Counter(
         node.id for node in nodes if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store)

@@ -120,7 +120,7 @@ def _hints(annotated: Any, where: str) -> dict[str, Any]:
 
 def _check_parameter(parameter: Parameter, hints: dict[str, Any], where: str) -> None:
     if parameter.kind is not Parameter.POSITIONAL_OR_KEYWORD:
-        raise MisuseError(f"{where}: make {parameter} a plain parameter, without * and /")
+        raise MisuseError(f"{where}: make {parameter} a plain parameter, without * or /")
     if parameter.name not in hints:
         raise MisuseError(f"{where}: annotate {parameter.name}, so that it can be encoded")
 
@@ -135,7 +135,7 @@ def _attribute(cls: type, name: str, annotation: Any) -> Shape:
 
 
 def _shape(name: str, annotation: Any, **more: Any) -> Shape:
-    """Describe a type of the state."""
+    """Build the `Shape` for a type annotation in the state."""
     plain = plain_type(annotation)
     members, inside, found = members_of(plain), get_args(plain), inspect.type_info(plain)
     kind = None if members[1:] else kind_of(plain)
@@ -205,7 +205,7 @@ def _lengths(annotation: Any) -> tuple[int, float] | None:
 
 
 def _first_value(cls: type, name: str, annotation: Any, where: str) -> Callable[[], Any]:
-    """Return a function that decodes a new copy for each machine, so that none share a list."""
+    """Return a factory for the initial value, so that machines never share a mutable one."""
     kind, value = kind_of(annotation), getattr(cls, name, None)
     if not hasattr(cls, name) and kind is not None:
         value = kind()
@@ -284,7 +284,7 @@ def _children(found: Any) -> Iterator[inspect.Type]:
 
 
 def _holds(found: inspect.Type, test: Callable[[Any], bool]) -> bool:
-    """Whether this type, or one inside it, passes the test."""
+    """Whether this type, or any type nested in it, satisfies the predicate."""
     return test(found) or any(_holds(child, test) for child in _children(found))
 
 
@@ -303,7 +303,7 @@ def _is_open(found: Any) -> bool:
 
 
 def _first_of(field: inspect.Field) -> Any:
-    """Return the default of a field. Only one with `Since` must have one."""
+    """Return a field's default value. Only fields marked with `Since` must have one."""
     return field.default if field.default_factory is msgspec.NODEFAULT else field.default_factory()
 
 
@@ -313,7 +313,7 @@ def _class_of(annotation: Any) -> Any:
 
 
 def _is_opaque(found: Any) -> bool:
-    """Whether such a value holds something untrackable, outside of its dicts and lists."""
+    """Whether this type has mutable parts, other than dicts and lists, that cannot be tracked."""
     if isinstance(found, _MUTABLE):
         return isinstance(found, _UNTRACKED)
     record = getattr(found, "cls", None)
@@ -324,7 +324,7 @@ def _is_opaque(found: Any) -> bool:
 
 
 def _is_sortable(found: Any) -> bool:
-    """Whether such values can be lists, tuples, or records that define `<`."""
+    """Whether values of this type can be lists, tuples, or records that define `<`."""
     if isinstance(found, inspect.UnionType | inspect.Metadata):
         return any(map(_is_sortable, _children(found)))
     if isinstance(found, inspect.StructType) and origin_of(found.cls).__struct_config__.order:

@@ -21,8 +21,8 @@ from paxos.state_machine._typed.versions import VersionedCodec
 from paxos.state_machine.errors import TooEarlyError, shown
 
 View: TypeAlias = dict[int, tuple[Any, Any]]
-"""A snapshot's view of the state: the former contents of each object that commands have reached
-since the snapshot started, by ID. All other objects are unchanged.
+"""A snapshot's view of the state. It maps the ID of each object that commands have accessed since
+the snapshot started to its original contents. All other objects are unchanged.
 """
 
 _UNFIT: Final = (AttributeError, TypeError, OverflowError, *UNREADABLE)
@@ -39,7 +39,7 @@ class Shape:
     """The codec for the value, or a part of it."""
 
     since: int = 1
-    """The version that added it."""
+    """The state machine version that added the attribute or field."""
 
     first: Callable[[], Any] = lambda: None
     """Returns a new copy of the initial value."""
@@ -48,21 +48,21 @@ class Shape:
     """A fast test for values that `check` would return unchanged."""
 
     is_opaque: bool = False
-    """Whether it is mutable but cannot be tracked. A command that reads it gets a copy."""
+    """Whether the value is mutable but untrackable. A command that reads it gets a copy."""
 
     @property
     def is_mutable(self) -> bool:
-        """Whether anything in such a value can change in place."""
+        """Whether any part of a value of this shape is mutable."""
         return self.is_opaque or type(self) is not Shape
 
     @property
     def is_read_with_parent(self) -> bool:
-        """Whether a command can change it without calling a method of a dict or list."""
+        """Whether a command can mutate the value without calling a dict or list method."""
         return self.is_mutable and not isinstance(self, CollectionShape)
 
     @property
     def is_tracked(self) -> bool:
-        """Whether such a value is checked when a command ends."""
+        """Whether values of this shape are validated when a command finishes."""
         return self.is_mutable
 
     @property
@@ -77,11 +77,11 @@ class Shape:
     def check(self, part: Any, journal: Journal) -> Any:
         """Return a copy of this value, or part of it, as a snapshot would restore it.
 
-        Raises `MisuseError` if no snapshot can hold it, or if the active version lacks it.
+        Raises `MisuseError` if the value cannot be encoded, or needs a version that is not active.
         """
         if journal.version < self.since and part != self.first():
             raise TooEarlyError(
-                f"{self.name} belongs to version {self.since}, and nodes with old code lack it: "
+                f"{self.name} belongs to version {self.since}, which older nodes do not support: "
                 "leave it unchanged until the log has activated that version"
             )
         try:
@@ -92,7 +92,7 @@ class Shape:
             raise MisuseError(f"{self.name} cannot hold {shown(part)}: {error}") from error
 
     def adopt(self, value: Any, journal: Journal) -> Any:
-        """Return a checked copy of this value that is tracked. Raises `MisuseError`."""
+        """Validate a value, and return a tracked copy of it. Raises `MisuseError`."""
         if self.fits is not None and self.fits(value):
             return value
         return self.hold(self.check(value, journal), journal)
@@ -100,7 +100,7 @@ class Shape:
     def hold(self, value: Any, journal: Journal) -> Any:
         """Return a tracked copy of a decoded value.
 
-        The value may contain objects that others hold, such as the default of a field.
+        The copy is needed because the value may contain shared objects, such as field defaults.
         """
         return value
 
@@ -164,13 +164,13 @@ class CollectionShape(Shape):
     is_dict: bool
 
     inside: Shape | None
-    """The shape of its values, if they are mutable."""
+    """The shape of the collection's values, if they are mutable."""
 
     lengths: tuple[int, float] | None
     """The smallest and largest number of items, if there are such limits."""
 
     may_be_heap: bool
-    """Whether `heapq`, which bypasses the methods of a list, could hand out its mutable items."""
+    """Whether `heapq`, which bypasses list methods, could return mutable items of this list."""
 
     @property
     def is_tracked(self) -> bool:
@@ -202,7 +202,7 @@ class CollectionShape(Shape):
             journal.seen[id(value)] = value, parent, place
 
     def contents(self, value: Any, view: View) -> tuple[list[Any], list[Any]]:
-        """Return the keys, if any, and the values at the start of a snapshot: a shallow copy."""
+        """Return a shallow copy of the keys, if any, and values as of the start of a snapshot."""
         if id(value) not in view:
             keys: list[Any] = []
             if self.is_dict:
@@ -268,7 +268,7 @@ class RecordShape(Shape):
             journal.seen[id(value)] = value, parent, place
 
     def settle(self, value: Any, before: Sequence[Any], journal: Journal) -> None:
-        """Make a record that a command has reached equal to what a snapshot would restore."""
+        """Normalize a record that a command has accessed, so that it equals its restored copy."""
         self._adopt_fields(value, before, journal)
         if self.post_init is not None or self.has_dict:
             before = self._values(value)

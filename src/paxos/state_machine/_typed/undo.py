@@ -1,10 +1,10 @@
 """The undo log that makes the commands of a typed machine atomic.
 
 Dicts and lists in the state log how to undo each change. Records (structs and dataclasses) cannot,
-so their fields are saved when a command first reaches them. When the command ends, it is *settled*:
-each new value is replaced by a copy, as a snapshot would restore it. So a restart makes no
-difference, and a value that no snapshot can hold fails one command instead of the next snapshot on
-every node.
+so their fields are saved when a command first accesses them. When the command finishes, it is
+*settled*: each new value is replaced by a copy, as a snapshot would restore it. The state is
+therefore the same before and after a restart. A value that cannot be encoded fails one command,
+instead of failing the next snapshot on every node.
 """
 
 from __future__ import annotations
@@ -30,13 +30,13 @@ State: TypeAlias = dict[str, Any]
 """The attributes of a machine: its `vars`."""
 
 Step: TypeAlias = tuple[Callable[..., object], *tuple[Any, ...]]
-"""A function, the object that it changes or checks, and further arguments."""
+"""A deferred call: a function, the object that it changes or checks, and more arguments."""
 
 SavedRecord: TypeAlias = tuple["RecordShape", Any, Sequence[Any], State | None]
 """A record's shape, the record, and its fields and `__dict__` before the command."""
 
 NEWEST: Final = 1 << 62
-"""The version outside of commands: all fields are known."""
+"""The version that applies outside of commands. It allows all fields."""
 
 MISSING: Final = object()
 
@@ -45,7 +45,7 @@ SMALL_DICT: Final = 1000
 
 
 class Journal:
-    """What the running command has read and changed."""
+    """A record of what the running command has read and changed."""
 
     def __init__(self) -> None:
         self.is_open = False
@@ -61,12 +61,12 @@ class Journal:
         """How to check and copy each new value that can still change."""
 
         self.records: list[SavedRecord] = []
-        """The records that the command has reached, outer ones first."""
+        """The records that the command has accessed, outermost first."""
 
         self.seen: dict[int, tuple[Any, Any, Any]] = {}
-        """The mutable values that the command has reached, by ID, each with its parent and its key,
-        index or field name. A value that the command added has no parent, and is never saved or
-        restored.
+        """The mutable values that the command has accessed, by ID, each with its parent and its
+        key, index or field name. A value that the command added has no parent, and is never saved
+        or restored.
         """
 
         self.reduced = set[int]()
@@ -87,14 +87,14 @@ class Journal:
         return data
 
     def restore_order(self, max_keys: float) -> bool:
-        """Reorder the disordered dicts up to this size. Return whether there were any."""
+        """Restore key order in dicts up to this size. Return whether any dict needed it."""
         found = [items for items in self.disordered.values() if len(items) <= max_keys]
         for items in found:
             items.restore_order()
         return bool(found)
 
     def was_removed(self, value: object) -> bool:
-        """Whether the command has removed this value, or its container, from where it was."""
+        """Whether the command has detached this value, or its container, from its parent."""
         _, parent, place = self.seen.get(id(value), (None, None, None))
         if parent is None:
             return False
@@ -135,7 +135,8 @@ class Changes:
         """The state after the last command."""
 
         self._failed: list[SavedRecord] = []
-        """The records that the last command reached, if it failed. Its generators may still run."""
+        """The records that the last command accessed, if it failed. Its generators may still run.
+        """
 
     def run(self, state: State, run: Callable[..., R], /, *args: Any, **kwargs: Any) -> R:
         """Run a command, and undo its changes if it fails. Commands may call each other."""
@@ -178,7 +179,7 @@ class Changes:
             self.journal.close()
 
     def clean_up(self, state: State, run: Callable[[], object]) -> None:
-        """Like `run_and_undo`, for code that may still hold records of the last failed command."""
+        """Like `run_and_undo`, for code that may reference the last failed command's records."""
         self.journal.records += self._failed
         self.run_and_undo(state, run)
 
@@ -204,7 +205,7 @@ class Changes:
             raise
 
     def settle(self, state: State) -> None:
-        """Make sure that a snapshot can hold the state. Raises `MisuseError` if it cannot."""
+        """Check that the state can be stored in a snapshot. Raises `MisuseError` if not."""
         journal, settled = self.journal, self._settled
         steps: list[Step] = []
         done = 0

@@ -1,4 +1,4 @@
-"""Versions of a state machine: `Since` marks, and encoding a value as older code would."""
+"""State machine versions: `Since` markers, and encoding values for older code."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ class Since:
 
 
 class VersionedCodec(Generic[T]):
-    """Encodes values of one type, as code of a given version would."""
+    """Encodes values of one type in the format of a given state machine version."""
 
     def __init__(self, annotation: Any) -> None:
         """Read the `Since` marks in a type. Raises `MisuseError` for an invalid mark."""
@@ -59,9 +59,9 @@ class VersionedCodec(Generic[T]):
         self._decoders: dict[tuple[int, bool], msgspec.msgpack.Decoder[Any]] = {}
 
     def encode(self, value: T, version: int) -> bytes:
-        """Encode a value as code of this version does.
+        """Encode a value in the format of this version.
 
-        Raises `MisuseError` if that code would lose a part of the value.
+        Raises `MisuseError` if that format cannot represent the whole value.
         """
         data = _encode(value)
         if version >= self.newest:
@@ -75,7 +75,7 @@ class VersionedCodec(Generic[T]):
         return older
 
     def encode_for_all(self, value: T) -> bytes:
-        """Encode a value for the oldest code that reads it without loss."""
+        """Encode a value in the oldest format that represents it without loss."""
         for version in range(1, self.newest):
             try:
                 return self.encode(value, version)
@@ -116,15 +116,17 @@ MAX_ADDED: Final = 1 << 32
 """The exclusive upper bound of such an application's version. Higher bits hash its name."""
 
 BOOTSTRAP: Final = WITH_OBJECTS + 1023 * MAX_BESIDE_OBJECTS
-"""Activating a version from here on records the origin of a cluster. No code supports such a
-version, so a node of an earlier release stops there instead of diverging.
+"""Versions at or above this one do not enable commands: they record the cluster's `Origin`. No code
+supports such a version, so a node of an earlier release stops instead of diverging.
 """
 
 
 def added_as(name: str, own: int) -> int:
-    """Return what `added_of` yields for the application with this name and version."""
+    """Return the version bits that identify an added application with this name and version."""
     if own >= MAX_ADDED:
-        raise MisuseError(f"version {own} is too high to be added to a cluster: count from 1")
+        raise MisuseError(
+            f"version {own} is too high to be added to a cluster: number versions from 1"
+        )
     return ADDED + crc32(name.encode()) * MAX_ADDED % MAX_BESIDE_OBJECTS
 
 
@@ -138,13 +140,13 @@ def version_of(objects: int, own: int) -> int:
     """Combine an application's version with that of the objects, which is 0 without objects."""
     if objects and own >= MAX_BESIDE_OBJECTS:
         raise MisuseError(
-            f"version {own} is too high for a machine with shared objects: count from 1"
+            f"version {own} is too high for a machine with shared objects: number versions from 1"
         )
     return WITH_OBJECTS + objects * MAX_BESIDE_OBJECTS + own if objects else own
 
 
 def parts_of(version: int) -> tuple[int, int]:
-    """Return the version of the objects, or 0 without any, and that of the application."""
+    """Split a combined version into the objects' version (0 if none) and the application's."""
     if version < WITH_OBJECTS:
         return 0, version
     return divmod(version - WITH_OBJECTS - added_of(version), MAX_BESIDE_OBJECTS)
@@ -163,9 +165,9 @@ def joined(one: int, other: int) -> int:
 
 
 def requested(version: int, own: int) -> int:
-    """Return what code of the version `own` activates when a client asks for this version.
+    """Return the version that a node at version `own` activates for a client's request.
 
-    Any version of an added application activates that application.
+    Requesting any version of an added application activates that application.
     """
     is_for_added = added_of(own) and version < MAX_ADDED
     return version_of(1, version) + added_of(own) if is_for_added else version
@@ -235,9 +237,9 @@ def _is_struct(annotation: Any) -> bool:
 
 
 def _older_type(annotation: Any, version: int, *, strict: bool) -> Any:
-    """Return the type as code of this version has it: without the fields that came later.
+    """Return the type as of this version, without the fields that were added later.
 
-    If `strict`, the type refuses unknown fields; otherwise it skips them.
+    If `strict` is true, the type rejects unknown fields; otherwise it skips them.
     """
     if max(_versions_in(annotation), default=1) <= version:
         return annotation
@@ -249,7 +251,9 @@ def _older_type(annotation: Any, version: int, *, strict: bool) -> Any:
         older = tuple(_older_type(item, version, strict=strict) for item in inside)
         return Union[older] if origin in {Union, UnionType} else origin[older]  # noqa: UP007 - `|` takes no tuple
     if not _is_struct(annotation):
-        raise MisuseError(f"{annotation.__name__}: make it a Struct, as a field inside has Since")
+        raise MisuseError(
+            f"{annotation.__name__}: make it a Struct, because a nested field is marked with Since"
+        )
     known = [item for item in fields_of(annotation) if since_in(item.type) <= version]
     config = annotation.__struct_config__
     return msgspec.defstruct(
