@@ -88,7 +88,7 @@ def test_a_value_that_is_too_large_is_not_encoded(kind: str) -> None:
 def test_a_value_larger_than_the_cluster_allows_is_not_decoded(kind: str) -> None:
     data = encode_envelope(envelope(VALUED[kind](b"12345")))
     assert decode_envelope(data, value_bytes=5) == envelope(VALUED[kind](b"12345"))
-    with pytest.raises(MalformedError, match="5 bytes: at most 4"):
+    with pytest.raises(MalformedError, match="5 bytes, but at most 4"):
         decode_envelope(data, value_bytes=4)
 
 

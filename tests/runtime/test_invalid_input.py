@@ -238,7 +238,7 @@ async def test_a_peer_with_too_large_a_value_is_hung_up_on(alone_with_b: Loopbac
             from_peer("B", large),
         )
         assert isinstance(reply, Refused)
-        assert "3001 bytes: at most 3000" in reply.reason
+        assert "3001 bytes, but at most 3000" in reply.reason
 
 
 @in_event_loop

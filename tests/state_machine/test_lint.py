@@ -127,7 +127,7 @@ class Careless(TypedStateMachine):
 def test_state_in_variables_of_the_module_is_warned_of():
     adding, answering = warnings_of(Careless)
     assert "add changes the module variable TOTALS, which is not included in snapshots" in adding
-    assert "answer changes the variable answers" in answering
+    assert "answer changes the module variable answers" in answering
 
 
 def test_risky_code_in_a_command_causes_a_warning():
@@ -157,7 +157,7 @@ def test_a_version_that_no_log_can_activate_is_warned_of():
 
     for machine in (Late, Later):
         (warning,) = warnings_of(machine)
-        assert "write `version = 3` in the class" in warning
+        assert "set `version = 3` in the class" in warning
     Late.version = 3
     assert not [*warnings_of(Late)]
 

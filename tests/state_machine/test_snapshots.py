@@ -177,7 +177,9 @@ def test_chunks_that_can_be_read_once_only_are_refused() -> None:
 
 def test_a_snapshot_older_than_what_is_applied_is_refused() -> None:
     description, chunks = taken(inventory())
-    with pytest.raises(SnapshotError, match="ends below slot 0, but 21 is next"):
+    with pytest.raises(
+        SnapshotError, match="ends below slot 0, but this replica is already at slot 21"
+    ):
         filled().restore(description, chunks)
 
 
@@ -305,7 +307,7 @@ GOOD = [1, 0, [], 1, [1, 1, 1, 1000], bytes(32), bytes(32), 0]
 @pytest.mark.parametrize(
     ("at", "value", "words"),
     [
-        (0, 2, "of version 2; this library reads 1"),
+        (0, 2, "version 2: this library reads version 1"),
         (1, -1, "invalid snapshot description"),
         (2, [[0, [[], 0, 0]]], "invalid snapshot description"),
         (2, [[0, [[["B", "1", ""], ["A", "1", ""]], 0, 0]]], "sorted by node ID"),
