@@ -160,4 +160,7 @@ def test_bad_options_are_refused_and_change_nothing() -> None:
         for delay in BAD_DURATIONS:
             with pytest.raises(MisuseError, match="`delay`"):
                 once(cluster).put("job", delay=delay)
+            for take in (once(cluster).take, cluster.queue[str]("jobs").take_with_attempt):
+                with pytest.raises(MisuseError, match="`timeout`"), take(timeout=delay):
+                    pass
         assert cluster.list_objects() == []

@@ -120,6 +120,16 @@ async def test_only_matching_changes_restart_the_timeout(local: AsyncLocalCluste
     await writer
 
 
+@on_local_nodes
+async def test_watchers_with_long_prefixes_do_not_overflow_a_poll(local: AsyncLocalCluster) -> None:
+    seen, prefixes = local.set[str]("seen"), [f"{number}/".ljust(9000) for number in range(40)]
+    changes = asyncio.gather(*(anext(seen.watch(prefix=it), None) for it in prefixes))
+    await asyncio.sleep(1)
+    for prefix in prefixes:
+        await seen.add(prefix)
+    assert await changes == [Changed(prefix, True) for prefix in prefixes]
+
+
 class Constant(TypedStateMachine):
     @query
     def get(self) -> int:

@@ -20,7 +20,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Generic, Never, ParamSpec, TypeVar
 
 from paxos.errors import MisuseError
-from paxos.objects.serializers import milliseconds
+from paxos.objects.serializers import check_seconds
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -112,7 +112,7 @@ class ReusableContext(AsyncContextDecorator, AbstractAsyncContextManager[T]):
 
 async def timed(source: AsyncGenerator[T], timeout: float | timedelta | None) -> AsyncGenerator[T]:
     """Yield from an endless source. Raises `TimeoutError` if it is silent for `timeout`."""
-    seconds = None if timeout is None else milliseconds("timeout", timeout, may_be_zero=True) / 1000
+    seconds = check_seconds(timeout, is_strict=True)
     async with aclosing(source):
         while True:
             async with asyncio.timeout(seconds):

@@ -169,8 +169,7 @@ class Queue(Shared, Generic[V]):
     async def _attempt(
         self, timeout: float | timedelta | None, retry: Retry | None
     ) -> AsyncGenerator[tuple[V, int]]:
-        timeout = timeout.total_seconds() if isinstance(timeout, timedelta) else timeout
-        check_seconds(timeout)
+        timeout = check_seconds(timeout, is_strict=retry is not None)
         now = asyncio.get_running_loop().time
         deadline = NEVER if timeout is None else now() + timeout
         skipped, logged, take = 0, set[int](), self._cluster.locks.take

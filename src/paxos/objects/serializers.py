@@ -130,11 +130,18 @@ def check_text(what: str, text: str) -> str:
     return text
 
 
-def check_seconds(timeout: float | None) -> None:
-    """Raise `MisuseError` unless this is a number or None."""
+def check_seconds(timeout: float | timedelta | None, *, is_strict: bool = False) -> float | None:
+    """Return a timeout in seconds, or None. Raises `MisuseError` if it is invalid.
+
+    Without `is_strict`, any number is accepted, as it was by the calls that 0.3.0 had.
+    """
+    if timeout is None:
+        return None
+    if is_strict or isinstance(timeout, timedelta):
+        return milliseconds("timeout", timeout, may_be_zero=True) / 1000
     try:
-        _ = timeout is None or 0.0 + timeout
-    except TypeError:
+        return 0.0 + timeout
+    except (TypeError, OverflowError):
         raise MisuseError(f"`timeout` is a number of seconds, not {timeout!r:.100}") from None
 
 

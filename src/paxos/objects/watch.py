@@ -69,7 +69,7 @@ class ChangePoller:
             while pending and room > 0:
                 waiter, watched = next(iter(pending.items()))
                 group[waiter] = pending.pop(waiter)
-                room -= len(watched.name) + len(watched.kind) + 16
+                room -= len(watched.name) + len(watched.kind) + len(watched.prefix) + 16
             poll = asyncio.create_task(self._poll(group))
             self._polls[poll] = group
             poll.add_done_callback(lambda ended: self._polls.pop(ended, None))
