@@ -14,13 +14,15 @@ from msgspec.msgpack import encode
 
 from objects.local import on_local_nodes
 from objects.test_reader import Direct
-from paxos import MisuseError, blocking
+from paxos import MisuseError, Quorums, blocking
 from paxos.objects import Changed
 from paxos.objects._machine.store import has_prefix
 from paxos.objects.machine import Objects
+from paxos.runtime import Cluster, UnreachableError
 from paxos.state_machine import TypedStateMachine, query
 from paxos.testing import AsyncLocalCluster, LocalCluster
 from runtime.event_loop import in_event_loop
+from runtime.loopback import free_addresses
 
 
 def direct() -> Direct:
@@ -147,6 +149,14 @@ def test_every_call_that_waits_has_a_timeout() -> None:
     }
     assert {"Dict.watch", "Queue.take", "ObjectCluster.lock"} <= waiting.keys()
     assert [name for name, parameters in waiting.items() if "timeout" not in parameters] == []
+
+
+def test_the_call_timeout_may_be_a_timedelta() -> None:
+    with free_addresses(1) as (address,):
+        settings = Cluster("shop", {"A": address}, Quorums.majority("A"), is_log=True)
+        cluster = blocking.connect(settings, timeout=timedelta(milliseconds=50))
+        with cluster, pytest.raises(UnreachableError):
+            cluster.counter("hits").get()
 
 
 def test_every_watch_times_out_and_refuses_a_bad_timeout() -> None:

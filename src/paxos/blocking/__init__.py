@@ -309,7 +309,7 @@ class Election(Blocking):
 def connect(
     cluster: Cluster | Path | str | None = None,
     *,
-    timeout: float = DEFAULT_TIMEOUT,
+    timeout: float | timedelta = DEFAULT_TIMEOUT,
     session_ttl: float | timedelta = locks.LEASE_DURATION,
     rng: random.Random | None = None,
 ) -> ObjectCluster:
@@ -332,7 +332,7 @@ def join(
     *,
     machine: type[TypedStateMachine] = Nothing,
     data_dir: Path | str | None = None,
-    timeout: float | None = None,
+    timeout: float | timedelta | None = None,
     session_ttl: float | timedelta = locks.LEASE_DURATION,
 ) -> ObjectCluster:
     """Run a node on a background thread, and use the objects of its cluster.

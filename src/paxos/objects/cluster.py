@@ -331,7 +331,7 @@ class ObjectCluster(Calling):
 async def connect(
     cluster: Cluster | Path | str | None = None,
     *,
-    timeout: float = DEFAULT_TIMEOUT,
+    timeout: float | timedelta = DEFAULT_TIMEOUT,
     session_ttl: float | timedelta = LEASE_DURATION,
     rng: random.Random | None = None,
 ) -> AsyncGenerator[ObjectCluster]:
@@ -351,11 +351,11 @@ async def connect(
     Raises:
         MisuseError: The URL is invalid, or the cluster file is missing or invalid.
     """
-    check_seconds(timeout)
+    seconds = check_seconds(timeout)
     settings, ttl = find_cluster(cluster), _checked_ttl(session_ttl)
     with cancel_on_sigterm():
         async with LogClient(settings, rng=rng) as client:
-            opened = ObjectCluster(settings, client, None, timeout, ttl)
+            opened = ObjectCluster(settings, client, None, seconds, ttl)
             async with _closing(opened, cancel_holders=True):
                 yield opened
 
@@ -368,7 +368,7 @@ async def join(
     *,
     machine: type[TypedStateMachine] = Nothing,
     data_dir: Path | str | None = None,
-    timeout: float | None = None,
+    timeout: float | timedelta | None = None,
     session_ttl: float | timedelta = LEASE_DURATION,
 ) -> AsyncGenerator[ObjectCluster]:
     """Run a node in this process, and use the objects of its cluster.
@@ -395,7 +395,7 @@ async def join(
         AddressTakenError: Another process listens on the node's address.
         StorageError: The data directory is in use, damaged or not writable.
     """
-    check_seconds(timeout)
+    timeout = check_seconds(timeout)
     settings = cluster if isinstance(cluster, Cluster) else read_cluster_file(Path(cluster))
     parent = Path() if isinstance(cluster, Cluster) else Path(cluster).parent
     directory = data_dir_of(settings, node, parent) if data_dir is None else Path(data_dir)
