@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import signal
 import sys
+from collections.abc import Iterator
 from contextlib import suppress
 from datetime import timedelta
 from typing import Any, Literal
@@ -14,7 +15,7 @@ import pytest
 from objects.local import on_local_nodes
 from objects.test_cancellation import MOMENTS, Run, at_every_point
 from paxos import MisuseError, blocking
-from paxos.objects import CommandError, ObjectCluster, Queue, QueueStats
+from paxos.objects import CommandError, ObjectCluster, Queue, QueueStats, UnavailableError
 from paxos.testing import AsyncLocalCluster, LocalCluster
 
 ONCE = {"max_attempts": 1, "dead_letters": "failed"}
@@ -104,6 +105,82 @@ def test_only_a_shutdown_signal_refunds_the_attempt_of_a_thread(
             assert places(cluster) == ((["job"], []) if is_refunded else ([], ["job"]))
     finally:
         signal.signal(number or signal.SIGTERM, before)
+
+
+@pytest.fixture
+def default_handlers() -> Iterator[None]:
+    before = signal.getsignal(signal.SIGTERM), signal.getsignal(signal.SIGINT)
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+    yield
+    signal.signal(signal.SIGTERM, before[0])
+    signal.signal(signal.SIGINT, before[1])
+
+
+@pytest.mark.usefixtures("default_handlers")
+@pytest.mark.parametrize("error", [asyncio.CancelledError, KeyError])
+@pytest.mark.parametrize(
+    ("number", "handler"),
+    [
+        (signal.SIGINT, "asyncio.run"),
+        (signal.SIGINT, "loop"),
+        (signal.SIGTERM, "loop"),
+        (signal.SIGTERM, "signal"),
+    ],
+)
+def test_a_signal_refunds_the_attempt_of_a_task_whoever_handles_it(
+    number: signal.Signals, handler: str, error: type[BaseException]
+) -> None:
+    async def main() -> None:
+        task, loop = asyncio.current_task(), asyncio.get_running_loop()
+
+        def handle_once(*_: object) -> None:
+            signal.signal(number, signal.SIG_IGN)
+            loop.call_soon_threadsafe(task.cancel)
+
+        if handler == "loop":
+            loop.add_signal_handler(number, task.cancel)
+        elif handler == "signal":
+            signal.signal(number, handle_once)
+        async with AsyncLocalCluster(nodes="A") as local:
+            await once(local).put("job")
+            with suppress(error):
+                async with once(local).take():
+                    signal.raise_signal(number)
+                    with suppress(asyncio.CancelledError):
+                        await asyncio.sleep(60)
+                    raise error
+            task.uncancel()
+            with suppress(KeyError):  # a later failure counts, or this job would repeat forever
+                async with once(local).take_with_attempt(timeout=30) as delivery:
+                    assert delivery == ("job", 1)
+                    raise KeyError
+            async with local.queue[str]("failed").take(timeout=30) as job:
+                assert job == "job"
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("moment", ["before the read", "before the attempt"])
+def test_the_timeout_covers_an_outage_after_the_delivery(moment: str) -> None:
+    async def run(local: AsyncLocalCluster) -> None:
+        await once(local).put("job")
+        async with local.connect("worker", session_ttl=60) as cluster:
+            read, now = cluster.read, asyncio.get_running_loop().time
+
+            async def read_and_cut(call: Any) -> Any:
+                item = await read(call) if moment == "before the attempt" else None
+                local.cut("worker")
+                return item or await read(call)
+
+            cluster.read, start = read_and_cut, now()
+            with pytest.raises(UnavailableError):
+                await once(cluster).take(timeout=1).__aenter__()
+            assert now() - start < 3.1
+            local.heal()
+            async with once(local).take_with_attempt(timeout=30) as delivery:
+                assert delivery == ("job", 1)
+
+    on_local_nodes(run, nodes="A")()
 
 
 @pytest.mark.long

@@ -23,8 +23,8 @@ from paxos.objects.lease_client import RETRY_DELAY, Ephemeral, Holder, LockReque
 from paxos.objects.lock_handle import HeldLock, LockLostError, UnavailableError
 from paxos.objects.machine import LARGEST, Objects
 from paxos.objects.records import PLAIN, READ, WRITE, Claim, Retry, Terms
-from paxos.objects.serializers import check_seconds, check_text, milliseconds
-from paxos.objects.signals import is_shutdown
+from paxos.objects.serializers import check_seconds, check_text
+from paxos.objects.signals import observe_shutdown
 from paxos.runtime.log_client import answers
 from paxos.state_machine._typed.versions import version_of
 from paxos.state_machine.application import Call, UnknownCommandError
@@ -127,9 +127,7 @@ class Locks:
         self._cluster.marked(claim_of(lock, note, terms, LARGEST, LARGEST))  # check the size
         check_on_lost(on_lost)
         self._check_usable()
-        if timeout is not None and (terms != PLAIN or isinstance(timeout, timedelta)):
-            timeout = milliseconds("timeout", timeout, may_be_zero=True) / 1000
-        check_seconds(timeout)  # a plain lock has always accepted any number
+        timeout = check_seconds(timeout, is_strict=terms != PLAIN)
         caller = CALLING_THREAD.get() or asyncio.current_task()
         may_nest = timeout is not None or 1 < terms.limit < READ.limit  # a semaphore
         if not may_nest and any(
@@ -151,25 +149,32 @@ class Locks:
     ) -> AsyncGenerator[tuple[bytes, int | None]]:
         """Wait for an item of a queue, and acknowledge it if the block exits normally.
 
-        With `retry`, this first commits an attempt. The block gets the item and the result of
-        `attempt`, or else 0.
+        The block gets the item, and the result of `attempt` if there is a `retry`, or else 0.
         """
         self._check_usable()
+        is_shutdown = None if retry is None else observe_shutdown()
         make_request = partial(self._holder.take, queue, kind, retry)
         async with self._holding(make_request, timeout, ITEM) as (request, _):
             claim = self._holder.lease, request.number
-            item = await self._cluster.read(Objects.item.call(*claim))
-            if item is None:
-                raise self._report_loss(request)
             request.is_refundable = retry is not None  # unless the block starts and fails
             begin = None if retry is None else Objects.attempt.call(*claim, retry)
-            attempt = await self._call_until_answered(begin) if begin else 0
+            left = max(0.0, request.deadline - asyncio.get_running_loop().time())
+            try:
+                async with asyncio.timeout(None if timeout is None else left + CONFIRM_TIMEOUT):
+                    item = await self._cluster.read(Objects.item.call(*claim))
+                    if item is None:
+                        raise self._report_loss(request)
+                    attempt = await self._call_until_answered(begin) if begin else 0
+            except TimeoutError:
+                raise self._unavailable(f"{ITEM} {queue!r}") from None
             try:
                 yield item, attempt  # any exception skips the acknowledgment
                 if not await self._call_until_answered(Objects.finish.call(*claim)):
                     raise self._report_loss(request)
             except BaseException as error:
-                request.is_refundable &= self._is_closing or is_shutdown(error)
+                request.is_refundable &= self._is_closing or bool(
+                    is_shutdown and is_shutdown(error)
+                )
                 raise
             self._holder.finished(request)
 
@@ -283,15 +288,18 @@ class Locks:
                 await granted
         except TimeoutError:
             if not request.is_there:  # otherwise, only `_identify` is late
-                refusal = self._cluster.refusal and f", or {self._cluster.refusal}"
-                raise UnavailableError(
-                    f"{what} was not granted in time, because the cluster did not respond: check "
-                    f"that a quorum of its nodes is running and reachable{refusal}"
-                ) from None
+                raise self._unavailable(what) from None
         if self._is_closing:
             raise MisuseError(CLOSED)
         if not request.is_there:
             raise TimeoutError(f"{what} was not granted in time")
+
+    def _unavailable(self, what: str) -> UnavailableError:
+        refusal = self._cluster.refusal and f", or {self._cluster.refusal}"
+        return UnavailableError(
+            f"{what} was not granted in time, because the cluster did not respond: check "
+            f"that a quorum of its nodes is running and reachable{refusal}"
+        )
 
     @asynccontextmanager
     async def _guarding(

@@ -12,7 +12,7 @@ import os
 import signal
 import sys
 import threading
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from contextlib import contextmanager, suppress
 from typing import Any, Final
 
@@ -46,16 +46,50 @@ def cancel_on_sigterm() -> Generator[None]:
         handler.leave(task)
 
 
-def is_shutdown(error: BaseException) -> bool:
-    """Whether SIGTERM or SIGINT caused this exception, as far as one can tell."""
-    if not isinstance(error, asyncio.CancelledError):
-        return is_from_signal(error.__cause__ or error, signal.SIGINT, signal.SIGTERM)
-    on_sigint: Any = signal.getsignal(signal.SIGINT)
-    with suppress(AttributeError):  # `asyncio.run` has no public way to report Ctrl-C
-        if on_sigint.func.__self__._interrupt_count:
-            return True
-    handler = signal.getsignal(signal.SIGTERM)
-    return isinstance(handler, _Handler) and handler.was_called
+def observe_shutdown() -> Callable[[BaseException], bool]:
+    """Return a function that tells whether SIGTERM or SIGINT may have caused an exception.
+
+    That is so for any exception if the signal arrives after this call, because cleanup code or a
+    terminated subprocess may raise anything. An earlier signal explains only a cancellation.
+    """
+    numbers = signal.SIGINT, signal.SIGTERM
+    handlers = [_observed(number) for number in numbers]  # a handler may uninstall itself
+    was_signaled = any(map(_was_called, handlers))
+
+    def is_shutdown(error: BaseException) -> bool:
+        may_be_caused = not was_signaled or isinstance(error, asyncio.CancelledError)
+        is_raised = is_from_signal(error.__cause__ or error, *numbers)
+        return is_raised or (may_be_caused and any(map(_was_called, handlers)))
+
+    return is_shutdown
+
+
+class _Observer:
+    """Wraps a signal handler of the application, to record that it was called."""
+
+    def __init__(self, handler: Callable[..., object]) -> None:
+        self._handler, self.was_called = handler, False
+
+    def __call__(self, *arguments: object) -> None:
+        self.was_called = True
+        self._handler(*arguments)
+
+
+def _observed(number: int) -> object:
+    """Return the handler of a signal. If it is the application's, wrap it first."""
+    handler = signal.getsignal(number)
+    if callable(handler) and handler is not signal.default_int_handler:
+        with suppress(ValueError):  # raised outside the main thread
+            if _was_called(handler) is None:
+                signal.signal(number, _Observer(handler))
+    return signal.getsignal(number)
+
+
+def _was_called(handler: Any) -> bool | None:
+    """Whether a signal handler has been called, or None if it does not record that."""
+    with suppress(AttributeError):  # `asyncio.run` only removes its handler if it is not wrapped
+        return bool(handler.func.__self__._interrupt_count)
+    return handler.was_called if isinstance(handler, _Handler | _Observer) else None
 
 
 class _Handler:
