@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import dataclass
-from datetime import date, timedelta
+from datetime import date
 from typing import Any
 
 import pytest
@@ -130,7 +130,7 @@ def test_a_forgotten_with_is_named() -> None:
 async def test_an_invalid_timeout_is_refused_and_leaves_no_claim(
     local: AsyncLocalCluster,
 ) -> None:
-    limit: Any = timedelta(seconds=5)
+    limit: Any = "5"
     for use in (
         local.lock("invoices", timeout=limit),
         local.queue[str]("jobs").take(timeout=limit),
