@@ -115,7 +115,8 @@ def _machine_named(name: str, data_dir: Path, own: str | None) -> Make[StateMach
         if name in {"", name_of(known())}:
             return with_objects(known)
     raise MisuseError(
-        f"{data_dir} holds the state of your class {name}: name its file, as in --with my.py:{name}"
+        f"{data_dir} holds the state of your class {name}: specify its file, as in --with "
+        f"my.py:{name}"
     )
 
 

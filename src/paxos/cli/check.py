@@ -81,11 +81,16 @@ def _show_conflict(result: Linearizability, conflict: Conflict, out: Output) -> 
     if len(conflict.operations) > MAX_SHOWN:
         out.print(f"  and {len(conflict.operations) - MAX_SHOWN} more: see --json")
     if conflict.helpers:
-        out.print("\nThese also write a value that one of them needs, but still leave no order:\n")
+        out.print(
+            "\nThese operations also write a value that is needed, but no order works with them:\n"
+        )
         for operation in conflict.helpers[:MAX_SHOWN]:
             out.print(f"  line {operation.invoked}: {_describe(operation)}")
     if not conflict.minimal:
-        out.print("\nFewer of them may be enough: the search for a minimal set was stopped.")
+        out.print(
+            "\nA smaller set of operations may also conflict: the search for a minimal set was "
+            "stopped."
+        )
     if conflict.state is not Hint.VARIES:
         before = f"{plural(conflict.prefix, 'operation')} returned before line"
         order = f"They have a valid order, which ends with the value {_text(conflict.state)}."

@@ -55,7 +55,7 @@ def run_request(request: Coroutine[object, None, R]) -> R:
     try:
         return asyncio.run(request)
     except KeyboardInterrupt:
-        raise InconclusiveError("interrupted: what was sent may still take effect") from None
+        raise InconclusiveError("interrupted: the request may still take effect") from None
     except UnknownOutcomeError as fault:
         raise InconclusiveError(f"the outcome is unknown: {fault}") from fault
 
@@ -198,7 +198,7 @@ def read_log_cluster(options: argparse.Namespace) -> Cluster:
     cluster = cluster_of(options)
     if not cluster.is_log:
         raise MisuseError(
-            f"{cluster.source} describes a cluster for one decision, not a log: use `paxos decide`"
+            f"{cluster.source} describes a single-decision cluster, not a log: use `paxos decide`"
         )
     return cluster
 
@@ -276,7 +276,7 @@ async def change_members(
 
 
 async def _current_members(cluster: Cluster, seconds: float) -> tuple[Member, ...]:
-    """Return the members according to the most advanced node that replies."""
+    """Return the members according to the most up-to-date node that replies."""
     statuses = await statuses_of(cluster, cluster.addresses, seconds)
     newest = newest_of(statuses)
     if newest is None:
@@ -300,7 +300,7 @@ async def _have_joined(
 
 
 async def _with_incarnation(cluster: Cluster, new: Member, seconds: float) -> Member:
-    """Add a new node's incarnation if it replies, so that no other disk can take its place."""
+    """Look up a new node's incarnation, so that only that data directory can become the member."""
     address = Address.parse(new.address)
     alone = replace(cluster, addresses={new.node_id: address})
     try:
@@ -340,7 +340,7 @@ def wanted_members(
             )
         members[node_id] = Member(node_id, "", address)
     if not members:
-        raise MisuseError("this would remove the last member: keep one")
+        raise MisuseError("this would remove the last member: a cluster needs at least one")
     if add or move:
         warn_of_unreachable({name: Address.parse(m.address) for name, m in members.items()})
     return tuple(sorted(members.values(), key=lambda m: m.node_id))

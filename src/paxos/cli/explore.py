@@ -40,8 +40,8 @@ AnyResult: TypeAlias = Result | LogResult
 
 AGREEMENT = "agreement"
 SEVERE = (AGREEMENT, DECIDES, NO_ERROR.id, EXACT_COUNT)
-"""Violations that are reported as they are. After any other, the search goes on to look for two
-chosen values.
+"""Violations that end the search. After any other violation, the search continues, to look for a
+run that chooses two values.
 """
 
 MAX_STATES_PER_SEARCH = 200_000
@@ -201,7 +201,9 @@ class Exploration:
         }
 
     def _always(self, *, when_quiet: bool) -> list[dict[str, Any]]:
-        """Return a verdict for each invariant of all states, or of quiet states only."""
+        """Return a verdict for each invariant that applies to all states, or only to quiescent
+        ones.
+        """
         holds = "holds" if self.stopped is None and self.last.violation is None else "so far"
         checks = {check.id: check for result in self.results for check in result.always}
         wanted = [check for id, check in checks.items() if (id == DECIDES) is when_quiet]

@@ -233,8 +233,8 @@ def _bounds_of_cluster(options: argparse.Namespace) -> Bounds:
     proposers = options.proposers or min(2, nodes)
     if nodes > len(ascii_uppercase) or proposers > nodes:
         raise MisuseError(
-            f"{proposers} proposers and {nodes} nodes: there may be no more proposers than nodes, "
-            f"and at most {len(ascii_uppercase)} nodes"
+            f"invalid bounds, {proposers} proposers and {nodes} nodes: there may be no more "
+            f"proposers than nodes, and at most {len(ascii_uppercase)} nodes"
         )
     members, values = tuple(ascii_uppercase[:nodes]), options.values or proposers
     if values > len(ascii_lowercase):

@@ -58,7 +58,7 @@ def _find(scenario: str) -> tuple[str, str]:
     try:
         return link[1], unpack(link[2])
     except (ValueError, zlib.error) as error:
-        raise MisuseError("this run is damaged: copy the whole command") from error
+        raise MisuseError("this link is damaged or truncated: copy the whole command") from error
 
 
 def _listen(port: int | None) -> LabServer:

@@ -61,8 +61,8 @@ def init(options: argparse.Namespace, out: Output) -> Answer:
         forget_unjoined(options.data_dir)
         if inspect_bootstrap(options.data_dir) is not None:
             raise MisuseError(
-                f"{options.data_dir} bootstraps its cluster without `paxos init`. Start it with: "
-                f"paxos node --node {options.node} {options.data_dir}"
+                f"{options.data_dir} is already bootstrapping, and does not need `paxos init`. "
+                f"Start it with: paxos node --node {options.node} {options.data_dir}"
             )
     try:
         owner = create_store(cluster, options.node, options.data_dir)

@@ -111,16 +111,16 @@ def problems_in(
     waiting = [node_id for node_id in without if node_id not in silent]
     problems = [f"no answer from {', '.join(silent)}"] if silent else []
     if waiting:
-        problems.append(f"no status from {', '.join(waiting)}: its reply gives the reason")
+        problems.append(f"no status from {', '.join(waiting)}: see the reply for the reason")
     if leaderless := [node_id for node_id, status in found.items() if _has_no_leader(status)]:
         problems.append(
             _why_no_leader(", ".join(leaderless), found.values(), is_missing=bool(silent))
         )
     if differ:
         problems.append(
-            f"the copies of {', '.join(differ)} differ: a stale data directory was restored, or "
-            "the state machine is not deterministic. Fix that; stop and replace the diverged "
-            "nodes"
+            f"the replicas on {', '.join(differ)} have diverged: a stale data directory was "
+            "restored, or the state machine is not deterministic. Fix the cause, then stop and "
+            "replace the diverged nodes"
         )
     return problems
 
@@ -130,11 +130,14 @@ def _why_no_leader(
 ) -> str:
     """Explain why these nodes have no leader. `found` has None for members that were not asked."""
     if any(isinstance(s, LogStatus) and (s.leads or s.leader) for s in found):
-        return f"no leader for {leaderless}: its vote does not count, and its log gives the reason"
+        return (
+            f"no leader for {leaderless}: the leader does not receive its votes. Check its log "
+            "for the reason"
+        )
     if None in found:
-        return f"{leaderless} knows no leader: `paxos status` without --node asks all nodes"
+        return f"{leaderless} has no leader: run `paxos status` without --node to ask all nodes"
     remedy = "start the missing nodes" if is_missing else "if this persists, check the nodes' logs"
-    return f"no node leads at the moment: {remedy}"
+    return f"there is no leader at the moment: {remedy}"
 
 
 async def _all_statuses(cluster: Cluster) -> dict[str, Described]:

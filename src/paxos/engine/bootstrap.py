@@ -62,14 +62,14 @@ class BootstrapRecord(Encodable):
     """The initial members in this node's cluster file, sorted."""
 
     round: Number = 0
-    """The disk never joins, or votes in, a plan of an earlier round."""
+    """The lowest round in which this disk may still join a plan or vote."""
 
     plan: BootstrapPlan | None = field(default=None, name="founding")
     """The plan that the disk has joined. A plan of an earlier round has been abandoned."""
 
     state: Digest = ""
     first_slot: Number = 0
-    """This node's proposal for the fields of the same names in `BootstrapPlan`."""
+    """The values that this node proposes for the plan's `state` and `first_slot`."""
 
     @property
     def joined(self) -> BootstrapPlan | None:
@@ -194,7 +194,7 @@ class Bootstrapper:
     # Before joining a plan.
 
     def _next_record(self) -> BootstrapRecord | None:
-        """Return the record with which this disk joins or proposes a plan, if it can."""
+        """Return the next record to save if this disk can join or propose a plan, or None."""
         records = [
             record for record in self.replies.values() if isinstance(record, BootstrapRecord)
         ]
@@ -218,7 +218,7 @@ class Bootstrapper:
         )
 
     def _may_propose(self, records: list[BootstrapRecord]) -> bool:
-        """Return whether this is the first member, none has a plan, and all files agree."""
+        """Return whether this is the first member, no member has a plan, and all files agree."""
         return (
             self.record.node_id == self.record.initial_members[0]
             and {node.node_id for node in records} >= {node.node_id for node in self.others}
@@ -242,7 +242,7 @@ class Bootstrapper:
     # After joining a plan.
 
     def _is_agreed(self, plan: BootstrapPlan) -> bool:
-        """Return whether we still follow the plan, and all have joined it or one is voting."""
+        """Return whether our plan is still current, and all members joined it or one is voting."""
         if self.record.joined is None:
             return False
         own = self.record.node_id, self.record.incarnation(plan.round)
@@ -252,10 +252,10 @@ class Bootstrapper:
         )
 
     def _is_hopeless(self, plan: BootstrapPlan) -> bool:
-        """Return whether the plan can no longer complete, and abandoning it helps.
+        """Return whether to abandon the plan because it can no longer complete.
 
-        It does not help if the lost disks alone could have decided something. This disk is then the
-        only evidence that a cluster existed.
+        The plan is kept if the lost disks alone form a quorum. They may have chosen entries, and
+        this disk is then the only evidence that a cluster existed.
         """
         answers = [self.replies.get(peer.node_id) for peer in self.others]
         records = [peer for peer in answers if isinstance(peer, BootstrapRecord)]
@@ -278,7 +278,7 @@ class Bootstrapper:
 
     @staticmethod
     def _is_void(plan: BootstrapPlan, refusing: set[str]) -> bool:
-        """Return whether nothing can be decided without these members."""
+        """Return whether the plan's other members are too few to form a quorum without these."""
         quorums = plan.configuration.quorums
         return quorums.blocks_phase1(refusing) or quorums.blocks_phase2(refusing)
 
@@ -312,7 +312,7 @@ def why_too_late(node_id: str, other: str, known: str | None) -> str:
         )
     return (
         f"{node_id} was already bootstrapped with another data directory (reported by {other}). "
-        "Bring that directory back, or replace the node"
+        "Restore that directory, or replace the node"
     )
 
 
@@ -323,7 +323,7 @@ def _differing_files(own: BootstrapRecord, other: BootstrapRecord) -> str:
     return (
         f"{own.node_id} is waiting: its cluster.toml lists the initial members "
         f"{_listing(own.initial_members)}, but that of {other.node_id} lists "
-        f"{_listing(other.initial_members)}. Make the files equal"
+        f"{_listing(other.initial_members)}. Use the same members in both files"
     )
 
 
@@ -331,8 +331,8 @@ def _lost_disks(own: str, witness: str, lost: str) -> str:
     """Explain that a disk joined a plan together with disks that are now missing."""
     return (
         f"{own} is waiting: {witness} bootstrapped with another data directory of {lost}, and "
-        "that cluster may hold data. Bring that directory back. Only if that cluster never ran, "
-        f"remove the data directory of {witness} as well"
+        "that cluster may hold data. Restore that directory. If you are sure that the cluster "
+        f"never ran, remove the data directory of {witness} as well"
     )
 
 

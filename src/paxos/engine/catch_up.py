@@ -79,7 +79,7 @@ SLOT_BYTES = 1024
 """Snapshots are spaced so that they write at most this many bytes per slot."""
 
 MIN_STRETCHED = 10_000
-"""Snapshot intervals below this default are never stretched: the user chose them deliberately."""
+"""Snapshot intervals below this default are never lengthened, because the user chose them."""
 
 TURN_BYTES, TURN = 4 << 20, 0.25
 """Members take turns writing a snapshot. A turn lasts `TURN` seconds per `TURN_BYTES`."""
@@ -167,7 +167,7 @@ class CatchUp:
         """The peers for which a read of missed entries is in progress."""
 
         self._started_at = -1
-        """The number of applied slots when a snapshot was last started for a client."""
+        """The number of applied slots when the last snapshot for a client's backup was started."""
 
     def begin_snapshot(self, node_id: str = "", now: float = 0.0) -> None:
         """Take a snapshot, unless one is being taken or a more recent one is being fetched.
@@ -247,7 +247,9 @@ class CatchUp:
             reply = Overloaded(call.number)  # so that the client retries
         elif self._started_at >= call.below:
             self._started_at = -1
-            reply = Declined(call.number, "it could not take a snapshot: its log says why")
+            reply = Declined(
+                call.number, "the node could not take a snapshot: check its log for the reason"
+            )
         else:
             self._started_at = self._requests.replica.applied_below
             self.begin_snapshot()
@@ -276,8 +278,7 @@ class SnapshotTaking:
         """The size of the log, in bytes, at which the next snapshot is due."""
 
         self.is_gathering = False
-        """Whether the replica is paused until all chunks are in memory. If so, call `gather` soon.
-        """
+        """Whether the replica is paused until all chunks are in memory. If so, call `gather`."""
 
         self.is_written = False
         """Whether all chunks are on disk. If so, call `finish`."""
@@ -295,8 +296,8 @@ class SnapshotTaking:
     def begin(self, node_id: str = "", now: float = 0.0) -> None:
         """Capture the current state, and write it when it is this member's turn.
 
-        All members capture the same slot, so that their digests can be compared. They encode and
-        write it one after another, so that the others can form a quorum at full speed.
+        All members capture the same slot, so that their digests can be compared. They take turns
+        encoding and writing it, so that the rest can still form a quorum at full speed.
         """
         replica = self._requests.replica
         self.count_from(replica.applied_below)
@@ -421,7 +422,7 @@ class SnapshotFetching:
 
     def __init__(self, requests: PendingRequests, tasks: Tasks, taking: SnapshotTaking) -> None:
         self.now, self.known_below = 0.0, 0
-        """The current time, and the slot below which this node knows every entry."""
+        """The current time, and the first slot whose entry this node does not know."""
 
         self._requests = requests
         self._tasks = tasks
@@ -431,7 +432,7 @@ class SnapshotFetching:
         """The snapshot that is being fetched."""
 
         self._sender, self._last_piece_at, self._wanted = "", 0.0, 0
-        """Its sender, the time of the last piece, and the offset of the next one."""
+        """The snapshot's sender, when its last piece arrived, and the offset of the next piece."""
 
         self._waits = self._is_installing = False
         """Whether the task is waiting for a piece, and whether it has received all of them."""

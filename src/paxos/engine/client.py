@@ -53,7 +53,7 @@ MEMBERS_INTERVAL = 60.0
 """Seconds between refreshes of the member list."""
 
 MAX_GROWTH = 4
-"""The maximum factor by which the timeout for a silent node grows."""
+"""The maximum factor by which the timeout for an unresponsive node grows."""
 
 
 class Problem(enum.Enum):
@@ -176,7 +176,7 @@ class Caller:
 
         self._session: SessionClient | None = None
         self._opening: PendingOperation | None = None
-        """The operation that opens a session. Every attempt uses the same number."""
+        """The operation that opens a session. All retries use the same random number."""
 
         self._is_connected = self._is_connecting = self._hangs_up = False
         self._connect_at = -NEVER
@@ -185,7 +185,7 @@ class Caller:
         """The number of redirects since the last successful reply."""
 
         self._silent_since = NEVER
-        """When the node last sent anything, if a reply is outstanding."""
+        """When the node last sent data, while a reply is outstanding."""
 
         self._ended: list[PendingOperation] = []
         self._abandoned = ""
@@ -286,7 +286,7 @@ class Caller:
         match reply:
             case NotLeader(_, node_id, address):
                 if not address:
-                    operation.refused("no node leads at the moment")
+                    operation.refused("there is no leader at the moment")
                 self._redirected(node_id, address, now)
             case Overloaded():
                 self._send_later(operation, now)
@@ -392,7 +392,7 @@ class Caller:
     def _classify(self, operation: PendingOperation) -> None:
         """Record what is known about the outcome of an abandoned operation."""
         if operation.changes and (operation.is_out or operation.is_unclear):
-            reason = "no answer in time: it may have been applied, or may still be"
+            reason = "no answer in time: the request may have been applied, or may still be"
             operation.refused(reason, Problem.UNKNOWN)
             return
         if operation in self._waiting:

@@ -112,12 +112,12 @@ class DecisionService:
 
     @property
     def deadline(self) -> float | None:
-        """When it needs the next tick (seconds), or None."""
+        """When the service needs its next tick, in seconds, or None."""
         return self._machine.deadline
 
     @property
     def stopped(self) -> FaultError | None:
-        """Why it stopped, or None while it runs."""
+        """Why the service stopped, or None while it runs."""
         return self._machine.stopped
 
     @property

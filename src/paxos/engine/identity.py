@@ -39,7 +39,7 @@ one.
 """
 
 KNOWS_ORIGINS: Final = Offer(0, 0, b"")
-"""Sent to each peer with the handshake: this node can apply an `Origin`."""
+"""A marker, sent to each peer with the handshake, that shows support for `Origin`."""
 
 IDENTIFY: Final = b"\0identify"
 """The prefix of the query for a `NodeInfo`. The cluster ID that the client expects follows."""
@@ -74,7 +74,10 @@ def cluster_id_of(replica: Replica[Any], name: str) -> str:
 
 
 def bootstrap_version(replica: Replica[Any]) -> int:
-    """Return the version with the origin's objects, or 1. Activating it needs no absent node."""
+    """Return the version that includes the origin's shared objects, or 1 without them.
+
+    This version can be activated even while some members are down.
+    """
     version = version_of(replica.origin.objects if replica.origin else 0, 1)
     return version if knows(replica.machine.version, version) else 1
 
@@ -89,7 +92,7 @@ def new_origin(incarnation: str, now: float) -> Origin:
 
 
 def why_not_grow(in_file: Collection[str]) -> str:
-    """Return why a lone member whose cluster file has these nodes must not add others, or ""."""
+    """Return why a single-node cluster with this file cannot safely grow, or an empty string."""
     own, *others = in_file
     if others:
         return ""
@@ -100,7 +103,7 @@ def why_not_grow(in_file: Collection[str]) -> str:
 
 
 def is_only_origin(entry: Entry[bytes]) -> bool:
-    """Whether an entry records an origin and nothing else, so that it suits any state machine."""
+    """Whether an entry only records an origin, so that any state machine can apply it."""
     with suppress(MalformedError):
         if isinstance(entry, Commands) and len(entry.commands) == 1:
             request = decode_request(entry.commands[0])
@@ -109,7 +112,7 @@ def is_only_origin(entry: Entry[bytes]) -> bool:
 
 
 class Disputes:
-    """Notices that this node bootstrapped a second cluster next to a member of the first one.
+    """Detects that this node belongs to a second cluster, while a peer still has the first.
 
     That happens if a quorum of nodes lose their data directories and are initialized again.
     """
@@ -117,10 +120,10 @@ class Disputes:
     def __init__(self, own: str) -> None:
         self._own = own
         self.until: dict[str, float] = {}
-        """The peers that have refused this node, and until when that counts."""
+        """The peers that have refused this node, and when each refusal expires."""
 
     def refused(self, peer: str, reason: str, until: float) -> None:
-        """Note that a peer refuses this node. That counts until this instant."""
+        """Record that a peer has refused this node, and when that refusal expires."""
         if reason.endswith(lost_disk(self._own)):
             self.until[peer] = until
 
@@ -146,7 +149,7 @@ class FirstEntry:
     def __init__(
         self, origin: Origin | None, machine: LogMachine[bytes], connected: Mapping[str, int]
     ) -> None:
-        """`connected` has the connected nodes, and the version of the commands that each knows."""
+        """`connected` maps each connected node to the highest command version that it supports."""
         self.peers = set[str]()
         """The connected nodes that have sent `KNOWS_ORIGINS`."""
 
@@ -155,10 +158,10 @@ class FirstEntry:
         self._connected = connected
 
     def propose(self, replica: Replica[Any], since: float, now: float) -> bool:
-        """Propose the entry if it is time. Return whether clients must wait for it.
+        """Propose the first entry if it is due. Return whether clients must wait for it.
 
-        Call this while the replica is blank. `since` is when this node became the leader, or
-        `NEVER` if no client is waiting.
+        Call this until the replica has applied a command. `since` is when this node became the
+        leader, or `NEVER` if no client is waiting.
         """
         origin, connected, node = self._origin, self._connected, self._machine.node
         if origin is None or not node.heartbeats.leads or connected.keys() - self.peers:

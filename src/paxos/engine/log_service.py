@@ -157,7 +157,8 @@ class LogService(Generic[M]):
         """The commands that wait for an entry."""
 
         self._reading = Batcher[Query](most_waiting)
-        """The queries that wait for a read point, which costs a round of messages."""
+        """The queries that wait for the leader to confirm a read, which takes a round of messages.
+        """
 
         self._members = MemberChanges(self._out)
         self._catch_up = CatchUp(
@@ -167,7 +168,7 @@ class LogService(Generic[M]):
         self._snapshot = self._catch_up.taking
         self._read_numbers = read_numbers(draw)
         self._reads: dict[int, list[Query]] = {}
-        """Queries, by the number of the read that finds their read point."""
+        """The queries whose reads are being confirmed, by read number."""
 
         self._connected: dict[str, int] = {}
         """The connected peers, each with the highest command version that it supports."""
@@ -241,7 +242,7 @@ class LogService(Generic[M]):
     def not_ready_reason(self, now: float) -> str:
         """Return why this node is not ready to serve clients, or an empty string."""
         if self.is_stopping:
-            return "it is stopping"
+            return "the node is stopping"
         applied_below, reports = self.replica.applied_below, self.stats.reports
         return not_ready_reason(self.node, self._leader(now), reports, applied_below, now)
 
@@ -445,8 +446,8 @@ class LogService(Generic[M]):
             self._reply(client, self._not_leader(number))
         elif len(request) > self._value_bytes + REQUEST_OVERHEAD:
             reason = (
-                f"a command of more than {self._value_bytes} bytes. Set the same value_bytes in "
-                "the cluster.toml of all nodes and clients, and restart the nodes"
+                f"the command has more than {self._value_bytes} bytes. Set the same value_bytes "
+                "in the cluster.toml of all nodes and clients, and restart the nodes"
             )
             self._reply(client, Declined(number, reason))
         elif not request.startswith(FROM_CLIENTS):

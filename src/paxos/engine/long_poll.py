@@ -66,7 +66,7 @@ class Topics(ABC):
 
 
 class Touched:
-    """Collects changed topics, and gives up if too many accumulate."""
+    """Collects the topics that have changed, up to a limit."""
 
     def __init__(self) -> None:
         self._topics: dict[Topic, None] | None = None
@@ -79,7 +79,7 @@ class Touched:
                 self._topics = None
 
     def take(self) -> list[Topic] | None:
-        """Return and forget the changed topics. None if some were not collected."""
+        """Return and clear the changed topics, or return None if the limit was exceeded."""
         topics, self._topics = self._topics, {}
         return None if topics is None else [*topics]
 
@@ -119,7 +119,7 @@ class LongPolls:
         self._machine = machine
         self._tickets = numbers_from(0)
         self._waiting: OrderedDict[int, Waiting] = OrderedDict()
-        """By ticket, the oldest first."""
+        """The pending polls by ticket number, oldest first."""
 
         self._new: list[int] = []
         """The tickets of the polls that have no deadline yet."""
@@ -132,7 +132,7 @@ class LongPolls:
         """When the queries of a topic may run again."""
 
         self._seen_below: int = 0
-        """`_dirty` reflects the slots below this one."""
+        """`_dirty` includes the changes from all slots below this one."""
 
         self._wake_at = NEVER
 

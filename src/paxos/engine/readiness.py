@@ -17,7 +17,7 @@ SAMPLES = 8
 
 
 class LeaderReports:
-    """How far the leader reports the log to be chosen, now and one election timeout ago."""
+    """Tracks the leader's reported `chosen_below`, now and one election timeout ago."""
 
     def __init__(self, window: float) -> None:
         """`window` is the election timeout in seconds."""
@@ -43,7 +43,7 @@ class LeaderReports:
         return now < self._reported_at + self._window
 
     def is_settled(self, now: float) -> bool:
-        """Return whether it is known what was chosen one election timeout ago."""
+        """Return whether the reports show which slots were chosen one election timeout ago."""
         self._forget(now)
         return self.is_fresh(now) and self._reports[0][0] <= now - self._window
 
@@ -65,12 +65,12 @@ def not_ready_reason(
     `leader` is the leader that receives this node's messages, if there is one.
     """
     if not node.log.is_member:
-        return "it is not a member"
+        return "the node is not a member"
     if now >= node.heartbeats.persist_due:
-        return "its disk hangs"
+        return "the node's disk is hung"
     if not leader:
-        return "no leader counts its votes"
+        return "the node is not following a leader that receives its votes"
     if not reports.is_settled(now):
-        return "it does not know yet how far the log is"
+        return "the node has not yet learned the leader's log position"
     missing = reports.settled_below - applied_below
-    return f"it has yet to apply {missing} slots" if missing > 0 else ""
+    return f"the node has yet to apply {missing} slots" if missing > 0 else ""

@@ -63,7 +63,7 @@ class Batcher(Generic[T]):
         """The latency of the last batch, in seconds."""
 
         self._expected = 1
-        """The expected batch size: the clients answered last time, plus those waiting."""
+        """The expected batch size: the number of clients answered last time, plus those waiting."""
 
     def answered(self, clients: int, now: float) -> None:
         """Record how many clients were answered together, which predicts the next batch size."""

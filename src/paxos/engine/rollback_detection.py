@@ -34,7 +34,8 @@ NOTE_INTERVAL = 10.0
 """The minimum number of seconds between saves of the records. Each save costs one sync."""
 
 MAX_RUNS: Final = 64
-"""The length of a lineage. A report must stay a small frame, so that no later one overtakes it."""
+"""The maximum number of runs in a lineage. It keeps a report small, so that frames stay in order.
+"""
 
 ANONYMOUS: Final = 0
 """The number of a run that could not save its lineage. Peers do not record its batches."""
@@ -44,7 +45,7 @@ ACCUSATION = "is an older copy, and lacks what it promised since"
 
 
 class StaleDataError(FaultError):
-    """This node's data directory is stale: its promises are gone."""
+    """This node's data directory is an old copy that lacks the node's latest promises."""
 
     def __init__(self) -> None:
         super().__init__(
@@ -54,7 +55,7 @@ class StaleDataError(FaultError):
 
 
 class DiskPosition(Wire, frozen=True):
-    """The batches that one run has synced: those after `began`, up to `synced`."""
+    """The range of batches that one process run has synced: after `began`, up to `synced`."""
 
     run: Number
     began: Number
@@ -65,11 +66,11 @@ class _Known(DiskPosition, frozen=True):
     """The newest batches that are recorded for a peer."""
 
     least: Number = 0
-    """Written by 0.3.0, and ignored: a copy that never voted could raise it."""
+    """A field that 0.3.0 wrote. It is ignored, because a copy that never voted could raise it."""
 
 
 GONE = _Known(0, MAX_NUMBER, MAX_NUMBER, MAX_NUMBER)
-"""Marks a disk that is refused forever: the node's own, or one that 0.2.0 refused."""
+"""Marks a disk that is permanently refused: this node's own if stale, or one that 0.2.0 refused."""
 
 Lineage: TypeAlias = tuple[DiskPosition, ...]
 _Records: TypeAlias = dict[tuple[str, str], _Known]
@@ -132,7 +133,10 @@ class PeerDisks:
         return KeepNote(self.note())
 
     def start_failed(self) -> None:
-        """Run anonymously, because the next run may attribute these batches to an earlier one."""
+        """Continue without a run number, because the lineage could not be saved.
+
+        Otherwise the next run could attribute this run's batches to an earlier one.
+        """
         self._lineage = (DiskPosition(ANONYMOUS, self._position.began, self._position.began),)
 
     def report(self, node_id: str, synced: int) -> tuple[Piece, Piece]:
@@ -176,7 +180,7 @@ class PeerDisks:
             )
 
     def refused(self, reason: str) -> KeepNote | None:
-        """Handle a peer's refusal. If it is an accusation, return the job that saves it."""
+        """Handle a peer's refusal. If it says that this node is stale, return a job to save that."""
         if self.is_outdated or ACCUSATION not in reason:
             return None
         self.is_outdated = True
@@ -196,12 +200,14 @@ class PeerDisks:
         return KeepNote(self.note())
 
     def _lineage_at(self, synced: int) -> Lineage:
-        """Return this directory's lineage. The newest run has written all up to `synced`."""
+        """Return this directory's lineage, in which the current run ends at batch `synced`."""
         runs = [span for span in self._lineage if span.began <= synced]
         return (*runs[:-1], *(DiskPosition(span.run, span.began, synced) for span in runs[-1:]))
 
     def _lacks(self, lineage: Lineage, known: DiskPosition | None) -> bool:
-        """Whether a lineage ends before the recorded batches, or has others in their place."""
+        """Whether a lineage lacks the batches recorded for a peer, or attributes them to other
+        runs.
+        """
         return known is not None and (
             any(span.synced < known.synced for span in lineage[-1:])
             or any(

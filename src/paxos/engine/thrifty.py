@@ -42,10 +42,11 @@ class Thrifty:
         """When `filter` must be called, even without messages."""
 
         self.quorum: Sequence[str] = ()
-        """The members that chose the latest slot. While it is empty, no Accept is delayed."""
+        """The members whose votes chose the latest slot. If there are none, no Accept is delayed.
+        """
 
         self._urgent_until = {log.node_id: NEVER}
-        """The nodes that serve reads, and until when nothing is delayed for them."""
+        """The nodes that serve reads, and until when messages to them are sent without delay."""
 
         self._delay = delay
         self._limits = log.slots.limits

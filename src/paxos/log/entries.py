@@ -56,7 +56,7 @@ class Configuration(Encodable):
     """The members that decide in a range of slots, and the quorum size of each phase."""
 
     members: Annotated[tuple[Member, ...], Meta(min_length=1, max_length=MAX_MEMBERS)]
-    """Sorted by node ID, each once."""
+    """The members, sorted by node ID and without duplicates."""
 
     phase1: Number = 0
     """How many promises make a quorum; 0 means a majority."""
@@ -262,7 +262,7 @@ class Limits(Generic[C]):
 
     @property
     def reach(self) -> int:
-        """For how many slots after `chosen_below` a node keeps votes.
+        """How many slots beyond `chosen_below` a node keeps votes for.
 
         The leader is at most one window ahead of what it knows to be chosen, and has announced all
         but the last window. A node that is further behind must catch up first.

@@ -84,8 +84,8 @@ class Log(Immutable, Generic[C]):
     """The first slot of the learner's pending request for decisions, if there is one."""
 
     removal_saved_by: tuple[str, ...] | None = None
-    """After this node's removal: the members that have persisted all of its slots, sorted. None
-    while it is a member, and again once enough of them have.
+    """After this node's removal, the sorted members that have persisted all slots in which it
+    voted. None while it is a member, and again once enough members have done so.
     """
 
     @classmethod
@@ -311,7 +311,7 @@ class Log(Immutable, Generic[C]):
 
     @property
     def knows_what_was_accepted(self) -> bool:
-        """Whether this leader knows everything that was accepted below its own ballot."""
+        """Whether this leader has learned every proposal that was accepted in a lower ballot."""
         return self.proposer.knows_what_was_accepted(self.slots)
 
     @property
@@ -325,11 +325,11 @@ class Log(Immutable, Generic[C]):
         return self.proposer.open_changes(self.slots)
 
     def take_over_from(self, leader: ProposalID) -> Self:
-        """Record the ballot of the leader that hands over to this node, for the next Prepare."""
+        """Record the ballot of the leader that is transferring leadership, for the next Prepare."""
         return replace(self, proposer=replace(self.proposer, handed_over_by=leader))
 
     def without_learners(self, node_ids: list[str]) -> Self:
-        """Forget the progress of these nodes, so that they cannot become members now."""
+        """Forget how far these non-voting nodes have caught up, so that they cannot be added yet."""
         learners = [each for each in self.proposer.learners if each[0].node_id not in node_ids]
         return replace(self, proposer=replace(self.proposer, learners=tuple(learners)))
 
@@ -352,7 +352,7 @@ class Log(Immutable, Generic[C]):
         return LogStep(log, messages)
 
     def _receive_promise(self, sender: str, page: PromiseFrom[C]) -> LogStep[Self, C]:
-        """Count a promise for this ballot. If its sender knows more, learn from it."""
+        """Count a promise for this ballot. If its sender is ahead, request the missing entries."""
         if page.id != self.ballot or not self.slots.has_ballot or sender not in self.voters:
             return LogStep(self)
         step = self._after(self.proposer.receive_promise(self.slots, sender, page))
@@ -370,7 +370,7 @@ class Log(Immutable, Generic[C]):
         return LogStep(log, step.messages, step.events)
 
     def _with_slots(self, slots: Slots[C]) -> Self:
-        """Adopt new slots. If they have no ballot, this node no longer leads."""
+        """Replace the slots, and stop leading if their ballot has ended."""
         if slots.has_ballot or not self.slots.has_ballot:
             return replace(self, slots=slots)
         return replace(self, slots=slots, proposer=self.proposer.without_ballot())
@@ -385,7 +385,7 @@ class Log(Immutable, Generic[C]):
         return LogStep(log, self.slots.to(Learn(self.chosen_below), *teachers))
 
     def _learn_from(self, teacher: str, chosen_below: int) -> LogStep[Self, C]:
-        """Ask a node for decisions if it knows more than this one."""
+        """Ask a node for decisions if it is ahead of this one."""
         if chosen_below <= self.chosen_below or teacher == self.node_id:
             return LogStep(self)
         return self.ask_to_learn(teacher)
@@ -501,7 +501,7 @@ class Log(Immutable, Generic[C]):
         return self._after(self.proposer.lead_or_wait(self.slots))
 
     def install(self, chosen_below: int, configurations: Configurations) -> LogStep[Self, C]:
-        """Continue after a snapshot. The world has applied all slots below `chosen_below`."""
+        """Continue after a snapshot. The caller has applied all slots below `chosen_below`."""
         if chosen_below <= self.chosen_below:
             return LogStep(self)
         # A snapshot does not name the ballot that chose its slots. If that was a higher one, ours
@@ -525,7 +525,7 @@ class Log(Immutable, Generic[C]):
     # Membership changes (PMS 3).
 
     def _having_changed(self, slot: int, change: Change) -> tuple[Self, MembersChanged]:
-        """Put the new members in charge, starting `window` slots after `slot`."""
+        """Schedule the new membership to take effect `window` slots after `slot`."""
         configurations = self.configurations.having_chosen(slot, change, self.slots.limits.window)
         start, _ = configurations.steps[-1]
         log = replace(self, slots=replace(self.slots, configurations=configurations))
@@ -567,5 +567,5 @@ class Log(Immutable, Generic[C]):
 
 
 def _having_learned(node: Node[Entry[C]], proposal: Proposal[Entry[C]]) -> Node[Entry[C]]:
-    """Return the node of a slot after its learner was told of the decision."""
+    """Return a slot's `Node` after passing the decision to its learner."""
     return node.learn(node.learner.receive_chosen(Chosen(proposal))).node

@@ -80,13 +80,14 @@ class LogNode(Immutable, Generic[C]):
     heartbeats: Heartbeats
 
     reads: Reads = Reads()
-    """As leader: the reads to confirm."""
+    """The reads that this node has to confirm as the leader."""
 
     asking: tuple[tuple[int, float], ...] = ()
-    """As follower: this node's own reads that wait for the leader, and their deadlines."""
+    """This follower's reads that are waiting for the leader's confirmation, with their deadlines.
+    """
 
     leases: Leases = NO_LEASES
-    """The leases that it has granted and holds. Empty unless a `Lease` was given."""
+    """The leases that this node has granted and holds. Empty unless a `Lease` was given."""
 
     handover: TakeOver | None = None
     """The leader's request to take over, kept until this node has caught up."""
@@ -204,7 +205,7 @@ class LogNode(Immutable, Generic[C]):
     def _receive_for_log(
         self, sender: Identity, message: LogMessage[C], now: float
     ) -> LogStep[Self, C]:
-        """Pass a message to the log, unless leadership or a missing vote forbids it."""
+        """Pass a message to the log, unless a live leader or the sender's membership rules it out."""
         match message:
             case PrepareFrom() if self._ignores(message, now):
                 return LogStep(self)
@@ -260,7 +261,7 @@ class LogNode(Immutable, Generic[C]):
     # Leadership.
 
     def _receive_heartbeat(self, sender: str, message: Heartbeat, now: float) -> LogStep[Self, C]:
-        """Reply to the leader. With each of its rounds, retry our unanswered requests."""
+        """Reply to the leader's heartbeat, and retry this node's unanswered requests."""
         log = self.log.observe(message.leading)
         reaction = self.heartbeats.receive_heartbeat(message, log.promised, now)
         step = replace(self, log=log)._apply(reaction)
@@ -303,9 +304,10 @@ class LogNode(Immutable, Generic[C]):
         return is_refused and followed_until + beats.timing.window <= now < beats.persist_due
 
     def _lead_above(self, promised: ProposalID, now: float) -> LogStep[Self, C]:
-        """As the leader, start a ballot above this promise, like a transfer to itself.
+        """As the leader, start a ballot above this promise, like a leadership transfer to itself.
 
-        It claims to lead until the next round, so that no other node starts a ballot.
+        The node keeps reporting itself as the leader until the next round, so that no other node
+        starts a ballot.
         """
         beats = self.heartbeats
         reaction = beats.challenge(now)
@@ -340,7 +342,8 @@ class LogNode(Immutable, Generic[C]):
     def _transfer(self, node_id: str) -> LogStep[Self, C]:
         if not self.heartbeats.leads or node_id not in self.log.voters:
             raise MisuseError(
-                f"only a leader can hand over, and only to a member: not to {node_id}"
+                f"cannot transfer leadership to {node_id}: only a leader can hand over, and only "
+                "to a member"
             )
         if node_id == self.node_id:
             return LogStep(self)
@@ -366,7 +369,7 @@ class LogNode(Immutable, Generic[C]):
         return replace(state, log=self.log.take_over_from(request.id))._apply(reaction)
 
     def _follow_up(self, step: LogStep[Log[C], C], now: float) -> LogStep[Self, C]:
-        """Adopt the log's next state, and handle its consequences."""
+        """Replace the log with its next state, and update the election state and reads."""
         before, after = self.log, step.node
         if after is before:
             return LogStep(self, step.messages, step.events)
@@ -381,7 +384,7 @@ class LogNode(Immutable, Generic[C]):
         return done
 
     def _settle(self, after: Log[C], now: float) -> LogStep[Self, C]:
-        """Adopt a log whose ballot, promise or members have changed."""
+        """Update the election state after the log's ballot, promise or members have changed."""
         heartbeats = self.heartbeats
         if after.quorums is not heartbeats.quorums:
             heartbeats = _with_quorums(heartbeats, after.quorums, now)
@@ -394,7 +397,7 @@ class LogNode(Immutable, Generic[C]):
         return replace(self, log=after, leases=leases)._apply(reaction)
 
     def _apply(self, reaction: Reaction) -> LogStep[Self, C]:
-        """Apply a reaction of the heartbeats, and report a change of the leader."""
+        """Apply an election `Reaction`, and report any change of leader."""
         if reaction.heartbeats is self.heartbeats and reaction == Reaction(self.heartbeats):
             return LogStep(self)
         log, heartbeats, messages = carry_out(reaction, self.log)
@@ -444,7 +447,7 @@ class LogNode(Immutable, Generic[C]):
     def _ask_to_read_again(self, leader: str, now: float) -> LogStep[Self, C]:
         """Retry all unanswered reads in one message, and fail those that have expired."""
         asking = tuple([each for each in self.asking if now < each[1]])
-        reason = f"no answer within {WINDOWS_TO_READ} liveness windows"
+        reason = f"no answer within {WINDOWS_TO_READ} election timeouts"
         failed = tuple(ReadFailed(n, reason) for n, until in self.asking if until <= now)
         again = AskToRead(tuple([number for number, _ in asking]))
         messages = self.log.to(leader, again) if asking else ()
@@ -557,7 +560,7 @@ def _leads_and_promises_alike(before: Log[C], after: Log[C]) -> bool:
 
 
 def _with_quorums(heartbeats: Heartbeats, quorums: Quorums, now: float) -> Heartbeats:
-    """Replace the members. Each new one gets one window to follow this leader, as in `lead`."""
+    """Replace the members. Each new one gets one election timeout to follow this leader."""
     answers = dict.fromkeys(quorums.members, now + heartbeats.timing.window)
     answers |= {member: until for member, until in heartbeats.answers if member in answers}
     return replace(heartbeats, quorums=quorums).count(answers if heartbeats.leads else {})

@@ -30,7 +30,7 @@ from paxos.messages import (
 )
 
 MAX_READS: Final = 4096
-"""How many reads may wait. A round is quick, so thousands of them indicate overload."""
+"""The maximum number of waiting reads. Rounds are quick, so thousands indicate overload."""
 
 ReadNumbers = Annotated[tuple[Number, ...], Meta(min_length=1, max_length=MAX_READS)]
 
@@ -159,7 +159,7 @@ class Decisions(Encodable, Generic[C], tag="decisions"):
     slot: Number
     proposals: Annotated[tuple[Proposal[Entry[C]], ...], Meta(max_length=MAX_PAGE)]
     chosen_below: Number
-    """The first slot that the sender does not know. If it is higher, more can be requested."""
+    """The first slot that the sender has not learned. If it is beyond this page, more follow."""
 
     def __str__(self) -> str:
         chosen = ", ".join(map(text_of_proposal, self.proposals))
@@ -171,7 +171,7 @@ class Confirm(Encodable, tag="confirm"):
 
     id: ProposalID
     round: Number
-    """Unique within this ballot and process."""
+    """The round's number, which is unique within this ballot and process."""
 
 
 class Confirmed(Encodable, tag="confirmed"):

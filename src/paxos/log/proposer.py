@@ -65,26 +65,26 @@ class LogProposer(Immutable, Generic[C]):
     """The state that only a proposer needs, besides its ballot in `Slots`."""
 
     leads: bool = False
-    """Whether its ballot is prepared in the current slot."""
+    """Whether a quorum has promised this proposer's ballot in the current slot."""
 
     next_slot: int = 0
-    """While it has a ballot: the slot in which it proposes next. In each lower slot, it has
-    proposed something or knows the decision."""
+    """The next slot to propose in during a ballot. Every lower slot has a proposal or a decision.
+    """
 
     open_weights: tuple[int, ...] = ()
-    """As leader: the weight of each entry from the current slot up to `next_slot`."""
+    """The weight of each of this leader's entries, from the current slot up to `next_slot`."""
 
     queue: tuple[C, ...] = ()
-    """As leader: commands that wait for a slot."""
+    """The commands that are waiting for a slot."""
 
     queue_weight: int = 0
-    """The weight of these commands."""
+    """The total weight of the queued commands."""
 
     changes: tuple[Configuration, ...] = ()
-    """As leader: membership changes that wait for a slot."""
+    """The membership changes that are waiting for a slot."""
 
     resent_below: int = 0
-    """As leader: slots below this one were proposed before the last round, and may be resent."""
+    """Proposals below this slot predate the last heartbeat round, and are due to be resent."""
 
     handed_over_by: ProposalID = NO_PROPOSAL
     """The ballot of the leader that transfers its leadership to this node, if any."""
@@ -162,7 +162,7 @@ class LogProposer(Immutable, Generic[C]):
         )
 
     def knows_what_was_accepted(self, slots: Slots[C]) -> bool:
-        """Whether this leader knows everything that was ever accepted below its own ballot.
+        """Whether this leader has learned every proposal that was accepted in a lower ballot.
 
         That holds once quorums of the current and all later configurations have reported every such
         slot. A member does not report slots that it has trimmed. In addition, every membership
@@ -341,7 +341,7 @@ class LogProposer(Immutable, Generic[C]):
         return self.change_members(slots, Configuration(members, newest.phase1, newest.phase2))
 
     def _without_refused_changes(self, slots: Slots[C]) -> tuple[Self, tuple[ChangeRefused, ...]]:
-        """Refuse the next changes until one can be proposed."""
+        """Refuse invalid changes at the head of the queue, until one can be proposed."""
         proposer, refused = self, list[ChangeRefused]()
         while proposer.changes and proposer.may_change(slots):
             configuration = proposer.changes[0]

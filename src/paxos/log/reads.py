@@ -59,7 +59,7 @@ leader replies within one, unless it has to catch up first.
 
 
 class Reader(NamedTuple):
-    """The node that wants to read, and its number for the read."""
+    """The ID of a node that wants to read, and the number that it gave the read."""
 
     node_id: str
     number: int
@@ -72,7 +72,7 @@ class Reads(Immutable):
     """The number of this process's latest round."""
 
     is_open: bool = False
-    """Whether that round is still in progress."""
+    """Whether the latest round is still in progress."""
 
     quorums: tuple[Quorums, ...] = ()
     """The configurations that were active when the round started. A phase-2 quorum of each must
@@ -83,13 +83,13 @@ class Reads(Immutable):
     """The reads that this round confirms."""
 
     slot: int = 0
-    """Slots below this one may have been acknowledged before the round, so they must be applied."""
+    """The first slot that the round's reads need not reflect. Lower ones may be acknowledged."""
 
     confirmed_by: tuple[str, ...] = ()
     """Members that have confirmed the round, each once, sorted."""
 
     waiting: tuple[Reader, ...] = ()
-    """The reads that arrived later. They wait for the next round."""
+    """The reads that arrived after the round started, and must wait for the next one."""
 
     @property
     def is_full(self) -> bool:
@@ -142,8 +142,8 @@ class Lease:
     """
 
     duration: float
-    """How long an acceptor promises nothing to other nodes (seconds). It is at most one election
-    timeout, so that a lease never delays a failover.
+    """For how many seconds an acceptor refuses to promise to other nodes. It is at most one
+    election timeout, so that a lease never delays a failover.
     """
 
     drift: float
@@ -163,7 +163,7 @@ class Lease:
         """Raise `MisuseError` if the lease exceeds the election timeout, or drift consumes it."""
         if self.duration > timing.window:
             raise MisuseError(
-                f"a lease of {self.duration} s outlasts the liveness window: {timing.window} s"
+                f"a lease of {self.duration} s outlasts the election timeout of {timing.window} s"
             )
         if self.held_of(self.duration) <= 0.0:
             raise MisuseError(f"a drift of {self.drift} leaves no usable lease time")
@@ -181,7 +181,7 @@ class Leases(Immutable):
     """The leases that a node has granted, and those that it holds. Times use its own clock."""
 
     terms: Lease | None = None
-    """None if leases are disabled, in which case the other fields never change."""
+    """The lease settings, or None if leases are disabled and the other fields never change."""
 
     silent_until: float = -NEVER
     """The node promises nothing until this time, since it may have granted a lease before
@@ -195,13 +195,13 @@ class Leases(Immutable):
     """Until this time, the node promises nothing to any node but the holder."""
 
     ballot: ProposalID = NO_PROPOSAL
-    """As leader: the ballot in which it asked for the leases below."""
+    """The ballot in which this node, as the leader, requested its current leases."""
 
     asked_at: float = -NEVER
     """When the latest round started."""
 
     grantors: tuple[tuple[str, float], ...] = ()
-    """The members that granted this leader a lease (sorted), and when each lease ends for it."""
+    """The sorted members that granted this leader a lease, each with the lease's expiry."""
 
     given_up: ProposalID = NO_PROPOSAL
     """The ballot in which this node transferred its leadership, and can no longer hold a lease."""
@@ -256,7 +256,7 @@ class Leases(Immutable):
     def holds(
         self, ballot: ProposalID, configurations: Iterable[Configuration], now: float
     ) -> bool:
-        """Whether it holds a lease: every phase-1 quorum of each configuration has a grantor."""
+        """Whether this leader holds a lease: every phase-1 quorum includes a grantor."""
         if ballot != self.ballot:
             return False
         bound = [member for member, until in self.grantors if now < until]

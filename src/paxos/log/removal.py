@@ -1,8 +1,7 @@
 """How a removed member leaves the cluster.
 
-It is needed until the current members have persisted that all slots in which it had a vote are
-chosen, because no other node could finish those slots. So it waits until enough of them confirm
-that.
+A removed member is still needed to finish the slots in which it had a vote. It therefore waits
+until enough of the current members confirm that they have persisted those slots as chosen.
 """
 
 from __future__ import annotations
@@ -43,9 +42,9 @@ def confirm_removal(log: L, learner: str) -> LogStep[L, Any]:
 
 
 def receive_saved_below(log: L, member: str, slot: int) -> LogStep[L, Any]:
-    """Count members that no longer need this node. Leave once every phase-1 quorum has one.
+    """Count a member's confirmation, and leave once every phase-1 quorum includes one.
 
-    Then the next leader learns that all earlier slots are chosen, and need not prepare them.
+    Any future leader then learns that all earlier slots are chosen, and need not prepare them.
     """
     if log.removal_saved_by is None or log.is_member:
         return LogStep(log)

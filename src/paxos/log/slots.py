@@ -44,7 +44,7 @@ class Promises(Immutable):
     """The members that have promised the current ballot, and for which slots."""
 
     ranges: tuple[tuple[str, int, int], ...] = ()
-    """Each member once, sorted, with the first slot of its promise and the slot after the last."""
+    """The slot range that each member has promised for, as sorted (member, start, end) tuples."""
 
     def with_page(self, member: str, start: int, end: int) -> Self:
         """Add a page.
@@ -89,7 +89,7 @@ class LogState(Immutable, Generic[C]):
     """
 
     ballot: int = 0
-    """The highest number that this node ever prepared. Its next one is higher (PMS 2.5)."""
+    """The highest ballot number that this node has prepared. Its next one is higher (PMS 2.5)."""
 
     promised: ProposalID = NO_PROPOSAL
     """The promise, which covers all slots. Invariant: it is at least the ID of each vote, because
@@ -138,20 +138,20 @@ class Slots(Immutable, Generic[C]):
     """The current slot: all slots below it are known to be chosen. It never decreases."""
 
     first: int
-    """The first slot that is remembered. All earlier ones are chosen, and on this node's disk."""
+    """The first slot in memory. All earlier ones are chosen, and on this node's disk."""
 
     nodes: tuple[Node[Entry[C]], ...] = ()
-    """The nodes of all remembered slots, without a gap."""
+    """The `Node` of each slot in memory, without gaps."""
 
     promises: Promises = Promises()
     """The promises for this node's ballot. Empty if it has none."""
 
     saving_below: int | None = None
-    """While a persist is in flight: the value of `chosen_below` when it started."""
+    """The value of `chosen_below` when the persist in flight started, or None."""
 
     @property
     def end(self) -> int:
-        """The slot after the last remembered one."""
+        """The slot after the last one in memory."""
         return self.first + len(self.nodes)
 
     @property
@@ -166,7 +166,7 @@ class Slots(Immutable, Generic[C]):
 
     @property
     def has_ballot(self) -> bool:
-        """Whether that ballot is still in progress."""
+        """Whether this node's newest ballot is still in progress."""
         return self.blank.proposer.phase is not Phase.IDLE
 
     @property
@@ -192,12 +192,12 @@ class Slots(Immutable, Generic[C]):
         return self.configurations.at(slot).quorums.members
 
     def get(self, slot: int) -> Node[Entry[C]] | None:
-        """Return the node of this slot, or None if it is not remembered."""
+        """Return the `Node` of this slot, or None if it is not in memory."""
         index = slot - self.first
         return self.nodes[index] if 0 <= index < len(self.nodes) else None
 
     def at(self, slot: int) -> Node[Entry[C]]:
-        """Return the node of this slot, remembered or not."""
+        """Return the `Node` of this slot, or a blank one if it is not in memory."""
         return self.get(slot) or self.blank_at(slot)
 
     def blank_at(self, slot: int) -> Node[Entry[C]]:
@@ -209,7 +209,7 @@ class Slots(Immutable, Generic[C]):
         return self._decided_by(quorums, slot, blank)
 
     def between(self, start: int, end: int) -> Iterator[tuple[int, Node[Entry[C]]]]:
-        """Iterate over the slots remembered from `start` up to, but not including, `end`."""
+        """Iterate over the slots in memory from `start` up to, but not including, `end`."""
         low = max(start, self.first)
         return enumerate(self.nodes[low - self.first : max(end - self.first, 0)], low)
 
@@ -221,7 +221,7 @@ class Slots(Immutable, Generic[C]):
         return max(self.chosen_below, self.end)
 
     def put(self, slot: int, node: Node[Entry[C]]) -> Self:
-        """Replace the node of a slot. Remember it, and the slots before it, from now on."""
+        """Replace the `Node` of a slot. That slot and the ones before it are now kept in memory."""
         index, nodes = slot - self.first, self.nodes
         if index <= len(nodes):
             return replace(self, nodes=(*nodes[:index], node, *nodes[index + 1 :]))
@@ -391,9 +391,9 @@ class Slots(Immutable, Generic[C]):
         return replace(self, promises=self.promises.of_members(kept))
 
     def has_another_disk(self, member: Member) -> bool:
-        """Whether this node was seen, or was a member, with another incarnation.
+        """Whether this node ID was seen, or was a member, with another incarnation.
 
-        A member without an incarnation is the first node that is seen with its ID.
+        If a member's incarnation is not recorded, the first one that is seen counts.
         """
         known = dict(self.blank.incarnations).get(member.node_id, member.incarnation)
         return member.incarnation not in ("", known)
@@ -419,7 +419,7 @@ class Slots(Immutable, Generic[C]):
         return proposer
 
     def _each(self, change: Callable[[int, Node[Entry[C]]], Node[Entry[C]]]) -> Self:
-        """Change the node of every remembered slot."""
+        """Apply a function to the `Node` of every slot in memory."""
         return replace(
             self, nodes=tuple([change(s, n) for s, n in enumerate(self.nodes, self.first)])
         )
@@ -439,7 +439,7 @@ def vote_of(node: Node[Entry[C]]) -> Proposal[Entry[C]] | NothingAccepted:
 
 
 class PromiseRecord(Immutable):
-    """The highest number prepared, and the highest ID promised."""
+    """A record of the highest ballot number prepared, and the highest ID promised."""
 
     ballot: int
     promised: ProposalID
@@ -453,7 +453,7 @@ class VoteRecord(Immutable, Generic[C]):
 
 
 class ChosenRecord(Immutable):
-    """In each slot below `below`, the newest record holds the chosen proposal."""
+    """A record that all slots below `below` are chosen, each with its newest `VoteRecord`."""
 
     below: int
 

@@ -1,4 +1,4 @@
-"""What a node offers to the application in its own process: a client, and change notifications."""
+"""A client and change notifications for an application that runs in its node's process."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class AppliedCallbacks:
         return lambda: self._callbacks.remove(callback) if callback in self._callbacks else None
 
     def check(self) -> None:
-        """Schedule the callbacks if they are due. They never run in the middle of an effect."""
+        """Schedule the callbacks if the replica has advanced. They run in a later loop iteration."""
         if self._callbacks and not self._is_scheduled and self._applied_below() != self._reported:
             self._is_scheduled = True
             asyncio.get_running_loop().call_soon(self._notify)

@@ -45,7 +45,7 @@ MAX_DOTS = 1000
 """The maximum number of dots per line. Parsing a dotted key takes quadratic time and memory."""
 
 LARGEST_VALUE_BYTES = capacity(MAX_SLOT_BYTES) - STATE_OVERHEAD
-"""The largest value that fits the largest slot of a store."""
+"""The largest value that fits in the largest slot of a store."""
 
 LARGEST_COMMAND_BYTES = (256 + 4) << 10
 """Room for a value of 256 KiB, and for its key and the rest of its call.
@@ -55,7 +55,7 @@ A vote is written and sent in one piece, so a much larger command would delay he
 
 
 class DefaultBytes(IntEnum):
-    """The defaults of `value_bytes`. Their type tells them from an equal, explicit number."""
+    """The defaults of `value_bytes`. Their type distinguishes them from explicit numbers."""
 
     DECISION = 3000
     """The durable state fits the smallest store slot, so a save writes one block. Releases before
@@ -65,13 +65,13 @@ class DefaultBytes(IntEnum):
 
 
 DEFAULT_VALUE_BYTES: int = DefaultBytes.DECISION
-"""As an argument of `Cluster`, this stands for the default of its mode."""
+"""A placeholder that `Cluster` replaces with the default `value_bytes` for its mode."""
 
 DEFAULT_SNAPSHOT_ENTRIES = 10_000
-"""A restart replays at most about this many entries, which takes a fraction of a second."""
+"""The default snapshot interval. Replaying this many entries takes a fraction of a second."""
 
 DEFAULT_CONNECTIONS = 512
-"""Each connection costs memory and a file descriptor. Many systems allow 1024 per process."""
+"""The default connection limit. Many systems allow only 1024 file descriptors per process."""
 
 log = logging.getLogger("paxos.runtime")
 
@@ -236,14 +236,14 @@ class Cluster:
 
     @property
     def older_value_bytes(self) -> int:
-        """What `value_bytes` is for a node of a release before 0.4.0.
+        """The value of `value_bytes` on a node that runs a release before 0.4.0.
 
         :meta private:
         """
         return DEFAULT_VALUE_BYTES if self.value_bytes is DefaultBytes.LOG else self.value_bytes
 
     def needs_upgrade(self, nodes: Iterable[str]) -> str:
-        """Return why a call is refused that exceeds `older_value_bytes` on these nodes.
+        """Return the error message for a call that exceeds `older_value_bytes` on these nodes.
 
         :meta private:
         """
@@ -289,7 +289,7 @@ class Cluster:
     def require_value(self, value: bytes) -> None:
         """Raise `MisuseError` if this value is not bytes, or is too long."""
         if type(value) is not bytes:
-            raise MisuseError(f"a value is bytes, not {type(value).__name__}: encode it first")
+            raise MisuseError(f"a value must be bytes, not {type(value).__name__}: encode it first")
         if len(value) > self.value_bytes:
             what, remedy = "value", "Propose a shorter one"  # the limit cannot be raised
             if self.is_log:
@@ -300,13 +300,16 @@ class Cluster:
                         "and clients, and restart the nodes"
                     )
             raise MisuseError(
-                f"a {what} of {len(value)} bytes: this cluster allows {self.value_bytes}. {remedy}"
+                f"the {what} has {len(value)} bytes, but this cluster allows {self.value_bytes}. "
+                f"{remedy}"
             )
 
     def require_log(self) -> None:
         """Raise `MisuseError` unless this cluster runs a replicated log."""
         if not self.is_log:
-            raise MisuseError('this cluster makes one decision: write mode = "log" in cluster.toml')
+            raise MisuseError(
+                'this is a single-decision cluster: write mode = "log" in cluster.toml'
+            )
 
     def require(self, node_id: str) -> str:
         """Return `node_id`, or raise `MisuseError` if it is not in the cluster file."""
@@ -364,7 +367,7 @@ class _HTTP(_Section):
 class _File(_Section):
     cluster: str
     nodes: dict[str, Any]
-    """Sections like `_Node`. Each is decoded by itself, so that an error can name it."""
+    """The `_Node` sections. Each is decoded separately, so that errors can name the node."""
 
     mode: Literal["decision", "log"] = "decision"
     quorums: _Quorums | None = None
@@ -451,13 +454,13 @@ def write_cluster_file(path: Path | str, cluster: Cluster) -> None:
 
 def _parse(data: bytes, directory: Path) -> Cluster:
     if any(line.count(b".") > MAX_DOTS for line in data.split(b"\n")):
-        raise MisuseError("it is nested too deeply")
+        raise MisuseError("the file is nested too deeply")
     try:
         return _cluster(msgspec.toml.decode(data, type=_File), directory.absolute())
     except RecursionError as error:
-        raise MisuseError("it is nested too deeply") from error
+        raise MisuseError("the file is nested too deeply") from error
     except UnicodeDecodeError as error:
-        raise MisuseError("it is not UTF-8 text: save it as UTF-8") from error
+        raise MisuseError("the file is not UTF-8 text: save it as UTF-8") from error
     except msgspec.ValidationError as error:
         raise MisuseError(_explained(error, _File)) from error
     except (msgspec.MsgspecError, ValueError) as error:
@@ -549,7 +552,7 @@ def _http(section: _HTTP, listening: Iterable[Address]) -> HTTP:
 
 
 def _check_quoted(node_id: str, section: object) -> None:
-    """Explain `[nodes.a.example.com]`, which TOML reads as nested tables."""
+    """Reject `[nodes.a.example.com]` with a clear error, because TOML reads it as nested tables."""
     parts = [node_id]
     while isinstance(section, dict) and "address" not in section:
         key, section = next(iter(cast("dict[str, object]", section).items()), ("", None))
@@ -560,9 +563,11 @@ def _check_quoted(node_id: str, section: object) -> None:
 
 def _check_node(node: _Node, mode: str) -> None:
     if mode == "log" and node.weight != 1:
-        raise MisuseError("remove weight: in a log every member has one vote")
+        raise MisuseError("remove weight: in log mode, every member has one vote")
     if mode != "log" and node.joins:
-        raise MisuseError('remove joins, or write mode = "log": one decision has fixed members')
+        raise MisuseError(
+            'remove joins, or write mode = "log": a single-decision cluster has fixed members'
+        )
 
 
 def _check_log(file: _File, weights: Mapping[str, int]) -> None:
@@ -576,7 +581,7 @@ def _check_log(file: _File, weights: Mapping[str, int]) -> None:
                 'a single decision has no leases: remove [lease], or write mode = "log"'
             )
         if file.http is not None:
-            raise MisuseError('only a log has [http]: remove it, or write mode = "log"')
+            raise MisuseError('[http] requires log mode: remove it, or write mode = "log"')
     elif not weights:
         raise MisuseError(
             "at least one node must not have joins = true. If all initial members were replaced, "
@@ -585,4 +590,4 @@ def _check_log(file: _File, weights: Mapping[str, int]) -> None:
     elif len(weights) > MAX_MEMBERS:
         raise MisuseError(f"a log has at most {MAX_MEMBERS} members: 3 or 5 are usual")
     elif file.limits.value_bytes > LARGEST_COMMAND_BYTES:
-        raise MisuseError(f"in a log value_bytes is at most {LARGEST_COMMAND_BYTES}")
+        raise MisuseError(f"in log mode, value_bytes is at most {LARGEST_COMMAND_BYTES}")

@@ -227,7 +227,7 @@ class LogServer:
             frame=lambda envelope: protocol.frame(wire.ENVELOPE + encode_unchecked(envelope)),
             disk_report=self._disk_report,
             decode_handshake=wire.decode_handshake,
-            hint='this is a node of a log: does your cluster.toml say mode = "log"?',
+            hint='this node runs in log mode: does your cluster.toml say mode = "log"?',
             admit=self._admit,
             on_frames=self._on_frames,
             on_call=self._on_call,
@@ -295,7 +295,7 @@ class LogServer:
         """
         self.world.raise_if_failed()
         return (
-            "it has stopped"
+            "the node has stopped"
             if self.world.is_closed
             else self._service.not_ready_reason(self.world.now()) or self._dispute()
         )
@@ -407,7 +407,7 @@ class LogServer:
         assert isinstance(peer, wire.LogPeerHandshake)  # noqa: S101 - from `decode_handshake`
         node_id, own = peer.node_id, self.identity.node_id
         if node_id == own:
-            raise MalformedError(f"{node_id} is this node's own name")
+            raise MalformedError(f"the peer uses this node's own ID, {node_id}")
         if peer.recipient != own:
             raise MalformedError(f"this is {own}, not {peer.recipient}")
         known = dict(self.node.log.slots.blank.incarnations).get(node_id)
@@ -416,8 +416,8 @@ class LogServer:
         differs = peer.common.differs_from(self._settings)
         if differs:
             raise MalformedError(
-                f"{node_id} and {own} differ: {differs}. "
-                "Run the same program with the same limits on all nodes"
+                f"the settings of {node_id} and {own} differ: {differs}. Run the same program "
+                "with the same limits on all nodes"
             )
         self._older.add(node_id)  # until `KNOWS_ORIGINS`, which comes with the handshake
         self.world.peers.meet(node_id, peer.address)
@@ -450,7 +450,7 @@ class LogServer:
             self._save_note_when_due()
 
     def _save_note_when_due(self) -> None:
-        """Save the records now, or set a timer: an idle cluster sends no further report."""
+        """Save the rollback detection state now, or set a timer in case no more reports arrive."""
         self._note_timer = None
         if self.world.is_closed:
             return
@@ -511,7 +511,7 @@ class LogServer:
         return disputes.reason(self._is_admitted, self.world.now()) if disputes.until else ""
 
     def _is_admitted(self, node_id: str) -> bool:
-        """Whether this is a member, and has connected with the disk that this node expects."""
+        """Whether the peer is a member, and has connected with the expected incarnation."""
         return node_id in self.node.log.voters and self._service.is_connected(node_id)
 
     def _why_invalid(self, call: rpc.AskForMembers) -> str:

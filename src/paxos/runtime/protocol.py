@@ -43,7 +43,10 @@ class OtherProtocolError(MalformedError):
     """The other side speaks another recognized protocol, such as HTTP or TLS."""
 
     def __init__(self, name: str) -> None:
-        super().__init__(f"the other side speaks {name}, not Paxos: compare it with cluster.toml")
+        super().__init__(
+            f"the other side uses {name}, not the Paxos protocol: check the address and "
+            "cluster.toml"
+        )
         self.name = name
 
 
@@ -84,7 +87,7 @@ ChosenOutcome = decision_service.ChosenOutcome
 Status = decision_service.Status
 Happened = decision_service.Happened
 Outcome = ChosenOutcome
-"""The former name."""
+"""The former name of `ChosenOutcome`."""
 
 Handshake: TypeAlias = PeerHandshake | ClientHandshake
 Call: TypeAlias = decision_service.Call
@@ -154,9 +157,11 @@ def length_of(data: bytes, max_bytes: int, at: int = 0) -> int:
         for name, prefixes in FIRST_BYTES.items():
             if data.startswith(prefixes, at):
                 raise OtherProtocolError(name)
-        raise MalformedError(f"protocol version {version}; this side speaks {PROTOCOL_VERSION}")
+        raise MalformedError(
+            f"unsupported protocol version {version}: this side supports version {PROTOCOL_VERSION}"
+        )
     if length > max_bytes:
-        raise MalformedError(f"a frame of {length} bytes; at most {max_bytes} are allowed")
+        raise MalformedError(f"the frame has {length} bytes, but at most {max_bytes} are allowed")
     return length
 
 
@@ -211,7 +216,7 @@ async def read_frame(reader: asyncio.StreamReader, max_bytes: int) -> bytes:
     try:
         return await reader.readexactly(length_of(await reader.readexactly(FRAME.size), max_bytes))
     except (asyncio.IncompleteReadError, OSError) as error:
-        reason = f"the connection ended: {error}. The other side's log may say why"
+        reason = f"the connection ended: {error}. Check the other side's log for the reason"
         raise ConnectionClosedError(reason) from error
 
 

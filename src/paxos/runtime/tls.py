@@ -1,4 +1,4 @@
-"""Mutual TLS: both ends need a certificate from the same CA, and a node's must name the node."""
+"""Mutual TLS. Both ends need certificates from one CA, and a node's must contain its ID."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ PHRASE_VARIABLE = "PAXOS_PASS_PHRASE"
 
 X509_V_ERR_CERT_HAS_EXPIRED = 10
 REMEDIES = {
-    9: "it is not valid yet, so check the clocks",  # X509_V_ERR_CERT_NOT_YET_VALID
+    9: "the certificate is not valid yet, so check the clocks",  # X509_V_ERR_CERT_NOT_YET_VALID
     X509_V_ERR_CERT_HAS_EXPIRED: "renew it",
     26: "issue it for both client and server authentication",  # X509_V_ERR_INVALID_PURPOSE
     62: "issue one for the host in cluster.toml",  # X509_V_ERR_HOSTNAME_MISMATCH
@@ -118,7 +118,7 @@ def expiry_warning(tls: TLS, now: float) -> tuple[str, bool]:
         shown = tls.certificates()
     except ssl.SSLCertVerificationError as error:
         if error.verify_code != X509_V_ERR_CERT_HAS_EXPIRED:
-            return f"its own certificate is not valid: {problem_of(error)}", True
+            return f"this node's own certificate is not valid: {problem_of(error)}", True
         return ("its certificate or its CA has expired, so new connections fail. Renew it", True)
     except (ssl.SSLError, ValueError):
         return "", False
@@ -287,7 +287,7 @@ def _is_pipe(path: Path) -> bool:
 
 def _check_not_pipe(*paths: Path) -> None:
     for path in filter(_is_pipe, paths):
-        raise _unusable(path, "it is read more than once, so it must be a regular file")
+        raise _unusable(path, "the file is read more than once, so it must be a regular file")
 
 
 def _read(protocol: int, files: TLSFiles) -> ssl.SSLContext:
@@ -297,10 +297,10 @@ def _read(protocol: int, files: TLSFiles) -> ssl.SSLContext:
 
     def pass_phrase() -> str:
         if PHRASE_VARIABLE not in os.environ:
-            reason = f"it has a pass phrase. Set the environment variable {PHRASE_VARIABLE}"
+            reason = f"the key has a pass phrase. Set the environment variable {PHRASE_VARIABLE}"
             raise _unusable(files.key, reason)
         nonlocal wrong_phrase
-        wrong_phrase = f"its pass phrase does not match {PHRASE_VARIABLE}"
+        wrong_phrase = f"the key's pass phrase does not match {PHRASE_VARIABLE}"
         return os.environ[PHRASE_VARIABLE]
 
     def load_key(path: Path) -> None:
@@ -320,11 +320,13 @@ def _read(protocol: int, files: TLSFiles) -> ssl.SSLContext:
         except OSError as error:
             reason = error.strerror
             if isinstance(error, ssl.SSLError):
-                reason = wrong_phrase or f"it must hold a {what} in PEM form"
+                reason = wrong_phrase or f"the file must hold a {what} in PEM form"
                 if error.reason == "KEY_VALUES_MISMATCH":
-                    reason = f"it is not the key of the first certificate in {files.certificate}"
+                    reason = f"the key does not match the first certificate in {files.certificate}"
                 elif (error.reason or "").endswith(("_TOO_SMALL", "_TOO_WEAK")):
-                    reason = f"OpenSSL finds it too weak ({error.reason}). Make a stronger one"
+                    reason = (
+                        f"OpenSSL rejects it as too weak ({error.reason}). Generate a stronger one"
+                    )
             raise _unusable(path, reason) from error
     return context
 
@@ -342,7 +344,7 @@ def problem_of(error: ssl.SSLError) -> str:
         return f"certificate verify failed ({error.verify_message.rstrip('.')}): {remedy}"
     reason = error.reason or str(error)
     if reason == "PEER_DID_NOT_RETURN_A_CERTIFICATE":
-        return "it presented no certificate: set one under [tls] in its cluster.toml"
+        return "the other side presented no certificate: set one under [tls] in its cluster.toml"
     if "ALERT" in reason:
-        return f"it rejected our certificate ({reason})"
-    return f"it does not speak TLS ({reason}): use [tls] everywhere or nowhere"
+        return f"the other side rejected our certificate ({reason})"
+    return f"the other side does not speak TLS ({reason}): use [tls] everywhere or nowhere"

@@ -25,7 +25,7 @@ from paxos.runtime import Cluster, client, inspect_store, protocol
 from paxos.runtime.protocol import text
 
 MIN_NODES, MAX_NODES = 3, 9
-"""Two nodes cannot tolerate a failure, and more than nine are too many for one host."""
+"""The limits on the number of nodes. Two tolerate no failure, and ten are too many for one host."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +72,7 @@ class DecisionDemo(Demo[protocol.Status]):
         self.announce("all nodes know the decision")
 
     def choose_victims(self, leader: str) -> tuple[str, str]:
-        """The leader and another node."""
+        """Return the nodes to kill: the leader, and one other at random."""
         return leader, self.rng.choice([name for name in sorted(self.nodes) if name != leader])
 
     async def _propose(self, node_id: str, value: bytes) -> None:

@@ -1,4 +1,4 @@
-"""What both demos share: node processes, the timeline, and the final checks."""
+"""Code that both demos share: node processes, the timeline, and the final checks."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ POLL_INTERVAL = 0.05
 """Seconds between two status requests to a node."""
 
 CHECK_INTERVAL = 0.001
-"""Seconds between checks of a condition. It is short, to kill a leader before it decides."""
+"""Seconds between checks of a condition. It is short, so that a leader can be killed mid-ballot."""
 
 
 class NodeProcess:
@@ -146,7 +146,7 @@ S = TypeVar("S", Status, LogStatus)
 
 
 class Demo(ABC, Generic[S]):
-    """The nodes of a demo, and what is known about them."""
+    """The base class of the demos. It runs the nodes, and tracks their status."""
 
     def __init__(self, out: Output, directory: Path, cluster: Cluster, seed: int) -> None:
         """Write `cluster.toml`, and create the data directories of the initial members."""

@@ -86,7 +86,7 @@ async def create_backup(
             file that is not a backup.
     """
     if not cluster.is_log:
-        raise MisuseError("this cluster makes one decision: only a log has backups")
+        raise MisuseError("this is a single-decision cluster: only a log has backups")
     async with LogClient(cluster, tls=tls) as client:
         try:
             below = await client.ask(APPLIED_BELOW, timeout=min(timeout, DEFAULT_TIMEOUT))
@@ -260,7 +260,7 @@ def _copied(data_dir: Path, beside: Path | None) -> Generator[LogStore]:
                 if attempt < MAX_COPIES and isinstance(error, (CorruptError, FileNotFoundError)):
                     continue
                 reason = str(error).replace(str(scratch), str(data_dir))
-                raise BackupError(f"nothing was written, because {reason}") from error
+                raise BackupError(f"no backup was written, because {reason}") from error
             with store:
                 yield store
                 return

@@ -86,7 +86,7 @@ class LogBackup(Immutable):
 
     @property
     def id(self) -> str:
-        """Identifies this backup: equal only for copies of one file."""
+        """The backup's unique ID. Only copies of the same file share it."""
         return blake2b(msgspec.msgpack.encode(self), digest_size=DIGEST_BYTES).hexdigest()
 
 
@@ -225,7 +225,7 @@ def _for_owner_only(path: str, flags: int) -> int:
 
 def _write(file: IO[bytes], about: LogBackup, stream: Iterable[bytes]) -> LogBackup:
     if file.isatty():
-        raise MisuseError("a backup cannot go to a terminal: name a file, or use a pipe")
+        raise MisuseError("cannot write a backup to a terminal: name a file, or use a pipe")
     digest = Digest()
     _write_all(file, _HEAD)
     for chunk in stream:
@@ -256,8 +256,8 @@ def _read(path: object, file: IO[bytes], copy: IO[bytes] | None) -> LogBackup:
     if head != _HEAD:
         version = int.from_bytes(head[len(_MAGIC) :], "big")
         raise BackupError(
-            f"{path} is a backup of format {version}, and this library reads {FORMAT_VERSION}: "
-            "install the version of the library that wrote it, or a newer one"
+            f"{path} is a backup of format {version}, but this library reads format "
+            f"{FORMAT_VERSION}: install the version of the library that wrote it, or a newer one"
         )
     if copy is not None:
         copy.write(head)

@@ -14,9 +14,9 @@ PREFIX: Final = ".paxos-partial-"
 
 @contextmanager
 def scratch_dir(parent: Path) -> Generator[Path]:
-    """Yield a private directory in `parent`, after removing those of killed processes.
+    """Yield a private directory in `parent`, after removing any that killed processes left.
 
-    Each directory has a lock file, which its owner holds. An empty one is not locked yet.
+    Each directory has a lock file, which its owner holds. An empty lock file is not locked yet.
     """
     for stale in parent.glob(f"{PREFIX}*.lock"):
         with suppress(OSError), stale.open("r+b") as file:

@@ -78,8 +78,9 @@ def prepare(
 ) -> None:
     """Prepare an empty data directory for bootstrap, and give it a random disk ID.
 
-    When restoring a backup, `state` is its digest and `first_slot` is this node's proposal. Raises
-    `MisuseError` if the directory is in use, and the errors of `durable.init`.
+    When restoring a backup, `state` is its digest, and `first_slot` is the slot at which this node
+    proposes to start the log. Raises `MisuseError` if the directory is in use, and the errors of
+    `durable.init`.
     """
     owner = durable.Owner(cluster.name, cluster.require(node_id), secrets.token_hex(8))
     record = BootstrapRecord(node_id, owner.incarnation, state=state, first_slot=first_slot)
@@ -184,7 +185,7 @@ def forget_unjoined(data_dir: Path, disk: durable.Disk | None = None) -> None:
 
 
 def _is_free(record: BootstrapRecord) -> bool:
-    """Return whether this disk has neither joined a plan nor been given a backup."""
+    """Return whether this record has neither a bootstrap plan nor a backup to restore."""
     return record.plan is None and not record.state
 
 
@@ -375,11 +376,11 @@ async def _answer_of(
 
 
 async def require_unknown(cluster: Cluster, node_id: str) -> bool:
-    """Check that no reachable node knows another data directory of this node.
+    """Check that no reachable peer has seen this node with another data directory.
 
     Return whether a member reports that the cluster was bootstrapped without this node. Raises
-    `MisuseError` if a node knows another directory or expects this node as an initial member,
-    because a new directory would then be refused.
+    `MisuseError` if a peer has seen another directory or expects this node as an initial member,
+    because it would refuse a new directory.
     """
     connecting = None
     if cluster.tls is not None:

@@ -35,7 +35,7 @@ BACKUP: Final = "backup"
 """The backup file in the subdirectory `founding`."""
 
 UNFINISHED: Final = "log"
-"""The directory next to it in which the log is built."""
+"""The subdirectory of `founding` in which the restored log is built."""
 
 
 def begin_restored(

@@ -91,13 +91,13 @@ async def _ask(
             writer.write(encode(AskForRecord(2)))
             return decoded(_records, await read_frame(reader, ANSWER_BYTES))
         case Refused(reason):
-            raise SilentError(f"it refuses us: {reason}")
+            raise SilentError(f"connection refused by the peer: {reason}")
         case _:
-            raise SilentError("it sent an unexpected reply")
+            raise SilentError("the peer sent an unexpected reply")
 
 
 class BootstrapServer:
-    """Serves a node's address until the log server takes over."""
+    """Answers requests at a node's address during bootstrap, until the log server starts."""
 
     def __init__(
         self,

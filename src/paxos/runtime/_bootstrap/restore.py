@@ -101,7 +101,7 @@ def _check_new_cluster(about: LogBackup, cluster: Cluster, node_id: str) -> None
 
 
 def _copy(file: Path, to: Path) -> None:
-    """Copy a backup atomically. The copy of an earlier attempt stays until then.
+    """Copy a backup atomically, replacing the copy from any earlier attempt.
 
     On failure, such as a full disk, an empty file remains so that the node cannot start without the
     backup.

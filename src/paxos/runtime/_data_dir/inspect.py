@@ -27,13 +27,13 @@ class LogInspection:
 
     report: write_ahead_log.LogReport
     anchor: Anchor | None
-    """The anchor on which the log is based, if it could be read."""
+    """The log's metadata, if it could be read."""
 
     state: LogState[bytes] | None
     """The state that the node would start with, or None if it cannot start."""
 
     problem: str | None
-    """Why the node could not start, with file and byte; or None."""
+    """Why the node could not start, including the file and offset, or None."""
 
     records: int
     """How many records could be read, in `report.batches` writes."""
@@ -43,7 +43,7 @@ class LogInspection:
 
 
 class _KeptRecords(Records):
-    """Records that keep their batches, so that they can be read again."""
+    """A `Records` that keeps its batches in memory, so that they can be read again."""
 
     def __init__(self, data_dir: Path) -> None:
         super().__init__(data_dir)

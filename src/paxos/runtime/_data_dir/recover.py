@@ -33,7 +33,7 @@ class OtherMachineError(MisuseError):
 
     def __init__(self, data_dir: Path, found: str, wanted: str) -> None:
         super().__init__(
-            f"{data_dir} holds the state of {found}, not of {wanted}: run its own program"
+            f"{data_dir} holds the state of {found}, not of {wanted}: start the node with {found}"
         )
         self.found = found
 
@@ -81,7 +81,7 @@ def recover(
 
 
 def _check_machine(store: LogStore, data_dir: Path, machine: str) -> None:
-    """Check that the log belongs to this state machine, which could misread foreign commands.
+    """Check that the log belongs to this state machine, because another could misread it.
 
     While the log has no commands, a node that was started with the wrong machine can switch.
     """

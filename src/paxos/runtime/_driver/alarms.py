@@ -22,7 +22,7 @@ TIMES = 3
 """How many slow saves or stalls trigger a warning. A single one may be chance."""
 
 SPAN = 300.0
-"""The period in which they are counted, in seconds."""
+"""The period in which slow saves or stalls are counted, in seconds."""
 
 MIN_FREE_BYTES = 100 << 20
 """The free bytes that every node needs, in addition to the size of its data directory."""
@@ -55,7 +55,7 @@ def longer_window(seconds: float) -> float:
 
 
 class EarlyWarnings:
-    """The warnings of one node."""
+    """Logs the early warnings of one node."""
 
     def __init__(self, node_id: str, window: float) -> None:
         """`window` is the election timeout in seconds."""

@@ -27,7 +27,7 @@ QUICK = 0.001
 """A disk counts as fast if its tasks take less than this many seconds on average."""
 
 SAMPLE = 100
-"""The number of tasks in that average."""
+"""The number of tasks over which the average duration is measured."""
 
 SLOW = 0.02
 """The longest that the event loop blocks, in seconds. A slower task marks the disk as slow."""
@@ -81,7 +81,7 @@ class DiskThread:
     """Whether a task is running on the event loop's own thread."""
 
     on_hang: tuple[float, Callable[[], object]] = 0.0, bool
-    """After how many seconds such a task counts as hung, and what another thread calls then."""
+    """The seconds after which an inline task counts as hung, and the callback to run then."""
 
     _watched_until = 0.0
     """The thread wakes at this time to look for a hung save. After it, nobody would notice one."""

@@ -6,7 +6,7 @@ from weakref import WeakSet
 from paxos.durable.forks import keep_from_children
 
 private_loops: WeakSet[AbstractEventLoop] = WeakSet()
-"""The loops that run on threads of the library, and so never run in a child."""
+"""The event loops on the library's own threads, which never run in a forked child."""
 
 
 def _handles() -> list[int]:

@@ -59,7 +59,7 @@ class Follower(Protocol):
 
     @property
     def heartbeats(self) -> Heartbeats:
-        """Its view of the leader."""
+        """The node's leader election state."""
         ...
 
 
@@ -78,7 +78,7 @@ class Served(Service[Any, D], Protocol[D]):
 
     @property
     def deadline(self) -> float | None:
-        """When it needs the next tick (seconds), or None."""
+        """When the service needs its next tick, in seconds, or None."""
         ...
 
 
@@ -96,7 +96,7 @@ class AsyncioWorld(World[D], Generic[D, E]):
         tls: TLS | None,
         jitter: Callable[[], float],
     ) -> None:
-        """Wire up the components, which `start` starts."""
+        """Create the node's components. Call `start` to run them."""
         own = identity.node_id
         tls = tls or cluster.load_tls(own)
         if tls is not None:

@@ -74,7 +74,7 @@ class Health:
     def not_ready_reason(self) -> str:
         """Why the node is not ready, or an empty string."""
         if self._server is None:
-            return "it is starting"
+            return "the node is starting"
         return self.failure or self._server.not_ready_reason()
 
     async def page(self, path: str) -> Page:

@@ -158,7 +158,7 @@ class _DiskSize:
 
     def __init__(self, data_dir: Path) -> None:
         self.usage: tuple[int, int] | None = None
-        """Both in bytes, or None if the disk is not responding."""
+        """The total and free space in bytes, or None if the disk is not responding."""
 
         self._data_dir = data_dir
         self._refreshing: asyncio.Task[None] | None = None

@@ -43,7 +43,7 @@ class ServerHooks(Generic[D, E]):
     """Encodes an envelope."""
 
     disk_report: Callable[[str], bytes]
-    """Encodes this node's disk position for a peer. Empty if there is no rollback detection."""
+    """Encodes the rollback detection report for a peer. Returns no bytes if detection is off."""
 
     decode_handshake: Callable[[bytes], Handshake]
     hint: str

@@ -32,7 +32,7 @@ stops reading.
 """
 
 LOG_INTERVAL = 60.0
-"""The minimum number of seconds between log lines about the same remote end."""
+"""The minimum number of seconds between log lines about the same peer or client."""
 
 MAX_LINES = 10
 """The maximum number of refusals that are logged per interval."""
@@ -91,7 +91,10 @@ def connection_limit(cluster: Cluster) -> int:
 def advice_for(protocol: str, cluster: Cluster, node_id: str) -> str:
     """Return the error message for an HTTP or TLS client that the Paxos port cannot serve."""
     if protocol == "TLS":
-        return "it speaks TLS, and this node does not: use [tls] everywhere or nowhere"
+        return (
+            "received a TLS handshake, but this node does not use TLS: use [tls] everywhere or "
+            "nowhere"
+        )
     if not cluster.is_log:
         remedy = "use `paxos status`"
     elif cluster.http is None:
@@ -99,7 +102,7 @@ def advice_for(protocol: str, cluster: Cluster, node_id: str) -> str:
     else:
         address = cluster.http.at(cluster.bind(node_id))
         remedy = f"/livez, /readyz and /metrics are at http://{address}"
-    return f"it speaks HTTP, and this port is for nodes and clients: {remedy}"
+    return f"received an HTTP request, but this port is for nodes and clients: {remedy}"
 
 
 class Refusals:
@@ -138,7 +141,7 @@ class Refusals:
         context.sslobject_class = Handshake
 
     def log(self, who: str, reason: str) -> None:
-        """Log a refusal, unless there was a line about the same `who` recently."""
+        """Log a refusal, unless one was logged for the same peer or client recently."""
         now = asyncio.get_running_loop().time()
         if now >= self._quiet_until:
             self._quiet_until = now + LOG_INTERVAL

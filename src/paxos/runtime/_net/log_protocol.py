@@ -1,7 +1,7 @@
 """The wire protocol of a replicated log. It uses the framing of `paxos.runtime.protocol`.
 
 After `LogPeerHandshake`, every frame is an envelope or a snapshot message, distinguished by its
-first byte. After `LogClientHandshake`, a client sends any number of requests. Each reply repeats
+first byte. After `LogClientHandshake`, a client sends any number of requests. Each reply carries
 the number of its request, and replies may arrive in any order.
 """
 

@@ -46,7 +46,7 @@ SMALL_BYTES = 4 << 10
 """Frames up to this size (heartbeats, votes, reads) overtake larger ones."""
 
 PIECE_BYTES = 256 << 10
-"""The bytes of large frames per write (at least one frame). This takes 13 ms at 20 MB/s."""
+"""The byte budget for large frames in one write, which takes 13 ms to send at 20 MB/s."""
 
 MAX_QUEUED_FRAMES = 1024
 """The limit on queued small frames per peer, enough for a minute of heartbeats."""
@@ -78,7 +78,7 @@ log = logging.getLogger("paxos.runtime")
 
 
 class Peers:
-    """The links of one node."""
+    """A node's outgoing links to its peers."""
 
     def __init__(
         self,
@@ -113,7 +113,7 @@ class Peers:
 
     @property
     def count(self) -> int:
-        """How many nodes have a link."""
+        """The number of peers that this node has a link to."""
         return len(self._links)
 
     @property
@@ -208,9 +208,10 @@ class Peers:
             link.send_bulk(wire.encode_part(message))
 
     def report_disk_soon(self) -> None:
-        """Schedule a report of this node's disk position to all peers.
+        """Schedule a rollback detection report to all peers.
 
-        The first sync is reported immediately, so that peers record even a short run.
+        The first sync is reported immediately, so that peers record it even if this node stops
+        soon.
         """
         if not self._has_synced:
             self._has_synced = True
@@ -317,7 +318,7 @@ class FrameQueue:
         return True
 
     def take(self) -> bytes:
-        """Take the next bytes: all urgent frames and some large ones, or one frame of bulk."""
+        """Dequeue the next write: all urgent frames and some large ones, or one bulk frame."""
         taken = [*self._urgent]
         self._urgent.clear()
         budget = PIECE_BYTES
@@ -431,7 +432,7 @@ class Link:
                     self._warn(str(self))
                 self._addresses.rotate(-1)
             else:
-                self._problem = "it closed the connection, and its log says why"
+                self._problem = "the peer closed the connection; check its log for the reason"
                 started = asyncio.get_running_loop().time()
                 await self._use(reader, writer)
                 if asyncio.get_running_loop().time() - started > LAST_RETRY:
@@ -479,12 +480,12 @@ class Link:
             body = await protocol.read_frame(reader, ENVELOPE_OVERHEAD)
             match protocol.decode_reply(body):
                 case protocol.Refused(reason):
-                    self._problem = f"it refuses us: {reason}"
+                    self._problem = f"connection refused by the peer: {reason}"
                     self._warn(str(self))
                     self._addresses.rotate(-1)  # another node may listen there now
                     self.refused(reason)
                 case _:
-                    self._problem = "it sent an unexpected reply"
+                    self._problem = "the peer sent an unexpected reply"
                     self._warn(str(self))
         except FaultError as fault:
             log.debug("the link to %s ended: %s", self._peer, fault)
