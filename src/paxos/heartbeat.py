@@ -85,9 +85,7 @@ a slow but healthy disk may take longer than one window.
 """
 
 MAX_LAG = 12
-"""How many extra windows a node waits for its disk after the first slow persist. Each further slow
-persist may triple the wait.
-"""
+"""The extra election timeouts allowed after one slow persist. More slow ones may raise it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -161,9 +159,7 @@ class Heartbeats(Immutable):
     timing: Timing
 
     waits_until: float
-    """When the current stance times out. A follower then starts a pre-vote, and a challenger or
-    leader abandons its ballot.
-    """
+    """When a follower starts a pre-vote, or a challenger or leader abandons its ballot."""
 
     stance: Stance = Stance.FOLLOWING
     followed: Leader = NOBODY

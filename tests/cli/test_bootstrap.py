@@ -92,7 +92,7 @@ def test_init_does_not_replace_what_a_founder_has_joined(
         card = BootstrapRecord("A", "disk", plan=BootstrapPlan(0, cluster.founding))
         store.save(msgspec.msgpack.encode(card))
     assert main(["init", "--node", "A", str(folder / "a"), "--cluster", str(file)]) == 1
-    assert "bootstraps its cluster without `paxos init`" in capsys.readouterr().err
+    assert "is already bootstrapping, and does not need `paxos init`" in capsys.readouterr().err
     assert not (folder / "a" / "state").exists()
 
 

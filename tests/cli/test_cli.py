@@ -270,7 +270,7 @@ def test_an_invalid_timeout_is_a_usage_error(seconds: str, capsys: Capture) -> N
 @pytest.mark.parametrize(
     ("command", "said"),
     [
-        (["decide", "tea"], "interrupted: what was sent may still take effect"),
+        (["decide", "tea"], "interrupted: the request may still take effect"),
         (["status"], "interrupted"),
     ],
 )

@@ -85,14 +85,14 @@ def test_only_a_node_that_the_leader_ignores_is_reported_without_a_vote(
 ) -> None:
     leader = msgspec.structs.replace(status("A"), leads=True)
     assert ask(leader, status("B"), without_leader("C")) == 1
-    assert "no leader for C: its vote does not count" in capsys.readouterr().err
+    assert "no leader for C: the leader does not receive its votes" in capsys.readouterr().err
 
 
 def test_a_bootstrapping_node_is_not_reported_as_unreachable() -> None:
     statuses = {"A": "A (h:1): A waits for B", "B": "B (h:2) does not answer: refused"}
     assert command.problems_in(statuses, "AB", ()) == [
         "no answer from B",
-        "no status from A: its reply gives the reason",
+        "no status from A: see the reply for the reason",
     ]
 
 
@@ -131,4 +131,4 @@ async def test_diverged_states_are_named_even_if_all_results_matched(
             assert await asyncio.to_thread(main, asking) == 0
             servers["A"].replica.machine.counts["tea"] = 2
             assert await asyncio.to_thread(main, asking) == 1
-    assert "the copies of A and B differ: " in capsys.readouterr().err
+    assert "the replicas on A and B have diverged: " in capsys.readouterr().err

@@ -34,7 +34,7 @@ FOR_PROGRAMS = (
     "the node has failed: …",
     "the node was stopped, so it has no more events",
     "the node stopped before",
-    "it is starting",
+    "the node is starting",
 )
 """Errors that go to the program that runs a node, or to its health checks."""
 

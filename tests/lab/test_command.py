@@ -45,7 +45,7 @@ def test_an_exercise_opens_at_its_step(monkeypatch: pytest.MonkeyPatch) -> None:
     [
         (["no-such-run"], "there is no file and no scenario 'no-such-run'"),
         (["--port", "1"], "port 1"),
-        (["3.K0otLkmtS"], "this run is damaged: copy the whole command"),
+        (["3.K0otLkmtS"], "this link is damaged or truncated: copy the whole command"),
     ],
 )
 def test_a_bad_argument_gets_a_clear_error(

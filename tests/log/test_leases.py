@@ -353,7 +353,7 @@ def test_a_lease_that_makes_no_sense_is_refused(
 
 
 def test_a_lease_that_outlasts_the_liveness_window_is_refused() -> None:
-    with pytest.raises(MisuseError, match="outlasts the liveness window"):
+    with pytest.raises(MisuseError, match="outlasts the election timeout"):
         new_machine(lease=Lease(Timing().window + 0.001, 0.01))
     new_machine(lease=Lease(WINDOW, 0.01))
 

@@ -293,7 +293,7 @@ def test_a_follower_gives_up_a_read_that_its_leader_does_not_answer() -> None:
     node.sent.clear()
     node.now = rounds * interval + 0.01
     node.hear("B", Heartbeat(B1, 1.0 + rounds))
-    assert node.told(ReadFailed) == [ReadFailed(7, "no answer within 4 liveness windows")]
+    assert node.told(ReadFailed) == [ReadFailed(7, "no answer within 4 election timeouts")]
     assert node.said(AskToRead) == []
 
 

@@ -102,7 +102,7 @@ def test_a_newer_format_is_named(file: Path) -> None:
     image = bytearray(file.read_bytes())
     image[15] = 9
     file.write_bytes(image)
-    with pytest.raises(BackupError, match="format 9, and this library reads 1"):
+    with pytest.raises(BackupError, match="format 9, but this library reads format 1"):
         read_backup(file)
 
 

@@ -95,11 +95,11 @@ async def test_two_wiped_disks_of_three_do_not_bootstrap_again(three: LogLoopbac
         await started(stack, three, "C")
         for name in "AB":
             with pytest.raises(
-                MisuseError, match=rf"{name} was already bootstrapped .* by C\). Bring"
+                MisuseError, match=rf"{name} was already bootstrapped .* by C\). Restore"
             ):
                 await started(stack, three, name)
             with pytest.raises(
-                MisuseError, match=rf"{name} was already bootstrapped .* by C\). Bring"
+                MisuseError, match=rf"{name} was already bootstrapped .* by C\). Restore"
             ):
                 await require_unknown(three.cluster, name)
 

@@ -258,7 +258,7 @@ UNUSABLE: dict[str, tuple[str, Callable[[Path], object], str]] = {
     "of another": (
         "client.pem.key",
         lambda path: shutil.copy(path.with_name("A.pem.key"), path),
-        r"it is not the key of .*client\.pem",
+        r"the key does not match .*client\.pem",
     ),
     "encrypted": (
         "client.pem.key",
@@ -286,7 +286,7 @@ def test_the_environment_holds_the_pass_phrase_of_a_key(
     monkeypatch.setenv("PAXOS_PASS_PHRASE", "sesame")
     assert pair_of_log.cluster.load_client_tls() is not None
     monkeypatch.setenv("PAXOS_PASS_PHRASE", "basil")
-    with pytest.raises(MisuseError, match="its pass phrase does not match PAXOS_PASS_PHRASE"):
+    with pytest.raises(MisuseError, match="the key's pass phrase does not match PAXOS_PASS_PHRASE"):
         pair_of_log.cluster.load_client_tls()
 
 

@@ -352,7 +352,7 @@ def test_without_asking_there_are_none(path: Path) -> None:
     ("text", "what"),
     [
         (LEASED, "a single decision has no leases"),
-        ('mode = "log"' + LEASED.replace("0.25", "0.31"), "outlasts the liveness window"),
+        ('mode = "log"' + LEASED.replace("0.25", "0.31"), "outlasts the election timeout"),
         ('mode = "log"' + LEASED.replace("0.01", "1.0"), "the lease drift"),
         ('mode = "log"' + LEASED.replace("drift = 0.01", ""), "drift"),
     ],
@@ -381,7 +381,7 @@ def test_the_http_section_round_trips(path: Path) -> None:
 @pytest.mark.parametrize(
     ("text", "what"),
     [
-        (SMALLEST + "[http]", "only a log has"),
+        (SMALLEST + "[http]", "requires log mode"),
         (f'mode = "log"{SMALLEST}[http]\nport_offset = 60000', "the port would be 67000"),
         (f'mode = "log"{SMALLEST}[http]\nhost = "a b"', "host 'a b' and port_offset 1000"),
     ],
@@ -434,7 +434,7 @@ def test_a_node_that_does_not_exist_is_refused_with_those_that_do(path: Path) ->
 def test_too_large_a_value_is_refused_with_a_remedy_that_helps(
     is_log: bool, size: int, remedy: str, no_remedy: str
 ) -> None:
-    with pytest.raises(MisuseError, match=f"{size} bytes: this cluster allows 3000") as refused:
+    with pytest.raises(MisuseError, match=f"{size} bytes, but this cluster allows 3000") as refused:
         replace(SOUND, is_log=is_log, value_bytes=3000).require_value(bytes(size))
     assert remedy in str(refused.value)
     assert no_remedy not in str(refused.value)

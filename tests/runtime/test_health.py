@@ -28,6 +28,8 @@ from runtime.log_loopback import Ledger, LogLoopback, leader_of, log_loopback, p
 BESIDE = HTTP("127.0.0.2" if sys.platform == "linux" else "::1", 0)
 """Another host of this machine, where the ports of the nodes are free."""
 
+NO_LEADER = "the node is not following a leader that receives its votes"
+
 
 @pytest.fixture
 def three(tmp_path: Path) -> Generator[LogLoopback]:
@@ -89,7 +91,7 @@ async def test_all_nodes_of_a_cluster_that_works_are_ready(three: LogLoopback) -
 async def test_a_node_without_a_quorum_lives_and_is_not_ready(three: LogLoopback) -> None:
     async with three.serve("A"):
         assert await get(three, "/livez") == (200, "ok\n")
-        assert await get(three, "/readyz") == (503, "no leader counts its votes\n")
+        assert await get(three, "/readyz") == (503, f"{NO_LEADER}\n")
 
 
 @in_event_loop
@@ -115,7 +117,7 @@ async def test_a_node_whose_disk_hangs_lives_and_is_not_ready(
             await client.call(Ledger.add.call("tea"))
             await until(lambda: not is_ready(servers["B"]))
             assert await get(three, "/livez", "B") == (200, "ok\n")
-            assert await get(three, "/readyz", "B") == (503, "its disk hangs\n")
+            assert await get(three, "/readyz", "B") == (503, "the node's disk is hung\n")
             assert (await figures(three, "B"))["paxos_disk_hangs"] == 1
         await until(lambda: is_ready(servers["B"]))
 
@@ -130,7 +132,7 @@ async def test_a_node_that_the_others_refuse_lives_and_is_not_ready(three: LogLo
     async with three.serving("AB") as servers, three.serve("C") as refused:
         await until(lambda: all(map(is_ready, servers.values())))
         await until(lambda: refused.node.heartbeats.follows(refused.world.now()).node_id)
-        await until(lambda: refused.not_ready_reason() == "no leader counts its votes")
+        await until(lambda: refused.not_ready_reason() == NO_LEADER)
         assert await get(three, "/livez", "C") == (200, "ok\n")
         assert (await get(three, "/readyz", "C"))[0] == 503
 
@@ -157,8 +159,8 @@ async def test_a_node_that_has_ended_says_why(
 async def test_a_recovering_node_is_live_but_not_ready(one: LogLoopback) -> None:
     async with health.serve_health(one.cluster, "A"):
         assert await get(one, "/livez") == (200, "ok\n")
-        assert await get(one, "/readyz") == (503, "it is starting\n")
-        assert await get(one, "/metrics") == (503, "it is starting\n")
+        assert await get(one, "/readyz") == (503, "the node is starting\n")
+        assert await get(one, "/metrics") == (503, "the node is starting\n")
 
 
 @in_event_loop
@@ -177,7 +179,7 @@ async def test_a_bootstrapping_node_is_live_but_not_ready(
         with suppress(ConnectionRefusedError):  # it does not listen yet
             status, _ = await get(three, "/livez")
     assert status == 200
-    assert await get(three, "/readyz") == (503, "it is starting\n")
+    assert await get(three, "/readyz") == (503, "the node is starting\n")
     waiting.cancel()
     with suppress(asyncio.CancelledError):
         await waiting

@@ -363,7 +363,7 @@ async def test_a_data_directory_without_a_store_is_refused(
 @in_event_loop
 async def test_a_cluster_for_one_decision_serves_no_log(log_of_one: LogLoopback) -> None:
     cluster: Cluster = log_of_one.with_cluster(is_log=False).cluster
-    with pytest.raises(MisuseError, match="makes one decision"):
+    with pytest.raises(MisuseError, match="single-decision cluster"):
         async with serve_log(cluster, log_of_one.folder("A"), Ledger):
             pass
 
@@ -373,7 +373,7 @@ async def test_a_single_decision_cluster_cannot_bootstrap_a_log(
     log_of_one: LogLoopback, tmp_path: Path
 ) -> None:
     cluster: Cluster = log_of_one.with_cluster(is_log=False).cluster
-    with pytest.raises(MisuseError, match="makes one decision"):
+    with pytest.raises(MisuseError, match="single-decision cluster"):
         async with serve_log(cluster, tmp_path / "new", Ledger, node_id="A"):
             pass
     assert not (tmp_path / "new").exists()

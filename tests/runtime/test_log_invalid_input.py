@@ -207,5 +207,5 @@ def test_frames_are_cut_alike_however_they_come(size: int) -> None:
 
 
 def test_a_frame_that_is_too_large_is_refused_before_it_comes() -> None:
-    with pytest.raises(MalformedError, match="a frame of 11 bytes; at most 10"):
+    with pytest.raises(MalformedError, match="11 bytes, but at most 10"):
         list(wire.Frames(10).cut(protocol.frame(bytes(11))[:5]))

@@ -28,7 +28,9 @@ async def test_a_log_is_not_opened_for_another_machine(log_of_one: LogLoopback) 
     """As `paxos node` would open the folder of somebody's own service."""
     async with log_of_one.serving("A"), log_of_one.client() as client:
         await client.call(Ledger.add.call("tea"))
-    with pytest.raises(MisuseError, match=r"state of Ledger, not of Orders: run its own program$"):
+    with pytest.raises(
+        MisuseError, match=r"state of Ledger, not of Orders: start the node with Ledger$"
+    ):
         async with serve_log(log_of_one.cluster, log_of_one.folder("A"), Orders):
             pass
 

@@ -86,7 +86,7 @@ async def test_a_member_that_is_away_may_have_old_code(log_of_three: LogLoopback
 @in_event_loop
 async def test_a_version_that_nobody_knows_stops_nobody(log_of_one: LogLoopback) -> None:
     async with log_of_one.serving("A"), log_of_one.client() as client:
-        with pytest.raises(RefusedError, match=r"A knows version 1$"):
+        with pytest.raises(RefusedError, match=r"A supports only version 1$"):
             await client.activate_version(2)
         with pytest.raises(MisuseError, match="versions start at 1"):
             await client.activate_version(0)

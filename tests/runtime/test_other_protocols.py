@@ -91,7 +91,9 @@ async def test_a_tls_client_at_a_node_without_tls_is_named_in_the_log(
     async with log_of_one.serve("A"):
         reply = protocol.decode_reply((await answer_to(TLS_CLIENT, log_of_one))[5:])
     assert isinstance(reply, protocol.Refused)
-    assert reply.reason == "it speaks TLS, and this node does not: use [tls] everywhere or nowhere"
+    assert reply.reason == (
+        "received a TLS handshake, but this node does not use TLS: use [tls] everywhere or nowhere"
+    )
     assert reply.reason in caplog.text
 
 
@@ -99,5 +101,5 @@ async def test_a_tls_client_at_a_node_without_tls_is_named_in_the_log(
     ("answer", "name"), [(b"HTTP/1.1 400 Bad Request", "HTTP"), (b"\x15\x03\x01\0\x02\x02", "TLS")]
 )
 def test_a_client_reports_the_protocol_of_a_foreign_server(answer: bytes, name: str) -> None:
-    with pytest.raises(protocol.OtherProtocolError, match=f"the other side speaks {name}, not"):
+    with pytest.raises(protocol.OtherProtocolError, match=f"the other side uses {name}, not"):
         protocol.length_of(answer, 100)

@@ -162,7 +162,7 @@ async def test_a_frame_is_read_as_it_was_written() -> None:
 @in_event_loop
 async def test_a_frame_may_have_the_greatest_size_and_not_a_byte_more() -> None:
     assert await read(protocol.frame(bytes(100)), max_bytes=100) == bytes(100)
-    with pytest.raises(MalformedError, match="a frame of 101 bytes; at most 100"):
+    with pytest.raises(MalformedError, match="the frame has 101 bytes, but at most 100"):
         await read(protocol.frame(bytes(101)), max_bytes=100)
 
 
@@ -177,7 +177,7 @@ async def test_a_frame_that_is_too_large_is_refused_before_its_body_comes() -> N
 @pytest.mark.parametrize("version", [0, 2, 255])
 @in_event_loop
 async def test_a_frame_of_another_version_says_which(version: int) -> None:
-    with pytest.raises(MalformedError, match=f"version {version}; this side speaks 1"):
+    with pytest.raises(MalformedError, match=f"version {version}: this side supports version 1"):
         await read(b"\0\0\0\x01" + bytes([version]) + b"x")
 
 

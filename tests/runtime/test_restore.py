@@ -268,7 +268,7 @@ async def test_a_restore_is_refused_where_it_would_do_harm(
         ({}, "A", new.folder("A"), "is in use"),
         ({}, "A", log_of_three.folder("A"), "is in use"),
         ({"joining": frozenset("B")}, "B", new.folder("other"), "B is not an initial member"),
-        ({"is_log": False}, "A", new.folder("other"), "makes one decision"),
+        ({"is_log": False}, "A", new.folder("other"), "single-decision cluster"),
         ({}, "X", new.folder("other"), "'X' is not a node"),
     ):
         with pytest.raises(MisuseError, match=reason):

@@ -140,7 +140,7 @@ async def test_a_restart_keeps_promises_and_votes(alone: Loopback) -> None:
 async def test_a_value_that_is_too_large_is_refused_and_nothing_done(alone: Loopback) -> None:
     async with alone.serve("A") as (a,):
         before = a.node
-        with pytest.raises(MisuseError, match="3001 bytes: this cluster allows 3000"):
+        with pytest.raises(MisuseError, match="3001 bytes, but this cluster allows 3000"):
             await a.decide(bytes(3001))
         assert a.node == before
 

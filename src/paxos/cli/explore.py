@@ -201,9 +201,7 @@ class Exploration:
         }
 
     def _always(self, *, when_quiet: bool) -> list[dict[str, Any]]:
-        """Return a verdict for each invariant that applies to all states, or only to quiescent
-        ones.
-        """
+        """Return a verdict for each invariant of all states, or of quiescent states only."""
         holds = "holds" if self.stopped is None and self.last.violation is None else "so far"
         checks = {check.id: check for result in self.results for check in result.always}
         wanted = [check for id, check in checks.items() if (id == DECIDES) is when_quiet]

@@ -180,7 +180,7 @@ class PeerDisks:
             )
 
     def refused(self, reason: str) -> KeepNote | None:
-        """Handle a peer's refusal. If it says that this node is stale, return a job to save that."""
+        """Handle a peer's refusal. If it says that this node is stale, return a job to save it."""
         if self.is_outdated or ACCUSATION not in reason:
             return None
         self.is_outdated = True
@@ -205,9 +205,7 @@ class PeerDisks:
         return (*runs[:-1], *(DiskPosition(span.run, span.began, synced) for span in runs[-1:]))
 
     def _lacks(self, lineage: Lineage, known: DiskPosition | None) -> bool:
-        """Whether a lineage lacks the batches recorded for a peer, or attributes them to other
-        runs.
-        """
+        """Whether a lineage lacks the recorded batches, or attributes them to other runs."""
         return known is not None and (
             any(span.synced < known.synced for span in lineage[-1:])
             or any(

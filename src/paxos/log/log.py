@@ -329,7 +329,7 @@ class Log(Immutable, Generic[C]):
         return replace(self, proposer=replace(self.proposer, handed_over_by=leader))
 
     def without_learners(self, node_ids: list[str]) -> Self:
-        """Forget how far these non-voting nodes have caught up, so that they cannot be added yet."""
+        """Forget the progress of these non-voting nodes, so that they cannot be added yet."""
         learners = [each for each in self.proposer.learners if each[0].node_id not in node_ids]
         return replace(self, proposer=replace(self.proposer, learners=tuple(learners)))
 

@@ -205,7 +205,7 @@ class LogNode(Immutable, Generic[C]):
     def _receive_for_log(
         self, sender: Identity, message: LogMessage[C], now: float
     ) -> LogStep[Self, C]:
-        """Pass a message to the log, unless a live leader or the sender's membership rules it out."""
+        """Pass a message to the log, unless it would disturb a leader or its sender has no vote."""
         match message:
             case PrepareFrom() if self._ignores(message, now):
                 return LogStep(self)

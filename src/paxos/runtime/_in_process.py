@@ -29,7 +29,7 @@ class AppliedCallbacks:
         return lambda: self._callbacks.remove(callback) if callback in self._callbacks else None
 
     def check(self) -> None:
-        """Schedule the callbacks if the replica has advanced. They run in a later loop iteration."""
+        """Schedule the callbacks for the next loop iteration if the replica has advanced."""
         if self._callbacks and not self._is_scheduled and self._applied_below() != self._reported:
             self._is_scheduled = True
             asyncio.get_running_loop().call_soon(self._notify)
