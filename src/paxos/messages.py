@@ -282,7 +282,7 @@ class LeadershipLost(Immutable):
     reason: str
 
     def __str__(self) -> str:
-        return f"leads no longer with ballot {self.id}: {self.reason}"
+        return f"stopped leading ballot {self.id}: {self.reason}"
 
 
 class LeaderChanged(Immutable):
@@ -291,7 +291,7 @@ class LeaderChanged(Immutable):
     leader: ProposalID
 
     def __str__(self) -> str:
-        return f"follows ballot {self.leader}" if self.leader.number else "hears no leader"
+        return f"follows ballot {self.leader}" if self.leader.number else "has no leader"
 
 
 class EnvelopeRefused(Immutable):

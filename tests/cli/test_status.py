@@ -69,13 +69,13 @@ def without_leader(node_id: str) -> LogStatus:
 def test_a_node_whose_peers_are_down_is_not_reported_as_refused(ask: Ask, capsys: Capture) -> None:
     assert ask(without_leader("A")) == 1
     error = capsys.readouterr().err
-    assert "no answer from B, C; no node leads at the moment: start the missing nodes" in error
+    assert "no answer from B, C; there is no leader at the moment: start the missing nodes" in error
 
 
 def test_between_two_leaders_no_node_is_missing(ask: Ask, capsys: Capture) -> None:
     assert ask(*map(without_leader, "ABC")) == 1
     assert (
-        "no node leads at the moment: if this persists, check the nodes' logs"
+        "there is no leader at the moment: if this persists, check the nodes' logs"
         in capsys.readouterr().err
     )
 
@@ -111,7 +111,7 @@ def test_a_removed_node_is_not_reported_as_missing(ask: Ask, capsys: Capture) ->
 
 def test_replicas_that_differ_after_the_same_slots_are_named(ask: Ask, capsys: Capture) -> None:
     assert ask(status("A"), status("B"), status("C", digest=b"other")) == 1
-    assert "the copies of A and C, B and C differ: " in capsys.readouterr().err
+    assert "the replicas on A and C, B and C have diverged: " in capsys.readouterr().err
 
 
 def test_replicas_at_different_slots_may_differ(ask: Ask) -> None:

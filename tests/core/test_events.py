@@ -31,9 +31,9 @@ A1, B2 = ProposalID(1, "A"), ProposalID(2, "B")
         (ValueChosen(Proposal(A1, "tea")), "knows that 'tea' is chosen, under 1.A"),
         (BallotLost(A1, B2), "has lost its ballot 1.A: 2.B was promised"),
         (LeadershipAcquired(A1), "leads with ballot 1.A"),
-        (LeadershipLost(A1, "its disk failed"), "leads no longer with ballot 1.A: its disk failed"),
+        (LeadershipLost(A1, "its disk failed"), "stopped leading ballot 1.A: its disk failed"),
         (LeaderChanged(B2), "follows ballot 2.B"),
-        (LeaderChanged(NO_PROPOSAL), "hears no leader"),
+        (LeaderChanged(NO_PROPOSAL), "has no leader"),
         (
             EnvelopeRefused(Identity("c", "B", "first"), "of epoch 1 instead of 0"),
             "has dropped an envelope from B: of epoch 1 instead of 0",

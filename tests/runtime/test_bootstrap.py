@@ -315,7 +315,9 @@ async def test_a_bootstrapping_node_of_another_cluster_is_logged(
             )
             for cluster, name in ((three.cluster, "A"), (other, "B"))
         ]
-        await until(lambda: "it refuses us: this is cluster other, not" in caplog.text)
+        await until(
+            lambda: "the peer rejected this node: this is cluster other, not" in caplog.text
+        )
         for task in serving:
             task.cancel()
         await asyncio.wait(serving)

@@ -200,7 +200,7 @@ async def test_a_node_with_a_certificate_for_another_host_is_named_with_the_reme
     async with pair_of_log.serve("A"), pair_of_log.serve("B"):
         seen_by_a = f"B at {pair_of_log.cluster.addresses['B']}: certificate verify"
         await until(lambda: seen_by_a in caplog.text)
-        for start in (seen_by_a, "B: its own certificate is not valid"):
+        for start in (seen_by_a, "B: this node's own certificate is not valid"):
             line = next(line for line in caplog.messages if start in line)
             assert "issue one for the host in cluster.toml" in line
         await demand_reason("issue one for the host", pair_of_log.cluster, "B")

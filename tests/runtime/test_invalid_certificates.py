@@ -54,7 +54,7 @@ async def test_a_leader_with_an_invalid_certificate_transfers_its_leadership(
         leader = str(leader_of(servers))
         spoil(shop.root, leader)
         await until(lambda: leader_of(servers) not in {None, leader})
-    assert f"{leader}: its own certificate is not valid" in caplog.text
+    assert f"{leader}: this node's own certificate is not valid" in caplog.text
 
 
 @in_event_loop

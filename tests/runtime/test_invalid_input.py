@@ -198,7 +198,7 @@ async def test_the_peer_that_is_refused_logs_why(
     bakery.root.mkdir()
     bakery.create_stores("B")
     async with pair.serve("A"), bakery.serve("B"):
-        await until(lambda: "refuses us: this is cluster shop, not bakery" in caplog.text)
+        await until(lambda: "rejected this node: this is cluster shop, not bakery" in caplog.text)
 
 
 @pytest.mark.parametrize("node_id", ["A", "Z"], ids=["itself", "nobody"])

@@ -230,7 +230,7 @@ async def test_a_refusal_is_logged_with_its_reason(caplog: pytest.LogCaptureFixt
 
     caplog.set_level(logging.WARNING)
     async with listening(peer) as address, running(link_to(address)):
-        await until(lambda: "refuses us: you are no node of ours" in caplog.text)
+        await until(lambda: "rejected this node: you are no node of ours" in caplog.text)
 
 
 @pytest.mark.parametrize(

@@ -443,7 +443,7 @@ async def test_a_peer_with_other_limits_is_refused_with_the_difference(
     ):
         refused = await speaker.hear()
         assert isinstance(refused, protocol.Refused)
-        assert refused.reason.startswith(f"B and A differ: {why}")
+        assert refused.reason.startswith(f"the settings of B and A differ: {why}")
 
 
 @in_event_loop

@@ -62,7 +62,7 @@ async def test_a_rolling_upgrade(log_of_three: LogLoopback) -> None:
             await node.enter_async_context(log_of_three.serve(name))
         assert await client.call(Ledger.add.call("tea")) == 1
         for name, node in nodes.items():
-            await until_refusal(client, f"{name} knows version 1")
+            await until_refusal(client, f"{name} supports only version 1")
             await node.aclose()
             await node.enter_async_context(serve_new(log_of_three, name))
             with pytest.raises(UnknownCommandError):

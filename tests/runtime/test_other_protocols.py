@@ -39,7 +39,10 @@ async def test_a_browser_on_the_paxos_port_is_pointed_to_the_http_port(
         answer = await answer_to(BROWSER, made)
     assert answer.startswith(b"HTTP/1.1 400 Bad Request\r\n")
     assert answer.endswith(f"/livez, /readyz and /metrics are at http://{where}\n".encode())
-    assert "A refuses a connection: it speaks HTTP, and this port is for nodes" in caplog.text
+    assert (
+        "A refuses a connection: received an HTTP request, but this port is for nodes"
+        in caplog.text
+    )
 
 
 @in_event_loop
@@ -81,7 +84,7 @@ async def test_a_browser_without_tls_is_named_in_the_log(
 ) -> None:
     async with serve_log(log_of_one.cluster, log_of_one.folder("A"), Ledger, tls=tls):
         await answer_to(BROWSER, log_of_one)
-    assert "A refuses a connection: it speaks HTTP" in caplog.text
+    assert "A refuses a connection: received an HTTP request" in caplog.text
 
 
 @in_event_loop

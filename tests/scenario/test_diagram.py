@@ -263,7 +263,7 @@ def test_wide_letters_get_more_room() -> None:
 def test_what_happens_before_the_first_command_is_no_step(small: Player) -> None:
     first = [Told("A", LeaderChanged(NO_PROPOSAL)), *small.happenings]
     text = svg(small.cluster, first, TITLE)
-    assert "hears no leader" in text
+    assert "has no leader" in text
     assert "The steps: all nodes start; 1. propose A" in text
 
 

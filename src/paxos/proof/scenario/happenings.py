@@ -243,7 +243,7 @@ class Narrator:
             case Lost(envelope):
                 return f"{text_of_envelope(envelope)} is lost"
             case Told(node_id, reported):
-                return f"{node_id} {reported}"
+                return text_of_event(node_id, reported)
             case Crashed(node_id, how) if how.startswith("opening "):
                 return f"{node_id} is down again, amid opening its store"
             case Crashed(node_id):
@@ -263,6 +263,12 @@ class Narrator:
                 return f"BROKEN {invariant}: {sentence}"
             case _:
                 return None
+
+
+def text_of_event(node_id: str, event: object) -> str:
+    """Describe a node's event, in the wording that existing scenario files have recorded."""
+    text = str(event).replace("stopped leading ballot", "leads no longer with ballot")
+    return f"{node_id} {'hears no leader' if text == 'has no leader' else text}"
 
 
 def _duplicate_key(event: TraceEvent) -> tuple[type, object] | None:

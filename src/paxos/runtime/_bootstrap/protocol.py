@@ -91,7 +91,7 @@ async def _ask(
             writer.write(encode(AskForRecord(2)))
             return decoded(_records, await read_frame(reader, ANSWER_BYTES))
         case Refused(reason):
-            raise SilentError(f"connection refused by the peer: {reason}")
+            raise SilentError(f"the peer rejected this node: {reason}")
         case _:
             raise SilentError("the peer sent an unexpected reply")
 

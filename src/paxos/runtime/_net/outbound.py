@@ -480,7 +480,7 @@ class Link:
             body = await protocol.read_frame(reader, ENVELOPE_OVERHEAD)
             match protocol.decode_reply(body):
                 case protocol.Refused(reason):
-                    self._problem = f"connection refused by the peer: {reason}"
+                    self._problem = f"the peer rejected this node: {reason}"
                     self._warn(str(self))
                     self._addresses.rotate(-1)  # another node may listen there now
                     self.refused(reason)

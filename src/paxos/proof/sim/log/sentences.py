@@ -14,7 +14,7 @@ from paxos.log.events import EntriesWanted, EntryChosen, LogEvent, ReadReady
 from paxos.log.messages import AcceptedIn, AcceptIn, Decisions, PrepareFrom, PromiseFrom
 from paxos.messages import Proposal
 from paxos.proof.scenario import happenings
-from paxos.proof.scenario.happenings import Narrator
+from paxos.proof.scenario.happenings import Narrator, text_of_event
 from paxos.proof.sim.log.commands import CopyRefused, TookOn, words_of_call, words_of_request
 from paxos.proof.sim.log.key_value import decode_answer
 from paxos.proof.sim.log.nodes import service_of
@@ -79,7 +79,7 @@ class LogNarrator(Narrator):
 def _text_of_event(node_id: str, event: LogEvent[bytes]) -> str:
     if isinstance(event, EntryChosen):
         return f"{node_id} knows slot {event.slot}: {_text_of_proposal(event.proposal)}"
-    return "" if isinstance(event, ReadReady | EntriesWanted) else f"{node_id} {event}"
+    return "" if isinstance(event, ReadReady | EntriesWanted) else text_of_event(node_id, event)
 
 
 def _text_of_answer(replied: Any) -> str:
