@@ -15,6 +15,7 @@ import pytest
 from cli.test_cli import told, told_error
 from paxos import blocking
 from paxos.cli import main
+from paxos.objects import ObjectCluster
 from runtime.loopback import free_addresses
 
 
@@ -59,6 +60,7 @@ def test_the_list_has_names_types_and_sizes(cluster, paxos, capsys):
     cluster.dict[str, Point]("places").set("home", Point(1, 2))
     cluster.counter("hits").add(5)
     assert paxos()["objects"][1] == {"name": "places", "type": "dict[str, Point]", "size": 1}
+    assert paxos("list") == paxos()
     assert main(["objects"]) == 0
     assert capsys.readouterr().out.splitlines() == [
         "NAME    TYPE              SIZE",
@@ -121,8 +123,25 @@ def test_keys_are_parsed_as_their_declared_type(cluster, paxos):
     assert weights.copy() == {}
 
 
-def test_set_creates_a_dict_of_a_given_type_with_a_ttl(cluster, paxos):
-    paxos("set", "config", "beta", "true", "--type", "dict[str,bool]", "--ttl", "600")
+def test_a_float_that_json_lacks_is_shown_as_a_string(cluster, paxos):
+    for text in ("inf", "-inf"):
+        cluster.dict[float, list[float]]("limits").set(float(text), [float(text), 1.5])
+    assert paxos("get", "limits")["value"] == {"inf": ["inf", 1.5], "-inf": ["-inf", 1.5]}
+
+
+@pytest.mark.parametrize("name", ["stock", "x is a set[int], not a ?", "it's\n"])
+def test_an_action_finds_the_type_without_listing_all_objects(cluster, paxos, monkeypatch, name):
+    cluster.dict[str, int](name).set("bolt", 3)
+    with monkeypatch.context() as patch:
+        patch.delattr(ObjectCluster, "list_objects")
+        paxos("set", name, "nut", "4")
+        paxos("delete", name, "bolt")
+        assert paxos("get", name)["value"] == {"nut": 4}
+
+
+@pytest.mark.parametrize("ttl", ["600", "10m"])
+def test_set_creates_a_dict_of_a_given_type_with_a_ttl(cluster, paxos, ttl):
+    paxos("set", "config", "beta", "true", "--type", "dict[str,bool]", "--ttl", ttl)
     config = cluster.dict[str, bool]("config")
     assert config.copy() == {"beta": True}
     assert 500 < config.ttl("beta") <= 600
@@ -152,6 +171,7 @@ MISTAKES = [
     ("set stock bolt true", "VALUE must be JSON of the type int"),
     ("set stock bolt 99999999999999999999999", "expected int"),
     ("set stock \udcff 1", "KEY must be JSON of the type str"),
+    (f"set new a {'[' * 100_000} --type dict[str,Any]", "VALUE must be JSON of the type Any"),
     ("set places home {}", "use Python"),
     ("get maps", "use Python"),
     ("set stock bolt a --type dict[str,str]", "is a dict[str, int], not a dict[str, str]"),

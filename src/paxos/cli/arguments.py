@@ -360,6 +360,7 @@ def _add_objects(commands: Any) -> None:
     objects = _command(commands, "objects", "objects:objects", text, "set config flags/beta true")
     actions = objects.add_subparsers(dest="action", metavar="ACTION", title="actions")
     for name, text in (
+        ("list", "print the name, type and size of each object (the default)"),
         ("get", "print an object, or the value of one key, as JSON"),
         ("set", "set the value of a key in a dict"),
         ("delete", "delete an object, or one key"),
@@ -368,14 +369,15 @@ def _add_objects(commands: Any) -> None:
         action = actions.add_parser(name, help=text, argument_default=argparse.SUPPRESS)
         action.takes_text = True
         _add_flag(action, "--json", "print one JSON document instead of text")
-        _add(action, "NAME", "the name of the object")
-        if name != "watch":
+        if name != "list":
+            _add(action, "NAME", "the name of the object")
+        if name not in {"list", "watch"}:
             key = "a key of a dict or an item of a set, as JSON; a string needs no quotes"
             _add(action, "KEY", key, nargs=None if name == "set" else "?", default=None)
     set_key = actions.choices["set"]
     _add(set_key, "VALUE", "the value, as JSON; a string needs no quotes")
     _add(set_key, "--type TYPE", "create the dict if needed, with a type such as 'dict[str, int]'")
-    _add(set_key, "--ttl SECONDS", "remove the key after this time", type=positive_number)
+    _add(set_key, "--ttl TIME", "remove the key after this time, like 1h", type=_duration(0.1))
     text = "how long to wait for a reply (default: 10)"
     for command in (objects, *actions.choices.values()):
         _add_connection(command)

@@ -15,6 +15,7 @@ import asyncio
 from contextlib import suppress
 from datetime import date, datetime
 from decimal import Decimal
+from math import isfinite
 from typing import Any, Final, cast
 from uuid import UUID
 
@@ -23,7 +24,7 @@ import msgspec
 from paxos.cli.client import read_log_cluster, run_request
 from paxos.cli.output import FAILED, OK, Answer, Output, encode_json, write_line
 from paxos.errors import MisuseError
-from paxos.objects import Dict, ObjectCluster, connect
+from paxos.objects import CommandError, Dict, ObjectCluster, connect
 from paxos.objects.base import Shared
 from paxos.objects.machine import Objects
 from paxos.objects.serializers import Coder
@@ -38,22 +39,31 @@ def objects(options: argparse.Namespace, out: Output) -> Answer:
 
     async def run() -> Answer:
         async with connect(read_log_cluster(options), timeout=options.timeout) as cluster:
-            infos = await cluster.list_objects()
-            if options.action is None:
+            if options.action in {None, "list"}:
+                infos = await cluster.list_objects()
                 rows = [("NAME", "TYPE", "SIZE"), *map(msgspec.structs.astuple, infos)]
                 names, types = (max(len(row[column]) for row in rows) for column in (0, 1))
                 for name, kind, size in rows:
                     out.print(f"{name:{names}}  {kind:{types}}  {size}")
                 return OK, {"objects": [*map(msgspec.structs.asdict, infos)]}
-            kind = options.type or next(
-                (info.type for info in infos if info.name == options.name), None
-            )
-            if kind is None:
-                hint = "see `paxos objects`, or create a dict with `set --type 'dict[str, int]'`"
-                raise MisuseError(f"there is no object {options.name!r}: {hint}")
+            kind = options.type or await _declared_type(cluster, options.name)
             return await ACTIONS[options.action](Untyped(cluster, options.name, kind), options)
 
     return run_request(run())
+
+
+async def _declared_type(cluster: ObjectCluster, name: str) -> str:
+    """Return an object's type, which the error of a query with a wrong type names.
+
+    Unlike `list_objects`, this takes one query however many objects there are, and works on nodes
+    of earlier releases.
+    """
+    try:
+        await Untyped(cluster, name, "?").size()
+    except CommandError as error:
+        return str(error).rpartition(" is a ")[2].removesuffix(", not a ?")
+    hint = "see `paxos objects`, or create a dict with `set --type 'dict[str, int]'`"
+    raise MisuseError(f"there is no object {name!r}: {hint}")
 
 
 class Untyped(Shared):
@@ -101,7 +111,7 @@ def _parse(coder: Coder[Any], text: str, what: str) -> Any:
         with suppress(msgspec.MsgspecError):
             return decode(text)
         return decode(msgspec.json.encode(text))
-    except (msgspec.MsgspecError, UnicodeError):
+    except (msgspec.MsgspecError, UnicodeError, RecursionError):
         raise MisuseError(f"{what} must be JSON of the type {coder.kind}, not {text!r}") from None
 
 
@@ -119,7 +129,9 @@ def _with_text_keys(value: Any) -> Any:
         return {_as_text(key): _with_text_keys(value[key]) for key in value}
     if isinstance(known, list | tuple):
         return [*map(_with_text_keys, value)]
-    return msgspec.to_builtins(value)
+    # JSON has no infinity or NaN, and `null` would look like a removed key.
+    is_special = isinstance(known, float) and not isfinite(known)
+    return str(value) if is_special else msgspec.to_builtins(value)
 
 
 def _as_text(key: object) -> str:
