@@ -261,6 +261,7 @@ async def test_joining_twice_is_refused(one: LogLoopback) -> None:
             async with join(one.cluster, "A", folder=one.folder("A")):
                 pass
     assert "If this process already started the node" in caught.value.__notes__[0]
+    assert "--preload" in caught.value.__notes__[1]
 
 
 @in_event_loop

@@ -53,6 +53,8 @@ def test_the_query_names_tls_files_relative_to_the_working_directory():
         ("paxos://a:7000/shop?cacert=a", "write .cacert=FILE&cert=FILE&key=FILE"),
         ("paxos://a:7000/shop?cacert=a&cert=b&key=", "write .cacert=FILE&cert=FILE&key=FILE"),
         ("paxos://a:7000/shop?cacert=a&cert=b&key=c&key=d", "is not a valid query"),
+        ("a:7000", "or a URL: paxos://HOST:PORT/NAME"),
+        (Path("a:7000,b:7000/shop"), "or a URL: paxos://HOST:PORT/NAME"),
         (7000, "a paxos:// URL or the path of a file, not 7000"),
         (["a:7000"], "a paxos:// URL or the path of a file"),
     ],

@@ -43,7 +43,12 @@ def find_cluster(cluster: Cluster | Path | str | None = None) -> Cluster:
         case str() if _SCHEME.match(cluster):
             return _parse(cluster)
         case str() | os.PathLike():
-            return read_cluster_file(cluster)
+            try:
+                return read_cluster_file(cluster)
+            except MisuseError as error:
+                if isinstance(error.__cause__, FileNotFoundError):  # perhaps a bare HOST:PORT
+                    raise MisuseError(f"{error}, or a URL: paxos://HOST:PORT/NAME") from None
+                raise
         case None:
             named = os.environ.get("PAXOS_CLUSTER")
             try:

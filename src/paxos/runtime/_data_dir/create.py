@@ -141,6 +141,7 @@ def open_node_log(data_dir: Path, cluster: Cluster, disk: durable.Disk | None = 
         store = open_log_store(data_dir, cluster=cluster.name, disk=disk)
     except durable.LockedError as error:  # for example, a notebook cell was run twice
         error.add_note("If this process already started the node, exit that block first")
+        error.add_note("To use a running node, call `connect`. Under gunicorn, pass --preload")
         raise
     try:
         cluster.require(store.owner.node_id)
