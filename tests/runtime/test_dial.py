@@ -13,7 +13,7 @@ import pytest
 import uvloop
 
 from paxos.runtime import Address
-from paxos.runtime._net.dial import connect, look_up, open_streams
+from paxos.runtime._net.dial import READ_BYTES, connect, limit_reads, look_up, open_streams
 from paxos.runtime._net.listen import listen
 from runtime.event_loop import TOO_LONG, in_event_loop, no_files_left_open, turns, until
 from runtime.loopback import HOST, Loopback
@@ -159,3 +159,24 @@ async def test_a_node_that_listens_everywhere_does_so_on_both_versions_of_ip(
     assert {each.family for each in listener.sockets} == {socket.AF_INET, socket.AF_INET6}
     listener.close()
     await listener.wait_closed()
+
+
+@in_event_loop
+async def test_a_limited_transport_reads_less_than_asyncio_would():
+    sizes = []
+
+    class Reader(asyncio.Protocol):
+        def connection_made(self, transport):
+            limit_reads(transport)
+
+        def data_received(self, data):
+            sizes.append(len(data))
+
+    near, far = socket.socketpair()
+    with far:
+        far.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4 * READ_BYTES)
+        far.sendall(bytes(READ_BYTES + 1))
+        transport, _ = await asyncio.get_running_loop().create_connection(Reader, sock=near)
+        await until(lambda: sum(sizes) > READ_BYTES)
+        transport.abort()
+    assert sizes == [READ_BYTES, 1]

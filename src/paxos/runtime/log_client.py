@@ -40,7 +40,7 @@ from paxos.heartbeat import NEVER
 from paxos.log.entries import Member
 from paxos.runtime import protocol
 from paxos.runtime._net import log_protocol as wire
-from paxos.runtime._net.dial import CONNECT_TIMEOUT, connect, reason_of
+from paxos.runtime._net.dial import CONNECT_TIMEOUT, connect, limit_reads, reason_of
 from paxos.runtime.client import RefusedError, UnreachableError
 from paxos.runtime.cluster_file import Address, Cluster
 from paxos.runtime.tls import client_certificate_hint
@@ -113,6 +113,7 @@ class NodeConnection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Keep the transport to write to."""
         self.transport = cast("asyncio.Transport", transport)
+        limit_reads(transport)
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Report the closed connection to the client."""

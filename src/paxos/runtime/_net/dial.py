@@ -16,7 +16,7 @@ import threading
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
-from typing import TypeAlias, TypeVar, cast
+from typing import Any, TypeAlias, TypeVar, cast
 from weakref import WeakSet
 
 from aiohappyeyeballs import (
@@ -39,6 +39,10 @@ CLOSE_TIMEOUT = 0.5
 
 MAX_UNREAD_BYTES = 8 << 20
 """If either side of a relay leaves more than this many bytes unread, both are disconnected."""
+
+READ_BYTES = 64 << 10
+"""The most bytes per read. asyncio allocates 256 KiB for each, which glibc maps, shrinks and unmaps
+every time: three system calls and a page fault per message."""
 
 SocketAddress: TypeAlias = tuple[str, int] | tuple[str, int, int, int] | tuple[int, bytes]
 AddressInfo: TypeAlias = tuple[socket.AddressFamily, socket.SocketKind, int, str, SocketAddress]
@@ -118,6 +122,12 @@ def set_tcp_options(sock: socket.socket, **options: int) -> None:
         if hasattr(socket, name):
             with suppress(OSError):
                 sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+
+
+def limit_reads(transport: Any) -> None:
+    """Read at most `READ_BYTES` at a time. Other transports than asyncio's ignore this."""
+    with suppress(AttributeError):
+        transport.max_size = READ_BYTES
 
 
 def reason_of(error: OSError) -> str:

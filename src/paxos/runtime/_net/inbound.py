@@ -20,7 +20,7 @@ from paxos.errors import FaultError, MisuseError
 from paxos.runtime import protocol
 from paxos.runtime._net import listen
 from paxos.runtime._net import log_protocol as wire
-from paxos.runtime._net.dial import Relay
+from paxos.runtime._net.dial import Relay, limit_reads
 from paxos.runtime._net.hooks import AnyEnvelope, Handshake, PeerHandshake, ServerHooks
 from paxos.runtime._net.http import refusal
 from paxos.runtime._net.listen import (
@@ -251,6 +251,7 @@ class Connection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Wait for the handshake, unless the server rejects the connection."""
         self.transport = cast("asyncio.Transport", transport)
+        limit_reads(transport)
         if not self._connections.opened(self):
             self.transport.abort()
             return
