@@ -6,9 +6,7 @@ import asyncio
 import logging
 from collections.abc import AsyncGenerator, Iterable
 from copy import copy
-from dataclasses import replace
 from datetime import timedelta
-from functools import partial
 from typing import Any, Final, TypeAlias, TypeVar, cast
 
 from msgspec.msgpack import encode
@@ -159,13 +157,13 @@ class Calling:
         :meta private:
         """
         sent = _guarded(call, holding)
-        self.marked(sent if sized_as is None else _guarded(sized_as, holding))
-        submit = partial(self.client.submit, MARK + sent.payload)
+        self.check_size(sent if sized_as is None else _guarded(sized_as, holding))
+        submit, payload = self.client.submit, MARK + sent.payload
         try:
-            result = sent.decode(await submit(await self._call_timeout()))
+            result = sent.decode(await submit(payload, await self._call_timeout()))
         except UnknownCommandError:
             await self._activate_objects(max(getattr(Objects, call.name).newest, 2))
-            result = sent.decode(await submit(self.timeout))
+            result = sent.decode(await submit(payload, self.timeout))
         return cast("R", result) if holding is None else call.decode(result)
 
     async def overwrite(
@@ -230,12 +228,13 @@ class Calling:
         return await self._read(call, stale=False)
 
     async def _read(self, call: Call[R], *, stale: bool) -> R:
-        marked = self.marked(call)
+        self.check_size(call)
+        query = MARK + call.payload
         if stale and self.server is not None:
-            return call.decode(self.server.replica.query(marked.payload).value())
+            return call.decode(self.server.replica.query(query).value())
         timeout = self.timeout if stale else await self._call_timeout()
         try:
-            return await self.client.ask(marked, stale=stale, timeout=timeout)
+            return call.decode(await self.client.query(query, stale=stale, timeout=timeout))
         except UnknownCommandError:
             await self._check_no_objects()
             return call.decode(Objects().query(call.payload))
@@ -263,6 +262,14 @@ class Calling:
 
         :meta private:
         """
+        self.check_size(call)
+        return Call(call.name, call.kind, MARK + call.payload, call.answers)
+
+    def check_size(self, call: Call[Any]) -> None:
+        """Raise `MisuseError` if this call of `Objects` is too large.
+
+        :meta private:
+        """
         size, limit = len(call.payload) + len(MARK), self._settings.value_bytes
         if size > limit:
             remedy = ", or raise value_bytes in the cluster.toml of all nodes and clients"
@@ -270,7 +277,6 @@ class Calling:
                 f"this call takes {size} bytes, but the cluster allows {limit}: write less"
                 + (remedy if size <= LARGEST_COMMAND_BYTES else "")
             )
-        return replace(call, payload=MARK + call.payload)
 
     async def _changes_of(self, watched: list[Watched]) -> dict[int, list[RawChange] | None]:
         call = Objects.news.call(watched)

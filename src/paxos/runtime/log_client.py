@@ -451,7 +451,7 @@ class LogClient:
             raise MisuseError(f"no node can read {call}: {error}") from error
         await self._execute(PendingOperation(call, changes=changes), timeout)
 
-    async def _execute(self, operation: PendingOperation, timeout: float) -> rpc.LogReply:
+    async def _execute(self, operation: PendingOperation, timeout: float | None) -> rpc.LogReply:
         """Wait for the reply to an operation, or raise what is known about its outcome."""
         caller = self._caller
         if caller is None:
@@ -460,15 +460,16 @@ class LogClient:
                 "`join` or `connect`"
             )
         self.check_loop()
-        answer = self._answers[operation] = asyncio.get_running_loop().create_future()
+        loop = asyncio.get_running_loop()
+        # A timer is much cheaper than `asyncio.timeout`. The operation records what is known.
+        timer = loop.call_later(NEVER if timeout is None else timeout, self._wake, operation)
+        answer = self._answers[operation] = loop.create_future()
         caller.begin(operation)
         self._perform_soon(is_alone=len(self._answers) == 1)
         try:
-            async with asyncio.timeout(timeout):
-                await answer
-        except TimeoutError:
-            pass  # the operation records what is known
+            await answer
         finally:
+            timer.cancel()
             del self._answers[operation]
             if self._caller is caller and not operation.has_ended:
                 caller.give_up(operation)
@@ -476,6 +477,12 @@ class LogClient:
         if operation.reply is None:
             raise ERRORS[operation.problem](operation.reason)
         return operation.reply
+
+    def _wake(self, operation: PendingOperation) -> None:
+        """Resume the task that waits for an operation, which has ended or timed out."""
+        answer = self._answers.get(operation)
+        if answer is not None and not answer.done():
+            answer.set_result(None)
 
     # Reports from a connection.
 
@@ -536,9 +543,7 @@ class LogClient:
             self._connecting = loop.create_task(connecting, context=self._context)
         self._write(ready.send)
         for operation in ready.ended:
-            answer = self._answers.get(operation)
-            if answer is not None and not answer.done():
-                answer.set_result(None)
+            self._wake(operation)
         if (deadline := caller.deadline) < self._timer_at:  # an early timer is harmless
             if self._timer is not None:
                 self._timer.cancel()
