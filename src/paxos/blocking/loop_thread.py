@@ -149,15 +149,20 @@ class LoopThread:
         if self._is_ending or (call.gate is not None and call.gate.is_closing):
             self._end(call, CLOSED)
             return
-        call.task = asyncio.create_task(self._complete(call))
-        call.task.add_done_callback(lambda _: self._end(call, INTERRUPTED))
 
-    async def _complete(self, call: ThreadCall[Any]) -> None:
-        try:
-            call.value = await self._perform(call)
-        except Exception as error:  # noqa: BLE001 - the caller raises it
-            call.error = error
-        self._end(call)
+        def interrupted(_: object) -> None:
+            self._end(call, INTERRUPTED)
+
+        async def complete() -> None:
+            try:
+                call.value = await self._perform(call)
+            except Exception as error:  # noqa: BLE001 - the caller raises it
+                call.error = error
+            self._end(call)
+            task.remove_done_callback(interrupted)  # so the loop sleeps, and frees the GIL
+
+        call.task = task = asyncio.create_task(complete())
+        task.add_done_callback(interrupted)
 
     async def _perform(self, call: ThreadCall[T]) -> T:
         return await call.coroutine
