@@ -41,6 +41,8 @@ COMMANDS = {
     "members": "--cluster {root}/log.toml",
     "activate": "1 --cluster {root}/log.toml",
     "objects": "--cluster {root}/log.toml",
+    "locks": "--cluster {root}/log.toml",
+    "lock": "report --cluster {root}/log.toml",
     "backup": "new --cluster {root}/log.toml",
     "restore": "{root}/backup new --node A --cluster {root}/idle.toml",
     "rules": "",
@@ -51,6 +53,9 @@ COMMANDS = {
     "check": "{root}/history --model register",
 }
 """Arguments with which each command succeeds."""
+
+PROGRAMS = {"lock": ["--", "true"]}
+"""What must follow the options of a command."""
 
 SCENARIO = "cluster node A B C\npropose A tea\n"
 RUN_UNTIL_STOPPED = {"node": b"listens at", "watch": b"hot", "lab": b"The lab is open"}
@@ -192,7 +197,7 @@ def words_with(command: str, name: str, path: Path, site: dict[str, object]) -> 
             words = [command, "--nodes", "1"]
         return [*words, name, f"{path}:Own"]
     if name.startswith("--"):
-        return [*words, name, str(path)]
+        return [*words, name, str(path), *PROGRAMS.get(command, [])]
     words[2 if (command, name) == ("restore", "DIR") else 1] = str(path)
     return words
 
@@ -257,7 +262,7 @@ def test_a_path_works_or_is_refused_in_one_line(command, name, form, site, tmp_p
     ("command", "closed"), [*((name, ">&-") for name in COMMANDS), ("node", "<&- >&- 2>&-")]
 )
 def test_a_command_works_with_standard_output_closed(command, closed, site, tmp_path) -> None:
-    words = COMMANDS[command].format(**site).split()
+    words = [*COMMANDS[command].format(**site).split(), *PROGRAMS.get(command, [])]
     shell = ["sh", "-c", f'exec "$@" {closed}', "sh", sys.executable, "-m", "paxos", command]
     with subprocess.Popen([*shell, *words], cwd=tmp_path, stderr=subprocess.PIPE) as process:
         try:
