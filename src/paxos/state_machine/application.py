@@ -227,7 +227,7 @@ class MachineMethod(Generic[S, P, R]):
             return self
         method: Callable[P, R] = self.function.__get__(machine, owner)
         changes = getattr(machine, "__dict__", {}).get(Changes.KEY)
-        if changes is None or self.kind == "query":
+        if changes is None or self.kind == "query" or changes.journal.is_open:
             return method
 
         @wraps(method)
