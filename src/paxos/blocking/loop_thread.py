@@ -84,9 +84,7 @@ class LoopThread:
 
     def _serve(self) -> None:
         try:
-            with asyncio.Runner(
-                loop_factory=self._new_loop
-            ) as runner:  # its exit cancels all tasks
+            with asyncio.Runner(loop_factory=self._new_loop) as runner:  # cancels all tasks on exit
                 self._loop = runner.get_loop()
                 private_loops.add(self._loop)
                 self._started.set()

@@ -211,8 +211,7 @@ class LogClient:
         traceback: TracebackType | None,
     ) -> None:
         caller, self._caller = self._caller, None
-        closing = None if caller is None else caller.close()
-        if closing is not None:
+        if caller is not None and (closing := caller.close()) is not None:
             self._write([closing])
         if self._timer is not None:
             self._timer.cancel()
@@ -288,8 +287,7 @@ class LogClient:
         self._cluster.require_value(query)
         if not self._is_upgraded:
             timeout = await self._check_release(query, timeout)
-        operation = PendingOperation(rpc.Ask(0, query, bool(stale)), changes=False)
-        return _outcome(await self._execute(operation, timeout)).value()
+        return _outcome(await self._read(rpc.Ask(0, query, bool(stale)), timeout)).value()
 
     async def watch(self, call: Call[R]) -> AsyncGenerator[R]:
         """Yield the result of a typed query, and then each changed result.
@@ -320,15 +318,12 @@ class LogClient:
         if loop.time() >= self._polls_until:
             asked = rpc.Ask(0, when_changed(query, known), stale=False)
             with suppress(RefusedError):  # an earlier release: fall back to polling
-                reply = await self._execute(PendingOperation(asked, changes=False), timeout)
-                outcome = _outcome(reply)
+                outcome = _outcome(await self._read(asked, timeout))
                 if outcome.sequence == UNCHANGED:
                     return None
                 if outcome.sequence == CHANGED:
                     return outcome.value()
-        asked = rpc.Ask(0, query, stale=False)
-        reply = await self._execute(PendingOperation(asked, changes=False), timeout)
-        answer = _outcome(reply).value()
+        answer = _outcome(await self._read(rpc.Ask(0, query, stale=False), timeout)).value()
         if loop.time() >= self._polls_until:
             self._polls_until = loop.time() + POLL_FALLBACK_PERIOD
         if answer != known:
@@ -367,8 +362,7 @@ class LogClient:
             UnknownOutcomeError: The change may have been made, or may still be.
         """
         wanted, before = _member_fields(members), _member_fields(expected)
-        call = rpc.AskForMembers(0, wanted, before, phase1, phase2)
-        await self._request(call, timeout)
+        await self._request(rpc.AskForMembers(0, wanted, before, phase1, phase2), timeout)
 
     async def transfer_leadership(self, node_id: str, *, timeout: float = DEFAULT_TIMEOUT) -> None:
         """Ask the leader to transfer leadership to this member.
@@ -390,15 +384,12 @@ class LogClient:
 
     async def status(self, *, timeout: float = DEFAULT_TIMEOUT) -> rpc.LogStatus:
         """Return the status of the node to which this client is connected."""
-        operation = PendingOperation(rpc.AskLogStatus(0), changes=False)
-        return protocol.expected(rpc.LogStatus, await self._execute(operation, timeout))
+        return protocol.expected(rpc.LogStatus, await self._read(rpc.AskLogStatus(0), timeout))
 
     async def node_info(self, *, timeout: float = DEFAULT_TIMEOUT) -> NodeInfo:
         """Return the cluster ID and library version of the node that this client is using."""
         try:
-            return _info_in(
-                await self._execute(PendingOperation(identify(""), changes=False), timeout)
-            )
+            return _info_in(await self._read(identify(""), timeout))
         except ClusterMismatchError:
             raise
         except RefusedError:  # by the state machine of an earlier release
@@ -412,8 +403,7 @@ class LogClient:
         `reader` is a random ID that must be the same for all parts.
         """
         call = rpc.AskForSnapshot(0, reader, below, offset)
-        operation = PendingOperation(call, changes=False)
-        return protocol.expected(rpc.SnapshotPart, await self._execute(operation, timeout))
+        return protocol.expected(rpc.SnapshotPart, await self._read(call, timeout))
 
     def check_loop(self) -> None:
         """Raise `MisuseError` if called outside the event loop that opened the client."""
@@ -450,6 +440,10 @@ class LogClient:
         except MalformedError as error:
             raise MisuseError(f"no node can read {call}: {error}") from error
         await self._execute(PendingOperation(call, changes=changes), timeout)
+
+    def _read(self, call: rpc.LogCall, timeout: float) -> Awaitable[rpc.LogReply]:
+        """Execute a request that changes nothing, so that its outcome is never unknown."""
+        return self._execute(PendingOperation(call, changes=False), timeout)
 
     async def _execute(self, operation: PendingOperation, timeout: float | None) -> rpc.LogReply:
         """Wait for the reply to an operation, or raise what is known about its outcome."""
@@ -539,8 +533,7 @@ class LogClient:
         if ready.hang_up:
             self._hang_up()
         if ready.connect is not None:
-            connecting = self._connect(ready.connect)
-            self._connecting = loop.create_task(connecting, context=self._context)
+            self._connecting = loop.create_task(self._connect(ready.connect), context=self._context)
         self._write(ready.send)
         for operation in ready.ended:
             self._wake(operation)
