@@ -7,7 +7,8 @@ import random
 import pytest
 
 from objects.test_scale import counting, newest
-from paxos.objects.machine import LARGEST, Objects
+from paxos.objects._machine.store import LARGEST
+from paxos.objects.machine import Objects
 from paxos.state_machine import CommandError
 
 MODES = {

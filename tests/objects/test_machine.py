@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from paxos.objects import machine
+from paxos.objects._machine.store import ITEM_BYTES, LARGEST, MAX_SEARCHED
 from paxos.objects.machine import Objects
 from paxos.objects.reader import applied
 from paxos.objects.records import RawChange, Watched
@@ -59,10 +59,10 @@ def test_a_deleted_object_may_come_back_with_another_type() -> None:
 
 def test_a_counter_stays_within_64_bits() -> None:
     objects = Objects()
-    assert objects.add(*HITS, machine.LARGEST) == machine.LARGEST
+    assert objects.add(*HITS, LARGEST) == LARGEST
     with pytest.raises(CommandError, match="'hits' would exceed 64 bits"):
         objects.add(*HITS, 1)
-    assert objects.add(*HITS, -machine.LARGEST) == 0
+    assert objects.add(*HITS, -LARGEST) == 0
 
 
 def test_a_queue_gives_each_item_once_and_in_order() -> None:
@@ -75,7 +75,7 @@ def test_a_queue_gives_each_item_once_and_in_order() -> None:
 
 def test_pages_miss_no_key_that_stays(monkeypatch: pytest.MonkeyPatch) -> None:
     """Others remove early keys between two pages, so that later ones move forward."""
-    monkeypatch.setattr(Objects, "page_bytes", 10 * (machine.ITEM_BYTES + 3))
+    monkeypatch.setattr(Objects, "page_bytes", 10 * (ITEM_BYTES + 3))
     objects = Objects()
     for number in range(100):
         objects.put(*STOCK, b"%02d" % number, b"x")
@@ -133,7 +133,7 @@ def test_the_kept_changes_take_little_memory(monkeypatch: pytest.MonkeyPatch) ->
     for _ in range(20):
         objects.put(*STOCK, b"bolt", bytes(300))
     assert len(objects.changes) == 2
-    assert objects.change_bytes == 2 * (machine.ITEM_BYTES + len("stock") + len(b"bolt") + 300)
+    assert objects.change_bytes == 2 * (ITEM_BYTES + len("stock") + len(b"bolt") + 300)
 
 
 def change(objects: Objects, draw: random.Random) -> None:
@@ -193,7 +193,7 @@ def test_an_answer_about_many_objects_has_a_limit(monkeypatch: pytest.MonkeyPatc
 def test_a_watcher_of_a_missing_object_advances_with_the_log() -> None:
     """Otherwise, every poll would search all changes."""
     objects = Objects()
-    for _ in range(machine.MAX_SEARCHED + 1):
+    for _ in range(MAX_SEARCHED + 1):
         objects.add(*HITS, 1)
     nothing = objects.news([Watched(*STOCK, 0)])
     assert nothing == {0: [RawChange(objects.last, "stock", None, None)]}

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from paxos import FaultError, MisuseError
-from paxos.objects import Changed, ObjectCluster, machine, reader
+from paxos.objects import Changed, ObjectCluster, reader
 from paxos.objects._machine import store, views
 from paxos.objects.client import OlderNodeError
 from paxos.objects.machine import Objects
@@ -48,7 +48,7 @@ class Direct(ObjectCluster):
 
 @pytest.fixture(params=[True, False], ids=["with views", "an older node"])
 def cluster(monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest) -> Direct:
-    monkeypatch.setattr(Objects, "page_bytes", 5 * (machine.ITEM_BYTES + 2))
+    monkeypatch.setattr(Objects, "page_bytes", 5 * (store.ITEM_BYTES + 2))
     monkeypatch.setattr(Objects, "max_changes", 60)
     monkeypatch.setattr(reader, "BATCH", 4)
     direct = Direct()

@@ -15,8 +15,9 @@ from msgspec.msgpack import encode
 from objects.local import on_local_nodes, programs
 from paxos import MisuseError
 from paxos.objects import CommandError, Transaction, UnknownOutcomeError, UnreachableError
+from paxos.objects._machine.store import LARGEST
 from paxos.objects.draft import MAX_OPERATIONS
-from paxos.objects.machine import LARGEST, Objects
+from paxos.objects.machine import Objects
 from paxos.testing import AsyncLocalCluster, LocalCluster, run_in_virtual_time
 
 on_one_node = lambda test: on_local_nodes(test, nodes="A")  # noqa: E731 - a decorator

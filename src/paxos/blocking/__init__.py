@@ -10,6 +10,7 @@ Any number of threads or greenlets can share a cluster. An event loop on a backg
 their calls. A forked child reconnects on its first call, as a client with its own session.
 """
 
+# ruff: noqa: F403, F405 - `paxos.objects.errors` lists the errors for both APIs
 # Methods have only a summary line here. `Blocking` adds the rest from `paxos.objects`.
 # mypy: disable-error-code="no-any-return"
 
@@ -29,6 +30,7 @@ from paxos.blocking.containers import (
     Counter,
     Dict,
     DictMaker,
+    Named,
     Queue,
     QueueMaker,
     Set,
@@ -36,36 +38,18 @@ from paxos.blocking.containers import (
     Shared,
 )
 from paxos.blocking.loop_thread import ClosedError
-from paxos.blocking.portal import Portal, ThreadBlock
+from paxos.blocking.portal import ThreadBlock
 from paxos.objects import client, locks
 from paxos.objects import cluster as async_cluster
 from paxos.objects.attempts import Attempt
 from paxos.objects.combined import Nothing
 from paxos.objects.containers import Changed
-from paxos.objects.errors import (
-    AddressTakenError,
-    ClusterMismatchError,
-    CommandError,
-    FaultError,
-    LockLostError,
-    MachineError,
-    MisuseError,
-    OlderNodeError,
-    OverloadedError,
-    PaxosError,
-    RefusedError,
-    RequestError,
-    SessionExpiredError,
-    StorageError,
-    SyncHungError,
-    UnavailableError,
-    UnknownCommandError,
-    UnknownOutcomeError,
-    UnreachableError,
-)
+from paxos.objects.errors import *
+from paxos.objects.errors import MisuseError
 from paxos.objects.lock_handle import HeldLock
-from paxos.objects.locks import OnLost, Timeout
+from paxos.objects.locks import OnLost
 from paxos.objects.records import Claim, Contender, LockInfo, ObjectInfo, QueueStats
+from paxos.objects.serializers import Timeout
 from paxos.runtime.cluster_file import Cluster
 from paxos.runtime.log_client import DEFAULT_TIMEOUT
 from paxos.state_machine.application import Call, TypedStateMachine
@@ -119,50 +103,8 @@ __all__ = [
 R = TypeVar("R")
 
 
-class Transaction(Blocking):
-    """Provides `dict`, `set`, `queue` and `counter`, as `paxos.objects.Transaction` does."""
-
-    def __init__(self, attempt: Attempt, thread: Portal) -> None:
-        self._inner, self._thread = async_cluster.Transaction(attempt), thread
-        self.dict = DictMaker.around(self._inner.dict, thread)
-        self.set = SetMaker.around(self._inner.set, thread)
-        self.queue = QueueMaker.around(self._inner.queue, thread)
-
-    def counter(self, name: str) -> Counter:
-        """Return the counter with this name."""
-        return Counter.around(self._inner.counter(name), self._thread)
-
-
-@compatible
-class Calling(Blocking):
-    """The base class of `ObjectCluster`, with the calls of your own state machine."""
-
-    _async_class = client.Calling
-
-    def call(self, call: Call[R], *, timeout: float | None = None) -> R:
-        """Run a command of your own state machine, and return its result."""
-        return self._wait(self._inner.call(call, timeout=timeout))
-
-    def ask(self, call: Call[R], *, stale: bool = False, timeout: float | None = None) -> R:
-        """Run a query of your own state machine, and return its result."""
-        return self._wait(self._inner.ask(call, stale=stale, timeout=timeout))
-
-    def watch(
-        self, call: Call[R], *, timeout: float | timedelta | None = None
-    ) -> Generator[R, None, None]:
-        """Yield the result of a query on your state machine, and then each new result."""
-        return self._iterate(self._inner.watch(call, timeout=timeout))
-
-
-@compatible
-class ObjectCluster(Calling, Connected):
-    """An open cluster, as `join` and `connect` return it.
-
-    It gives access to objects by name, and to your own state machine. Use it in a `with` block, or
-    call `close` when you are done.
-    """
-
-    _async_class = async_cluster.ObjectCluster
+class _Namespace(Blocking):
+    """Provides objects by name, for a cluster or a transaction."""
 
     @cached_property
     def dict(self) -> DictMaker:
@@ -183,18 +125,53 @@ class ObjectCluster(Calling, Connected):
         """Return the counter with this name."""
         return Counter.around(self._inner.counter(name), self._thread)
 
+
+class Transaction(_Namespace):
+    """The objects as one run of a transaction sees them. See `paxos.objects.Transaction`."""
+
+
+@compatible
+class Calling(Blocking):
+    """The base class of `ObjectCluster`, with the calls of your own state machine."""
+
+    _async_class = client.Calling
+
+    def call(self, call: Call[R], *, timeout: float | None = None) -> R:
+        """Run a command of your own state machine, and return its result."""
+        return self._wait(self._inner.call(call, timeout=timeout))
+
+    def ask(self, call: Call[R], *, stale: bool = False, timeout: float | None = None) -> R:
+        """Run a query of your own state machine, and return its result."""
+        return self._wait(self._inner.ask(call, stale=stale, timeout=timeout))
+
+    def watch(self, call: Call[R], *, timeout: Timeout = None) -> Generator[R, None, None]:
+        """Yield the result of a query on your state machine, and then each new result."""
+        return self._iterate(self._inner.watch(call, timeout=timeout))
+
+
+@compatible
+class ObjectCluster(Calling, Connected, _Namespace):
+    """An open cluster, as `join` and `connect` return it.
+
+    It gives access to objects by name, and to your own state machine. Use it in a `with` block, or
+    call `close` when you are done.
+    """
+
+    _async_class = async_cluster.ObjectCluster
+
     def transact(
         self,
         function: Callable[[Transaction], R],
         *,
-        timeout: float | timedelta | None = None,
+        timeout: Timeout = None,
         holding: HeldLock | None = None,
     ) -> R:
         """Run a function as a serializable transaction, and return its result."""
         attempt = self._wait(Attempt.first(self._inner, function, timeout, holding))
         while True:
+            inner = async_cluster.Transaction(attempt)
             try:
-                result = function(Transaction(attempt, self._thread))
+                result = function(Transaction.around(inner, self._thread))
             except Exception as error:
                 if self._wait(attempt.end(error)):
                     raise
@@ -250,15 +227,10 @@ class ObjectCluster(Calling, Connected):
         return self._wait(self._inner.force_release(claim))
 
 
-class ReadWriteLock(Blocking):
+class ReadWriteLock(Named):
     """A lock for many readers or one writer. Get one with `cluster.rwlock("config")`."""
 
     _async_class = locks.ReadWriteLock
-
-    @property
-    def name(self) -> str:
-        """The name of the lock."""
-        return self._inner.name
 
     def read(
         self, *, note: str | None = None, timeout: Timeout = None, on_lost: OnLost = None
@@ -274,19 +246,10 @@ class ReadWriteLock(Blocking):
 
 
 @compatible
-class Election(Blocking):
+class Election(Named):
     """A leader election. Get one with `cluster.election("scheduler")`."""
 
     _async_class = locks.Election
-
-    def __init__(self, cluster: Calling, name: str) -> None:
-        """Refer to the election with this name."""
-        self._defer_init(cluster, name)
-
-    @property
-    def name(self) -> str:
-        """The name of the election."""
-        return self._inner.name
 
     def lead(
         self, note: str | None = None, *, timeout: Timeout = None, on_lost: OnLost = None
@@ -298,9 +261,7 @@ class Election(Blocking):
         """Return the note of the current leader, or None if there is no leader."""
         return self._wait(self._inner.leader())
 
-    def watch(
-        self, *, timeout: float | timedelta | None = None
-    ) -> Generator[str | None, None, None]:
+    def watch(self, *, timeout: Timeout = None) -> Generator[str | None, None, None]:
         """Yield the current leader's note, and then the new note whenever the leader changes."""
         return self._iterate(self._inner.watch(timeout=timeout))
 
@@ -332,7 +293,7 @@ def join(
     *,
     machine: type[TypedStateMachine] = Nothing,
     data_dir: Path | str | None = None,
-    timeout: float | timedelta | None = None,
+    timeout: Timeout = None,
     session_ttl: float | timedelta = locks.LEASE_DURATION,
 ) -> ObjectCluster:
     """Run a node on a background thread, and use the objects of its cluster.

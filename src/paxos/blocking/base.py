@@ -18,13 +18,6 @@ T = TypeVar("T")
 B = TypeVar("B", bound="Blocking")
 
 
-class _End:
-    """Marks the end of a generator."""
-
-
-_END = _End()
-
-
 class Blocking:
     """The base of all blocking classes."""
 
@@ -59,11 +52,6 @@ class Blocking:
         self._inner = (kind[types] if types else kind)(*self._arguments, **self._options)
         return self._inner
 
-    def _defer_init(self, cluster: Blocking, *arguments: object, **options: object) -> None:
-        """Store the arguments for the asynchronous object."""
-        self._thread, self._arguments = cluster._thread, (cluster._inner, *arguments)
-        self._options = options
-
     def __repr__(self) -> str:
         return repr(self._inner)
 
@@ -94,12 +82,14 @@ class Blocking:
     def _iterate(self, inner: AsyncGenerator[T, None]) -> Generator[T, None, None]:
         """Yield what an asynchronous generator yields."""
 
-        async def following() -> T | _End:
-            return await anext(inner, _END)
+        async def following() -> T:
+            return await anext(inner)
 
         try:
-            while not isinstance(value := self._thread.run(following()), _End):
-                yield value
+            while True:
+                yield self._thread.run(following())
+        except StopAsyncIteration:
+            return
         finally:  # the garbage collector may run this in any thread
             self._thread.soon(inner.aclose())
 

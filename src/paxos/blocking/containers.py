@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Generator, Iterator, Mapping
 from datetime import timedelta
 from typing import TYPE_CHECKING, Generic, TypeVar, Unpack, overload
 
@@ -19,6 +19,7 @@ from paxos.objects.containers import Changed
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.queues import QueueOptions
 from paxos.objects.records import QueueStats
+from paxos.objects.serializers import Timeout
 
 if TYPE_CHECKING:
     from paxos.blocking import Calling
@@ -28,19 +29,24 @@ V = TypeVar("V")
 D = TypeVar("D")
 
 
-class Shared(Blocking):
-    """The base class of dicts, sets, counters and queues."""
-
-    _async_class = async_base.Shared
+class Named(Blocking):
+    """The base class of everything that a cluster provides by name."""
 
     def __init__(self, cluster: Calling, name: str) -> None:
-        """Refer to the object with this name. Its first write creates it."""
-        self._defer_init(cluster, name)
+        """Refer to the object with this name."""
+        self._thread, self._arguments = cluster._thread, (cluster._inner, name)
+        self._options: Mapping[str, object] = {}
 
     @property
     def name(self) -> str:
         """The name of the object."""
         return self._inner.name
+
+
+class Shared(Named):
+    """The base class of dicts, sets, counters and queues."""
+
+    _async_class = async_base.Shared
 
     @property
     def kind(self) -> str:
@@ -79,7 +85,7 @@ class Counter(Shared):
         """Return the current value."""
         return self._wait(self._inner.get(stale=stale))
 
-    def watch(self, *, timeout: float | timedelta | None = None) -> Generator[int, None, None]:
+    def watch(self, *, timeout: Timeout = None) -> Generator[int, None, None]:
         """Yield the current value, if the counter exists, and then every new value, in order."""
         return self._iterate(self._inner.watch(timeout=timeout))
 
@@ -163,7 +169,7 @@ class Dict(Shared, Generic[K, V]):
         return self._iterate(self._inner.__aiter__())
 
     def watch(
-        self, *, prefix: str | bytes | None = None, timeout: float | timedelta | None = None
+        self, *, prefix: str | bytes | None = None, timeout: Timeout = None
     ) -> Generator[Changed[K, V], None, None]:
         """Yield every current entry, and then every change, in order."""
         return self._iterate(self._inner.watch(prefix=prefix, timeout=timeout))
@@ -211,7 +217,7 @@ class Set(Shared, Generic[V]):
         return self._iterate(self._inner.__aiter__())
 
     def watch(
-        self, *, prefix: str | bytes | None = None, timeout: float | timedelta | None = None
+        self, *, prefix: str | bytes | None = None, timeout: Timeout = None
     ) -> Generator[Changed[V, bool], None, None]:
         """Yield every current item, and then every change, in order."""
         return self._iterate(self._inner.watch(prefix=prefix, timeout=timeout))
@@ -235,7 +241,8 @@ class Queue(Shared, Generic[V]):
 
     def __init__(self, cluster: Calling, name: str, **options: Unpack[QueueOptions]) -> None:
         """Refer to the queue with this name. The options apply to what this handle takes."""
-        self._defer_init(cluster, name, **options)
+        super().__init__(cluster, name)
+        self._options = options
 
     def put(
         self, item: V, *, delay: float | timedelta | None = None, holding: HeldLock | None = None
@@ -247,13 +254,11 @@ class Queue(Shared, Generic[V]):
         """Remove and return the first item, or return None if the queue is empty."""
         return self._wait(self._inner.pop(holding=holding))
 
-    def take(self, *, timeout: float | timedelta | None = None) -> ThreadBlock[V]:
+    def take(self, *, timeout: Timeout = None) -> ThreadBlock[V]:
         """Return a context manager that waits for the first item and holds it for the block."""
         return self._block(self._inner.take(timeout=timeout))
 
-    def take_with_attempt(
-        self, *, timeout: float | timedelta | None = None
-    ) -> ThreadBlock[tuple[V, int]]:
+    def take_with_attempt(self, *, timeout: Timeout = None) -> ThreadBlock[tuple[V, int]]:
         """Like `take`, but the block gets the item and the number of this attempt, from 1."""
         return self._block(self._inner.take_with_attempt(timeout=timeout))
 

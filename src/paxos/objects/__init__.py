@@ -21,6 +21,8 @@ Besides the errors that a method lists, any call on an object can raise these:
   closed.
 """
 
+# ruff: noqa: F403, F405 - `paxos.objects.errors` lists the errors for both APIs
+
 from typing import TYPE_CHECKING
 
 from paxos._lazy import lazy_exports
@@ -32,25 +34,7 @@ from paxos.objects.ticking import ticking
 if TYPE_CHECKING:
     from paxos.objects.cluster import ObjectCluster, Transaction, connect, join
     from paxos.objects.containers import Changed, Counter, Dict, Queue, Set
-    from paxos.objects.errors import (
-        AddressTakenError,
-        ClusterMismatchError,
-        CommandError,
-        FaultError,
-        MachineError,
-        MisuseError,
-        OlderNodeError,
-        OverloadedError,
-        PaxosError,
-        RefusedError,
-        RequestError,
-        SessionExpiredError,
-        StorageError,
-        SyncHungError,
-        UnknownCommandError,
-        UnknownOutcomeError,
-        UnreachableError,
-    )
+    from paxos.objects.errors import *
     from paxos.objects.locks import Election, ReadWriteLock
 else:  # these import the network code, which the simulator does not need
     __getattr__ = lazy_exports(__name__, "containers", "cluster", "locks", "errors")

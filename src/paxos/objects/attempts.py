@@ -11,7 +11,7 @@ from paxos.objects.client import Calling, OlderNodeError, Place
 from paxos.objects.draft import UNSUPPORTED, Draft
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.machine import Objects
-from paxos.objects.serializers import milliseconds
+from paxos.objects.serializers import Timeout, check_seconds
 from paxos.runtime.log_client import UnknownOutcomeError
 from paxos.state_machine.application import Call, CommandError
 
@@ -39,13 +39,12 @@ class Attempt:
 
     @classmethod
     async def first(
-        cls, cluster: Calling, function: object, timeout: object, holding: HeldLock | None
+        cls, cluster: Calling, function: object, timeout: Timeout, holding: HeldLock | None
     ) -> Attempt:
         """Check the arguments of `transact`, and start its timeout."""
         if not callable(function):
             raise MisuseError(f"`transact` takes a function, not {function!r:.100}")
-        limit = None if timeout is None else milliseconds("timeout", timeout, may_be_zero=True)
-        own = await cluster.with_timeout(None if limit is None else limit / 1000)
+        own = await cluster.with_timeout(check_seconds(timeout, is_strict=True))
         return cls(own, holding, asyncio.get_running_loop().time() + own.timeout, FIRST_BACKOFF)
 
     async def end(self, error: Exception | None = None) -> bool:
@@ -104,12 +103,7 @@ class Attempt:
     read = change
 
     async def overwrite(
-        self,
-        call: Call[R],
-        holding: HeldLock | None,
-        places: Sequence[Place],
-        *_: object,
-        **__: object,
+        self, call: Call[R], holding: HeldLock | None, places: Sequence[Place], **_: object
     ) -> R:
         """Like `change`, but the commit will also take these keys from their ephemeral owner."""
         result = await self.change(call, holding)

@@ -13,22 +13,17 @@ from paxos.objects.client import Calling, OlderNodeError
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.machine import Objects
 from paxos.objects.reader import (
-    MAX_TRIES,
     RETRY_DELAY,
     UNSUPPORTED,
     Entries,
-    MissedError,
     ObjectReader,
     Step,
     Update,
-    applied,
     batches,
 )
 from paxos.objects.records import Watched
 from paxos.objects.serializers import Coder, check_text
 from paxos.state_machine.application import Call
-
-__all__ = ["MAX_TRIES", "RETRY_DELAY", "Entries", "MissedError", "Shared", "applied", "paced"]
 
 R = TypeVar("R")
 
@@ -101,8 +96,9 @@ class Shared:
         sized_as: Call[Any] | None = None,
     ) -> R:
         """Change one key, or the whole object if `key` is None."""
-        places = [(self.name, key)]
-        return await self._cluster.overwrite(call, holding, places, removes, sized_as=sized_as)
+        return await self._cluster.overwrite(
+            call, holding, [(self.name, key)], removes=removes, sized_as=sized_as
+        )
 
     async def _stored_key(
         self, key: object, *, to_store: bool = False, stale: bool = False

@@ -14,6 +14,7 @@ from typing import Any, Never, Protocol, TypeVar, Unpack, cast
 
 from paxos._compat import compatible
 from paxos.errors import MisuseError
+from paxos.objects._machine.store import LARGEST
 from paxos.objects.attempts import Attempt
 from paxos.objects.base import Shared
 from paxos.objects.client import Calling
@@ -21,11 +22,11 @@ from paxos.objects.combined import Nothing, with_objects
 from paxos.objects.containers import Counter, Dict, Queue, Set
 from paxos.objects.contexts import block
 from paxos.objects.lock_handle import HeldLock
-from paxos.objects.locks import LEASE_DURATION, Election, OnLost, ReadWriteLock, Timeout
-from paxos.objects.machine import LARGEST, Objects
+from paxos.objects.locks import LEASE_DURATION, Election, OnLost, ReadWriteLock
+from paxos.objects.machine import Objects
 from paxos.objects.queues import QueueOptions
 from paxos.objects.records import Claim, LockInfo, ObjectInfo, semaphore_of
-from paxos.objects.serializers import check_seconds, milliseconds
+from paxos.objects.serializers import Timeout, check_seconds, milliseconds
 from paxos.objects.signals import cancel_on_sigterm
 from paxos.objects.ticking import Ticker, ticking
 from paxos.runtime._bootstrap.first_start import data_dir_of
@@ -166,7 +167,7 @@ class ObjectCluster(Calling):
         self,
         function: Callable[[Transaction], Awaitable[V]],
         *,
-        timeout: float | timedelta | None = None,
+        timeout: Timeout = None,
         holding: HeldLock | None = None,
     ) -> V:
         """Run a function as a serializable transaction, and return its result.
@@ -368,7 +369,7 @@ async def join(
     *,
     machine: type[TypedStateMachine] = Nothing,
     data_dir: Path | str | None = None,
-    timeout: float | timedelta | None = None,
+    timeout: Timeout = None,
     session_ttl: float | timedelta = LEASE_DURATION,
 ) -> AsyncGenerator[ObjectCluster]:
     """Run a node in this process, and use the objects of its cluster.
@@ -444,11 +445,9 @@ async def running_node(
 
 
 @asynccontextmanager
-async def _closing(
-    cluster: ObjectCluster, *, cancel_holders: bool
-) -> AsyncGenerator[ObjectCluster]:
+async def _closing(cluster: ObjectCluster, *, cancel_holders: bool) -> AsyncGenerator[None]:
     try:
-        yield cluster
+        yield
     finally:
         await _close(cluster, cancel_holders=cancel_holders)
 

@@ -11,13 +11,14 @@ from typing import Any, ClassVar, Generic, TypeVar, overload
 from paxos._compat import compatible
 from paxos.errors import MisuseError
 from paxos.objects._machine.expiry import THERE
+from paxos.objects._machine.store import LARGEST, ONLY, digest_of, fingerprint
 from paxos.objects.base import Shared, paced
 from paxos.objects.contexts import timed
 from paxos.objects.equality import are_equal
 from paxos.objects.lock_handle import HeldLock
-from paxos.objects.machine import LARGEST, ONLY, Objects, digest_of
+from paxos.objects.machine import Objects
 from paxos.objects.queues import Queue as Queue  # noqa: PLC0414 - 0.3.0 had it here
-from paxos.objects.serializers import Coder, milliseconds
+from paxos.objects.serializers import Coder, Timeout, milliseconds
 from paxos.state_machine.application import Call
 
 K = TypeVar("K")
@@ -171,7 +172,7 @@ class Dict(Shared, Generic[K, V]):
     ) -> bool:
         put = Objects.put.call(self.name, self.kind, stored_key, after or b"")  # the limit of `set`
         if after is not None and lifetime != 0:
-            swap = self.name, self.kind, stored_key, before and digest_of(before), after
+            swap = self.name, self.kind, stored_key, fingerprint(before), after
             if lifetime is None:
                 return await self._keep(stored_key, after, partial(Objects.swap_under.call, *swap))
             call = Objects.swap_for.call(*swap, lifetime)
@@ -235,7 +236,7 @@ class Dict(Shared, Generic[K, V]):
             yield key
 
     async def watch(
-        self, *, prefix: str | bytes | None = None, timeout: float | timedelta | None = None
+        self, *, prefix: str | bytes | None = None, timeout: Timeout = None
     ) -> AsyncGenerator[Changed[K, V]]:
         """Yield every current entry, and then every change, in order.
 
@@ -336,7 +337,7 @@ class Set(Shared, Generic[V]):
             yield item
 
     async def watch(
-        self, *, prefix: str | bytes | None = None, timeout: float | timedelta | None = None
+        self, *, prefix: str | bytes | None = None, timeout: Timeout = None
     ) -> AsyncGenerator[Changed[V, bool]]:
         """Yield every current item, and then every change, in order.
 
@@ -405,7 +406,7 @@ class Counter(Shared):
         found = await self._get(ONLY, stale=stale)
         return 0 if found is None else self._number.decode(found)
 
-    async def watch(self, *, timeout: float | timedelta | None = None) -> AsyncGenerator[int]:
+    async def watch(self, *, timeout: Timeout = None) -> AsyncGenerator[int]:
         """Yield the current value, if the counter exists, and then every new value, in order.
 
         Deleting the counter yields 0. Slow watchers and outages are handled as in `Dict.watch`.

@@ -14,13 +14,12 @@ from contextlib import (
     aclosing,
     asynccontextmanager,
 )
-from datetime import timedelta
 from functools import partial, wraps
 from types import TracebackType
 from typing import TYPE_CHECKING, Generic, Never, ParamSpec, TypeVar
 
 from paxos.errors import MisuseError
-from paxos.objects.serializers import check_seconds
+from paxos.objects.serializers import Timeout, check_seconds
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -110,7 +109,7 @@ class ReusableContext(AsyncContextDecorator, AbstractAsyncContextManager[T]):
             return f"`async with {self.usage}:`"
 
 
-async def timed(source: AsyncGenerator[T], timeout: float | timedelta | None) -> AsyncGenerator[T]:
+async def timed(source: AsyncGenerator[T], timeout: Timeout) -> AsyncGenerator[T]:
     """Yield from an endless source. Raises `TimeoutError` if it is silent for `timeout`."""
     seconds = check_seconds(timeout, is_strict=True)
     async with aclosing(source):

@@ -12,8 +12,9 @@ from typing import Any, Final, TypeVar
 from msgspec.msgpack import decode
 
 from paxos.errors import MisuseError
-from paxos.objects._machine.transactions import Reads, fingerprint
-from paxos.objects.machine import ONLY, Objects
+from paxos.objects._machine.store import ONLY, fingerprint
+from paxos.objects._machine.transactions import Reads
+from paxos.objects.machine import Objects
 from paxos.state_machine.application import Call
 
 R = TypeVar("R")

@@ -137,6 +137,9 @@ class Holder:
         self.good_until = -NEVER
         """When the locks are lost, unless a renewal succeeds first."""
 
+        self.lease = 0
+        """The ID of the current lease, or 0."""
+
         self.is_identifying = False
         """Whether the call that records the process is in flight."""
 
@@ -145,7 +148,6 @@ class Holder:
         self._process = process
         self._identify_at = NEVER
         self._rng = rng
-        self._lease = 0
         self._is_opening = self._is_renewing = False
         self._next_call = -NEVER
         """When to open or renew the lease."""
@@ -172,11 +174,6 @@ class Holder:
     def is_idle(self) -> bool:
         """Whether there will be no more orders until the next request."""
         return not (self._requests or self._releases or self._keys)
-
-    @property
-    def lease(self) -> int:
-        """The current lease, or 0."""
-        return self._lease
 
     @property
     def requests(self) -> list[LockRequest]:
@@ -222,25 +219,25 @@ class Holder:
 
     def end(self) -> Call[None] | None:
         """Return the command that ends the lease, unless a lock is held. Call this last."""
-        return Objects.end_lease.call(self._lease) if self._lease and not self._requests else None
+        return Objects.end_lease.call(self.lease) if self.lease and not self._requests else None
 
     def give_back(self, request: LockRequest) -> None:
         """Release a lock, or stop waiting for it."""
         request.token = 0
-        if self._requests.pop(request.number, None) is not None and self._lease:
-            self._releases.append((self._lease, request.number, request.is_refundable))
+        if self._requests.pop(request.number, None) is not None and self.lease:
+            self._releases.append((self.lease, request.number, request.is_refundable))
 
     def orders(self, now: float) -> list[Order]:
         """Return the calls to send now. Call this every `RETRY_DELAY`."""
-        if self._lease and now >= self.good_until:
+        if self.lease and now >= self.good_until:
             self._end_lease()
         releases, self._releases = self._releases, []
-        orders = [self._release(*claim) for claim in releases if claim[0] == self._lease]
+        orders = [self._release(*claim) for claim in releases if claim[0] == self.lease]
         if not (self._requests or self._keys):
             return orders
         if now >= self._next_call and not (self._is_opening or self._is_renewing):
-            orders.append(self._renew(now) if self._lease else self._open(now))
-        if not self._lease:
+            orders.append(self._renew(now) if self.lease else self._open(now))
+        if not self.lease:
             return orders
         if self._process and now >= self._identify_at and not self.is_identifying:
             orders.append(self._identify(*self._process))
@@ -249,9 +246,9 @@ class Holder:
             # A claim is idempotent. Repeating it at the deadline distinguishes a busy lock from an
             # outage.
             is_known = request.is_busy or (request.in_line and now < request.deadline)
-            if not is_known and request.claimed_under != self._lease and now >= request.claim_at:
+            if not is_known and request.claimed_under != self.lease and now >= request.claim_at:
                 orders.append(self._claim(request, now))
-        is_polling = self._polled_under == self._lease or now < self._poll_at
+        is_polling = self._polled_under == self.lease or now < self._poll_at
         if not is_polling and any(request.in_line for request in waiting):
             orders.append(self._poll())
         return orders + self._next_puts(now)
@@ -261,7 +258,7 @@ class Holder:
         for ephemeral in [*islice(self._unset, MAX_PUTS - self._puts)]:
             if now >= ephemeral.put_at:
                 del self._unset[ephemeral]
-                if ephemeral.under != self._lease and self._keeps(ephemeral):
+                if ephemeral.under != self.lease and self._keeps(ephemeral):
                     orders.append(self._put(ephemeral))
         return orders
 
@@ -273,7 +270,7 @@ class Holder:
         def answered(_: None, received_at: float) -> None:
             self._is_opening = False
             if received_at < now + self._duration:
-                self._lease, self._identify_at = lease, -NEVER
+                self.lease, self._identify_at = lease, -NEVER
                 kept = (keys.values() for keys in self._keys.values())
                 self._unset = dict.fromkeys(chain.from_iterable(kept))
                 self._extend(now)
@@ -293,14 +290,14 @@ class Holder:
         def failed(now: float) -> None:
             self.is_identifying, self._identify_at = False, now + LONGEST_SILENCE
 
-        return Order(Objects.identify.call(self._lease, host, pid), answered, failed)
+        return Order(Objects.identify.call(self.lease, host, pid), answered, failed)
 
     def _renew(self, now: float) -> Order:
-        lease, self._is_renewing = self._lease, True
+        lease, self._is_renewing = self.lease, True
         known = {number: request.token for number, request in self._requests.items()}
 
         def answered(tokens: list[int | None] | None, _: float) -> None:
-            if lease != self._lease:
+            if lease != self.lease:
                 return
             self._is_renewing = False
             if tokens is None:
@@ -314,7 +311,7 @@ class Holder:
                         self._releases.append((lease, number, False))
 
         def failed(received_at: float) -> None:
-            if lease == self._lease:
+            if lease == self.lease:
                 self._is_renewing, self._next_call = False, received_at + RETRY_DELAY
 
         call = Objects.renew.call(lease, self._next_claim, [*known])
@@ -326,7 +323,7 @@ class Holder:
 
     def _end_lease(self) -> None:
         """Lose all locks. Waiting requests go to the back of the queue under a new lease."""
-        self._lease, self._is_renewing, self._next_call = 0, False, -NEVER
+        self.lease, self._is_renewing, self._next_call = 0, False, -NEVER
         for number, request in list(self._requests.items()):
             request.in_line = False
             if request.token:
@@ -340,11 +337,11 @@ class Holder:
     # Locks.
 
     def _claim(self, request: LockRequest, sent_at: float) -> Order:
-        lease = request.claimed_under = self._lease
+        lease = request.claimed_under = self.lease
 
         def answered(token: int | None, now: float) -> None:
             ended()
-            if lease != self._lease:
+            if lease != self.lease:
                 return  # that lease will expire, along with its claims
             if request.number not in self._requests:
                 self._releases.append((lease, request.number, False))
@@ -369,10 +366,10 @@ class Holder:
 
         This is the only query. Report its result when it changes, or when the poll expires.
         """
-        lease = self._polled_under = self._lease
+        lease = self._polled_under = self.lease
 
         def answered(tokens: dict[int, int] | None, now: float) -> None:
-            if lease != self._lease:
+            if lease != self.lease:
                 return
             self._polled_under = 0
             if tokens is None:
@@ -385,7 +382,7 @@ class Holder:
                     request.in_line = False
 
         def failed(now: float) -> None:
-            if lease == self._lease:
+            if lease == self.lease:
                 self._polled_under, self._poll_at = 0, now + RETRY_DELAY
 
         return Order(Objects.tokens.call(lease), answered, failed)
@@ -414,7 +411,7 @@ class Holder:
     # Ephemeral keys.
 
     def _put(self, ephemeral: Ephemeral) -> Order:
-        lease = ephemeral.under = self._lease
+        lease = ephemeral.under = self.lease
         self._puts += 1
         earlier = [*ephemeral.leases] if ephemeral.is_there else []
         if lease not in ephemeral.leases:
@@ -424,7 +421,7 @@ class Holder:
             self._puts -= 1
             if is_there:
                 ephemeral.is_there, ephemeral.leases = True, [lease]
-            elif is_there is None and lease == self._lease:
+            elif is_there is None and lease == self.lease:
                 self._end_lease()
             elif is_there is False:  # another client has set it in the meantime
                 ephemeral.is_busy = True

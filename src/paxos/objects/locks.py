@@ -10,7 +10,6 @@ from collections.abc import AsyncGenerator, Callable, Iterator
 from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
-from datetime import timedelta
 from functools import partial
 from inspect import isawaitable, signature
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
@@ -18,12 +17,13 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 from paxos._compat import compatible
 from paxos.errors import FaultError, MisuseError, PaxosError
 from paxos.heartbeat import NEVER
+from paxos.objects._machine.store import LARGEST
 from paxos.objects.contexts import ReusableContext, timed
 from paxos.objects.lease_client import RETRY_DELAY, Ephemeral, Holder, LockRequest, Order, claim_of
 from paxos.objects.lock_handle import HeldLock, LockLostError, UnavailableError
-from paxos.objects.machine import LARGEST, Objects
+from paxos.objects.machine import Objects
 from paxos.objects.records import PLAIN, READ, WRITE, Claim, Retry, Terms
-from paxos.objects.serializers import check_seconds, check_text
+from paxos.objects.serializers import Timeout, check_seconds, check_text
 from paxos.objects.signals import observe_shutdown
 from paxos.runtime.log_client import answers
 from paxos.state_machine._typed.versions import version_of
@@ -56,7 +56,6 @@ RELEASE_TIMEOUT: Final = 1.0
 CANCEL_TIMEOUT: Final = 4.0
 """Seconds that `close` waits for a task that holds a lock, after each of two cancellations."""
 
-Timeout: TypeAlias = float | timedelta | None
 OnLost: TypeAlias = Callable[[], object] | None
 
 LOCK: Final = "the lock"
@@ -172,9 +171,8 @@ class Locks:
                 if not await self._call_until_answered(Objects.finish.call(*claim)):
                     raise self._report_loss(request)
             except BaseException as error:
-                request.is_refundable &= self._is_closing or bool(
-                    is_shutdown and is_shutdown(error)
-                )
+                if is_shutdown is not None:
+                    request.is_refundable = self._is_closing or is_shutdown(error)
                 raise
             self._holder.finished(request)
 
@@ -513,18 +511,20 @@ async def _call_back(on_lost: Callable[[], object]) -> None:
         log.exception("the on_lost callback of a lock raised an exception")
 
 
-class ReadWriteLock:
+class _NamedLock:
+    def __init__(self, cluster: Calling, name: str) -> None:
+        """Refer to the lock or election with this name."""
+        self.name = check_text("a name", name)
+        self._cluster = cluster
+
+
+class ReadWriteLock(_NamedLock):
     """A lock for many readers or one writer. Get one with `cluster.rwlock("config")`.
 
     Readers and writers wait in one queue, so a reader that arrives after a waiting writer waits
     too. It is not reentrant, and a read lock cannot be upgraded. The arguments and errors of `read`
     and `write` are those of `ObjectCluster.lock`.
     """
-
-    def __init__(self, cluster: Calling, name: str) -> None:
-        """Refer to the read-write lock with this name."""
-        self.name = check_text("a name", name)
-        self._cluster = cluster
 
     def read(
         self, *, note: str | None = None, timeout: Timeout = None, on_lost: OnLost = None
@@ -540,16 +540,11 @@ class ReadWriteLock:
 
 
 @compatible
-class Election:
+class Election(_NamedLock):
     """A leader election. Get one with `cluster.election("scheduler")`.
 
     The leader holds the lock of the same name, and can publish a note, such as its address.
     """
-
-    def __init__(self, cluster: Calling, name: str) -> None:
-        """Refer to the election with this name."""
-        self.name = check_text("a name", name)
-        self._cluster = cluster
 
     def lead(
         self, note: str | None = None, *, timeout: Timeout = None, on_lost: OnLost = None
@@ -577,7 +572,7 @@ class Election:
         line = await self._cluster.read(Objects.line.call(self.name))
         return line[0].note if line else None
 
-    def watch(self, *, timeout: float | timedelta | None = None) -> AsyncGenerator[str | None]:
+    def watch(self, *, timeout: Timeout = None) -> AsyncGenerator[str | None]:
         """Yield the current leader's note, and then the new note whenever the leader changes.
 
         None means that there is no leader. Short-lived leaders may be skipped. During an outage,

@@ -11,34 +11,8 @@ from msgspec.msgpack import decode
 from paxos.engine.long_poll import Topic, Topics
 from paxos.objects._machine.expiry import ExpiryStore
 from paxos.objects._machine.jobs import JobStore
-from paxos.objects._machine.leases import LONGEST_TICK, QUEUE, line_of
 from paxos.objects._machine.processes import ProcessStore
-from paxos.objects._machine.store import (
-    ITEM_BYTES,
-    LARGEST,
-    MAX_CHANGE_BYTES,
-    MAX_CHANGES,
-    MAX_SEARCHED,
-    ONLY,
-    PAGE_BYTES,
-    digest_of,
-)
 from paxos.objects._machine.transactions import TransactionStore
-
-__all__ = [
-    "ITEM_BYTES",
-    "LARGEST",
-    "LONGEST_TICK",
-    "MAX_CHANGES",
-    "MAX_CHANGE_BYTES",
-    "MAX_SEARCHED",
-    "ONLY",
-    "PAGE_BYTES",
-    "QUEUE",
-    "Objects",
-    "digest_of",
-    "line_of",
-]
 
 
 class Objects(JobStore, ExpiryStore, ProcessStore, TransactionStore, Topics):

@@ -13,13 +13,14 @@ from typing import ClassVar, Final, Generic, TypedDict, TypeVar
 from paxos._compat import compatible
 from paxos.errors import MisuseError
 from paxos.heartbeat import NEVER
+from paxos.objects._machine.store import LARGEST
 from paxos.objects.base import Shared, paced
 from paxos.objects.client import Calling
 from paxos.objects.contexts import ReusableContext
 from paxos.objects.lock_handle import HeldLock
-from paxos.objects.machine import LARGEST, Objects
+from paxos.objects.machine import Objects
 from paxos.objects.records import QueueStats, Retry
-from paxos.objects.serializers import Coder, check_seconds, check_text, milliseconds
+from paxos.objects.serializers import Coder, Timeout, check_seconds, check_text, milliseconds
 
 V = TypeVar("V")
 
@@ -123,7 +124,7 @@ class Queue(Shared, Generic[V]):
             await self._requeue(found, error)
             raise
 
-    def take(self, *, timeout: float | timedelta | None = None) -> AbstractAsyncContextManager[V]:
+    def take(self, *, timeout: Timeout = None) -> AbstractAsyncContextManager[V]:
         """Return a context manager that waits for the first item and holds it for the block.
 
         Only a normal exit of the block acknowledges the item. After an exception, a cancellation or
@@ -151,7 +152,7 @@ class Queue(Shared, Generic[V]):
         return ReusableContext(partial(self._take, timeout), "queue.take(...) as item")
 
     def take_with_attempt(
-        self, *, timeout: float | timedelta | None = None
+        self, *, timeout: Timeout = None
     ) -> AbstractAsyncContextManager[tuple[V, int]]:
         """Like `take`, but the block gets the item and the number of this attempt, from 1.
 
@@ -161,13 +162,13 @@ class Queue(Shared, Generic[V]):
         return ReusableContext(take, "queue.take_with_attempt(...) as (item, attempt)")
 
     @asynccontextmanager
-    async def _take(self, timeout: float | timedelta | None) -> AsyncGenerator[V]:
+    async def _take(self, timeout: Timeout) -> AsyncGenerator[V]:
         async with self._attempt(timeout, self._retry) as (item, _):
             yield item
 
     @asynccontextmanager
     async def _attempt(
-        self, timeout: float | timedelta | None, retry: Retry | None
+        self, timeout: Timeout, retry: Retry | None
     ) -> AsyncGenerator[tuple[V, int]]:
         timeout = check_seconds(timeout, is_strict=retry is not None)
         now = asyncio.get_running_loop().time

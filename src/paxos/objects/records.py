@@ -1,9 +1,6 @@
 """The records in the replicated state of objects. `Since` marks the version that added a field."""
 
-from typing import (  # no future annotations: evaluating strings slows the import
-    Annotated,
-    NamedTuple,
-)
+from typing import Annotated, NamedTuple  # no future annotations: they slow the import
 
 from msgspec import Struct
 

@@ -8,7 +8,7 @@ from copy import copy
 from datetime import timedelta
 from functools import cached_property
 from math import ceil
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final, Generic, TypeAlias, TypeVar
 
 import msgspec
 from msgspec import inspect
@@ -19,6 +19,7 @@ from paxos.objects.equality import are_equal, canonical, fields_of, is_preserved
 from paxos.state_machine.errors import shown
 
 T = TypeVar("T")
+Timeout: TypeAlias = float | timedelta | None
 
 LONGEST_DELAY: Final = 100 * 365 * 86_400
 """The most seconds that a timer may run, so that log time fits into 64 bits."""
@@ -130,7 +131,7 @@ def check_text(what: str, text: str) -> str:
     return text
 
 
-def check_seconds(timeout: float | timedelta | None, *, is_strict: bool = False) -> float | None:
+def check_seconds(timeout: Timeout, *, is_strict: bool = False) -> float | None:
     """Return a timeout in seconds, or None. Raises `MisuseError` if it is invalid.
 
     Without `is_strict`, any number is accepted, as it was by the calls that 0.3.0 had.

@@ -2,7 +2,7 @@
 
 from typing import Final  # no future annotations: evaluating strings slows the import
 
-from paxos.objects._machine.store import ONLY, digest_of, new_query
+from paxos.objects._machine.store import ONLY, fingerprint, new_query
 from paxos.objects._machine.timers import Timer, TimerStore
 from paxos.objects.records import Stored
 from paxos.state_machine.application import command
@@ -27,22 +27,23 @@ class ExpiryStore(TimerStore):
         is_change = value != THERE or self.get(name, kind, key) is None
         if is_change:
             self.put(name, kind, key, value)
-        self._expire_after(name, key, ttl)
+        self._set_timer((KEY, name, key), ttl)
         return is_change
 
     @command(since=3)
     def swap_for(
         self, name: str, kind: str, key: bytes, old: bytes | None, new: bytes, ttl: int
     ) -> bool:
-        """Like `put_for`, but only if `old` is the `digest_of` the value, or None for no value."""
-        return self._digest(name, kind, key) == old and self.put_for(name, kind, key, new, ttl)
+        """Like `put_for`, but only if `old` is the `fingerprint` of the current value."""
+        is_equal = fingerprint(self.get(name, kind, key)) == old
+        return is_equal and self.put_for(name, kind, key, new, ttl)
 
     @command(since=3)
     def swap_under(
         self, name: str, kind: str, key: bytes, old: bytes | None, new: bytes, lease: int
     ) -> bool | None:
         """Like `put_under`, but with the condition of `swap_for`."""
-        is_equal = self._digest(name, kind, key) == old
+        is_equal = fingerprint(self.get(name, kind, key)) == old
         return is_equal and self.put_under(name, kind, key, new, lease, [])
 
     @command(since=3)
@@ -50,7 +51,7 @@ class ExpiryStore(TimerStore):
         """Like `add`, but a counter that this creates expires."""
         is_new, total = name not in self.objects, self.add(name, kind, amount)
         if is_new:
-            self._expire_after(name, ONLY, ttl)
+            self._set_timer((KEY, name, ONLY), ttl)
         return total
 
     @command
@@ -60,24 +61,13 @@ class ExpiryStore(TimerStore):
         """Also clear the TTL if the write succeeds without changing the value."""
         is_replaced = super().replace(name, kind, key, old, new)
         if is_replaced or new == THERE:
-            self._expire_after(name, key, None)
+            self._cancel_timer((KEY, name, key))
         return is_replaced
 
     @new_query
     def time_left(self, name: str, kind: str, key: bytes) -> int | None:
         """Return the rest of a key's TTL, or None if the key is permanent or missing."""
         return None if self.get(name, kind, key) is None else self._time_left((KEY, name, key))
-
-    def _digest(self, name: str, kind: str, key: bytes) -> bytes | None:
-        value = self.get(name, kind, key)
-        return None if value is None else digest_of(value)
-
-    def _expire_after(self, name: str, key: bytes, ttl: int | None) -> None:
-        """Set or clear the TTL of a key. Call this after `_set`. A counter's key is `ONLY`."""
-        if ttl is None:
-            self._cancel_timer((KEY, name, key))
-        else:
-            self._set_timer((KEY, name, key), ttl)
 
     def _set(self, stored: Stored, name: str, key: bytes, value: bytes | None) -> None:
         if key != ONLY or key not in stored.entries:

@@ -46,7 +46,7 @@ class JobStore(TimerStore):
         Return None if the claim has no item, or if the item has no attempt left under these
         options. Such an item is dead-lettered.
         """
-        items = self.leases[lease].taken if lease in self.leases else {}
+        items = self._taken_by(lease)
         taken = items.get(number)
         if taken is not None and taken.retry is None:
             is_spent = _is_spent(taken, retry)
@@ -58,7 +58,7 @@ class JobStore(TimerStore):
     @command(since=3)
     def refund(self, lease: int, number: int) -> bool:
         """Like `release`, but the attempt does not count, and the item returns to the front."""
-        items = self.leases[lease].taken if lease in self.leases else {}
+        items = self._taken_by(lease)
         if number in items and items[number].retry is not None:
             items[number] = replace(items[number], attempts=items[number].attempts - 1, retry=None)
         return self.release(lease, number)

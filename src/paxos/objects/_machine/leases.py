@@ -80,8 +80,7 @@ class LeaseStore(ObjectStore):
     @command(since=2)
     def finish(self, lease: int, number: int) -> bool:
         """Acknowledge a taken item. Return False if the claim no longer has it."""
-        found = self.leases.get(lease)
-        if found is None or found.taken.pop(number, None) is None:
+        if self._taken_by(lease).pop(number, None) is None:
             return False
         self._drop({lease: [number]})
         return True
@@ -239,11 +238,14 @@ class LeaseStore(ObjectStore):
     @query
     def item(self, lease: int, number: int) -> bytes | None:
         """Return the item that a claim has taken from a queue, or None if it has none."""
-        found = self.leases.get(lease)
-        taken = None if found is None else found.taken.get(number)
+        taken = self._taken_by(lease).get(number)
         return None if taken is None else taken.item
 
     # Helpers.
+
+    def _taken_by(self, lease: int) -> dict[int, Taken]:
+        """Return the queue items of a lease by claim number. An ended lease has none."""
+        return self.leases[lease].taken if lease in self.leases else {}
 
     def _prolong(self, lease: int) -> None:
         """Restart the countdown of a lease at the next tick."""

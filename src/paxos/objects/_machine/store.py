@@ -13,18 +13,8 @@ from paxos.objects.records import ObjectInfo, Page, RawChange, Stored, Watched
 from paxos.state_machine import application
 from paxos.state_machine.application import CommandError, Since, TypedStateMachine, command, query
 
-MAX_CHANGES: Final = 4096
-"""How many changes are kept for watchers. A watcher that is further behind rereads the object."""
-
-MAX_CHANGE_BYTES: Final = 1 << 20
 HISTORY_GROWTH: Final = 16
-"""The factor by which version 3 raises `MAX_CHANGE_BYTES`, to hold 64 of the largest values."""
-
-PAGE_BYTES: Final = 500_000
-"""The maximum size of one result. Only a single larger item exceeds it."""
-
-PAGE_ITEMS: Final = 1000
-"""The maximum number of entries in one page of a view."""
+"""The factor by which version 3 raises `max_change_bytes`, to hold 64 of the largest values."""
 
 VIEW_CHANGES: Final = 16_384
 """An unused view is dropped after one to two times this many changes."""
@@ -67,10 +57,15 @@ class ObjectStore(TypedStateMachine):
         uncounted: dict[int, int]
         """The log time that this node's ticker last saw, and the milliseconds since then."""
 
-    max_changes: ClassVar[int] = MAX_CHANGES
-    max_change_bytes: ClassVar[int] = MAX_CHANGE_BYTES
-    page_bytes: ClassVar[int] = PAGE_BYTES
-    page_items: ClassVar[int] = PAGE_ITEMS
+    max_changes: ClassVar[int] = 4096
+    """How many changes are kept for watchers. One that is further behind rereads the object."""
+
+    max_change_bytes: ClassVar[int] = 1 << 20
+    page_bytes: ClassVar[int] = 500_000
+    """The maximum size of one result. Only a single larger item exceeds it."""
+
+    page_items: ClassVar[int] = 1000
+    """The maximum number of entries in one page of a view."""
 
     objects: dict[str, Stored]
     changes: dict[int, RawChange]
@@ -98,8 +93,7 @@ class ObjectStore(TypedStateMachine):
         self, name: str, kind: str, key: bytes, old: bytes | None, new: bytes | None
     ) -> bool:
         """Change a key if it still has the old value. None means that the key is missing."""
-        found = self._lookup(name, kind)
-        if (None if found is None else found.entries.get(key)) != old:
+        if self.get(name, kind, key) != old:
             return False
         if new != old:
             self._set(self._get_or_create(name, kind), name, key, new)
@@ -109,17 +103,14 @@ class ObjectStore(TypedStateMachine):
     def swap(self, name: str, kind: str, key: bytes, old: bytes, new: bytes | None) -> bool:
         """Like `replace`, but `old` is the `digest_of` the old value."""
         value = self.get(name, kind, key)
-        if value is None or digest_of(value) != old:
-            return False
-        return self.replace(name, kind, key, value, new)
+        return fingerprint(value) == old and self.replace(name, kind, key, value, new)
 
     @command
     def remove(self, name: str, kind: str, key: bytes) -> bytes | None:
         """Remove a key, and return its value."""
-        found = self._lookup(name, kind)
-        value = None if found is None else found.entries.get(key)
-        if found is not None and value is not None:
-            self._set(found, name, key, None)
+        value = self.get(name, kind, key)
+        if value is not None:
+            self._set(self.objects[name], name, key, None)
         return value
 
     @command
@@ -351,6 +342,11 @@ class ObjectStore(TypedStateMachine):
 def digest_of(value: bytes) -> bytes:
     """Return the hash that `swap` compares instead of the value."""
     return blake2b(value, digest_size=16).digest()
+
+
+def fingerprint(value: bytes | None) -> bytes | None:
+    """Return the hash of a value, or None for a missing key."""
+    return None if value is None else digest_of(value)
 
 
 def has_prefix(key: bytes | None, prefix: bytes) -> bool:

@@ -2,7 +2,7 @@
 
 from typing import TypeAlias  # no future annotations: evaluating strings slows the import
 
-from paxos.objects._machine.store import ObjectStore, digest_of, new_query
+from paxos.objects._machine.store import ObjectStore, fingerprint, new_query
 from paxos.state_machine.application import CommandError, command
 
 Reads: TypeAlias = dict[str, tuple[str, dict[bytes, bytes | None]]]
@@ -39,8 +39,3 @@ class TransactionStore(ObjectStore):
         except CommandError as error:  # a faulty client. Any other error undoes the earlier writes
             raise ValueError(f"a transaction contains an invalid write: {error}") from None
         return True
-
-
-def fingerprint(value: bytes | None) -> bytes | None:
-    """Return the hash of a value, or None for a missing key."""
-    return None if value is None else digest_of(value)

@@ -5,28 +5,22 @@ from __future__ import annotations
 from math import inf
 
 from paxos.objects.machine import Objects
-from paxos.proof.scenario.commands import SetClock
-from paxos.proof.scenario.happenings import Commanded
 from paxos.proof.sim.log.activity import Activity, AppliedCall, entries_of
+from paxos.proof.sim.log.locks import ClockObserver
 from paxos.proof.sim.log.programs import Program
 from paxos.proof.sim.log.workloads import operation_of
 
 SEEN = "seen", "dict[bytes, bytes]"
 
 
-class ExpiringKeys(Activity):
+class ExpiringKeys(Activity, ClockObserver):
     """Checks that a key expires, but not before its TTL has passed on the fastest node clock."""
 
     claim = "keys-expire"
 
     def set_up(self) -> None:
-        self._fastest = 1.0
         self._written: dict[bytes, tuple[float, float]] = {}
         """When each key was last written, and its TTL in seconds."""
-
-    def on_commanded(self, commanded: Commanded) -> None:
-        if isinstance(command := commanded.command, SetClock):
-            self._fastest = max(self._fastest, command.rate if command.ahead is None else inf)
 
     def act(self, program: Program) -> None:
         """Occasionally write a key. Many TTLs are about one tick long, to catch early expiry."""

@@ -42,14 +42,22 @@ class Holding(Protocol):
         ...
 
 
-class LockChecker:
+class ClockObserver:
+    """Tracks the clocks of the nodes, which bound how early a timer may fire."""
+
+    _fastest = 1.0
+    """The highest rate that any node's clock has had. A jump counts as infinite."""
+
+    def on_commanded(self, commanded: Commanded) -> None:
+        if isinstance(command := commanded.command, SetClock):
+            self._fastest = max(self._fastest, command.rate if command.ahead is None else math.inf)
+
+
+class LockChecker(ClockObserver):
     """Checks all locks of one run."""
 
     def __init__(self, time: Timeline, verdicts: Verdicts) -> None:
         self._time, self._verdicts = time, verdicts
-        self._fastest = 1.0
-        """The highest rate that any node's clock has had. A jump counts as infinite."""
-
         self._inside = defaultdict[str, list[Holding]](list)
         """The processes that acquired each lock, and may still believe that they hold it."""
 
@@ -59,12 +67,6 @@ class LockChecker:
 
         self._chosen = defaultdict[str, int](int)
         """For each lock, the highest exclusive token with which the log has accepted a write."""
-
-    def on_commanded(self, commanded: Commanded) -> None:
-        command = commanded.command
-        if isinstance(command, SetClock):
-            speed = command.rate if command.ahead is None else math.inf
-            self._fastest = max(self._fastest, speed)
 
     def enters(self, holding: Holding) -> None:
         """Check a process that has just acquired a lock."""

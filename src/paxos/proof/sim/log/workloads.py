@@ -16,8 +16,9 @@ from msgspec import UNSET, UnsetType, msgpack
 
 from paxos.engine.client import PendingOperation, Problem
 from paxos.engine.rpc import Answered, Ask, Submit
+from paxos.objects._machine.store import ONLY
 from paxos.objects.combined import MARK
-from paxos.objects.machine import ONLY, Objects
+from paxos.objects.machine import Objects
 from paxos.proof.histories.history import Event, Json
 from paxos.proof.sim.faults import Fault
 from paxos.proof.sim.log.calls import Calls, ClientTransport
