@@ -51,6 +51,22 @@ class Ticker:
         self._sent: dict[tuple[int, int, int] | None, int] = {}
         """The latest tick that this node has submitted, and when it was measured."""
 
+        self._retry_at = -NEVER
+
+    def poll(self, objects: Objects, now: float, *, leads: bool) -> Submit | None:
+        """Return the request for a tick, if one is due and none is in flight."""
+        self.elapsed(objects, now)
+        call = self.due(objects, now) if leads and now >= self._retry_at else None
+        if call is None:
+            return None
+        self._retry_at = now + TIMEOUT
+        return Submit(0, encode_request(ClientRequest(None, 0, 0, MARK + call.payload)))
+
+    def answered(self, objects: Objects, now: float) -> None:
+        """Allow the next tick. Before version 3, its time counts from now."""
+        self._retry_at = -NEVER
+        self.elapsed(objects, now)
+
     def elapsed(self, objects: Objects, now: float) -> int:
         """Return the milliseconds that the log has not counted yet. `now` is in monotonic seconds.
 
@@ -128,7 +144,6 @@ class _Clock:
     def __init__(self, server: LogServer, ticker: Ticker) -> None:
         self._server = server
         self._ticker = ticker
-        self._next_at = -NEVER
 
     async def run(self) -> None:
         while True:
@@ -138,17 +153,12 @@ class _Clock:
                 if self._server.leads and self._is_outdated:
                     version = version_of(Objects.version, 1)
                     self._server.world.feed_soon(Called(self, AskToActivate(0, version)))
-                if now < self._next_at or not self._server.leads:
-                    self._ticker.elapsed(self._machine.objects, now)
-                elif call := self._ticker.due(self._machine.objects, now):
-                    self._next_at = now + TIMEOUT
-                    request = encode_request(ClientRequest(None, 0, 0, MARK + call.payload))
-                    self._server.world.feed_soon(Called(self, Submit(0, request)))
+                if tick := self._ticker.poll(self._machine.objects, now, leads=self._server.leads):
+                    self._server.world.feed_soon(Called(self, tick))
 
     def reply(self, _: LogReply) -> None:
-        """Allow the next tick. Before version 3, its time counts from now."""
-        self._next_at = -NEVER
-        self._ticker.elapsed(self._machine.objects, asyncio.get_running_loop().time())
+        """Pass the reply to a tick on to the ticker."""
+        self._ticker.answered(self._machine.objects, asyncio.get_running_loop().time())
 
     @property
     def _machine(self) -> Combined:

@@ -2,26 +2,13 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from collections import defaultdict
 from typing import Any
 
-from paxos.engine.rpc import LogReply, Submit
-from paxos.heartbeat import NEVER
-from paxos.objects.combined import MARK
-from paxos.objects.ticking import TICK, TIMEOUT, Ticker
+from paxos.objects.ticking import TICK, Ticker
 from paxos.proof.sim.log.calls import Calls
 from paxos.proof.sim.log.nodes import service_of
 from paxos.proof.sim.run import Run
-from paxos.state_machine.sessions import ClientRequest, encode_request
-
-
-@dataclass
-class _Process:
-    """The ticker of one process of a node."""
-
-    number: int
-    ticker: Ticker = field(default_factory=Ticker)
-    next_at: float = -NEVER
 
 
 class Tickers:
@@ -30,8 +17,8 @@ class Tickers:
     def __init__(self, run: Run, calls: Calls) -> None:
         self._run = run
         self._calls = calls
-        self._kind = run.plan.cluster.breakage.part(Ticker)
-        self._processes: dict[str, _Process] = {}
+        self._tickers = defaultdict[tuple[str, int], Ticker](run.plan.cluster.breakage.part(Ticker))
+        """The ticker of each process, by node ID and the number of its start."""
 
     def begin(self) -> None:
         """Start polling on every node."""
@@ -47,22 +34,8 @@ class Tickers:
         service = service_of(run.stage.servers[node_id])
         if service is None:
             return
-        number = run.time.schedules[node_id].starts
-        process = self._processes.get(node_id)
-        if process is None or process.number != number:
-            process = self._processes[node_id] = _Process(number, self._kind())
+        ticker = self._tickers[node_id, run.time.schedules[node_id].starts]
         machine: Any = service.replica.machine
-        now, objects = run.stage.servers[node_id].now(), machine.objects
-        process.ticker.elapsed(objects, now)
-        may_tick = now >= process.next_at and service.leads
-        call = process.ticker.due(objects, now) if may_tick else None
-        if call is None:
-            return
-        process.next_at = now + TIMEOUT
-
-        def answered(_: LogReply) -> None:
-            process.next_at = -NEVER
-            process.ticker.elapsed(machine.objects, run.stage.servers[node_id].now())
-
-        request = encode_request(ClientRequest(None, 0, 0, MARK + call.payload))
-        self._calls.ask(node_id, Submit(0, request), answered)
+        now = run.stage.servers[node_id].now
+        if tick := ticker.poll(machine.objects, now(), leads=service.leads):
+            self._calls.ask(node_id, tick, lambda _: ticker.answered(machine.objects, now()))
