@@ -33,7 +33,6 @@ from commit_load import CLUSTER
 from report import Row, against, table
 
 from paxos import Quorums
-from paxos.cli.demo.processes import free_addresses
 from paxos.errors import FaultError
 from paxos.runtime import (
     Address,
@@ -42,6 +41,7 @@ from paxos.runtime import (
     log_status,
     write_cluster_file,
 )
+from paxos.runtime._net.listen import free_addresses
 
 HERE = Path(__file__).parent
 NAMES = ("A", "B", "C")

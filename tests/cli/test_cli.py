@@ -17,10 +17,10 @@ import pytest
 
 from paxos import Quorums
 from paxos.cli import main
-from paxos.cli.demo.processes import free_addresses
 from paxos.cli.key_values import KeyValues
 from paxos.objects import with_objects
 from paxos.runtime import Cluster, read_cluster_file, serve, serve_log, write_cluster_file
+from paxos.runtime._net.listen import free_addresses
 from runtime.event_loop import in_event_loop
 
 Capture = pytest.CaptureFixture[str]

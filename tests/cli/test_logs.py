@@ -10,8 +10,8 @@ import pytest
 
 from paxos import Quorums
 from paxos.cli import main
-from paxos.cli.demo.processes import free_addresses
 from paxos.runtime import Cluster, write_cluster_file
+from paxos.runtime._net.listen import free_addresses
 
 
 def node(cluster: Path, folder: str) -> list[str]:

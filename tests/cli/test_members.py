@@ -15,7 +15,6 @@ from cli.test_cli import Capture, told, told_error
 from paxos import MisuseError, Quorums
 from paxos.cli import main
 from paxos.cli.client import change_members, wanted_members
-from paxos.cli.demo.processes import free_addresses
 from paxos.engine.rpc import Declined, Done, LogCall, LogReply
 from paxos.log.entries import Member
 from paxos.runtime import (
@@ -25,6 +24,7 @@ from paxos.runtime import (
     read_cluster_file,
     write_cluster_file,
 )
+from paxos.runtime._net.listen import free_addresses
 from paxos.runtime.protocol import ConnectionClosedError
 from runtime.event_loop import in_event_loop, until
 from runtime.log_loopback import log_loopback

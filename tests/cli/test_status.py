@@ -36,11 +36,11 @@ def ask(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Ask:
                     return status
             raise UnreachableError(f"nobody answers for {node_id}")
 
-        async def no_difference(*_: object) -> list[str]:
-            return []
+        async def no_details(*_: object) -> dict[str, object]:
+            return {}
 
         monkeypatch.setattr(command, "log_status", log_status)
-        monkeypatch.setattr(command, "_different_states", no_difference)
+        monkeypatch.setattr(command, "_details", no_details)
         return main(["status", "--cluster", str(path)])
 
     return run

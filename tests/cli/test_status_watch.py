@@ -17,9 +17,9 @@ from rich.console import Console
 from cli.test_cli import Capture
 from cli.test_status import status
 from paxos.cli import main, status_watch
-from paxos.cli.demo.processes import free_addresses
 from paxos.cli.status_watch import Comparison, Sample, compare, table_of
 from paxos.runtime import write_cluster_file
+from paxos.runtime._net.listen import free_addresses
 from runtime.event_loop import in_event_loop
 from runtime.log_loopback import Ledger, log_loopback
 

@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 
 from paxos import Quorums
-from paxos.cli.demo.processes import free_addresses
 from paxos.runtime import Cluster, write_cluster_file
+from paxos.runtime._net.listen import free_addresses
 
 pytestmark = pytest.mark.long
 

@@ -16,8 +16,8 @@ from paxos.proof.sim.disk_state import Drawn, old
 from paxos.proof.sim.simulated_disk import SimulatedDisk
 from paxos.runtime import Cluster
 from paxos.runtime._bootstrap import first_start as founding
+from paxos.runtime._bootstrap.protocol import decode_record
 from paxos.runtime._data_dir.create import open_node_log
-from paxos.runtime.protocol import decoded
 from paxos.store import create_log_store
 from runtime.log_loopback import Ledger, LogLoopback
 
@@ -31,7 +31,7 @@ def starts(cluster: Cluster, disk: SimulatedDisk) -> Iterator[str]:
     folder = Path("/data/A")
     store = founding._open(cluster, "A", folder, disk)
     if store is not None:
-        card = decoded(founding._records, store.state)
+        card = decode_record(store.state)
         if card.plan is None:
             disks = {"A": card.disk, "B": "1", "C": "2"}
             members = tuple(Member(name, disks[name]) for name in disks)

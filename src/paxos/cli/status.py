@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, replace
 from itertools import combinations
-from typing import TypeAlias
+from typing import TypeAlias, TypeVar
 
 from paxos.cli.output import FAILED, OK, Answer, Output, json_value
 from paxos.engine.identity import NodeInfo
@@ -30,6 +30,8 @@ from paxos.runtime._net.log_protocol import LogStatus
 from paxos.runtime.protocol import text
 from paxos.state_machine._typed.schemas import parts_of, version_text
 from paxos.state_machine.snapshots import STATE_DIGESTS, differing
+
+T = TypeVar("T")
 
 
 def cluster_of(options: argparse.Namespace) -> Cluster:
@@ -77,7 +79,8 @@ def status(options: argparse.Namespace, out: Output) -> Answer:
     statuses = asyncio.run(request)
     newest = newest_of(statuses)
     members = list(statuses) if newest is None else [member[0] for member in newest.members]
-    infos = asyncio.run(_infos(cluster, statuses))
+    details = asyncio.run(_details(cluster, statuses))
+    infos = {node_id: info for node_id, (info, _) in details.items()}
     for node_id, status in statuses.items():
         if not isinstance(status, str):
             out.print(f"{node_id}  {_line(status)}{_info_text(infos.get(node_id))}")
@@ -85,7 +88,8 @@ def status(options: argparse.Namespace, out: Output) -> Answer:
             out.print(status)
         else:
             out.print(f"{node_id}  is not a member, and does not answer")
-    differ = differing_copies(statuses) or asyncio.run(_different_states(cluster, statuses))
+    digests = {node_id: by_slot for node_id, (_, by_slot) in details.items()}
+    differ = differing_copies(statuses) or [" and ".join(pair) for pair in differing(digests)]
     problems = problems_in(statuses, members, differ)
     if len({info.cluster_id for info in infos.values()} - {""}) > 1:
         problems.append("the cluster IDs differ: stop the nodes that belong to another cluster")
@@ -179,7 +183,11 @@ async def statuses_of(
         except (FaultError, RefusedError) as fault:
             return unreachable(cluster, node_id, fault)
 
-    nodes = tuple(nodes)
+    return await ask_each(tuple(nodes), ask)
+
+
+async def ask_each(nodes: Collection[str], ask: Callable[[str], Awaitable[T]]) -> dict[str, T]:
+    """Call `ask` for all these nodes concurrently, and return the results by node ID."""
     return dict(zip(nodes, await asyncio.gather(*map(ask, nodes)), strict=True))
 
 
@@ -213,33 +221,21 @@ def differing_copies(statuses: Mapping[str, Described]) -> list[str]:
     ]
 
 
-async def _different_states(cluster: Cluster, statuses: Mapping[str, Described]) -> list[str]:
-    """Return the pairs of nodes whose full state digests differ. Older releases report none."""
-
-    async def ask(node_id: str) -> dict[int, bytes]:
-        async with LogClient(cluster, node_id=node_id, pinned=True) as node:
-            with suppress(PaxosError):
-                return await node.ask(STATE_DIGESTS, stale=True, timeout=CONNECT_TIMEOUT)
-        return {}
-
-    nodes = [name for name in cluster.addresses if isinstance(statuses.get(name), LogStatus)]
-    digests = dict(zip(nodes, await asyncio.gather(*map(ask, nodes)), strict=True))
-    return [" and ".join(pair) for pair in differing(digests)]
-
-
-async def _infos(cluster: Cluster, statuses: Mapping[str, Described]) -> dict[str, NodeInfo]:
-    """Fetch the cluster ID and library version from each log node that has replied."""
+async def _details(
+    cluster: Cluster, statuses: Mapping[str, Described]
+) -> dict[str, tuple[NodeInfo, dict[int, bytes]]]:
+    """Fetch the identity and state digests of each log node that replied, if it has them."""
     joined = members_besides(cluster, {name: statuses.get(name, "") for name in cluster.addresses})
 
-    async def ask(node_id: str) -> NodeInfo:
-        known = cluster if node_id in cluster.addresses else joined
+    async def ask(node_id: str) -> tuple[NodeInfo, dict[int, bytes]]:
+        known, info = cluster if node_id in cluster.addresses else joined, NodeInfo()
         with suppress(PaxosError):
             async with LogClient(known, node_id=node_id, pinned=True) as node:
-                return await node.node_info(timeout=CONNECT_TIMEOUT)
-        return NodeInfo()
+                info = await node.node_info(timeout=CONNECT_TIMEOUT)
+                return info, await node.ask(STATE_DIGESTS, stale=True, timeout=CONNECT_TIMEOUT)
+        return info, {}
 
-    nodes = [name for name, status in statuses.items() if isinstance(status, LogStatus)]
-    return dict(zip(nodes, await asyncio.gather(*map(ask, nodes)), strict=True))
+    return await ask_each([name for name, it in statuses.items() if isinstance(it, LogStatus)], ask)
 
 
 def _info_text(info: NodeInfo | None) -> str:

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-from collections.abc import Collection, Mapping
-from contextlib import nullcontext
+from collections.abc import Mapping
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass
 from datetime import datetime
+from functools import partial
 from time import monotonic, sleep, time
 from typing import TypeAlias
 
@@ -17,6 +18,7 @@ from rich.table import Table
 from paxos.cli.output import FAILED, OK, Answer, Output, encode_json, stop_if_killed, write_line
 from paxos.cli.status import (
     Described,
+    ask_each,
     differing_copies,
     members_besides,
     newest_of,
@@ -118,33 +120,24 @@ def _print(view: Comparison, options: argparse.Namespace, out: Output) -> bool:
 
 async def _sample(cluster: Cluster, nodes: list[str], *, all_members: bool) -> Sample:
     """Query these nodes and, with `all_members`, the members that the cluster file omits."""
-    answers = await _ask(cluster, nodes)
-    if all_members:
-        statuses = {node_id: status for node_id, (status, _) in answers.items()}
-        joined = members_besides(cluster, statuses)
-        answers |= await _ask(joined, joined.addresses)
-    return Sample(
-        time(),
-        {node_id: status for node_id, (status, _) in answers.items()},
-        {node_id: metrics for node_id, (_, metrics) in answers.items()},
-        monotonic(),
-    )
+    metrics = dict[str, dict[str, float]]()
 
-
-async def _ask(cluster: Cluster, nodes: Collection[str]) -> dict[str, tuple[Described, Metrics]]:
-    async def ask(node_id: str) -> tuple[Described, Metrics]:
+    async def ask(known: Cluster, node_id: str) -> Described:
+        metrics[node_id] = {}
         try:
-            async with LogClient(cluster, node_id=node_id, pinned=True) as client:
+            async with LogClient(known, node_id=node_id, pinned=True) as client:
                 status = await client.status(timeout=TIMEOUT)
-                try:
-                    metrics = await client.ask(NODE_METRICS, stale=True, timeout=TIMEOUT)
-                except RefusedError:  # an older release
-                    return status, {}
-                return status, metrics
+                with suppress(RefusedError):  # an older release has no metrics
+                    metrics[node_id] = await client.ask(NODE_METRICS, stale=True, timeout=TIMEOUT)
+                return status
         except (FaultError, RefusedError) as fault:
-            return unreachable(cluster, node_id, fault), {}
+            return unreachable(known, node_id, fault)
 
-    return dict(zip(nodes, await asyncio.gather(*map(ask, nodes)), strict=True))
+    statuses = await ask_each(nodes, partial(ask, cluster))
+    if all_members:
+        joined = members_besides(cluster, statuses)
+        statuses |= await ask_each(joined.addresses, partial(ask, joined))
+    return Sample(time(), statuses, metrics, monotonic())
 
 
 def compare(sample: Sample, last: Sample | None) -> Comparison:
@@ -168,10 +161,8 @@ def compare(sample: Sample, last: Sample | None) -> Comparison:
                 metrics.get("certificate_end"),
             )
             if previous and last is not None:
-                rate = _growth(metrics, previous, "commands") / (
-                    sample.measured_at - last.measured_at
-                )
-                writes = max(writes or 0.0, rate)
+                elapsed = sample.measured_at - last.measured_at
+                writes = max(writes or 0.0, _growth(metrics, previous, "commands") / elapsed)
         else:
             rows[node_id] = NodeLine(status, node_id in members)
     problems = problems_in(sample.statuses, shown, differing_copies(sample.statuses))

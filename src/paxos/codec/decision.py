@@ -212,20 +212,14 @@ def _envelope_of(wire: WireEnvelope[_WireMessage], value_bytes: int) -> Envelope
     if isinstance(sent, _Promise):
         message = Promise(sent.id, _accepted_of(sent.accepted))
     require_real_ids(message)
-    size = 0
     match message:
-        case (
-            Accept(Proposal(id, value))
-            | Accepted(Proposal(id, value))
-            | Chosen(Proposal(id, value))
-            | Promise(_, Proposal(id, value))
-        ):
-            require_real(id)
-            size = len(value)
+        case Accept(vote) | Accepted(vote) | Chosen(vote) | Promise(_, Proposal() as vote):
+            require_real(vote.id)
+            size = len(vote.value)
         case Request(value):
             size = len(value)
         case _:
-            pass
+            size = 0
     if size > value_bytes:
         raise MalformedError(f"the value has {size} bytes, but at most {value_bytes} are allowed")
     return wire.opened(message)

@@ -26,7 +26,7 @@ from typing import Annotated, Any, Literal, cast, get_args, get_type_hints
 
 import msgspec
 from msgspec import Meta, Struct
-from msgspec.structs import astuple
+from msgspec.structs import asdict, astuple
 
 from paxos.codec.decision import STATE_OVERHEAD
 from paxos.codec.log import MAX_ENTRY_BYTES
@@ -518,18 +518,15 @@ def _cluster(file: _File, directory: Path) -> Cluster:
             weights[node_id] = node.weight
     _check_log(file, weights)
     warn_of_unreachable(addresses)
-    quorums, timing = file.quorums, Timing(*astuple(file.timing))
+    quorums = {} if file.quorums is None else asdict(file.quorums)
+    timing = Timing(*astuple(file.timing))
     lease = None if file.lease is None else Lease(*astuple(file.lease))
     if lease is not None:
         lease.check_within(timing)
     return Cluster(
         file.cluster,
         addresses,
-        Quorums.weighted(
-            weights,
-            phase1=None if quorums is None else quorums.phase1,
-            phase2=None if quorums is None else quorums.phase2,
-        ),
+        Quorums.weighted(weights, **quorums),
         binds,
         timing,
         file.limits.value_bytes,

@@ -134,15 +134,11 @@ async def serve_log(
     cluster.require_log()
     data_dir, may_bootstrap = Path(data_dir), node_id is not None
     if node_id is None:
-        record = await worker.run_blocking(
-            lambda: pending_bootstrap(data_dir, disk), lambda _: None
-        )
+        record = await worker.run_blocking(lambda: pending_bootstrap(data_dir, disk))
         node_id = None if record is None else record.node_id
     name = node_id or ""
     if node_id is None and cluster.http is not None:
-        report = await worker.run_blocking(
-            lambda: durable.inspect(data_dir, disk=disk), lambda _: None
-        )
+        report = await worker.run_blocking(lambda: durable.inspect(data_dir, disk=disk))
         name = "" if report.owner is None else report.owner.node_id
     async with serve_health(cluster, name) as health:
         if node_id is not None:
@@ -386,10 +382,8 @@ class LogServer:
         self.stats.saves.add(perf_counter() - started)
 
     def _members(self) -> dict[str, str]:
-        deciding = [
-            configuration.members for _, configuration in self.node.log.configurations.steps
-        ]
-        return {member.node_id: member.address for members in deciding for member in members}
+        steps = self.node.log.configurations.steps
+        return {member.node_id: member.address for _, step in steps for member in step.members}
 
     def _handshake_to(self, node_id: str) -> bytes:
         own, address = self.identity, self.cluster.addresses[self.identity.node_id]
@@ -470,8 +464,7 @@ class LogServer:
     def _on_call(self, client: Connection, body: bytes) -> None:
         call = wire.decode_call(body)
         if isinstance(call, rpc.Ask) and call.query == NODE_METRICS.payload:
-            outcome = Outcome(None, 0, Verdict.ANSWERED, msgspec.msgpack.encode(self._figures()))
-            client.reply(rpc.Answered(call.number, outcome))
+            _answer_locally(client, call, self._figures())
         elif isinstance(call, rpc.Ask) and call.query.startswith(IDENTIFY):
             self._identify(client, call)
         elif isinstance(call, rpc.Ask) and call.stale:
@@ -500,8 +493,7 @@ class LogServer:
     def _identify(self, client: Connection, call: rpc.Ask) -> None:
         """Describe this node. Raises `MalformedError` if the client expects another cluster."""
         info = NodeInfo(self.cluster_id, __version__, self._store.machine)
-        outcome = Outcome(None, 0, Verdict.ANSWERED, msgspec.msgpack.encode(info))
-        client.reply(rpc.Answered(call.number, outcome))
+        _answer_locally(client, call, info)
         if call.query.removeprefix(IDENTIFY) not in {b"", info.cluster_id.encode()}:
             own = info.cluster_id or "not known yet"
             raise MalformedError(f"cluster ID mismatch: the ID of this node is {own}")
@@ -516,10 +508,15 @@ class LogServer:
 
     def _why_invalid(self, call: rpc.AskForMembers) -> str:
         """Return why this membership change is refused, or an empty string."""
-        problem, cluster = _why_invalid_addresses(call), self.cluster
+        try:
+            for _, _, address in call.members:
+                Address.written(address)
+        except MisuseError as error:
+            return str(error)[:1000]
+        cluster = self.cluster
         grows = self.leads and len(self.node.log.voters) == 1 < len(call.members)
-        if problem or not grows or not self._may_bootstrap:
-            return problem
+        if not grows or not self._may_bootstrap:
+            return ""
         if cluster.source is not None and cluster.source.is_file():  # as the next start will
             with suppress(MisuseError):
                 cluster = read_cluster_file(cluster.source)
@@ -557,11 +554,7 @@ class LogServer:
         self.world.work(CloseStore(self.node.durable))
 
 
-def _why_invalid_addresses(call: rpc.AskForMembers) -> str:
-    """Return why the addresses of the new members are invalid, or an empty string."""
-    try:
-        for _, _, address in call.members:
-            Address.written(address)
-    except MisuseError as error:
-        return str(error)[:1000]
-    return ""
+def _answer_locally(client: Connection, call: rpc.Ask, result: object) -> None:
+    """Reply to a built-in query, without involving the state machine."""
+    outcome = Outcome(None, 0, Verdict.ANSWERED, msgspec.msgpack.encode(result))
+    client.reply(rpc.Answered(call.number, outcome))

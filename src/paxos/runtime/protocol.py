@@ -15,13 +15,13 @@ import asyncio
 import struct
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import Annotated, Final, TypeAlias, TypeVar
+from typing import Annotated, Any, Final, TypeAlias, TypeVar
 
 from msgspec import Meta, Struct
 from msgspec.msgpack import Decoder, Encoder
 
 from paxos._compat import old_exports
-from paxos.codec.decision import ENVELOPE_OVERHEAD, UNREADABLE, MalformedError, Name, Wire
+from paxos.codec.decision import ENVELOPE_OVERHEAD, MalformedError, Name, Wire, decoded
 from paxos.engine import decision_service
 from paxos.errors import FaultError
 
@@ -94,9 +94,6 @@ Call: TypeAlias = decision_service.Call
 Reply: TypeAlias = decision_service.Reply | Refused
 
 _encode = Encoder().encode
-_handshakes: Decoder[Handshake] = Decoder(Handshake)
-_calls: Decoder[Call] = Decoder(Call)
-_replies: Decoder[Reply] = Decoder(Reply)
 
 T = TypeVar("T")
 
@@ -119,18 +116,14 @@ def encode(struct: Struct) -> bytes:
     return frame(_encode(struct))
 
 
-def decoded(decoder: Decoder[T], body: bytes) -> T:
-    """Decode the body of a frame. Raises only `MalformedError`."""
-    try:
-        return decoder.decode(body)
-    except UNREADABLE as error:
-        raise MalformedError(f"cannot decode a {len(body)}-byte frame: {error}") from error
+def decoder(kind: Any) -> Callable[[bytes], Any]:
+    """Return a function that decodes a frame body as this type, or raises `MalformedError`."""
+    return partial(decoded, Decoder(kind).decode)
 
 
-# Each decodes the body of a frame, and raises only `MalformedError`.
-decode_handshake: Callable[[bytes], Handshake] = partial(decoded, _handshakes)
-decode_call: Callable[[bytes], Call] = partial(decoded, _calls)
-decode_reply: Callable[[bytes], Reply] = partial(decoded, _replies)
+decode_handshake: Callable[[bytes], Handshake] = decoder(Handshake)
+decode_call: Callable[[bytes], Call] = decoder(Call)
+decode_reply: Callable[[bytes], Reply] = decoder(Reply)
 
 
 def expected(kind: type[T], reply: object, node: str = "a node") -> T:

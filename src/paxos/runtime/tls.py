@@ -119,19 +119,14 @@ def expiry_warning(tls: TLS, now: float) -> tuple[str, bool]:
     except ssl.SSLCertVerificationError as error:
         if error.verify_code != X509_V_ERR_CERT_HAS_EXPIRED:
             return f"this node's own certificate is not valid: {problem_of(error)}", True
-        return ("its certificate or its CA has expired, so new connections fail. Renew it", True)
+        return "its certificate or its CA has expired, so new connections fail. Renew it", True
     except (ssl.SSLError, ValueError):
         return "", False
     for certificate in _with_signers(tls, shown):
         lifetime = _expiry_of(certificate) - ssl.cert_time_to_seconds(certificate["notBefore"])
         if _expiry_of(certificate) - now < min(WARN_BEFORE, lifetime / 10):
-            return (
-                (
-                    f"the certificate of {_name_in(certificate)} expires on "
-                    f"{certificate['notAfter']}: renew it"
-                ),
-                False,
-            )
+            name, end = _name_in(certificate), certificate["notAfter"]
+            return f"the certificate of {name} expires on {end}: renew it", False
     return "", False
 
 

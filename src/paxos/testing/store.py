@@ -384,17 +384,10 @@ class StoreSuite(StoreBench):
             ("open", lambda: self.open(disk)),
             ("create", lambda: self.create(disk, self.filled("i"))),
         ):
-            try:
-                action()
-            except (*self.faults, *self.misuse):
-                pass
-            else:
-                raise ContractError(f"The directory held unrelated files, and {what} accepted them")
-            left = {path: disk.state.content(path) for path in disk.state.paths}
-            check(
-                left == dict.fromkeys(state.paths, content),
-                f"The directory held unrelated files, and {what} changed them",
-            )
+            refusal = self.attempt(what, action, (*self.faults, *self.misuse))
+            how = f"The directory held unrelated files, and {what}"
+            check(refusal is not None, f"{how} accepted them")
+            check(_contents(disk.state) == _contents(state), f"{how} changed them")
             check(disk.open_handles == 0, f"{what} failed, and left files open")
 
     def test_a_lost_file_is_a_fault_or_costs_nothing(self) -> None:

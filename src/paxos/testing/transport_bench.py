@@ -15,7 +15,6 @@ from collections.abc import AsyncGenerator, Callable, Coroutine, Generator, Mapp
 from contextlib import (
     AbstractAsyncContextManager,
     AsyncExitStack,
-    ExitStack,
     asynccontextmanager,
     contextmanager,
     suppress,
@@ -28,6 +27,7 @@ from typing import Any, ClassVar, ParamSpec, Protocol, cast
 from paxos.errors import MisuseError
 from paxos.messages import Envelope, Identity, Message, Request
 from paxos.runtime import Address
+from paxos.runtime._net.listen import free_addresses
 from paxos.testing.contract import ContractError, check
 
 AnyEnvelope = Envelope[Message[bytes]]
@@ -97,15 +97,7 @@ class TransportBench:
     @contextmanager
     def addresses(self, node_ids: Sequence[str]) -> Generator[Mapping[str, Address]]:
         """Assign each node an address: by default, a free TCP port on loopback."""
-        with ExitStack() as stack:
-            sockets = [stack.enter_context(socket.socket()) for _ in node_ids]
-            for sock in sockets:
-                sock.bind(("127.0.0.1", 0))
-            found = {
-                node_id: Address("127.0.0.1", sock.getsockname()[1])
-                for node_id, sock in zip(node_ids, sockets, strict=True)
-            }
-        yield found
+        yield dict(zip(node_ids, free_addresses(len(node_ids)), strict=True))
 
     @contextmanager
     def deaf(self, address: Address) -> Generator[None]:

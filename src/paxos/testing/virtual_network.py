@@ -253,12 +253,7 @@ class Pipe(asyncio.Transport):
         network = self._network
         arrives_at = network.loop.time() + LATENCY * (0.5 + network.rng.random())
         self._free_at = max(arrives_at, self._free_at + 1e-7)
-        network.loop.call_at(self._free_at, call, *arguments, context=self.other.context)
-
-    @property
-    def context(self) -> Any:
-        """The context in which this end's protocol callbacks run."""
-        return self._context
+        network.loop.call_at(self._free_at, call, *arguments, context=self.other._context)
 
     # Receiving.
 

@@ -11,7 +11,7 @@ from typing import Any, Final, TypeVar
 
 from paxos.blocking.loop_thread import LoopThread, ThreadCall
 from paxos.errors import FaultError
-from paxos.runtime._driver.disk_thread import DiskThread, WhenDone
+from paxos.runtime._driver.disk_thread import Discard, DiskThread, WhenDone
 from paxos.testing.virtual_loop import Pace, VirtualLoop
 
 T = TypeVar("T")
@@ -31,10 +31,9 @@ class VirtualDiskThread(DiskThread):
         self._finish = close
         self._clock = asyncio.get_running_loop()
         self._free_at = 0.0
-        self._last: asyncio.TimerHandle | None = None
 
     @staticmethod
-    async def run_blocking(call: Callable[[], T], discard: Callable[[T], None]) -> T:
+    async def run_blocking(call: Callable[[], T], discard: Discard[T] = lambda _: None) -> T:
         """Run the call on the event loop, after the simulated delay."""
         del discard  # a cancelled call never runs, so there is no result to discard
         await asyncio.sleep(SYNC_SECONDS)
@@ -49,16 +48,15 @@ class VirtualDiskThread(DiskThread):
         """Schedule the job after all earlier ones."""
 
         def perform() -> None:
-            result: object = None
-            error: BaseException | None = None
             try:
                 result = work()
-            except BaseException as failure:  # noqa: BLE001 - the node handles it
-                error = failure
-            done(result, error)
+            except BaseException as error:  # noqa: BLE001 - the node handles it
+                done(None, error)
+            else:
+                done(result, None)
 
         self._free_at = max(self._clock.time(), self._free_at) + SYNC_SECONDS
-        self._last = self._clock.call_at(self._free_at, perform)
+        self._clock.call_at(self._free_at, perform)
 
     async def close(self, timeout: float) -> None:
         """Wait for the scheduled jobs, then close the store."""

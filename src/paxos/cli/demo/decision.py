@@ -15,13 +15,14 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from paxos.cli.demo.processes import POLL_INTERVAL, Demo, DemoCheck, free_addresses, until
+from paxos.cli.demo.processes import POLL_INTERVAL, Demo, DemoCheck, until
 from paxos.cli.output import Output, json_value
 from paxos.errors import FaultError, MisuseError
 from paxos.messages import NO_PROPOSAL, NOTHING_ACCEPTED, ProposalID
 from paxos.node import DurableState
 from paxos.quorum import Quorums
 from paxos.runtime import Cluster, client, inspect_store, protocol
+from paxos.runtime._net.listen import free_addresses
 from paxos.runtime.protocol import text
 
 MIN_NODES, MAX_NODES = 3, 9

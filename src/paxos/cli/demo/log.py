@@ -15,12 +15,13 @@ from pathlib import Path
 from typing import Any
 
 from paxos.cli.client import change_members
-from paxos.cli.demo.processes import TIMEOUT, Demo, DemoCheck, free_addresses, until
+from paxos.cli.demo.processes import TIMEOUT, Demo, DemoCheck, until
 from paxos.cli.key_values import PAGE_KEYS, KeyValues
 from paxos.cli.output import Output
 from paxos.errors import FaultError, MisuseError
 from paxos.quorum import Quorums
 from paxos.runtime import Cluster, LogClient, UnknownOutcomeError, create_store
+from paxos.runtime._net.listen import free_addresses
 from paxos.runtime._net.log_protocol import LogStatus
 
 INITIAL_MEMBERS = ("A", "B", "C")

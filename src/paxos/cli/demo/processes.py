@@ -5,12 +5,11 @@ from __future__ import annotations
 import asyncio
 import random
 import signal
-import socket
 import sys
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Generic, TypeVar, cast
@@ -21,7 +20,6 @@ from paxos.cli.output import Output
 from paxos.cli.status import status_of
 from paxos.errors import FaultError
 from paxos.runtime import (
-    Address,
     Cluster,
     RefusedError,
     UnreachableError,
@@ -94,15 +92,6 @@ class NodeProcess:
         if self.is_running:
             self._process.send_signal(signum)
         return await self._process.wait()
-
-
-def free_addresses(count: int) -> list[Address]:
-    """Return distinct loopback addresses whose ports were free a moment ago."""
-    with ExitStack() as stack:
-        sockets = [stack.enter_context(socket.socket()) for _ in range(count)]
-        for sock in sockets:
-            sock.bind(("127.0.0.1", 0))
-        return [Address("127.0.0.1", sock.getsockname()[1]) for sock in sockets]
 
 
 async def until(holds: Callable[[], bool]) -> None:

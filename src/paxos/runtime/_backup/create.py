@@ -138,11 +138,8 @@ async def _fetch(
 
 def _chunks(client: LogClient, first: SnapshotPart, reader: int, below: int) -> Iterator[bytes]:
     """Return an iterator over a snapshot, for use outside the client's event loop thread."""
-    loop, expected, digest = (
-        asyncio.get_running_loop(),
-        decode_description(first.description),
-        Digest(),
-    )
+    loop = asyncio.get_running_loop()
+    expected, digest = decode_description(first.description), Digest()
 
     def chunks() -> Iterator[bytes]:
         part = first

@@ -100,7 +100,8 @@ class BackupChunks:
     def __iter__(self) -> Iterator[bytes]:
         with self._path.open("rb") as file:
             file.seek(len(_HEAD))
-            yield from _pieces(file, self._size)
+            for start in range(0, self._size, CHUNK_BYTES):
+                yield file.read(min(CHUNK_BYTES, self._size - start))
 
 
 def without_sessions(snapshot: Iterable[bytes]) -> Iterator[bytes]:
@@ -201,9 +202,7 @@ def on_disk(file: File, near: Path) -> Generator[Path]:
         yield path
         return
     try:
-        parent = next(
-            path_above for path_above in (near, *near.absolute().parents) if path_above.is_dir()
-        )
+        parent = next(filter(Path.is_dir, (near, *near.absolute().parents)))
         with scratch_dir(parent) as scratch:
             with (scratch / "backup").open("xb") as copy:
                 read_backup(file, copy_to=copy)
@@ -282,12 +281,6 @@ def _read(path: object, file: IO[bytes], copy: IO[bytes] | None) -> LogBackup:
             f"{path} is damaged: its state does not match its digest. Use another backup"
         )
     return about
-
-
-def _pieces(file: IO[bytes], size: int) -> Iterator[bytes]:
-    while size > 0 and (piece := file.read(min(size, CHUNK_BYTES))):
-        size -= len(piece)
-        yield piece
 
 
 def _check_replaceable(path: Path) -> None:

@@ -18,7 +18,7 @@ from pathlib import Path
 from ssl import SSLContext, SSLError
 from typing import Final
 
-from msgspec.msgpack import Decoder, Encoder
+from msgspec.msgpack import Encoder
 
 from paxos import durable
 from paxos.durable.disk import Directory, real_disk
@@ -28,13 +28,12 @@ from paxos.engine.bootstrap import Answer, Bootstrapper, BootstrapPlan, Bootstra
 from paxos.errors import MisuseError, PaxosError
 from paxos.log.entries import Configurations, Member
 from paxos.runtime._bootstrap.from_backup import begin_restored
-from paxos.runtime._bootstrap.protocol import BootstrapServer, SilentError, ask
+from paxos.runtime._bootstrap.protocol import BootstrapServer, SilentError, ask, decode_record
 from paxos.runtime._data_dir.create import create_store
 from paxos.runtime._driver.disk_thread import DiskThread
 from paxos.runtime._net.log_once import log_once
 from paxos.runtime.cluster_file import Cluster
 from paxos.runtime.log_client import LogClient
-from paxos.runtime.protocol import decoded
 from paxos.runtime.tls import TLS
 from paxos.state_machine.application import StateMachine
 from paxos.state_machine.replica import Make
@@ -56,7 +55,6 @@ log = logging.getLogger("paxos.runtime")
 
 
 _encode = Encoder().encode
-_records: Decoder[BootstrapRecord] = Decoder(BootstrapRecord)
 
 
 def data_dir_of(cluster: Cluster, node_id: str, beside: Path) -> Path:
@@ -99,10 +97,8 @@ def prepare(
 
 def is_unused(data_dir: Path, disk: durable.Disk | None = None) -> bool:
     """Return whether a directory is missing, or holds neither a log nor a bootstrap record."""
-    names = _names(data_dir, disk)
-    return not names - {BOOTSTRAP_DIR} and durable.STATE_FILE not in _names(
-        data_dir / BOOTSTRAP_DIR, disk
-    )
+    names, prepared = _names(data_dir, disk), _names(data_dir / BOOTSTRAP_DIR, disk)
+    return names <= {BOOTSTRAP_DIR} and durable.STATE_FILE not in prepared
 
 
 def check_unused(data_dir: Path, disk: durable.Disk | None = None) -> None:
@@ -128,11 +124,8 @@ def _open(
     owner = durable.inspect(data_dir, disk=disk).owner
     if owner is not None and owner.node_id != node_id:
         raise MisuseError(f"{data_dir} belongs to node {owner.node_id}, not {node_id}")
-    prepared_for = durable.inspect(data_dir / BOOTSTRAP_DIR, disk=disk).owner
-    if prepared_for is not None and (prepared_for.cluster, prepared_for.node_id) != (
-        cluster.name,
-        node_id,
-    ):
+    owner = durable.inspect(data_dir / BOOTSTRAP_DIR, disk=disk).owner
+    if owner is not None and (owner.cluster, owner.node_id) != (cluster.name, node_id):
         forget_unjoined(data_dir, disk)
     names, prepared = _names(data_dir, disk), _names(data_dir / BOOTSTRAP_DIR, disk)
     is_bootstrapping = durable.STATE_FILE in prepared  # a crash may leave parts of a restored log
@@ -159,7 +152,7 @@ def inspect_bootstrap(data_dir: Path, disk: durable.Disk | None = None) -> Boots
     if durable.STATE_FILE in _names(data_dir, disk):
         return None
     state = durable.inspect(data_dir / BOOTSTRAP_DIR, disk=disk).state
-    return None if state is None else decoded(_records, state)
+    return None if state is None else decode_record(state)
 
 
 def pending_bootstrap(data_dir: Path, disk: durable.Disk | None = None) -> BootstrapRecord | None:
@@ -177,10 +170,8 @@ def forget_unjoined(data_dir: Path, disk: durable.Disk | None = None) -> None:
     """
     record = inspect_bootstrap(data_dir, disk)
     if record is not None and _is_free(record):
-        with durable.open(
-            data_dir / BOOTSTRAP_DIR, disk=disk
-        ) as store:  # it may have joined meanwhile
-            if _is_free(decoded(_records, store.state)):
+        with durable.open(data_dir / BOOTSTRAP_DIR, disk=disk) as store:
+            if _is_free(decode_record(store.state)):  # it may have joined before we got the lock
                 _remove_record(data_dir, disk)
 
 
@@ -285,26 +276,24 @@ async def bootstrap_log(
     """
     tls = tls or cluster.load_tls(cluster.require(node_id))
     if node_id in cluster.joining:
-        if await worker.run_blocking(partial(_has_no_log, data_dir, disk), lambda _: None):
+        if await worker.run_blocking(partial(_has_no_log, data_dir, disk)):
             is_bootstrapped = await require_unknown(cluster, node_id)
             join = partial(_join, cluster, node_id, data_dir, disk, is_bootstrapped=is_bootstrapped)
-            await worker.run_blocking(join, lambda _: None)
+            await worker.run_blocking(join)
         return
     store = await worker.run_blocking(partial(_open, cluster, node_id, data_dir, disk), _close)
     if store is None:
         return
-    try:
-        bootstrapper = Bootstrapper(decoded(_records, store.state), cluster.founding)
+    with store:
+        bootstrapper = Bootstrapper(decode_record(store.state), cluster.founding)
         await _agree(bootstrapper, cluster, tls, partial(_save, store, worker))
         plan = bootstrapper.record.plan
         assert plan is not None  # noqa: S101 - it votes in one
         members = ", ".join(member.node_id for member in plan.configuration.members)
         log.warning("%s: bootstrapping a new cluster with the initial members %s", node_id, members)
         create = partial(_create_log, cluster, bootstrapper.record, plan, data_dir, make, disk)
-        await worker.run_blocking(create, lambda _: None)
-    finally:
-        store.close()
-    await worker.run_blocking(partial(_discard_record, data_dir, disk), lambda _: None)
+        await worker.run_blocking(create)
+    await worker.run_blocking(partial(_discard_record, data_dir, disk))
 
 
 def _close(store: durable.Store | None) -> None:
@@ -313,7 +302,7 @@ def _close(store: durable.Store | None) -> None:
 
 
 async def _save(store: durable.Store, worker: type[DiskThread], record: BootstrapRecord) -> None:
-    await worker.run_blocking(partial(store.save, _encode(record)), lambda _: None)
+    await worker.run_blocking(partial(store.save, _encode(record)))
 
 
 async def _agree(
@@ -404,8 +393,7 @@ async def require_unknown(cluster: Cluster, node_id: str) -> bool:
             _check_not_awaited(answer, cluster, node_id)
         if isinstance(answer, BaseException) and not isinstance(answer, SilentError):
             raise answer
-    voters = [peer for peer in answers if isinstance(peer, Voter)]
-    lists = [(peer.node_id, dict(peer.members)) for peer in voters]
+    lists = [(peer.node_id, dict(peer.members)) for peer in answers if isinstance(peer, Voter)]
     return any(other in members and node_id not in members for other, members in lists)
 
 
@@ -427,10 +415,8 @@ def _check_not_awaited(record: BootstrapRecord, cluster: Cluster, node_id: str) 
             f"{record.node_id} is bootstrapping without `paxos init`. Start this node in the same "
             f"way: paxos node --node {node_id}"
         )
-    plan = record.plan
-    if node_id in record.initial_members or (
-        plan is not None and plan.disk_of(node_id) is not None
-    ):
+    is_in_plan = record.plan is not None and record.plan.disk_of(node_id) is not None
+    if is_in_plan or node_id in record.initial_members:
         raise MisuseError(
             f"{record.node_id} expects {node_id} to be an initial member: remove joins = true from "
             f"[nodes.{node_id}] in the cluster.toml of {node_id}, or add it to all other files"

@@ -52,31 +52,25 @@ def begin_restored(
         # The thread of an earlier, cancelled start may still be building the log.
         if not opened.lock():
             raise LockedError(data_dir, "another start of this node is still in progress")
-        if not (data_dir / STATE_FILE).exists():
-            _build(data_dir, bootstrap_dir, owner, plan, cluster, make)
-
-
-def _build(
-    data_dir: Path, bootstrap_dir: Path, owner: Owner, plan: BootstrapPlan, cluster: Cluster,
-    make: Make[StateMachine],
-) -> None:  # fmt: skip
-    unfinished, backup = bootstrap_dir / UNFINISHED, bootstrap_dir / BACKUP
-    if unfinished.exists():
+        if (data_dir / STATE_FILE).exists():
+            return
+        unfinished, backup = bootstrap_dir / UNFINISHED, bootstrap_dir / BACKUP
+        if unfinished.exists():
+            shutil.rmtree(unfinished)
+        first = Configurations.fixed(plan.configuration)
+        window, secret = cluster.log_limits.window, token_bytes(SECRET_BYTES)
+        create_log_store(unfinished, owner, first, window=window, secret=secret)
+        with open_log_store(unfinished) as store:
+            _load(store, backup, plan, make)
+        gc.collect()  # free the machine's reference cycles before the node loads the same state
+        for file in unfinished.iterdir():
+            if file.name not in {STATE_FILE, LOCK_FILE}:
+                file.replace(data_dir / file.name)
+        sync_directory(data_dir)
+        (unfinished / STATE_FILE).replace(data_dir / STATE_FILE)
+        sync_directory(data_dir)
         shutil.rmtree(unfinished)
-    first = Configurations.fixed(plan.configuration)
-    window, secret = cluster.log_limits.window, token_bytes(SECRET_BYTES)
-    create_log_store(unfinished, owner, first, window=window, secret=secret)
-    with open_log_store(unfinished) as store:
-        _load(store, backup, plan, make)
-    gc.collect()  # free the machine's reference cycles before the node loads the same state again
-    for file in unfinished.iterdir():
-        if file.name not in {STATE_FILE, LOCK_FILE}:
-            file.replace(data_dir / file.name)
-    sync_directory(data_dir)
-    (unfinished / STATE_FILE).replace(data_dir / STATE_FILE)
-    sync_directory(data_dir)
-    shutil.rmtree(unfinished)
-    backup.unlink()
+        backup.unlink()
 
 
 def _load(store: LogStore, backup: Path, plan: BootstrapPlan, make: Make[StateMachine]) -> None:

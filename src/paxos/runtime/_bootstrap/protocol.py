@@ -13,8 +13,6 @@ from collections.abc import AsyncGenerator, Callable
 from contextlib import asynccontextmanager
 from typing import Final, TypeAlias
 
-from msgspec.msgpack import Decoder
-
 from paxos.codec.decision import Number, Wire
 from paxos.engine import rpc
 from paxos.engine.bootstrap import Answer, BootstrapRecord, Voter
@@ -32,7 +30,7 @@ from paxos.runtime._net.listen import (
     warn_if_open,
 )
 from paxos.runtime.cluster_file import Address, Cluster
-from paxos.runtime.protocol import OtherProtocolError, Refused, decoded, encode, read_frame
+from paxos.runtime.protocol import OtherProtocolError, Refused, decoder, encode, read_frame
 from paxos.runtime.tls import TLS
 
 ANSWER_TIMEOUT = 3.0
@@ -50,8 +48,8 @@ class AskForRecord(Wire, tag="card", frozen=True):
 
 Call: TypeAlias = rpc.LogCall | AskForRecord
 
-_calls: Decoder[Call] = Decoder(Call)
-_records: Decoder[BootstrapRecord] = Decoder(BootstrapRecord)
+_decode_call: Callable[[bytes], Call] = decoder(Call)
+decode_record: Callable[[bytes], BootstrapRecord] = decoder(BootstrapRecord)
 
 
 class SilentError(FaultError):
@@ -89,7 +87,7 @@ async def _ask(
             return Voter(node_id, tuple((name, disk) for name, disk, _ in members))
         case rpc.Declined():  # it is bootstrapping
             writer.write(encode(AskForRecord(2)))
-            return decoded(_records, await read_frame(reader, ANSWER_BYTES))
+            return decode_record(await read_frame(reader, ANSWER_BYTES))
         case Refused(reason):
             raise SilentError(f"the peer rejected this node: {reason}")
         case _:
@@ -156,7 +154,7 @@ class BootstrapServer:
             return
         while True:
             body = await read_frame(reader, self._cluster.value_bytes + wire.CALL_OVERHEAD)
-            writer.write(encode(self._reply_to(decoded(_calls, body))))
+            writer.write(encode(self._reply_to(_decode_call(body))))
             await writer.drain()
 
     def _reply_to(self, call: Call) -> BootstrapRecord | rpc.LogReply:

@@ -58,30 +58,23 @@ def restore(
             initial member.
         StorageError: The disk failed.
     """
-    with on_disk(file, near=Path(data_dir)) as path:
-        return _restore(path, cluster, node_id, Path(data_dir), clock)
-
-
-def _restore(
-    file: Path, cluster: Cluster, node_id: str, data_dir: Path, clock: Callable[[], float]
-) -> LogBackup:
-    about = read_backup(file)
-    _check_new_cluster(about, cluster, node_id)
-    forget_unjoined(data_dir)
-    check_unused(data_dir)
+    data_dir = Path(data_dir)
     bootstrap_dir = data_dir.absolute() / BOOTSTRAP_DIR
-    missing = [
-        directory for directory in (bootstrap_dir, *bootstrap_dir.parents) if not directory.exists()
-    ]
-    try:
-        bootstrap_dir.mkdir(parents=True, exist_ok=True)
-        _copy(file, bootstrap_dir / BACKUP)
-    except OSError as error:
-        raise MisuseError(f"cannot create {data_dir}: {error.strerror}") from error
-    for directory in missing:
-        Directory.make(real_disk(), directory)  # syncs its name
-    first_slot = max(about.chosen_below + 1, int(clock()) * SLOTS_A_SECOND)
-    prepare(cluster, node_id, data_dir, state=about.id, first_slot=first_slot)
+    with on_disk(file, near=data_dir) as path:
+        about = read_backup(path)
+        _check_new_cluster(about, cluster, node_id)
+        forget_unjoined(data_dir)
+        check_unused(data_dir)
+        missing = [it for it in (bootstrap_dir, *bootstrap_dir.parents) if not it.exists()]
+        try:
+            bootstrap_dir.mkdir(parents=True, exist_ok=True)
+            _copy(path, bootstrap_dir / BACKUP)
+        except OSError as error:
+            raise MisuseError(f"cannot create {data_dir}: {error.strerror}") from error
+        for directory in missing:
+            Directory.make(real_disk(), directory)  # syncs its name
+        first_slot = max(about.chosen_below + 1, int(clock()) * SLOTS_A_SECOND)
+        prepare(cluster, node_id, data_dir, state=about.id, first_slot=first_slot)
     return about
 
 

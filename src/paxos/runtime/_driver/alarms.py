@@ -85,8 +85,7 @@ class EarlyWarnings:
         """
         previous, self._cpu_time = self._cpu_time, thread_time()
         cpu_used = self._cpu_time - previous
-        is_stalled = late >= self.window / 2 and cpu_used <= late / 2
-        if not is_stalled:
+        if late < self.window / 2 or cpu_used > late / 2:
             return
         if self._late_wakes.is_new(now):
             log.warning(
@@ -107,9 +106,7 @@ class EarlyWarnings:
         is_low = False
         while True:
             with suppress(RuntimeError):  # the thread limit is reached: retry later
-                free, wanted = await disk.run_blocking(
-                    lambda: space_of(disk.data_dir), lambda _: None
-                )
+                free, wanted = await disk.run_blocking(lambda: space_of(disk.data_dir))
                 if free < wanted and not is_low:
                     log.warning(
                         "%s: its disk is nearly full: %d MB are free, and the node may need %d "

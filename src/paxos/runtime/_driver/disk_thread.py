@@ -35,6 +35,9 @@ SLOW = 0.02
 TIMEOUT = 3.0
 """Seconds to wait for a cancelled call before abandoning it."""
 
+Discard: TypeAlias = Callable[[R], None]
+"""Releases the result of a call that finishes after its caller was cancelled."""
+
 WhenDone: TypeAlias = Callable[[Any, BaseException | None], object]
 """Receives the result or the error of a task."""
 
@@ -153,8 +156,8 @@ class DiskThread:
             self._seen, self._spent = 0, 0.0
 
     @staticmethod
-    async def run_blocking(call: Callable[[], R], discard: Callable[[R], None]) -> R:
-        """Return the result of a call that needs its own thread. See `off_the_loop`."""
+    async def run_blocking(call: Callable[[], R], discard: Discard[R] = lambda _: None) -> R:
+        """Run a blocking call on its own thread, and return its result. See `off_the_loop`."""
         return await off_the_loop(call, discard)
 
     async def close(self, timeout: float) -> None:
@@ -269,7 +272,7 @@ async def run_to_completion(cleanup: Awaitable[object]) -> None:
         raise
 
 
-async def off_the_loop(call: Callable[[], R], discard: Callable[[R], None]) -> R:
+async def off_the_loop(call: Callable[[], R], discard: Discard[R] = lambda _: None) -> R:
     """Run a call that may hang on a daemon thread, and return its result.
 
     If the wait is cancelled, `discard` receives the late result, also on a thread. Cancellation
@@ -288,7 +291,7 @@ async def off_the_loop(call: Callable[[], R], discard: Callable[[R], None]) -> R
 class _Call(Generic[R]):
     """A call that runs on its own thread."""
 
-    def __init__(self, call: Callable[[], R], discard: Callable[[R], None]) -> None:
+    def __init__(self, call: Callable[[], R], discard: Discard[R]) -> None:
         self._call, self._discard = call, discard
         self._loop = asyncio.get_running_loop()
         self.done: asyncio.Future[R] = self._loop.create_future()

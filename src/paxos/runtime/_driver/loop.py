@@ -76,11 +76,6 @@ class Served(Service[Any, D], Protocol[D]):
         """Whether the node can stop without waiting for a leadership transfer."""
         ...
 
-    @property
-    def deadline(self) -> float | None:
-        """When the service needs its next tick, in seconds, or None."""
-        ...
-
 
 class AsyncioWorld(World[D], Generic[D, E]):
     """Runs one node. Belongs to one event loop."""
@@ -358,7 +353,7 @@ class AsyncioWorld(World[D], Generic[D, E]):
 
     async def _restore(self, job: Restore[Any]) -> None:
         try:
-            result = await self.disk.run_blocking(job.perform, lambda _: None)
+            result = await self.disk.run_blocking(job.perform)
         except Exception as error:  # noqa: BLE001 - the service handles it
             self._worked(job, None, error)
         else:

@@ -173,9 +173,7 @@ class _DiskSize:
 
     async def _refresh(self) -> None:
         try:
-            size, _, free = await off_the_loop(
-                lambda: shutil.disk_usage(self._data_dir), lambda _: None
-            )
+            size, _, free = await off_the_loop(lambda: shutil.disk_usage(self._data_dir))
         except OSError:
             self.usage = None
         else:

@@ -10,7 +10,7 @@ import socket
 import ssl
 import time
 from collections.abc import Callable, Collection, Iterator
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from functools import partial
 from ipaddress import IPv6Address
 from weakref import WeakKeyDictionary
@@ -82,6 +82,15 @@ class AddressTakenError(MisuseError):
     """Another process is already listening on this node's address."""
 
 
+def free_addresses(count: int) -> list[Address]:
+    """Return distinct loopback addresses whose ports were free a moment ago."""
+    with ExitStack() as stack:
+        sockets = [stack.enter_context(socket.socket()) for _ in range(count)]
+        for sock in sockets:
+            sock.bind(("127.0.0.1", 0))
+        return [Address("127.0.0.1", sock.getsockname()[1]) for sock in sockets]
+
+
 def connection_limit(cluster: Cluster) -> int:
     """Return the connection limit, leaving file descriptors for the disk and outgoing links."""
     descriptors = os.sysconf("SC_OPEN_MAX")  # -1 if there is no limit
@@ -150,10 +159,8 @@ class Refusals:
             self._suppressed += 1
             return
         self._named.add(who)
-        more, self._suppressed = (
-            f" ({self._suppressed} more were refused earlier)" if self._suppressed else "",
-            0,
-        )
+        more = f" ({self._suppressed} more were refused earlier)" if self._suppressed else ""
+        self._suppressed = 0
         log.warning("%s refuses %s: %s%s", self._node_id, who, reason, more)
 
 

@@ -9,17 +9,16 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Callable
-from functools import partial
 from typing import Final, Self, TypeAlias
 
-from msgspec.msgpack import Decoder, Encoder
+from msgspec.msgpack import Encoder
 from msgspec.structs import astuple
 
 from paxos.codec.decision import Name, Number, Wire
 from paxos.codec.log import MAX_MEMBERS, MAX_MESSAGE_BYTES
 from paxos.engine import rpc
 from paxos.runtime import protocol
-from paxos.runtime.protocol import Refused, decoded, frame
+from paxos.runtime.protocol import Refused, decoder, frame
 from paxos.state_machine.sessions import REQUEST_OVERHEAD, SessionLimits
 
 ENVELOPE: Final = b"\0"
@@ -97,10 +96,6 @@ class LogGuestHandshake(Wire, tag="log guest", frozen=True):
 LogHandshake: TypeAlias = LogPeerHandshake | LogClientHandshake | LogGuestHandshake
 
 _encode = Encoder().encode
-_handshakes: Decoder[LogHandshake] = Decoder(LogHandshake)
-_calls: Decoder[rpc.LogCall] = Decoder(rpc.LogCall)
-_replies: Decoder[rpc.LogReply | Refused] = Decoder(rpc.LogReply | Refused)
-_parts: Decoder[rpc.Part] = Decoder(rpc.Part)
 
 HANDSHAKE_BYTES = protocol.HANDSHAKE_BYTES
 Frames = protocol.Frames
@@ -115,7 +110,7 @@ def encode_part(part: rpc.Part) -> bytes:
 
 
 # Each decodes the body of a frame, and raises only `MalformedError`.
-decode_handshake: Callable[[bytes], LogHandshake] = partial(decoded, _handshakes)
-decode_call: Callable[[bytes], rpc.LogCall] = partial(decoded, _calls)
-decode_reply: Callable[[bytes], rpc.LogReply | Refused] = partial(decoded, _replies)
-decode_part: Callable[[bytes], rpc.Part] = partial(decoded, _parts)
+decode_handshake: Callable[[bytes], LogHandshake] = decoder(LogHandshake)
+decode_call: Callable[[bytes], rpc.LogCall] = decoder(rpc.LogCall)
+decode_reply: Callable[[bytes], rpc.LogReply | Refused] = decoder(rpc.LogReply | Refused)
+decode_part: Callable[[bytes], rpc.Part] = decoder(rpc.Part)
