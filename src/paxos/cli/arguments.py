@@ -92,7 +92,7 @@ class Command(argparse.ArgumentParser):
         if self.takes_program and not options.program:
             self.error("put the command to run after --, as in NAME -- ./report.sh")
         if unknown:
-            self.error(f"unknown: {' '.join(unknown)}")
+            self.error(f"unknown arguments: {' '.join(unknown)}")
         if getattr(options, "json", False) + files_on_stdout(options) > 1:
             self.error("standard output can carry only one file, or the --json result: name a file")
         return options, unknown
@@ -166,7 +166,9 @@ def file_name(argument: str) -> Path:
     if not argument:
         raise argparse.ArgumentTypeError("the name is empty")
     if argument == "-":
-        raise argparse.ArgumentTypeError("this cannot be a standard stream: name a path, or ./-")
+        raise argparse.ArgumentTypeError(
+            "- (a standard stream) is not allowed here: name a path, or ./-"
+        )
     return Path(argument)
 
 
@@ -526,7 +528,9 @@ def _add_check(commands: Any) -> None:
     check = _command(commands, "check", "check:check", text, "history.jsonl --model register")
     text = "the history, as JSON lines; - is standard input"
     check.add_argument("history", type=file_to_read, metavar="FILE", help=text)
-    text = "what the clients used: a register, keys and values, a counter or a queue"
+    text = (
+        "the data type that the clients used: a register, a key-value store, a counter or a queue"
+    )
     models = "register", "kv", "counter", "queue"
     check.add_argument("--model", required=True, choices=models, help=text)
     _add_number(check, "--states", 1, "stop the search for a key after N configurations")

@@ -67,7 +67,7 @@ async def _declared_type(cluster: ObjectCluster, name: str) -> str:
 
 
 class Untyped(Shared):
-    """An object of which only the name and the text of the declared type are known."""
+    """A shared object for which only the name and the declared type, as text, are known."""
 
     def __init__(self, cluster: ObjectCluster, name: str, kind: str) -> None:
         super().__init__(cluster, name)

@@ -20,7 +20,7 @@ from paxos.runtime.tls import TLSFiles
 
 _SCHEME = re.compile(r"\s*[\w+-]+://")
 _URL = re.compile(r"paxos://([^/?#]+)/([^/?#]+)/?(?:\?([^#]*))?", re.IGNORECASE)
-"""`urlsplit` rejects a list of IPv6 addresses, so URLs are split here."""
+"""The syntax of a cluster URL. `urlsplit` cannot be used: it rejects lists of IPv6 addresses."""
 
 _TLS_PARAMETERS = "cacert", "cert", "key"
 

@@ -51,9 +51,9 @@ DEFAULT_TIMEOUT = 10.0
 """The default timeout of a call, in seconds."""
 
 SILENCE_TIMEOUTS = 2.5
-"""Election timeouts without a reply before the client tries another node.
+"""How many election timeouts the client waits for a reply before it tries another node.
 
-By then, a leader that hangs has been replaced.
+By then, a hung leader has been replaced.
 """
 
 POLL_INTERVAL = 0.1
@@ -62,7 +62,7 @@ POLL_INTERVAL = 0.1
 POLL_FALLBACK_PERIOD = 30.0
 """Seconds after which a client that fell back to polling tries a long poll again."""
 
-NO_REASON = "it gave no reason, so check its log"
+NO_REASON = "the node gave no reason, so check its log"
 
 log = logging.getLogger("paxos.runtime")
 
@@ -416,9 +416,10 @@ class LogClient:
     # One operation.
 
     async def _check_release(self, payload: bytes, timeout: float) -> float:
-        """Send no large call to a node of an earlier release, which would close the connection.
+        """Refuse a large call if the node runs an earlier release, which would just disconnect.
 
-        Other nodes refuse it on behalf of their peers. Returns the rest of the timeout.
+        Newer nodes refuse such a call on behalf of their older peers. Returns the remaining
+        timeout.
         """
         if len(payload) <= self._cluster.older_value_bytes + REQUEST_OVERHEAD:
             return timeout
@@ -438,7 +439,7 @@ class LogClient:
         try:
             wire.decode_call(wire.encode(call)[protocol.FRAME.size :])
         except MalformedError as error:
-            raise MisuseError(f"no node can read {call}: {error}") from error
+            raise MisuseError(f"cannot encode the request {call}: {error}") from error
         await self._execute(PendingOperation(call, changes=changes), timeout)
 
     def _read(self, call: rpc.LogCall, timeout: float) -> Awaitable[rpc.LogReply]:

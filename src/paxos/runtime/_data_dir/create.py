@@ -121,7 +121,7 @@ def open_store(data_dir: Path, cluster: Cluster) -> durable.Store:
         cluster.require(owner.node_id)
         if is_of_a_log(store.state):
             raise MisuseError(
-                f'{data_dir} belongs to a node of a log: write mode = "log" in cluster.toml'
+                f'{data_dir} belongs to a log node: write mode = "log" in cluster.toml'
             )
         _check_capacity(store, data_dir, cluster)
     except MisuseError:

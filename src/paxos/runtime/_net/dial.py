@@ -57,7 +57,7 @@ _lookups: dict[Address, Future[Sequence[AddressInfo]]] = {}
 """DNS lookups in progress. Tasks that resolve the same name share one lookup."""
 
 _creating = _thread.RLock()
-"""Keeps a fork from happening between the creation of a socket and its entry in `_sockets`.
+"""Prevents a fork between creating a socket and adding it to `_sockets`.
 
 gevent does not patch this kind of lock, so it works between native threads.
 """

@@ -110,14 +110,17 @@ class Connections:
             task.cancel()
 
     def cut_off_clients(self) -> None:
-        """Make the clients try another node. Another thread calls it while the loop is blocked."""
+        """Disconnect all clients. Called from another thread while the event loop is blocked."""
         for client in self._open:
             if client.peer is None and client.transport is not None:
                 with suppress(OSError, AttributeError):  # an in-process client has no socket
                     number = client.transport.get_extra_info("socket").fileno()
                     with socket.fromfd(number, socket.AF_INET, socket.SOCK_STREAM) as duplicate:
                         duplicate.shutdown(socket.SHUT_RDWR)
-        log.warning("%s: a sync hangs and blocks the node; disconnected its clients", self.name)
+        log.warning(
+            "%s: a hung disk sync is blocking this node, so its clients were disconnected",
+            self.name,
+        )
 
     @property
     def _is_full(self) -> bool:
