@@ -52,26 +52,13 @@ def create_store(
         StorageError: The directory is already in use, or cannot be written.
     """
     data_dir = Path(data_dir)
-    if cluster.is_log:
-        return _create_log_store(cluster, node_id, data_dir, draw(), draw_secret(), disk)
     owner = durable.Owner(cluster.name, cluster.require(node_id), draw())
-    initial = encode_state(DurableState())
-    durable.init(data_dir, owner, initial=initial, slot_bytes=cluster.slot_bytes, disk=disk)
-    return owner
-
-
-def _create_log_store(
-    cluster: Cluster,
-    node_id: str,
-    data_dir: Path,
-    incarnation: str,
-    secret: bytes,
-    disk: durable.Disk | None,
-) -> durable.Owner:
-    owner = durable.Owner(cluster.name, cluster.require(node_id), incarnation)
-    configurations = Configurations.fixed(cluster.founding)
-    window = cluster.log_limits.window
-    create_log_store(data_dir, owner, configurations, window=window, secret=secret, disk=disk)
+    if cluster.is_log:
+        members, window = Configurations.fixed(cluster.founding), cluster.log_limits.window
+        create_log_store(data_dir, owner, members, window=window, secret=draw_secret(), disk=disk)
+    else:
+        initial = encode_state(DurableState())
+        durable.init(data_dir, owner, initial=initial, slot_bytes=cluster.slot_bytes, disk=disk)
     return owner
 
 

@@ -187,11 +187,7 @@ class Connections:
         idle.refuse(TOO_MANY)
 
     def _from_peer(self, node_id: str) -> list[Connection]:
-        return [
-            connection
-            for connection in self._open
-            if connection.peer and connection.peer.node_id == node_id
-        ]
+        return [it for it in self._open if it.peer and it.peer.node_id == node_id]
 
     def encode(self, reply: rpc.LogReply | decision_service.Reply) -> bytes:
         """Encode a reply as a frame. Add the address if it names another node."""
