@@ -199,6 +199,6 @@ async def freeze_the_leader(cluster, root):
             started = time.monotonic()
             await client.call(KeyValues.put.call("tea", "hot"))
             longest = max(longest, time.monotonic() - started)
-    assert "a sync hangs and blocks the node" in log.read_text()
+    assert "a hung disk sync is blocking this node" in log.read_text()
     assert " in sync (" in log.read_text()
     return name, longest

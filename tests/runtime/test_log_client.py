@@ -233,7 +233,7 @@ async def test_a_call_that_no_node_can_read_is_a_misuse_and_is_not_sent(
 ) -> None:
     async with log_of_three.client() as client:
         for wrong in (client.change_members([]), client.transfer_leadership("A" * 65)):
-            with pytest.raises(MisuseError, match="no node can read"):
+            with pytest.raises(MisuseError, match="cannot encode the request"):
                 await wrong
 
 

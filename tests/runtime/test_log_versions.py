@@ -76,7 +76,7 @@ async def test_a_rolling_upgrade(log_of_three: LogLoopback) -> None:
 async def test_a_member_that_is_away_may_have_old_code(log_of_three: LogLoopback) -> None:
     new = [serve_new(log_of_three, name) for name in "ABC"]
     async with new[0] as one, new[1] as other, log_of_three.client() as client:
-        await until_refusal(client, "on all nodes first: C is not connected")
+        await until_refusal(client, "first: C is not connected")
         assert [each.status().active_version for each in (one, other)] == [1, 1]
         async with new[2]:
             await until_active(client)
