@@ -23,7 +23,7 @@ def why_not_activate(version: int, members: Iterable[str], connected: Mapping[st
     lacking = [
         f"{name} is not connected"
         if supported is None
-        else f"{name} knows version {version_text(supported)}"
+        else f"{name} supports only version {version_text(supported)}"
         for name, supported in sorted(known.items())
         if supported is None or not knows(supported, version)
     ]
