@@ -268,6 +268,7 @@ class Narrator:
 def text_of_event(node_id: str, event: object) -> str:
     """Describe a node's event, in the wording that existing scenario files have recorded."""
     text = str(event).replace("stopped leading ballot", "leads no longer with ballot")
+    text = text.replace("election timeouts", "liveness windows")
     return f"{node_id} {'hears no leader' if text == 'has no leader' else text}"
 
 
