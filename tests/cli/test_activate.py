@@ -22,7 +22,7 @@ async def test_a_version_is_activated_if_all_nodes_support_it(
         assert await paxos("activate", "1", "--json") == 0
         assert told(capsys)["version"] == 1
         assert await paxos("activate", "2", "--json") == 1
-        assert "first: A supports only version 1" in told_error(capsys)
+        assert "on all nodes first: A knows version 1" in told_error(capsys)
         while await paxos("status", "--json") != 0:  # a slow machine loses its leader for a moment
             capsys.readouterr()
         status = told(capsys)["nodes"]["A"]

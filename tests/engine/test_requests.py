@@ -144,7 +144,7 @@ def test_no_client_activates_a_version_by_a_command():
 def test_a_version_is_activated_only_if_all_connected_nodes_know_it():
     node = Node()
     node.give(PeerConnected("B", 0))
-    assert "B supports only version 0" in node.call(AskToActivate(0, 1)).reason
+    assert "B knows version 0" in node.call(AskToActivate(0, 1)).reason
 
 
 def test_a_request_beyond_the_pending_limit_is_refused_as_overloaded():

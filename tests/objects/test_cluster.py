@@ -115,7 +115,7 @@ async def test_an_existing_log_activates_objects_once_all_nodes_support_them(
     monkeypatch.setattr(calling, "RETRY_DELAY", 0.01)
     async with three.serve("C"), joined(three, "AB", machine=Ledger, timeout=0.5) as (a, _):
         assert await a.call(Ledger.add.call("tea")) == 1
-        with pytest.raises(RefusedError, match=r"C supports only version 1$"):
+        with pytest.raises(RefusedError, match=r"C knows version 1$"):
             await a.counter("hits").add()
         assert await a.counter("hits").get() == 0
     async with joined(three, "ABC", machine=Ledger) as (a, _, c):

@@ -168,7 +168,7 @@ async def test_the_first_write_to_an_object_is_refused_while_a_node_runs_without
         async with three.serve("C") as plain_node:
             await until(lambda: plain_node.cluster_id)
             program.timeout = 0.3
-            with pytest.raises(RefusedError, match=r"C supports only version 1$"):
+            with pytest.raises(RefusedError, match=r"C knows version 1$"):
                 await program.counter("starts").add()
             assert plain_node.replica.machine.counts == {"tea": 1}
         program.timeout = 10

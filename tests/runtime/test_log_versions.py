@@ -62,7 +62,7 @@ async def test_a_rolling_upgrade(log_of_three: LogLoopback) -> None:
             await node.enter_async_context(log_of_three.serve(name))
         assert await client.call(Ledger.add.call("tea")) == 1
         for name, node in nodes.items():
-            await until_refusal(client, f"{name} supports only version 1")
+            await until_refusal(client, f"{name} knows version 1")
             await node.aclose()
             await node.enter_async_context(serve_new(log_of_three, name))
             with pytest.raises(UnknownCommandError):
@@ -76,7 +76,7 @@ async def test_a_rolling_upgrade(log_of_three: LogLoopback) -> None:
 async def test_a_member_that_is_away_may_have_old_code(log_of_three: LogLoopback) -> None:
     new = [serve_new(log_of_three, name) for name in "ABC"]
     async with new[0] as one, new[1] as other, log_of_three.client() as client:
-        await until_refusal(client, "first: C is not connected")
+        await until_refusal(client, "on all nodes first: C is not connected")
         assert [each.status().active_version for each in (one, other)] == [1, 1]
         async with new[2]:
             await until_active(client)
@@ -86,7 +86,7 @@ async def test_a_member_that_is_away_may_have_old_code(log_of_three: LogLoopback
 @in_event_loop
 async def test_a_version_that_nobody_knows_stops_nobody(log_of_one: LogLoopback) -> None:
     async with log_of_one.serving("A"), log_of_one.client() as client:
-        with pytest.raises(RefusedError, match=r"A supports only version 1$"):
+        with pytest.raises(RefusedError, match=r"A knows version 1$"):
             await client.activate_version(2)
         with pytest.raises(MisuseError, match="versions start at 1"):
             await client.activate_version(0)

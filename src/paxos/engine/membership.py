@@ -23,11 +23,11 @@ def why_not_activate(version: int, members: Iterable[str], connected: Mapping[st
     lacking = [
         f"{name} is not connected"
         if supported is None
-        else f"{name} supports only version {version_text(supported)}"
+        else f"{name} knows version {version_text(supported)}"
         for name, supported in sorted(known.items())
         if supported is None or not knows(supported, version)
     ]
-    reason = f"upgrade all nodes to code that supports version {version_text(version)} first: "
+    reason = f"start code that knows version {version_text(version)} on all nodes first: "
     return (reason + ", ".join(lacking))[:1000] if lacking else ""
 
 
