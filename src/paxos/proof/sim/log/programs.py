@@ -212,13 +212,14 @@ class Program:
     # Queue items.
 
     def drain(self, items: int) -> None:
-        """Work on this many items concurrently, to empty the queue at the end of a run.
+        """Work on the remaining items, to empty the queue at the end of a run.
 
-        The process switches to a long lease, because its network may stay unreliable.
+        The process's network may stay unreliable, and each call may break its connection. So it
+        switches to a long lease, and takes only three items at a time.
         """
         if not self._is_draining:
             self.holder, self._blocks, self._is_draining = Holder(DRAIN_LEASE, self._rng), [], True
-        for _ in range(len(self._blocks), items):
+        for _ in range(len(self._blocks), min(items, 3)):
             self.want("", NEVER)
 
     def _ask_for_item(self, block: LockedBlock) -> None:
