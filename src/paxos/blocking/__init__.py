@@ -127,12 +127,12 @@ class _Namespace(Blocking):
 
 
 class Transaction(_Namespace):
-    """The objects as one run of a transaction sees them. See `paxos.objects.Transaction`."""
+    """A transaction's view of the objects. See `paxos.objects.Transaction`."""
 
 
 @compatible
 class Calling(Blocking):
-    """The base class of `ObjectCluster`, with the calls of your own state machine."""
+    """The base class of `ObjectCluster`, with the methods that call your own state machine."""
 
     _async_class = client.Calling
 
@@ -276,7 +276,7 @@ def connect(
 ) -> ObjectCluster:
     """Connect to a cluster as a client, without running a node.
 
-    The arguments and errors are those of `paxos.objects.connect`. No signal handler is installed.
+    See `paxos.objects.connect` for the arguments and errors. No signal handler is installed.
 
     Returns:
         The open cluster. Use it in a `with` block, or call its `close` method when you are done.
@@ -298,7 +298,7 @@ def join(
 ) -> ObjectCluster:
     """Run a node on a background thread, and use the objects of its cluster.
 
-    The arguments and errors are those of `paxos.objects.join`. No signal handler is installed. On
+    See `paxos.objects.join` for the arguments and errors. No signal handler is installed. On
     the first start, this blocks until all initial members are running.
 
     Returns:

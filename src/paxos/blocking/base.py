@@ -27,7 +27,7 @@ class Blocking:
     _thread: Portal
 
     def __init_subclass__(cls) -> None:
-        """Complete each docstring that is the summary line of the asynchronous method's."""
+        """Replace one-line docstrings with the full text from the asynchronous methods."""
         super().__init_subclass__()
         for name, method in vars(cls).items():
             full = getattr(getattr(cls, "_async_class", None), name, None).__doc__ or ""
@@ -64,7 +64,7 @@ class Blocking:
     def _hold(
         self, make: Callable[..., Any], on_lost: object, *args: object, **options: object
     ) -> ThreadBlock[Any]:
-        """Return the block of a lock. `on_lost` gets a thread, so that it may call the cluster."""
+        """Wrap a lock's context manager. `on_lost` runs in a thread, so it can use the cluster."""
         if iscoroutinefunction(on_lost):
             raise MisuseError("`on_lost` runs in a thread here: define it without `async`")
         check_on_lost(on_lost)
@@ -72,7 +72,7 @@ class Blocking:
         return self._block(make(*args, on_lost=callback, **options))
 
     def _call(self, function: Callable[[], T]) -> T:
-        """Call a function in the event loop, because it is not thread-safe."""
+        """Run a function that is not thread-safe on the event loop's thread."""
 
         async def called() -> T:
             return function()
@@ -80,7 +80,7 @@ class Blocking:
         return self._thread.run(called())
 
     def _iterate(self, inner: AsyncGenerator[T, None]) -> Generator[T, None, None]:
-        """Yield what an asynchronous generator yields."""
+        """Iterate over an asynchronous generator from the calling thread."""
 
         async def following() -> T:
             return await anext(inner)
@@ -147,7 +147,7 @@ class Connected(Blocking):
     def close(self) -> None:
         """Close the cluster, and release the locks of this thread. This is idempotent.
 
-        Calls of other threads raise `ClosedError`. Another thread that is inside a `lock`, `lead`
+        Calls in other threads raise `ClosedError`. Another thread that is inside a `lock`, `lead`
         or `take` block keeps its lock and the connection until it leaves the block or the process
         exits. Its `HeldLock.check` raises.
         """

@@ -240,7 +240,7 @@ class Queue(Shared, Generic[V]):
     _async_class = containers.Queue
 
     def __init__(self, cluster: Calling, name: str, **options: Unpack[QueueOptions]) -> None:
-        """Refer to the queue with this name. The options apply to what this handle takes."""
+        """Refer to the queue with this name. The options apply only to this handle."""
         super().__init__(cluster, name)
         self._options = options
 
@@ -259,13 +259,13 @@ class Queue(Shared, Generic[V]):
         return self._block(self._inner.take(timeout=timeout))
 
     def take_with_attempt(self, *, timeout: Timeout = None) -> ThreadBlock[tuple[V, int]]:
-        """Like `take`, but the block gets the item and the number of this attempt, from 1."""
+        """Like `take`, but the block gets `(item, attempt)`. The first attempt is 1."""
         return self._block(self._inner.take_with_attempt(timeout=timeout))
 
     def stats(self, *, stale: bool = False) -> QueueStats:
-        """Return how many items are ready, delayed and in progress. `size` is the first."""
+        """Return how many items are ready, delayed and in progress."""
         return self._wait(self._inner.stats(stale=stale))
 
     def copy(self, *, stale: bool = False) -> list[V]:
-        """Return the ready items at one point in time, in order, without delayed or taken ones."""
+        """Return a snapshot of the ready items, in order. Delayed and taken items are omitted."""
         return self._wait(self._inner.copy(stale=stale))

@@ -52,7 +52,7 @@ async def reconnected(cluster: ObjectCluster, keep: list[object]) -> AsyncGenera
 
 
 def _unlock_cached_properties() -> None:
-    """Replace the lock that a `cached_property` has in Python 3.11. A lost thread may hold it."""
+    """Replace Python 3.11's `cached_property` locks, which may have been held at the fork."""
     modules = [module for name, module in [*sys.modules.items()] if name.startswith("paxos.")]
     for kind in {it for module in modules for it in vars(module).values() if isinstance(it, type)}:
         for attribute in vars(kind).values():

@@ -21,7 +21,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 POLL_INTERVAL: Final = 0.05
-"""Seconds between a greenlet's checks for calls on a native thread's behalf, and for its exit."""
+"""Seconds between two polls of the relay greenlet for callbacks from the native thread."""
 
 LOGGERS: Final = ("asyncio", "paxos.objects", "paxos.runtime")
 
@@ -74,7 +74,7 @@ class Wakeup:
 
 
 class NativeThread:
-    """A daemon thread of the operating system."""
+    """A daemon OS thread, even in a monkey-patched process."""
 
     def __init__(self, target: Callable[[], None], name: str) -> None:
         """Prepare the thread."""
@@ -84,7 +84,7 @@ class NativeThread:
         self._is_green = _is_patched()
         self._has_ended = False
         self._relayed = deque[Callable[[], None]]()
-        """What a greenlet has to call for this thread."""
+        """Callbacks that the relay greenlet runs on behalf of this thread."""
 
         companion = self._relay if self._is_green else self._run
         self._thread = threading.Thread(target=companion, name=name, daemon=True)
@@ -104,7 +104,7 @@ class NativeThread:
             self._thread.join()
 
     def spawn(self, function: Callable[[], object]) -> None:
-        """From this thread, start an ordinary one, or a greenlet beside the application's."""
+        """Run a function in a new thread, or in a greenlet if the process is monkey-patched."""
 
         def start() -> None:
             threading.Thread(target=function, name="paxos callback", daemon=False).start()

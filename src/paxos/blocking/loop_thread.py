@@ -29,7 +29,7 @@ class ClosedError(MisuseError):
 
 
 class Gate(Protocol):
-    """Admits calls until it is closing."""
+    """The owner of a group of calls. New calls are refused once it is closing."""
 
     is_closing: bool
 
@@ -67,7 +67,7 @@ class LoopThread:
         """The unfinished calls. The thread that removes a call from here completes it."""
 
         self.kept: list[object] = []
-        """What a forked child must not free. The frames of its lost thread keep this alive."""
+        """Objects that a forked child must not free. The dead thread's frames keep them alive."""
 
         self._is_ending = False
         self._ending = asyncio.Event()
@@ -76,7 +76,7 @@ class LoopThread:
         self.native = NativeThread(self._serve, "paxos client")
 
     def start(self) -> None:
-        """Start the thread. Raises the error that keeps it from starting an event loop."""
+        """Start the thread. If its event loop fails to start, raise that error."""
         self.native.start()
         self._started.wait()
         if self._failure is not None:

@@ -71,7 +71,7 @@ class Portal:
         return self._thread.run(coroutine, self)
 
     def _reconnect(self) -> None:
-        """Replace what a forked child has inherited, unless another thread has just done so."""
+        """Start a new thread and client after a fork, unless another thread has just done so."""
         inherited, cluster = self._thread, self._cluster
         is_real = type(inherited) is LoopThread  # a test cluster exists only in the parent
         if self.is_closing or not (is_real and inherited.is_forked) or cluster is None:
@@ -126,7 +126,7 @@ class Portal:
             is_own = raised is forwarded or isinstance(raised, ClosedError)
             if error is None or (isinstance(error, Exception) and not is_own):
                 raise
-            return False  # also after a lost lock, which must not replace Ctrl-C or `SystemExit`
+            return False  # `LockLostError` must not mask Ctrl-C or `SystemExit`
         finally:
             if error is not None:
                 error.__traceback__ = traceback  # omit the frames of the loop's thread
@@ -242,7 +242,7 @@ class ThreadBlock(AbstractContextManager[T], Generic[T]):
     def check(self) -> None:
         """Raise `LockLostError` if this thread's block has lost its lock or item."""
         blocks = self._entered.of(threading.get_ident())
-        if blocks and blocks[-1].is_inherited:  # earlier ones may be a lost thread's, with our ID
+        if blocks and blocks[-1].is_inherited:  # thread IDs can be reused after a fork
             raise LockLostError("a forked child does not inherit locks or queue items")
         for block in blocks:
             block.check()

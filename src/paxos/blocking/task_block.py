@@ -48,7 +48,7 @@ class TaskBlock(Generic[T]):
             self.cancel()
             raise
         if not entered.done():
-            task.result()  # raises the reason
+            task.result()  # raises the error from `__aenter__`
         return entered.result()
 
     async def leave(self, error: BaseException | None = None) -> bool:

@@ -19,14 +19,14 @@ R = TypeVar("R")
 
 FIRST_BACKOFF: Final = 0.005
 MAX_BACKOFF: Final = 0.2
-"""The bounds of the longest delay before a retry, in seconds. It doubles with each conflict."""
+"""The first and the highest cap on the retry delay, in seconds. Each conflict doubles the cap."""
 
 GRACE: Final = 1.0
-"""Seconds that each call may take at least. A commit that is cut short has an unknown outcome."""
+"""The minimum timeout of a call in seconds, because an interrupted commit is ambiguous."""
 
 
 class Attempt:
-    """One run of a transaction's function. For its objects, this takes the place of `Calling`."""
+    """One run of a transaction's function. Its objects call this instead of the cluster."""
 
     def __init__(
         self, cluster: Calling, holding: HeldLock | None, deadline: float, backoff: float
@@ -70,7 +70,7 @@ class Attempt:
         return False
 
     def next(self) -> Attempt:
-        """Return the run that follows a conflict."""
+        """Return the next attempt, after a conflict."""
         backoff = min(2 * self._backoff, MAX_BACKOFF)
         return Attempt(self._cluster, self._holding, self._deadline, backoff)
 
@@ -79,13 +79,14 @@ class Attempt:
         self._cluster.timeout = max(GRACE, self._deadline - asyncio.get_running_loop().time())
         return self._cluster
 
-    # What objects use of `Calling`.
+    # The methods of `Calling` that objects use.
 
     async def change(self, call: Call[R], holding: HeldLock | None = None, **_: object) -> R:
         """Run a call in the draft.
 
         Only the first read needs a quorum. It brings the connected node up to date for the others,
-        and the commit validates them all. It cannot validate an error, so a quorum confirms that.
+        and the commit validates them all. It cannot validate a failed read, so such a read is
+        repeated with a quorum.
         """
         if holding is not None:
             raise MisuseError("pass `holding` to `transact`, not to a write of the transaction")
@@ -105,13 +106,13 @@ class Attempt:
     async def overwrite(
         self, call: Call[R], holding: HeldLock | None, places: Sequence[Place], **_: object
     ) -> R:
-        """Like `change`, but the commit will also take these keys from their ephemeral owner."""
+        """Run a write in the draft. After the commit, these keys are no longer ephemeral."""
         result = await self.change(call, holding)
         self._overwritten += () if cast("object", result) is False else places
         return result
 
     def fits(self, *_: Any) -> bool:
-        """Make `compare_and_set` use a hash."""
+        """Return False, so that `compare_and_set` sends a hash of the old value."""
         return False
 
     def __getattr__(self, name: str) -> NoReturn:

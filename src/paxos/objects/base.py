@@ -121,11 +121,11 @@ class Shared:
         return await self._cluster.read(Objects.get.call(self.name, self.kind, key), stale=stale)
 
     def _reader(self, prefix: str | bytes | None) -> ObjectReader:
-        """Return a reader of the keys with this prefix. Raises `MisuseError` for a wrong type."""
+        """Return a reader for keys with this prefix. Raises `MisuseError` if the types differ."""
         data = check_text("`prefix`", prefix).encode() if isinstance(prefix, str) else prefix
         word = "str" if isinstance(prefix, str) else "bytes" if isinstance(prefix, bytes) else ""
         if prefix is not None and word != self._coders[0].kind:
-            raise MisuseError(f"`prefix` needs str or bytes keys of its type: {prefix!r:.99}")
+            raise MisuseError(f"`prefix` and keys must both be str or both bytes: {prefix!r:.99}")
         return ObjectReader(self.name, self.kind, data or b"")
 
     async def _read(self, prefix: str | bytes | None = None, *, stale: bool = False) -> Entries:

@@ -1,4 +1,4 @@
-"""The client side of a cluster with objects: it sends their calls, and those of your machine."""
+"""The client side of a cluster with objects: it sends object and state machine calls."""
 
 from __future__ import annotations
 
@@ -196,7 +196,7 @@ class Calling:
                 self.locks.remember(ephemerals)
 
     async def with_timeout(self, timeout: float | None) -> Calling:
-        """Return a copy with its own `timeout`, whose stale reads go to the connected node.
+        """Return a copy with its own `timeout`. Its stale reads bypass the in-process node.
 
         :meta private:
         """
@@ -314,7 +314,7 @@ class Calling:
         self._awaits_leader = False
 
     async def _check_no_objects(self) -> None:
-        """Explain an unknown query: raise `OlderNodeError`, unless the node has no objects at all.
+        """After an unknown query, raise `OlderNodeError` unless the node has no objects at all.
 
         A node without objects rejects all their queries. In that case, no object exists yet.
         """

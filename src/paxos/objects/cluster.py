@@ -109,10 +109,10 @@ class QueueMaker(Maker):
 
 
 class Transaction:
-    """The objects as one run of a transaction sees them. `ObjectCluster.transact` creates this.
+    """A transaction's view of the objects. `ObjectCluster.transact` passes it to your function.
 
-    They can read and write single keys of dicts and sets, `add` to and `get` counters, and `put`
-    items into queues. Their other methods raise `MisuseError`.
+    A transaction can read and write single keys of dicts and sets, `add` to and `get` counters, and
+    `put` items into queues. All other methods raise `MisuseError`.
 
     Attributes:
         dict: Provides dicts, as in `tx.dict[str, int]("accounts")`.
@@ -177,9 +177,9 @@ class ObjectCluster(Calling):
         written, and the exception propagates unless its reads were inconsistent.
 
         Args:
-            function: Gets a `Transaction`, and reads and writes its objects.
-            timeout: For how many seconds to retry. The default is the timeout of a call. With 0,
-                the function runs once. A call to the cluster may take one more second.
+            function: Takes a `Transaction`, and reads and writes its objects.
+            timeout: How many seconds to keep retrying. The default is the cluster's timeout. With
+                0, the function runs once. A call to the cluster may overrun this by one second.
             holding: Commit only if this lock is still held.
 
         Raises:
@@ -209,7 +209,8 @@ class ObjectCluster(Calling):
 
         Waiters get the lock in the order of their requests. The lock is not reentrant. A client
         that cannot reach a quorum for its `session_ttl` loses its locks. In asyncio, the block is
-        then cancelled. A thread cannot be: pass `on_lost`, or call `HeldLock.check` regularly.
+        then cancelled. A thread cannot be cancelled, so pass `on_lost` or call `HeldLock.check`
+        regularly.
 
         Args:
             name: The name of the lock.
@@ -241,8 +242,8 @@ class ObjectCluster(Calling):
     ) -> AbstractAsyncContextManager[HeldLock]:
         """Return a context manager that holds one of `limit` permits for the block.
 
-        Waiters get permits in the order of their requests. The other arguments and errors are those
-        of `lock`.
+        Waiters get permits in the order of their requests. The other arguments and errors are the
+        same as for `lock`.
 
         Raises:
             CommandError: Other contenders use the name with another limit, or as another kind of
@@ -282,8 +283,8 @@ class ObjectCluster(Calling):
         """Return all locks that are held, sorted by name, with their holders and waiters.
 
         This includes semaphores, read-write locks and elections. Many locks are read in pages, so
-        the result may miss one that was acquired meanwhile. Each lock lists its first 500 kB of
-        claims, which is several thousand.
+        the result may miss one that was acquired meanwhile. The list of claims for each lock is
+        truncated at 500 kB, which is several thousand claims.
         """
         return await self._list(Objects.lock_page.call)
 
@@ -345,8 +346,8 @@ async def connect(
             file, or the result of `read_cluster_file`. The default is the URL or path in
             `$PAXOS_CLUSTER`, or else `cluster.toml`.
         timeout: How many seconds each call on an object may take.
-        session_ttl: For how many seconds without contact this client keeps its locks, taken items
-            and ephemeral keys: from 2 seconds to 1 hour. Others wait that long if it crashes.
+        session_ttl: How long this client keeps its locks, taken items and ephemeral keys without
+            contact, from 2 seconds to 1 hour. If it crashes, other clients wait that long.
         rng: The source of session IDs, lease IDs and retry delays. Set it only in tests.
 
     Raises:
@@ -426,7 +427,7 @@ async def running_node(
     cancel_holders: bool = False,
     **serving: Any,
 ) -> AsyncGenerator[ObjectCluster]:
-    """Do the work of `join`, given the settings and the data directory.
+    """Run a node and its client: `join` without the cluster file and the signal handler.
 
     `rng` is passed to the client, and `serving` to `serve_log`. Without `cancel_holders`, tasks
     that hold locks outlive the block, and lose their locks as in an outage.

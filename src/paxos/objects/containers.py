@@ -100,7 +100,7 @@ class Dict(Shared, Generic[K, V]):
     async def _keep(
         self, key: bytes, data: bytes, first: Callable[[int], Call[bool | None]] | None = None
     ) -> bool:
-        """Set an ephemeral key, with the command `first` until that has succeeded once."""
+        """Set an ephemeral key. If given, `first` builds the command for the initial write."""
 
         def put(lease: int, earlier: list[int]) -> Call[bool | None]:
             if first and not earlier:
@@ -170,7 +170,7 @@ class Dict(Shared, Generic[K, V]):
         holding: HeldLock | None,
         lifetime: int | None,
     ) -> bool:
-        put = Objects.put.call(self.name, self.kind, stored_key, after or b"")  # the limit of `set`
+        put = Objects.put.call(self.name, self.kind, stored_key, after or b"")  # for the size check
         if after is not None and lifetime != 0:
             swap = self.name, self.kind, stored_key, fingerprint(before), after
             if lifetime is None:

@@ -110,7 +110,7 @@ class ReusableContext(AsyncContextDecorator, AbstractAsyncContextManager[T]):
 
 
 async def timed(source: AsyncGenerator[T], timeout: Timeout) -> AsyncGenerator[T]:
-    """Yield from an endless source. Raises `TimeoutError` if it is silent for `timeout`."""
+    """Yield from an endless generator. Raises `TimeoutError` if an item takes over `timeout`."""
     seconds = check_seconds(timeout, is_strict=True)
     async with aclosing(source):
         while True:

@@ -1,8 +1,8 @@
 """The read set and the write buffer of a transaction, without I/O.
 
 A draft copies each key that the transaction reads into a private `Objects`, and runs the
-transaction's calls there. So it sees its own writes, and gets the results and errors that the
-cluster will get, as long as the keys that it has read do not change. The commit checks that.
+transaction's calls there. The transaction therefore sees its own writes. It gets the same results
+and errors as on the cluster, unless a key that it has read changes, which the commit checks.
 """
 
 from __future__ import annotations
@@ -20,10 +20,10 @@ from paxos.state_machine.application import Call
 R = TypeVar("R")
 
 MAX_OPERATIONS: Final = 1000
-"""How many keys a transaction may read, plus how many writes it may make."""
+"""The maximum number of reads and writes in one transaction."""
 
 MAX_READ_BYTES: Final = 17 << 20
-"""Room for 64 of the largest values. Nodes hash them in one step, which delays their heartbeats."""
+"""The total size of the values read. Nodes hash them in one step, which delays heartbeats."""
 
 UNSUPPORTED: Final = (
     "a transaction can only read and write single keys of dicts and sets, `add` to and `get` "
@@ -36,7 +36,7 @@ _OF_A_QUEUE: Final = {"append", "append_later"}
 
 
 class Draft:
-    """One run of a transaction. For each call, `load` the key that is `missing`, then `run` it."""
+    """One attempt at a transaction. Before running a call, `load` the key that `missing` names."""
 
     def __init__(self) -> None:
         self.writes: list[bytes] = []
@@ -49,7 +49,7 @@ class Draft:
         self._copy.active_version = Objects.version
 
     def missing(self, call: Call[Any]) -> tuple[str, str, bytes] | None:
-        """Return the arguments of the `get` query whose result this call needs, if there is one."""
+        """Return the name, type and key that must be fetched before this call, or None."""
         name, kind, key, is_blind = _target_of(call)
         return None if key is None or is_blind or (name, key) in self._known else (name, kind, key)
 

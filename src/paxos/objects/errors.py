@@ -1,4 +1,4 @@
-"""The errors that `join`, `connect` and the calls of objects raise, or their base classes."""
+"""The exceptions that both `paxos.objects` and `paxos.blocking` export."""
 
 from paxos.errors import FaultError, MisuseError, PaxosError
 from paxos.objects.client import OlderNodeError

@@ -39,14 +39,14 @@ RENEWALS: Final = 3
 """How many times a lease is renewed per lease duration."""
 
 LONGEST_SILENCE: Final = 10.0 / RENEWALS
-"""The most seconds between two renewals, whose results reveal a forced release."""
+"""The maximum seconds between renewals. This bounds how late a forced release is noticed."""
 
 Process: TypeAlias = tuple[str, int] | None
-"""A host name and a process ID, if they are to be recorded."""
+"""The host name and process ID to record in the log, or None."""
 
 
 def claim_of(lock: str, note: str, terms: Terms, lease: int, number: int) -> Call[int | None]:
-    """Return the command that claims a lock. That of a plain lock works in every version."""
+    """Return the command that claims a lock. For a plain lock, it works in every version."""
     claim = Objects.claim.call if terms == PLAIN else partial(Objects.claim_as.call, *terms)
     return claim(lock, lease, number, note)
 
@@ -84,7 +84,7 @@ class LockRequest:
 
     @property
     def is_there(self) -> bool:
-        """Whether it was granted. It may have been lost since, which the caller must learn."""
+        """Whether the request was granted, even if the lock has been lost since."""
         return self.token > 0 or self.is_lost
 
 
@@ -102,7 +102,7 @@ class Ephemeral:
     """Whether the key has been set."""
 
     is_busy: bool = False
-    """Whether the log has refused to set it, because it has another value."""
+    """Whether the write was refused because the key has another value."""
 
     leases: list[int] = field(default_factory=list[int])
     """The leases under which the key was set, or may have been."""
@@ -121,7 +121,7 @@ class Order:
     answered: Callable[[Any, float], None]
     failed: Callable[[float], None]
     about: LockRequest | Ephemeral | None = None
-    """The request or key that a refusal concerns, or None for all of them."""
+    """The request or key that fails if the call is refused. None means all of them."""
 
 
 class Holder:
@@ -172,7 +172,7 @@ class Holder:
 
     @property
     def is_idle(self) -> bool:
-        """Whether there will be no more orders until the next request."""
+        """Whether there is nothing to send until the next lock, item or key is requested."""
         return not (self._requests or self._releases or self._keys)
 
     @property
@@ -281,7 +281,7 @@ class Holder:
         return Order(Objects.open_lease.call(lease, self._length), answered, failed)
 
     def _identify(self, host: str, pid: int) -> Order:
-        """Record the process. Locks work without it, and it fails until all nodes are upgraded."""
+        """Record the host and PID. This is optional, and fails until all nodes are upgraded."""
         self.is_identifying, self._identify_at = True, NEVER
 
         def answered(_: None, _now: float) -> None:
@@ -322,7 +322,7 @@ class Holder:
         self._next_call = sent_at + min(self._duration / RENEWALS, LONGEST_SILENCE)
 
     def _end_lease(self) -> None:
-        """Lose all locks. Waiting requests go to the back of the queue under a new lease."""
+        """Mark all locks as lost. Waiters go to the back of the queue under a new lease."""
         self.lease, self._is_renewing, self._next_call = 0, False, -NEVER
         for number, request in list(self._requests.items()):
             request.in_line = False

@@ -24,7 +24,7 @@ class Objects(JobStore, ExpiryStore, ProcessStore, TransactionStore, Topics):
     version: ClassVar[int] = 3
 
     def topics_of(self, query: bytes) -> list[Topic] | None:
-        """Return the lease or the names on which a waiting query depends."""
+        """Return the lease or the names on which a long poll depends."""
         call: list[Any] = decode(query)
         if call[0] in {"tokens", "line"}:
             return call[1:]

@@ -39,7 +39,7 @@ class QueueOptions(TypedDict, total=False):
 
 
 class _SkipError(Exception):
-    """Ends the attempt at an item that cannot run, without acknowledging it."""
+    """Skips an item that cannot be processed, without acknowledging it."""
 
 
 @compatible
@@ -60,16 +60,16 @@ class Queue(Shared, Generic[V]):
         retry_delay: float | timedelta | None = None,
         dead_letters: str | None = None,
     ) -> None:
-        """Refer to the queue with this name. The options apply to what this handle takes.
+        """Refer to the queue with this name. The options apply only to this handle.
 
         Args:
             cluster: An open cluster.
             name: The name of the queue.
-            max_attempts: How often an item is attempted before it moves to `dead_letters`.
+            max_attempts: How many times an item is tried before it moves to `dead_letters`.
             retry_delay: Seconds until a failed item is ready again. This doubles with each attempt,
                 up to one day. The default is 0.
-            dead_letters: The name of another queue of the same type. Requires `max_attempts`, and
-                is required by it.
+            dead_letters: The name of another queue of the same type. Pass it together with
+                `max_attempts`.
         """
         super().__init__(cluster, name)
         if max_attempts is not None or dead_letters is not None:
@@ -134,7 +134,7 @@ class Queue(Shared, Generic[V]):
 
         An item that this client cannot decode is logged and moved to the end of the queue.
 
-        If the queue has options, an attempt is committed just before the block starts. A failed
+        With retry options, the cluster counts an attempt just before the block starts. A failed
         item goes to the end of the queue after `retry_delay`, or to `dead_letters`. Only SIGTERM,
         SIGINT and closing the cluster refund the attempt. With `max_attempts`, an item that cannot
         be decoded fails too.
@@ -154,9 +154,9 @@ class Queue(Shared, Generic[V]):
     def take_with_attempt(
         self, *, timeout: Timeout = None
     ) -> AbstractAsyncContextManager[tuple[V, int]]:
-        """Like `take`, but the block gets the item and the number of this attempt, from 1.
+        """Like `take`, but the block gets `(item, attempt)`. The first attempt is 1.
 
-        This counts attempts even if the queue has no options.
+        This counts attempts even without retry options.
         """
         take = partial(self._attempt, timeout, self._retry or Retry())
         return ReusableContext(take, "queue.take_with_attempt(...) as (item, attempt)")
@@ -207,7 +207,7 @@ class Queue(Shared, Generic[V]):
         await self._cluster.change(Objects.append.call(self.name, self.kind, data))
 
     async def copy(self, *, stale: bool = False) -> list[V]:
-        """Return the ready items at one point in time, in order, without delayed or taken ones.
+        """Return a snapshot of the ready items, in order. Delayed and taken items are omitted.
 
         Args:
             stale: Allow a result that misses recent writes. This needs no quorum.
@@ -216,7 +216,7 @@ class Queue(Shared, Generic[V]):
         return [self._item.decode(entries[key]) async for key in paced(sorted(entries))]
 
     async def stats(self, *, stale: bool = False) -> QueueStats:
-        """Return how many items are ready, delayed and in progress. `size` is the first.
+        """Return how many items are ready, delayed and in progress.
 
         Args:
             stale: Allow a result that misses recent writes. This needs no quorum.

@@ -173,7 +173,7 @@ def applied(change: RawChange, entries: Entries) -> Iterable[Update]:
     if change.value is not None:
         entries[change.key] = change.value
     elif entries.pop(change.key, None) is None:
-        return ()  # it only advances a watcher of a prefix
+        return ()  # a progress notification for a prefix watch
     return [(change.key, change.value)]
 
 

@@ -30,10 +30,10 @@ class Stored(Struct, forbid_unknown_fields=True):
     """The lease of each ephemeral key."""
 
     attempts: Annotated[dict[bytes, int], Since(3)] = {}
-    """How often each item of a queue has been attempted, if at all."""
+    """The attempt count of each ready queue item that has been attempted."""
 
     delayed: Annotated[dict[bytes, tuple[bytes, int]], Since(3)] = {}
-    """The items of a queue that are not ready, and their attempts, by the key of their timer."""
+    """The delayed items of a queue and their attempt counts, by timer key."""
 
 
 class RawChange(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -55,7 +55,7 @@ class Watched(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     kind: str
     number: int
     prefix: Annotated[bytes, Since(3)] = b""
-    """Only changes of keys that start with this are of interest."""
+    """Only keys with this prefix are watched."""
 
 
 class Page(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -74,7 +74,7 @@ class Retry(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """What happens to a queue item if an attempt fails. The consumer chooses this."""
 
     delay: int = 0
-    """The milliseconds until the second attempt."""
+    """The delay before the first retry, in milliseconds."""
 
     max_attempts: int | None = None
     dead_letters: str | None = None
@@ -85,7 +85,7 @@ class QueueStats(Struct, frozen=True, array_like=True, forbid_unknown_fields=Tru
 
     Attributes:
         ready: The items that can be taken now.
-        delayed: The items that wait for their `delay`, or for their next attempt.
+        delayed: The items that are waiting for their `delay`, or for their next attempt.
         in_progress: The items that workers have taken.
     """
 
@@ -117,10 +117,10 @@ class Taken(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
 
     item: bytes
     attempts: Annotated[int, Since(3)] = 0
-    """How often it has been attempted."""
+    """How many times it has been attempted."""
 
     retry: Annotated[Retry | None, Since(3)] = None
-    """The options of the attempt that is running. None if its worker has not committed one."""
+    """The retry options of the current attempt, or None if no attempt has been recorded."""
 
 
 class LockLease(Struct, forbid_unknown_fields=True):
@@ -178,7 +178,7 @@ class QueuedClaim(Claim, frozen=True):
     """The declared kind of the lock. All its claims must agree on it."""
 
     limit: Annotated[int, Since(3)] = 1
-    """The most holders that the claim tolerates, itself included."""
+    """The maximum number of concurrent holders, including this one."""
 
 
 class Contender(Claim, frozen=True, array_like=False):
@@ -187,7 +187,7 @@ class Contender(Claim, frozen=True, array_like=False):
     Attributes:
         exclusive: Whether it excludes all other holders, as a writer does.
         host: The client's host name. None if the client runs an earlier release.
-        pid: The client's process ID, or None like `host`.
+        pid: The client's process ID. None if the client runs an earlier release.
     """
 
     exclusive: bool
@@ -200,9 +200,9 @@ class LockInfo(Struct, frozen=True, forbid_unknown_fields=True):
 
     Attributes:
         name: The name of the lock.
-        kind: `"lock"` (also for an election), `"rwlock"`, or a text like `"semaphore(limit=5)"`.
+        kind: `"lock"` (also for an election), `"rwlock"`, or a string like `"semaphore(limit=5)"`.
         holders: The claims that hold it, oldest first.
-        waiters: The claims that wait for it, in order.
+        waiters: The claims that are waiting for it, in order.
     """
 
     name: str
@@ -212,18 +212,18 @@ class LockInfo(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Terms(NamedTuple):
-    """How a request shares a lock."""
+    """The mode in which a lock is requested."""
 
     kind: str = "lock"
     """The kind of the lock, on which all contenders must agree."""
 
     limit: int = 1
-    """The most holders that the request tolerates, itself included."""
+    """The maximum number of concurrent holders, including this one."""
 
 
 PLAIN, READ, WRITE = Terms(), Terms("rwlock", 1 << 62), Terms("rwlock", 1)
 
 
 def semaphore_of(limit: int) -> Terms:
-    """Return the terms of a semaphore."""
+    """Return the lock mode of a semaphore."""
     return Terms(f"semaphore(limit={limit})", limit)

@@ -22,7 +22,7 @@ T = TypeVar("T")
 Timeout: TypeAlias = float | timedelta | None
 
 LONGEST_DELAY: Final = 100 * 365 * 86_400
-"""The most seconds that a timer may run, so that log time fits into 64 bits."""
+"""The maximum duration in seconds, so that log time fits into 64 bits."""
 
 _SETS: Final = (inspect.SetType, inspect.FrozenSetType)
 _EXACT: Final = (
@@ -134,7 +134,7 @@ def check_text(what: str, text: str) -> str:
 def check_seconds(timeout: Timeout, *, is_strict: bool = False) -> float | None:
     """Return a timeout in seconds, or None. Raises `MisuseError` if it is invalid.
 
-    Without `is_strict`, any number is accepted, as it was by the calls that 0.3.0 had.
+    Without `is_strict`, any number is accepted, for compatibility with 0.3.0.
     """
     if timeout is None:
         return None
@@ -147,7 +147,7 @@ def check_seconds(timeout: Timeout, *, is_strict: bool = False) -> float | None:
 
 
 def milliseconds(name: str, duration: object, *, may_be_zero: bool = False) -> int:
-    """Convert an argument from seconds or a `timedelta`. Raises `MisuseError` if invalid."""
+    """Convert seconds or a `timedelta` to milliseconds. Raises `MisuseError` if invalid."""
     seconds = duration.total_seconds() if isinstance(duration, timedelta) else duration
     is_allowed = not isinstance(seconds, bool) and (may_be_zero or seconds != 0)
     if isinstance(seconds, int | float) and is_allowed and 0 <= seconds <= LONGEST_DELAY:

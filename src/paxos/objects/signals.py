@@ -49,8 +49,8 @@ def cancel_on_sigterm() -> Generator[None]:
 def observe_shutdown() -> Callable[[BaseException], bool]:
     """Return a function that tells whether SIGTERM or SIGINT may have caused an exception.
 
-    That is so for any exception if the signal arrives after this call, because cleanup code or a
-    terminated subprocess may raise anything. An earlier signal explains only a cancellation.
+    If the signal arrives after this call, any exception counts, because cleanup code or a
+    terminated subprocess may raise anything. After an earlier signal, only a cancellation counts.
     """
     numbers = signal.SIGINT, signal.SIGTERM
     handlers = [_observed(number) for number in numbers]  # a handler may uninstall itself

@@ -34,7 +34,7 @@ RARE_TICK: Final = 10.0
 """Seconds between two ticks while the next deadline is far away. A restart can lose this much."""
 
 BUSY_TICK: Final = 0.01
-"""Seconds between two ticks while the last one has left work to do."""
+"""Seconds between two ticks while there is a backlog of timers or expired keys."""
 
 TIMEOUT: Final = 5.0
 """Seconds until a tick without a reply is retried."""
@@ -68,7 +68,7 @@ class Ticker:
         self.elapsed(objects, now)
 
     def elapsed(self, objects: Objects, now: float) -> int:
-        """Return the milliseconds that the log has not counted yet. `now` is in monotonic seconds.
+        """Return the milliseconds since the last tick. `now` is in monotonic seconds.
 
         Time counts from when this node measured the last tick, so that none is lost while a tick is
         committed. After another node's tick, it counts from when this node saw it. So log time
@@ -104,7 +104,7 @@ def interval(objects: Objects) -> float:
 
 
 def _lull(objects: Objects) -> float:
-    """Return how long the running countdowns can do without a tick: a tenth of the shortest."""
+    """Return the tick interval for running timers: a tenth of the time to the next deadline."""
     left = (objects.schedule[0] - objects.now) / 1000 if objects.schedule else 0.0
     return min(max(TICK, left / 10), RARE_TICK)
 

@@ -1,1 +1,1 @@
-"""The layers of `paxos.objects.machine.Objects`. Each derives from the one below it."""
+"""The base classes of `paxos.objects.machine.Objects`. Each adds one feature to `store`."""

@@ -1,4 +1,4 @@
-"""Keys with a time to live (TTL), which is in milliseconds here."""
+"""Keys with a time to live (TTL). Durations are in milliseconds."""
 
 from typing import Final  # no future annotations: evaluating strings slows the import
 
@@ -10,15 +10,15 @@ from paxos.state_machine.application import command
 KEY: Final = "key"
 
 THERE: Final = b""
-"""The value that is stored for each item of a set. No value of a dict is empty."""
+"""The placeholder value of each set item. An encoded dict value is never empty."""
 
 
 class ExpiryStore(TimerStore):
     """Adds TTLs to the keys of dicts and sets, and to counters.
 
     Every write of a key clears its TTL, except an addition to an existing counter. Deleting an
-    object leaves its timers behind, so that it takes constant time. They find no key to remove,
-    because creating the key again cancels them.
+    object does not cancel its timers, so that it takes constant time. The leftover timers are
+    harmless, because recreating a key cancels its timer.
     """
 
     @command(since=3)
@@ -34,7 +34,7 @@ class ExpiryStore(TimerStore):
     def swap_for(
         self, name: str, kind: str, key: bytes, old: bytes | None, new: bytes, ttl: int
     ) -> bool:
-        """Like `put_for`, but only if `old` is the `fingerprint` of the current value."""
+        """Set a key that expires, if `old` is the `fingerprint` of its current value."""
         is_equal = fingerprint(self.get(name, kind, key)) == old
         return is_equal and self.put_for(name, kind, key, new, ttl)
 
@@ -42,13 +42,13 @@ class ExpiryStore(TimerStore):
     def swap_under(
         self, name: str, kind: str, key: bytes, old: bytes | None, new: bytes, lease: int
     ) -> bool | None:
-        """Like `put_under`, but with the condition of `swap_for`."""
+        """Set an ephemeral key, if `old` is the `fingerprint` of its current value."""
         is_equal = fingerprint(self.get(name, kind, key)) == old
         return is_equal and self.put_under(name, kind, key, new, lease, [])
 
     @command(since=3)
     def add_for(self, name: str, kind: str, amount: int, ttl: int) -> int:
-        """Like `add`, but a counter that this creates expires."""
+        """Add to a counter, and set its TTL if this creates it."""
         is_new, total = name not in self.objects, self.add(name, kind, amount)
         if is_new:
             self._set_timer((KEY, name, ONLY), ttl)
@@ -58,7 +58,7 @@ class ExpiryStore(TimerStore):
     def replace(  # pyright: ignore[reportIncompatibleVariableOverride] - `self` is a subclass
         self, name: str, kind: str, key: bytes, old: bytes | None, new: bytes | None
     ) -> bool:
-        """Also clear the TTL if the write succeeds without changing the value."""
+        """Compare and set a key. Success clears its TTL, even if the value stays the same."""
         is_replaced = super().replace(name, kind, key, old, new)
         if is_replaced or new == THERE:
             self._cancel_timer((KEY, name, key))
@@ -66,7 +66,7 @@ class ExpiryStore(TimerStore):
 
     @new_query
     def time_left(self, name: str, kind: str, key: bytes) -> int | None:
-        """Return the rest of a key's TTL, or None if the key is permanent or missing."""
+        """Return a key's remaining TTL, or None if the key is permanent or missing."""
         return None if self.get(name, kind, key) is None else self._time_left((KEY, name, key))
 
     def _set(self, stored: Stored, name: str, key: bytes, value: bytes | None) -> None:

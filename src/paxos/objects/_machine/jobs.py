@@ -34,7 +34,7 @@ class JobStore(TimerStore):
 
     @command(since=3)
     def take_job(self, name: str, kind: str, retry: Retry, lease: int, number: int) -> int | None:
-        """Like `take`, but first check the type of the dead-letter queue."""
+        """Check the type of the dead-letter queue, and then `take` an item."""
         if retry.dead_letters is not None:
             self._lookup(retry.dead_letters, kind)
         return self.take(name, kind, lease, number)
@@ -43,8 +43,8 @@ class JobStore(TimerStore):
     def attempt(self, lease: int, number: int, retry: Retry) -> int | None:
         """Count an attempt at a taken item, and return its number. This is idempotent.
 
-        Return None if the claim has no item, or if the item has no attempt left under these
-        options. Such an item is dead-lettered.
+        Return None if the claim has no item. If the item has used up the attempts that `retry`
+        allows, dead-letter it and also return None.
         """
         items = self._taken_by(lease)
         taken = items.get(number)
@@ -57,7 +57,7 @@ class JobStore(TimerStore):
 
     @command(since=3)
     def refund(self, lease: int, number: int) -> bool:
-        """Like `release`, but the attempt does not count, and the item returns to the front."""
+        """Return a taken item to the front of its queue, without counting the attempt."""
         items = self._taken_by(lease)
         if number in items and items[number].retry is not None:
             items[number] = replace(items[number], attempts=items[number].attempts - 1, retry=None)
@@ -65,7 +65,7 @@ class JobStore(TimerStore):
 
     @new_query
     def stats(self, name: str, kind: str) -> QueueStats:
-        """Count the items of a queue. This visits each lease, but none of the waiting items."""
+        """Count the items of a queue. The cost does not depend on how many are waiting."""
         queue = self._lookup(name, kind) or Stored(kind)
         taken = (it.queue == name for lease in self.leases.values() for it in lease.taken.values())
         return QueueStats(len(queue.entries), len(queue.delayed), sum(taken))
@@ -81,7 +81,7 @@ class JobStore(TimerStore):
     def _fail(self, taken: Taken, name: str, retry: Retry) -> None:
         """Dead-letter an item, or schedule its next attempt.
 
-        If an object of another type has taken the name of the dead-letter queue, the item stays.
+        If the dead-letter queue now has another type, the item is retried instead.
         """
         queue, dead = self.objects[name], retry.dead_letters
         is_dead = _is_spent(taken, retry)
@@ -93,7 +93,7 @@ class JobStore(TimerStore):
 
     def _enqueue(self, queue: Stored, name: str, item: bytes, attempts: int, delay: int) -> None:
         if delay:
-            key = item_key(self.timers_set)  # unique, so a deleted queue's timers find nothing
+            key = item_key(self.timers_set)  # unique, even if the queue is recreated
             queue.delayed[key] = item, attempts
             self._set_timer((DELAYED, name, key), delay)
             return
@@ -110,5 +110,5 @@ class JobStore(TimerStore):
 
 
 def _is_spent(taken: Taken, retry: Retry) -> bool:
-    """Whether an item has had all the attempts that these options allow."""
+    """Whether an item has used up the attempts that `retry` allows."""
     return retry.max_attempts is not None and taken.attempts >= retry.max_attempts

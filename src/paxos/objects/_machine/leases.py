@@ -12,10 +12,10 @@ from paxos.objects.records import Claim, LockLease, QueuedClaim, Stored, Taken
 from paxos.state_machine.application import CommandError, Since, command, query
 
 LONGEST_TICK: Final = 2000
-"""The most milliseconds that one tick adds, so that a paused node cannot expire all leases."""
+"""The maximum length of a tick in milliseconds, so a paused node cannot expire all leases."""
 
 BOUNDED: Final = 3
-"""The version from which leases end together, and their keys are removed in batches."""
+"""The version that introduced timers, and bounded the work that one command may do."""
 
 QUEUE: Final = "\0queue "
 """The prefix of the pseudo-lock on which clients wait for the items of a queue."""
@@ -34,7 +34,7 @@ class LeaseStore(ObjectStore):
     """How many keys of ended leases one command removes. Later ticks remove the rest."""
 
     locks: dict[str, list[QueuedClaim]]
-    """The claims to each lock in order of arrival: first its holders, and then its waiters."""
+    """The claims on each lock, in order of arrival: first its holders, and then its waiters."""
 
     leases: dict[int, LockLease]
     now: int = 0
@@ -70,7 +70,7 @@ class LeaseStore(ObjectStore):
 
     @command(since=2)
     def take(self, name: str, kind: str, lease: int, number: int) -> int | None:
-        """Take the first item of a queue, or wait for one. The result is that of `claim`.
+        """Take the first item of a queue, or wait for one. Return a token, as `claim` does.
 
         The item returns to the queue when the claim ends, unless `finish` was called.
         """
@@ -120,7 +120,7 @@ class LeaseStore(ObjectStore):
     def tick(self, seen: int, passed: int) -> None:
         """Advance the log time, unless it has advanced since the caller saw it.
 
-        So several callers together are no faster than the fastest of their clocks.
+        That way, log time never runs faster than the fastest clock, however many nodes tick.
         """
         if seen != self.now:
             return
@@ -174,7 +174,7 @@ class LeaseStore(ObjectStore):
     def claim_as(
         self, kind: str, limit: int, lock: str, lease: int, number: int, note: str
     ) -> int | None:
-        """Like `claim`, for a kind of lock that up to `limit` claims may hold together."""
+        """Like `claim`, but for a lock that allows up to `limit` concurrent holders."""
         found = self.leases.get(lease)
         if found is None:
             return None
@@ -223,7 +223,7 @@ class LeaseStore(ObjectStore):
 
     @query
     def tokens(self, lease: int) -> dict[int, int] | None:
-        """Return the token of each claim of a lease, or 0 while it waits. None if it has ended."""
+        """Return each claim's token (0 for a waiter), or None if the lease has ended."""
         found = self.leases.get(lease)
         if found is None:
             return None
@@ -316,14 +316,14 @@ class LeaseStore(ObjectStore):
         found = self.leases[lease]
         lock = found.claims.pop(number)
         line = self.locks.get(lock, [])
-        if (place := self._place_of(line, lease, number)) is not None:  # unless it has an item
+        if (place := self._place_of(line, lease, number)) is not None:  # None if it has an item
             del line[place]
         found.tickets.pop(number, None)
         self._touched.add(lease)
         return lock
 
     def _place_of(self, line: list[QueuedClaim], lease: int, number: int) -> int | None:
-        """Return the index of a claim. Only one without a ticket needs a linear search."""
+        """Return the index of a claim, by binary search unless it predates version 3."""
         ticket = self.leases[lease].tickets.get(number, 0)
         places = range(bisect_left(line, ticket, key=_TICKET), bisect(line, ticket, key=_TICKET))
         found = (it for it in places if (line[it].lease, line[it].number) == (lease, number))
@@ -332,8 +332,8 @@ class LeaseStore(ObjectStore):
     def _has_room(self, line: list[QueuedClaim], holders: int) -> bool:
         """Whether the first waiter may join the holders. This is the rule for all kinds of locks.
 
-        A plain lock and a writer have a limit of 1, and a reader has none. So claims that hold a
-        lock together have the same limit, and the first one speaks for all.
+        A plain lock and a writer have a limit of 1, and a reader has no limit. Concurrent holders
+        therefore have the same limit, so checking the first one is enough.
         """
         return holders < min(line[0].limit, line[holders].limit)
 
@@ -363,7 +363,7 @@ class LeaseStore(ObjectStore):
             del self.locks[line_of(name)]
 
     def _pop(self, queue: Stored, name: str) -> tuple[bytes, int]:
-        """Remove the first item, and return it with the number of its attempts."""
+        """Remove the first item, and return it with its attempt count."""
         place = item_key(queue.first)
         item = queue.entries[place]
         self._set(queue, name, place, None)
@@ -396,7 +396,7 @@ def line_of(queue: str) -> str:
 
 
 def _holders_below(line: list[QueuedClaim], token: int) -> int:
-    """Count the holders with a lower token. Tokens increase along the line, up to the waiters."""
+    """Count the holders with a lower token. Holders come first, sorted by token."""
     return bisect_left(line, token, key=lambda it: it.token or LARGEST)
 
 

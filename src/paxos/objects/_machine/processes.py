@@ -1,4 +1,4 @@
-"""Which process holds which lock. Operators read this, and no grant depends on it."""
+"""Records which process holds each lock. This is for operators, and never affects locking."""
 
 # No future annotations: evaluating strings slows the import.
 from paxos.objects._machine.leases import QUEUE, LeaseStore
@@ -21,9 +21,9 @@ class ProcessStore(LeaseStore):
 
     @new_query
     def lock_page(self, end: int | None) -> tuple[int, list[LockInfo]]:
-        """Return the position to request next, and a page of the first `end` locks, or of all.
+        """Return the cursor for the next call, and one page of locks.
 
-        The order is reversed, for the same reason as in `page`.
+        Start with `end=None`, and stop when the cursor is 0. Pages run backward, as in `page`.
         """
         end, names = self._names_before(end, self.locks)
         page = self._page(map(self._described, names))

@@ -1,4 +1,4 @@
-"""Named objects of keys and values, and the history of their changes."""
+"""The base layer: named key-value objects, and the change history for watchers."""
 
 from collections.abc import Callable, Iterable  # no future annotations: they slow the import
 from hashlib import blake2b
@@ -17,13 +17,13 @@ HISTORY_GROWTH: Final = 16
 """The factor by which version 3 raises `max_change_bytes`, to hold 64 of the largest values."""
 
 VIEW_CHANGES: Final = 16_384
-"""An unused view is dropped after one to two times this many changes."""
+"""How many changes pass between two sweeps for idle views."""
 
 ITEM_BYTES: Final = 64
 """The approximate size of an item without its key and value."""
 
 MAX_SEARCHED: Final = 256
-"""How far a watcher of a missing object or a prefix may lag before it is advanced."""
+"""How many unrelated changes may pile up before a watcher gets a progress notification."""
 
 LARGEST: Final = (1 << 63) - 1
 
@@ -31,7 +31,7 @@ ONLY: Final = b""
 """The key under which a counter stores its value."""
 
 HEADER_BYTES: Final = {0xC4: 2, 0xC5: 3, 0xC6: 5, 0xD9: 2, 0xDA: 3, 0xDB: 5}
-"""The length of the msgpack header of `bytes` and `str`, by its first byte. For a short str: 1."""
+"""The msgpack header length of `bytes` and `str`, by first byte. A short `str` has 1."""
 
 S = TypeVar("S")
 P = ParamSpec("P")
@@ -41,7 +41,7 @@ Prefix = Annotated[bytes, Since(3)]
 
 
 def new_query(function: Callable[Concatenate[S, P], T]) -> application.MachineMethod[S, P, T]:
-    """Like `query`, but unknown until version 3 is active, so that all nodes answer alike."""
+    """Declare a query that is refused until version 3 is active, so that all nodes agree."""
     return application.MachineMethod(function, "query", 3)
 
 
@@ -58,7 +58,7 @@ class ObjectStore(TypedStateMachine):
         """The log time that this node's ticker last saw, and the milliseconds since then."""
 
     max_changes: ClassVar[int] = 4096
-    """How many changes are kept for watchers. One that is further behind rereads the object."""
+    """How many changes are kept. A watcher that falls further behind rereads the object."""
 
     max_change_bytes: ClassVar[int] = 1 << 20
     page_bytes: ClassVar[int] = 500_000
@@ -101,7 +101,7 @@ class ObjectStore(TypedStateMachine):
 
     @command(since=3)
     def swap(self, name: str, kind: str, key: bytes, old: bytes, new: bytes | None) -> bool:
-        """Like `replace`, but `old` is the `digest_of` the old value."""
+        """Compare and set a key, given the hash of the old value instead of the value itself."""
         value = self.get(name, kind, key)
         return fingerprint(value) == old and self.replace(name, kind, key, value, new)
 
@@ -149,7 +149,7 @@ class ObjectStore(TypedStateMachine):
 
     @new_query
     def catalog(self, end: int | None) -> tuple[int, list[ObjectInfo]]:
-        """Return the next `end`, and a page of the first `end` objects. See `page`."""
+        """Return the cursor for the next call, and one page of objects, backward as in `page`."""
         end, names = self._names_before(end, self.objects)
         found = ((name, self.objects[name]) for name in names)
         infos = (ObjectInfo(name, it.kind, len(it.entries)) for name, it in found)
@@ -210,8 +210,9 @@ class ObjectStore(TypedStateMachine):
         """Return the changes of an object after the change `number`.
 
         Return None if some have been dropped, or if this node has not applied that change yet.
-        If only keys without the prefix have changed for a while, return the removal of the empty
-        key, which no dict or set has. That advances the watcher before its position is dropped.
+        If many changes in a row do not match the prefix, return a progress notification, so that
+        the watcher stays within the history. It is encoded as a removal of the empty key, which no
+        dict or set has.
         """
         found = self._lookup(name, kind)
         dropped = self._dropped if found is None else found.dropped
@@ -262,7 +263,7 @@ class ObjectStore(TypedStateMachine):
         return changes
 
     def _scan(self, entries: Iterable[Entry], prefix: bytes) -> tuple[int, list[Entry]]:
-        """Return how many entries one page covers, and those of them that have the prefix."""
+        """Scan one page. Return the number of entries scanned, and those that match the prefix."""
         page = self._page(
             (size_of("", *it), it) if has_prefix(it[0], prefix) else (0, None)
             for it in islice(entries, self.page_items)
@@ -270,7 +271,7 @@ class ObjectStore(TypedStateMachine):
         return len(page), [*filter(None, page)]
 
     def _names_before(self, end: int | None, named: dict[str, T]) -> tuple[int, Iterable[str]]:
-        """Limit `end` to the number of names. Return it, and a page of names backward from it."""
+        """Clamp the cursor `end`, and return it with the page of names before it, in reverse."""
         skipped = 0 if end is None else max(len(named) - end, 0)
         return len(named) - skipped, islice(reversed(named), skipped, skipped + self.page_items)
 
@@ -340,7 +341,7 @@ class ObjectStore(TypedStateMachine):
 
 
 def digest_of(value: bytes) -> bytes:
-    """Return the hash that `swap` compares instead of the value."""
+    """Return the hash by which commands compare large values."""
     return blake2b(value, digest_size=16).digest()
 
 
@@ -350,7 +351,7 @@ def fingerprint(value: bytes | None) -> bytes | None:
 
 
 def has_prefix(key: bytes | None, prefix: bytes) -> bool:
-    """Whether an encoded `str` or `bytes` starts with these bytes. None stands for all keys."""
+    """Whether an encoded `str` or `bytes` starts with these bytes. A key of None always matches."""
     return not (prefix and key) or key.startswith(prefix, HEADER_BYTES.get(key[0], 1))
 
 

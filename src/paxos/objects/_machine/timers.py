@@ -13,25 +13,25 @@ from paxos.objects._machine.leases import BOUNDED, LONGEST_TICK, LeaseStore
 from paxos.state_machine.application import Since, command
 
 Timer: TypeAlias = tuple[str, str, bytes]
-"""The kind of a timer, which tells the layers apart, and a name and a key within that kind."""
+"""The ID of a timer: its kind, which identifies the owning layer, then a name and a key."""
 
 RESOLUTION: Final = 100
-"""The milliseconds that one bucket of the index spans."""
+"""The width of one bucket of the index, in milliseconds."""
 
 LEASE: Final = "lease"
 
 
 class TimerStore(LeaseStore):
-    """Adds timers, and uses them to expire leases without visiting the others.
+    """Adds timers, and uses them to expire leases without scanning all of them.
 
-    A layer calls `_set_timer` and `_cancel_timer`, and extends `_fire`.
+    To use timers, a subclass calls `_set_timer` and `_cancel_timer`, and extends `_fire`.
     """
 
     starting: Annotated[dict[Timer, tuple[int, int]], Since(BOUNDED)]
     """The number and the delay of each timer whose countdown has not started, oldest first."""
 
     deadlines: Annotated[dict[Timer, int], Since(BOUNDED)]
-    """The deadline of each other timer, in log time."""
+    """The deadline of each running timer, in log time."""
 
     buckets: Annotated[dict[int, dict[Timer, None]], Since(BOUNDED)]
     """The timers in `deadlines`, by the log time at which they fire."""
@@ -43,13 +43,13 @@ class TimerStore(LeaseStore):
     """The number of the latest timer."""
 
     last_tick: Annotated[tuple[int, int, int] | None, Since(BOUNDED)] = None
-    """The arguments of the latest `elapse`, by which a ticker recognizes its own."""
+    """The arguments of the latest `elapse`, so that a ticker can recognize its own tick."""
 
     @command
     def tick(  # pyright: ignore[reportIncompatibleVariableOverride] - `self` is a subclass
         self, seen: int, passed: int
     ) -> None:
-        """The tick of versions 1 and 2. One may still be in flight when version 3 is activated."""
+        """Apply an old-style tick, which may still be in flight when version 3 is activated."""
         if self.active_version < BOUNDED:
             super().tick(seen, passed)
         else:
@@ -57,7 +57,7 @@ class TimerStore(LeaseStore):
 
     @command(since=3)
     def elapse(self, seen: int, passed: int, timers_set: int) -> bool:
-        """Advance the log time, unless it has advanced since the caller saw it. Return if it did.
+        """Advance the log time, or return False if it has advanced since the caller saw it.
 
         This starts the countdowns of the timers up to the number `timers_set`, and fires those that
         are due. It handles at most `max_removed` of each, and leaves the rest to later ticks.
@@ -83,7 +83,7 @@ class TimerStore(LeaseStore):
         return True
 
     def _set_timer(self, timer: Timer, delay: int) -> None:
-        """Fire a timer after at least this many milliseconds, instead of when it was due."""
+        """Set or reset a timer to fire after at least `delay` milliseconds."""
         self._cancel_timer(timer)
         self.timers_set += 1
         self.starting[timer] = self.timers_set, delay
@@ -99,13 +99,13 @@ class TimerStore(LeaseStore):
                 del self.buckets[at], self.schedule[bisect_left(self.schedule, at)]
 
     def _time_left(self, timer: Timer) -> int | None:
-        """Estimate the milliseconds until a deadline, if there is one. Only for queries."""
+        """Estimate the milliseconds left on a timer. Not deterministic, so only for queries."""
         if timer in self.deadlines:
             return max(0, self.deadlines[timer] - self.now - self.uncounted.get(self.now, 0))
         return self.starting[timer][1] if timer in self.starting else None
 
     def _fire(self, timers: list[Timer]) -> None:
-        """Act on the timers that are due, earliest first. Each layer picks those of its kind."""
+        """Handle expired timers, earliest first. Each layer handles only its own kind."""
         self._end(*(int(name) for kind, name, _ in timers if kind == LEASE))
 
     def _prolong(self, lease: int) -> None:
@@ -124,5 +124,5 @@ def _timer_of(lease: int) -> Timer:
 
 
 def _bucket_of(deadline: int) -> int:
-    """Round up, by at least the millisecond that a ticker's own rounding can gain."""
+    """Round a deadline up to its bucket, by at least 1 ms to absorb the ticker's rounding."""
     return deadline - deadline % RESOLUTION + RESOLUTION

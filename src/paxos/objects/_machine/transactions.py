@@ -10,7 +10,7 @@ Reads: TypeAlias = dict[str, tuple[str, dict[bytes, bytes | None]]]
 
 
 class TransactionStore(ObjectStore):
-    """Adds transactions. Their writes are ordinary commands, so they behave as they do outside."""
+    """Adds transactions. Their writes are ordinary commands, with the usual behavior."""
 
     @new_query
     def is_current(self, reads: Reads) -> bool:
@@ -24,7 +24,7 @@ class TransactionStore(ObjectStore):
 
     @command(since=3)
     def transact(self, reads: Reads, writes: list[bytes]) -> bool:
-        """Apply all these commands if the reads are current, or else none. Return which.
+        """Apply all the writes if the reads are still current. Otherwise, return False.
 
         `reads` also lists the objects that are only written, so that their types are checked first.
         The client has already run the commands on the values that it read, so no counter overflows.
@@ -36,6 +36,6 @@ class TransactionStore(ObjectStore):
         try:
             for write in writes:
                 self.apply(write)
-        except CommandError as error:  # a faulty client. Any other error undoes the earlier writes
+        except CommandError as error:  # a client bug. Re-raise as an error that causes a rollback
             raise ValueError(f"a transaction contains an invalid write: {error}") from None
         return True
