@@ -160,6 +160,33 @@ def test_a_signal_refunds_the_attempt_of_a_task_whoever_handles_it(
     asyncio.run(main())
 
 
+@pytest.mark.parametrize("is_behind", [False, True])
+def test_reading_a_taken_item_needs_a_quorum_only_on_a_node_that_is_behind(is_behind: bool) -> None:
+    async def run(local: AsyncLocalCluster) -> None:
+        async with local.connect("worker") as cluster:
+            read, queue, reads = cluster.read, cluster.queue[str]("jobs"), []
+
+            async def noting(call: Any, *, stale: bool = False) -> Any:
+                reads.append("stale" if stale else "quorum")
+                return None if stale and is_behind else await read(call, stale=stale)
+
+            await queue.put("job")
+            cluster.read = noting
+            async with queue.take() as item:
+                assert (item, reads) == ("job", ["stale", "quorum"] if is_behind else ["stale"])
+
+    on_local_nodes(run)()
+
+
+@on_local_nodes
+async def test_the_program_of_every_node_takes_the_right_item(local: AsyncLocalCluster) -> None:
+    for node in local.running:
+        queue = local.program(node).queue[str]("jobs")
+        await queue.put(node)
+        async with queue.take() as item:
+            assert item == node
+
+
 @pytest.mark.parametrize("moment", ["before the read", "before the attempt"])
 def test_the_timeout_covers_an_outage_after_the_delivery(moment: str) -> None:
     async def run(local: AsyncLocalCluster) -> None:
@@ -167,10 +194,10 @@ def test_the_timeout_covers_an_outage_after_the_delivery(moment: str) -> None:
         async with local.connect("worker", session_ttl=60) as cluster:
             read, now = cluster.read, asyncio.get_running_loop().time
 
-            async def read_and_cut(call: Any) -> Any:
-                item = await read(call) if moment == "before the attempt" else None
+            async def read_and_cut(call: Any, **options: Any) -> Any:
+                item = await read(call, **options) if moment == "before the attempt" else None
                 local.cut("worker")
-                return item or await read(call)
+                return item or await read(call, **options)
 
             cluster.read, start = read_and_cut, now()
             with pytest.raises(UnavailableError):

@@ -106,8 +106,7 @@ class Locks:
         self._polled: bytes | None = None
         """The last result of the long poll."""
 
-        self._stepper: asyncio.Task[None] | None = None
-        self._is_closing = self._is_closed = self._is_step_scheduled = False
+        self._is_closing = self._is_closed = self._is_step_scheduled = self._has_timer = False
 
     def block(self, usage: str, *arguments: Any) -> ReusableContext[HeldLock]:
         """Return a reusable `hold` with these arguments. Errors show `usage` as its expression."""
@@ -123,7 +122,7 @@ class Locks:
             note = "" if server is None else server.identity.node_id
         check_text("the name of a lock", lock)
         check_text("a note", note)
-        self._cluster.marked(claim_of(lock, note, terms, LARGEST, LARGEST))  # check the size
+        self._cluster.check_size(claim_of(lock, note, terms, LARGEST, LARGEST))
         check_on_lost(on_lost)
         self._check_usable()
         timeout = check_seconds(timeout, is_strict=terms != PLAIN)
@@ -155,12 +154,14 @@ class Locks:
         make_request = partial(self._holder.take, queue, kind, retry)
         async with self._holding(make_request, timeout, ITEM) as (request, _):
             claim = self._holder.lease, request.number
+            read = partial(self._cluster.read, Objects.item.call(*claim))
             request.is_refundable = retry is not None  # unless the block starts and fails
             begin = None if retry is None else Objects.attempt.call(*claim, retry)
             left = max(0.0, request.deadline - asyncio.get_running_loop().time())
             try:
                 async with asyncio.timeout(None if timeout is None else left + CONFIRM_TIMEOUT):
-                    item = await self._cluster.read(Objects.item.call(*claim))
+                    # A claim keeps its item, so any node that has applied the grant may answer.
+                    item = await read(stale=True) or await read()
                     if item is None:
                         raise self._report_loss(request)
                     attempt = await self._call_until_answered(begin) if begin else 0
@@ -381,12 +382,11 @@ class Locks:
             await asyncio.wait(pending, timeout=RELEASE_TIMEOUT)
         self._is_closed = True
         self._step()
-        ending = [*self._calls, *filter(None, [self._stepper, self._poller])]
+        ending = [*self._calls, *filter(None, [self._poller])]
         for task in ending:
             task.cancel()
         await asyncio.gather(*ending, return_exceptions=True)
-        end = self._holder.end()
-        if end is not None:
+        if (end := self._holder.end()) is not None:
             with suppress(PaxosError):  # the lease will expire instead
                 client = self._cluster.client
                 await client.call(self._cluster.marked(end), timeout=RELEASE_TIMEOUT)
@@ -409,8 +409,9 @@ class Locks:
             when = now if request.is_lost else self._holder.good_until
             if when != block.guard.when() and not block.guard.expired():
                 block.guard.reschedule(when)
-        if self._stepper is None or self._stepper.done():
-            self._stepper = asyncio.create_task(self._step_until_idle())
+        if not (self._has_timer or self._holder.is_idle):
+            self._has_timer = True
+            asyncio.get_running_loop().call_later(RETRY_DELAY, self._on_timer)
         return started
 
     def _send(self, order: Order) -> asyncio.Task[None] | None:
@@ -428,10 +429,9 @@ class Locks:
             task.add_done_callback(self._puts.pop)
         return task
 
-    async def _step_until_idle(self) -> None:
-        while not self._holder.is_idle:
-            await asyncio.sleep(RETRY_DELAY)
-            self._step()
+    def _on_timer(self) -> None:
+        self._has_timer = False
+        self._step()
 
     def _fail_waiters(
         self, error: PaxosError, about: LockRequest | Ephemeral | None = None
