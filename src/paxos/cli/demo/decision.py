@@ -144,24 +144,19 @@ class DecisionDemo(Demo[protocol.Status]):
         proposed = f"the proposed values are {' and '.join(map(text, self.values))}"
         disks = {name: inspect_store(node.data_dir).state for name, node in self.nodes.items()}
         returned = ", ".join(recovery.node_id for recovery in self.recoveries)
+        restarted = f"restarted from disk with every promise and vote: {returned}"
+        recovered = [self._has_recovered(node, disks[node.node_id]) for node in self.recoveries]
         return [
             DemoCheck("agreement", len(values) == 1 and len(answers) == len(self.nodes), replies),
             DemoCheck("validity", bool(values) and values <= set(self.values), proposed),
-            DemoCheck(
-                "recovery",
-                bool(returned)
-                and all(self._has_recovered(node, disks) for node in self.recoveries),
-                f"restarted from disk with every promise and vote: {returned}",
-            ),
+            DemoCheck("recovery", bool(recovered) and all(recovered), restarted),
             self._chosen_on_disk(answers, disks),
             self.clean_stop(),
         ]
 
-    def _has_recovered(
-        self, before: RestartedNode, disks: Mapping[str, DurableState[bytes] | None]
-    ) -> bool:
+    def _has_recovered(self, before: RestartedNode, disk: DurableState[bytes] | None) -> bool:
         """Whether a restarted node has the same incarnation, and all of its promises and votes."""
-        status, disk = self.statuses.get(before.node_id), disks[before.node_id]
+        status = self.statuses.get(before.node_id)
         return (
             status is not None
             and status.incarnation == before.incarnation

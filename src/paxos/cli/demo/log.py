@@ -243,14 +243,13 @@ class LogDemo(Demo[LogStatus]):
         )
         ends = {(node.status.digest, node.status.applied_below) for node in contents.values()}
         views = {tuple(member[0] for member in node.status.members) for node in contents.values()}
+        has_restarted = self.nodes[self.killed].starts == 2
         return [
             DemoCheck("all there", bool(acknowledged) and not missing, missing or present),
             DemoCheck("once", is_once, f"each was applied once; {unknown} have an unknown outcome"),
             DemoCheck("agreement", len(ends) == 1, f"{len(contents)} nodes have the same state"),
             DemoCheck(
-                "failover",
-                self.nodes[self.killed].starts == 2,
-                f"the leader {self.killed} was killed, and came back",
+                "failover", has_restarted, f"the leader {self.killed} was killed, and came back"
             ),
             DemoCheck("replaced", views == {members}, f"{NEW_MEMBER} replaced {self.replaced}"),
             self.clean_stop(),

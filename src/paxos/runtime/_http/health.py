@@ -19,14 +19,14 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from paxos.errors import MisuseError
-from paxos.runtime._http.monitored import Monitored
 from paxos.runtime._net.http import TEXT, Page, encode_page
 from paxos.runtime._net.listen import AddressTakenError, listen_at, stop_listening
 from paxos.runtime.cluster_file import Address, Cluster
 from paxos.state_machine.errors import words
 
-if TYPE_CHECKING:  # needs the optional prometheus-client
-    from paxos.runtime._http.metrics import Metrics
+if TYPE_CHECKING:
+    from paxos.runtime._http.metrics import Metrics  # needs the optional prometheus-client
+    from paxos.runtime.log_server import LogServer  # imports this module
 
 TIMEOUT = 5.0
 """Seconds allowed for a request and its response together."""
@@ -49,12 +49,12 @@ log = logging.getLogger("paxos.runtime")
 class Health:
     """The health of a node, from before recovery until after it has stopped."""
 
-    def __init__(self, make_metrics: Callable[[Monitored, Path], Metrics] | None = None) -> None:
+    def __init__(self, make_metrics: Callable[[LogServer, Path], Metrics] | None = None) -> None:
         self._make_metrics = make_metrics
-        self._server: Monitored | None = None
+        self._server: LogServer | None = None
         self._metrics: Metrics | None = None
 
-    def serves(self, server: Monitored, data_dir: Path) -> None:
+    def serves(self, server: LogServer, data_dir: Path) -> None:
         """Start reporting on this server and its data directory."""
         self._server = server
         if self._make_metrics is not None:
