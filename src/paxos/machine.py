@@ -282,9 +282,7 @@ class Machine(Generic[N, D, V]):
             if self._stopped:
                 return
             if self._saving is None:
-                raise MisuseError(
-                    "nothing is being persisted: call persisted() once for each persist"
-                )
+                raise MisuseError("nothing is being persisted: call persisted() once per persist")
             self._saved, self._saving = self._saving, None
             self._now = self._now if now is None else max(self._now, now)
             self._step(PersistEnded())

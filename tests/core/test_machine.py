@@ -414,7 +414,7 @@ def test_persisted_twice_raises(machine: ScriptedMachine) -> None:
     tell(machine, 1)
     machine.ready()
     machine.persisted()
-    with pytest.raises(MisuseError, match="once for each persist"):
+    with pytest.raises(MisuseError, match="once per persist"):
         machine.persisted()
 
 

@@ -18,9 +18,7 @@ try:
     from cryptography.hazmat.primitives import hashes, serialization
     from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519
 except ModuleNotFoundError as error:
-    raise MisuseError(
-        "this command needs the cryptography package: pip install cryptography"
-    ) from error
+    raise MisuseError("a required package is missing: pip install cryptography") from error
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.types import CertificateIssuerPrivateKeyTypes

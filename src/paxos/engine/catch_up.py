@@ -247,9 +247,7 @@ class CatchUp:
             reply = Overloaded(call.number)  # so that the client retries
         elif self._started_at >= call.below:
             self._started_at = -1
-            reply = Declined(
-                call.number, "the node could not take a snapshot: check its log for the reason"
-            )
+            reply = Declined(call.number, "the node could not take a snapshot: see its log")
         else:
             self._started_at = self._requests.replica.applied_below
             self.begin_snapshot()

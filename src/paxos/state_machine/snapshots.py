@@ -174,9 +174,7 @@ def parts_in(chunks: Iterable[bytes]) -> Iterator[tuple[PartKind, bytes]]:
             yield _kind(stream[0]), bytes(stream[_HEADER_BYTES:end])
             del stream[:end]
     if stream:
-        raise MalformedError(
-            f"the snapshot is truncated: its last part has only {len(stream)} bytes"
-        )
+        raise MalformedError(f"the snapshot is truncated {len(stream)} bytes into a part")
 
 
 def machine_parts(chunks: Iterable[bytes]) -> Iterator[bytes]:

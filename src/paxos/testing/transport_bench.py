@@ -283,9 +283,7 @@ def in_event_loop(test: Callable[P, Coroutine[Any, Any, None]]) -> Callable[P, N
                 async with asyncio.timeout(2 * patience):  # leave room for an inner timeout
                     await test(*args, **kwargs)
             except TimeoutError as error:
-                raise ContractError(
-                    f"the test did not finish within {2 * patience} seconds"
-                ) from error
+                raise ContractError(f"the test did not finish in {2 * patience} s") from error
             check_no_tasks()
 
         asyncio.run(main())

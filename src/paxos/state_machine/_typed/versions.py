@@ -251,9 +251,7 @@ def _older_type(annotation: Any, version: int, *, strict: bool) -> Any:
         older = tuple(_older_type(item, version, strict=strict) for item in inside)
         return Union[older] if origin in {Union, UnionType} else origin[older]  # noqa: UP007 - `|` takes no tuple
     if not _is_struct(annotation):
-        raise MisuseError(
-            f"{annotation.__name__}: make it a Struct, because a nested field is marked with Since"
-        )
+        raise MisuseError(f"{annotation.__name__}: make it a Struct, because it contains Since")
     known = [item for item in fields_of(annotation) if since_in(item.type) <= version]
     config = annotation.__struct_config__
     return msgspec.defstruct(
