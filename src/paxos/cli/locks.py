@@ -30,7 +30,7 @@ CANNOT_RUN, NOT_FOUND = 126, 127
 FORWARDED: Final = ("SIGHUP", "SIGINT", "SIGQUIT", "SIGTERM", "SIGUSR1", "SIGUSR2")
 
 KILL_AFTER: Final = 1.5
-"""Seconds from SIGTERM to SIGKILL. An expired lock passes on after 2 seconds at the earliest."""
+"""Seconds from SIGTERM to SIGKILL. The next holder gets a lost lock at least 2 seconds later."""
 
 WATCHDOG: Final = f"""import os, signal, sys, time
 for target in map(int, sys.stdin.readlines()):
@@ -102,7 +102,7 @@ def lock(options: argparse.Namespace, _: Output) -> Answer:
 
 async def _run_locked(options: argparse.Namespace) -> Answer:
     async with connect(read_log_cluster(options)) as cluster:
-        await cluster.contenders(options.name)  # a waiter would sit out an outage instead
+        await cluster.contenders(options.name)  # fail during an outage, instead of waiting
         if options.once_per and not await _claim_period(cluster, options.name, options.once_per):
             return OK, {"ran": False}
         async with cluster.lock(options.name, timeout=options.timeout) as held:
@@ -119,7 +119,7 @@ async def _claim_period(cluster: ObjectCluster, name: str, period: float) -> boo
 
 @contextmanager
 def _watchdog() -> Generator[IO[bytes]]:
-    """Run `WATCHDOG` out of reach of our signals, and yield its input: the target for `kill`."""
+    """Run `WATCHDOG` in its own process group. Yield its stdin, which takes the PID to kill."""
     command = sys.executable, "-ISc", WATCHDOG
     with Popen(command, bufsize=0, stdin=PIPE, stderr=DEVNULL, process_group=0) as it:  # noqa: S603 - our own script
         try:

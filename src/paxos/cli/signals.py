@@ -25,8 +25,8 @@ POLL_INTERVAL = 0.1
 def stop_on_signal(stop: asyncio.Event, disk: DiskThread) -> Generator[None]:
     """Set `stop` on a signal. After that, exit the process if a sync hangs on the event loop.
 
-    A thread that waits for a disk runs no signal handlers. So this one blocks the signals, which
-    makes the kernel deliver them to another thread, and a watcher reads them from the wakeup fd.
+    A thread that waits for a disk runs no signal handlers. So the main thread blocks the signals.
+    The kernel then delivers them to another thread, and a watcher reads them from the wakeup fd.
     """
     loop, ended = asyncio.get_running_loop(), threading.Event()
     reader, writer = socket.socketpair()

@@ -34,7 +34,7 @@ Node: TypeAlias = LogNode[bytes]
 
 
 class Thrifty:
-    """Delays the messages of a log that no client waits for."""
+    """Delays the log messages that no client is waiting for."""
 
     def __init__(self, log: Log[bytes], delay: float = DELAY) -> None:
         """`delay` is in seconds. With 0, nothing is delayed."""
@@ -53,7 +53,7 @@ class Thrifty:
         self._held: dict[str, list[AnyEnvelope]] = {}
 
     def observe(self, envelope: AnyEnvelope, before: Node, after: Node, now: float) -> None:
-        """Note who serves reads and who chooses slots, from a message and its effect on the node.
+        """Track which followers serve reads, and which members voted for the latest slot.
 
         Accepts go to all members during a membership change, and if one vote is a quorum.
         """
@@ -111,7 +111,7 @@ class Thrifty:
                 break
             chosen.append(accept.proposal)
         if count := self._limits.how_many([proposal.value for proposal in chosen]):
-            # It claims no other slots, or the member would request those that the report settles.
+            # A higher `chosen_below` would make the member request slots that the report covers.
             page = Decisions(first, tuple(chosen[:count]), chosen_below=0)
             accepts[:count] = [replace(accepts[0], message=page)]
         return accepts + newest

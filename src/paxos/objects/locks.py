@@ -38,10 +38,10 @@ LEASE_DURATION: Final = 10.0
 """How many seconds after its last successful renewal a client loses its locks, by default."""
 
 GRACE: Final = 2.0
-"""The fewest seconds between a client's loss of its locks and their expiry in the log."""
+"""The minimum seconds between a client giving up its locks and their expiry in the log."""
 
 IDENTIFY_TIMEOUT: Final = 0.5
-"""How many seconds a new lease's grants may wait until the log knows the host and process ID."""
+"""Seconds to wait for the log to record the host and process ID before a block starts."""
 
 MAX_LOCKS: Final = 500
 """How many locks one client may hold or wait for. Every renewal lists them all."""
@@ -109,7 +109,7 @@ class Locks:
         self._is_closing = self._is_closed = self._is_step_scheduled = self._has_timer = False
 
     def block(self, usage: str, *arguments: Any) -> ReusableContext[HeldLock]:
-        """Return a reusable `hold` with these arguments. Errors show `usage` as its expression."""
+        """Return a reusable context manager for `hold`. Misuse errors quote `usage`."""
         return ReusableContext(partial(self.hold, *arguments), f"{usage} as held")
 
     @asynccontextmanager
@@ -147,7 +147,8 @@ class Locks:
     ) -> AsyncGenerator[tuple[bytes, int | None]]:
         """Wait for an item of a queue, and acknowledge it if the block exits normally.
 
-        The block gets the item, and the result of `attempt` if there is a `retry`, or else 0.
+        The block gets the item and its attempt number. That is 0 without `retry`, and None if the
+        item has no attempts left.
         """
         self._check_usable()
         is_shutdown = None if retry is None else observe_shutdown()
@@ -346,7 +347,7 @@ class Locks:
         return block.held.lost()
 
     def begin_closing(self) -> None:
-        """Grant no more locks, wake all waiters, and let `held.check()` stop threads."""
+        """Stop granting locks, wake all waiters, and make `held.check()` raise in threads."""
         self._is_closing = True
         for request, granted in self._waiting.items():
             if isinstance(request, LockRequest) and not granted.done():
@@ -462,7 +463,7 @@ class Locks:
         """Record the host and process ID, if all nodes support that.
 
         The leader of a new cluster activates version 3 within a moment, but a lock may be faster.
-        So this asks once, and unlike `change`, does not wait for nodes that are older or down.
+        So this tries to activate it once. Unlike `change`, it does not wait for other nodes.
         """
         client, marked = self._cluster.client, self._cluster.marked(call)
         try:
@@ -492,7 +493,7 @@ class Locks:
 
 
 def check_on_lost(on_lost: Any) -> None:
-    """Refuse a callback now that would otherwise fail just when it is needed."""
+    """Raise `MisuseError` unless `on_lost` is None or can be called without arguments."""
     try:
         with suppress(ValueError):  # some built-in functions have no signature
             if on_lost is not None:
@@ -522,8 +523,8 @@ class ReadWriteLock(_NamedLock):
     """A lock for many readers or one writer. Get one with `cluster.rwlock("config")`.
 
     Readers and writers wait in one queue, so a reader that arrives after a waiting writer waits
-    too. It is not reentrant, and a read lock cannot be upgraded. The arguments and errors of `read`
-    and `write` are those of `ObjectCluster.lock`.
+    too. It is not reentrant, and a read lock cannot be upgraded. `read` and `write` have the same
+    arguments and errors as `ObjectCluster.lock`.
     """
 
     def read(
