@@ -36,6 +36,7 @@ def random_calls(objects: Any, rng: random.Random) -> Iterator[Any]:
             calls.take_job.call(queue, "queue", retry, lease, number),
             *[calls.attempt.call(lease, number, retry)] * 2,
             calls.refund.call(lease, number),
+            calls.elapse.call(objects.now, 700 * number, objects.timers_set),
             calls.transact.call(
                 {name: ("dict", {key: None})},
                 [calls.put.call(name, "dict", it, value).payload for it in (key, b"0")],

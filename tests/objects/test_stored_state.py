@@ -35,9 +35,10 @@ def test_nodes_of_both_versions_have_equal_results_and_snapshots() -> None:
     assert [*objects.snapshot()] == SNAPSHOT
 
 
-def test_commands_of_the_second_version_replay_to_the_same_snapshot() -> None:
-    written, objects = json.loads((FIXTURES / "state-2.json").read_text()), Objects()
-    objects.active_version = 2
+@pytest.mark.parametrize("version", range(2, Objects.version + 1))
+def test_commands_of_each_version_replay_to_the_same_snapshot(version: int) -> None:
+    written, objects = json.loads((FIXTURES / f"state-{version}.json").read_text()), Objects()
+    objects.active_version = version
     for command, answered in written["commands"]:
         assert answer(objects, bytes.fromhex(command)) == answered
     assert [chunk.hex() for chunk in objects.snapshot()] == written["snapshot"]
