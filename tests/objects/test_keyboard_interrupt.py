@@ -76,8 +76,14 @@ def at_every_line(program: Callable[[Interrupt], None]) -> Iterator[Interrupt]:
 
 @pytest.fixture(autouse=True)
 def collect_garbage():
-    """Finalize interrupted coroutines here, so that their warnings do not fail a later test."""
+    """Finalize interrupted coroutines here, so that their warnings do not fail a later test.
+
+    An earlier collection could run in the constructor of a named tuple. That has no builtins, so a
+    warning raises `KeyError` there.
+    """
+    gc.disable()
     yield
+    gc.enable()
     gc.collect()
 
 
