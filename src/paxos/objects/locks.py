@@ -411,8 +411,8 @@ class Locks:
             if when != block.guard.when() and not block.guard.expired():
                 block.guard.reschedule(when)
         if not (self._has_timer or self._holder.is_idle):
-            self._has_timer = True
             asyncio.get_running_loop().call_later(RETRY_DELAY, self._on_timer)
+            self._has_timer = True  # last, so that an interrupt cannot stop the renewals
         return started
 
     def _send(self, order: Order) -> asyncio.Task[None] | None:
