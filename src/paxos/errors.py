@@ -3,8 +3,6 @@
 Data from a network or a disk raises only `FaultError`. A caller's bug raises only `MisuseError`.
 """
 
-from __future__ import annotations
-
 
 class PaxosError(Exception):
     """The base class of this library's errors.

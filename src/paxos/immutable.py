@@ -5,8 +5,6 @@ creating a struct is ten times faster than creating a frozen dataclass. The func
 `dataclasses` accept them too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from copy import deepcopy
 from dataclasses import Field, make_dataclass, replace

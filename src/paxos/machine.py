@@ -11,8 +11,6 @@ At most one persist is in flight. Inputs that arrive meanwhile are handled immed
 replies wait for the next persist, which covers them all (group commit).
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Iterable, Iterator, Sequence
 from typing import (
     Any,

@@ -14,8 +14,6 @@ The algorithm in four rules:
    that.
 """
 
-from __future__ import annotations
-
 import enum
 from typing import Generic, Self
 

@@ -5,8 +5,6 @@ Safety requires only that every phase-1 quorum intersects every phase-2 quorum. 
 Spiegelman, *Flexible Paxos*, 2016).
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Self

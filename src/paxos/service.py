@@ -6,8 +6,6 @@ that knows what must be durable before what is sent, so real servers, simulators
 follow the same order.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Hashable, Sequence
 from typing import Any, Generic, NamedTuple, Protocol, TypeAlias, TypeVar

@@ -5,8 +5,6 @@ other greenlets, so Django would refuse their queries. It would also stall behin
 and keep running in a forked child.
 """
 
-from __future__ import annotations
-
 import _socket
 import _thread
 import logging

@@ -4,8 +4,6 @@
 no lock: it only posts a call and waits, and the loop's thread does the rest.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import threading

@@ -1,7 +1,5 @@
 """An asynchronous context manager that is entered and exited by different tasks."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from contextlib import AbstractAsyncContextManager

@@ -6,8 +6,6 @@ implements it, and `paxos.cli.main` imports that function on demand.
 
 # ruff: noqa: PTH110, PTH112 - `Path.exists` and `is_dir` raise for a path that is not accessible
 
-from __future__ import annotations
-
 import argparse
 import difflib
 import json

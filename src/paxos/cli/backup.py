@@ -1,7 +1,5 @@
 """`paxos backup`, `paxos restore`, and `paxos inspect` for backup files."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import re

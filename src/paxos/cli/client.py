@@ -1,7 +1,5 @@
 """Client commands: decide, put, get, watch, activate, members."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os

@@ -1,7 +1,5 @@
 """`paxos explore`: model-check every order of events within bounds."""
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass, replace

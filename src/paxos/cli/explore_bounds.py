@@ -4,8 +4,6 @@ Each field of `Bounds` or `LogBounds` that has a help text becomes an option. Th
 build bounds raise `MisuseError` for conflicting options.
 """
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import MISSING, Field, fields, replace

@@ -1,7 +1,5 @@
 """The key-value state machine that `paxos node` runs in log mode."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterator
 from itertools import islice
 from typing import Any

@@ -1,7 +1,5 @@
 """`paxos lab`: play with Paxos in the browser."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

@@ -1,7 +1,5 @@
 """Lock commands: `paxos locks` lists and releases them, and `paxos lock` runs a command in one."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os

@@ -1,7 +1,5 @@
 """Logging for `paxos node`: plain text, or JSON for log collectors."""
 
-from __future__ import annotations
-
 import json
 import logging
 import sys

@@ -1,7 +1,5 @@
 """`paxos init`, `node` and `inspect`: the commands that run on a node's host."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import logging

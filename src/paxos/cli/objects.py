@@ -7,8 +7,6 @@ value from the shell is validated and encoded exactly as a program's would be.
 
 # pyright: reportPrivateUsage=false
 
-from __future__ import annotations
-
 import argparse
 import ast
 import asyncio

@@ -1,7 +1,5 @@
 """`paxos replay`: play a scenario, and compare its output with the file."""
 
-from __future__ import annotations
-
 import argparse
 import re
 from collections.abc import Iterable

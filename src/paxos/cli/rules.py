@@ -1,7 +1,5 @@
 """`paxos rules`: list the rules of the algorithm, or explain one, starting with a question."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 from typing import Any

@@ -1,7 +1,5 @@
 """Stops `paxos node` on SIGTERM or SIGINT, even while a sync blocks its event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """`paxos sim`: simulate one seed, or thousands, and report the failures."""
 
-from __future__ import annotations
-
 import argparse
 import logging
 import time

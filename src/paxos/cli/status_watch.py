@@ -1,7 +1,5 @@
 """`paxos status --watch`: poll the nodes of a log every two seconds."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 from collections.abc import Mapping

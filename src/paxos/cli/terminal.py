@@ -1,7 +1,5 @@
 """Escapes control characters, so that text from users and peers cannot control the terminal."""
 
-from __future__ import annotations
-
 import logging
 import re
 from typing import Final

@@ -7,8 +7,6 @@ The encoding is MessagePack, through msgspec. Each class of `paxos.messages` is 
 of its fields, so those fields must not change within a version.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import fields
 from functools import cache

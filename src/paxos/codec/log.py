@@ -5,8 +5,6 @@ raises `MalformedError`. The classes of `paxos.log.messages` and `paxos.log.entr
 format.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator
 from itertools import pairwise

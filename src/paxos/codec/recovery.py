@@ -1,7 +1,5 @@
 """Recovers a single-decree machine from its node's store."""
 
-from __future__ import annotations
-
 from typing import TypeAlias
 
 from paxos.codec.decision import decode_state

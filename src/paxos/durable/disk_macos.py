@@ -4,8 +4,6 @@ After Apple's fsync(2), data may still be in the drive's cache, so this module u
 a volume that does not support it, the store fails: falling back to fsync would not be durable.
 """
 
-from __future__ import annotations
-
 import fcntl
 
 from paxos.durable.disk import PosixDisk

@@ -1,7 +1,5 @@
 """Storage errors. Each message names the cause and the remedy."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import ClassVar
 

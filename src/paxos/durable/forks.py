@@ -1,7 +1,5 @@
 """Prevents forked children from keeping a node's files and sockets open."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable, Iterable

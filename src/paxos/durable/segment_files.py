@@ -4,8 +4,6 @@
 writes.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Generator
 from contextlib import suppress

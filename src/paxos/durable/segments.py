@@ -23,8 +23,6 @@ Invariant
     free one.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable
 from dataclasses import dataclass

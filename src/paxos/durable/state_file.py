@@ -18,8 +18,6 @@ Invariant
     otherwise sectors from two attempts could look like one write.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable
 from dataclasses import dataclass

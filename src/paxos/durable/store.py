@@ -12,8 +12,6 @@ writes:
   of the sync would prove nothing: the kernel may have dropped the data after the first one.
 """
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from dataclasses import dataclass
 from enum import Enum

@@ -19,8 +19,6 @@ order of writes:
   drops old segments atomically, by writing the manifest. The dropped files are removed afterward.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass, replace

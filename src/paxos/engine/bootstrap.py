@@ -11,8 +11,6 @@ join a new one only after so many have abandoned the old one that the rest could
 `Bootstrapper` tolerates delayed, duplicated and lost messages.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Final, TypeAlias
 
 from msgspec import Meta, field

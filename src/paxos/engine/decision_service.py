@@ -3,8 +3,6 @@
 It is driven like `LogService`: see ARCHITECTURE.md, "The contract".
 """
 
-from __future__ import annotations
-
 from typing import TypeAlias
 
 from paxos.codec.decision import Value, Wire

@@ -7,8 +7,6 @@ Earlier releases close the connection on an unknown message, so this protocol us
 they ignore: an empty snapshot offer, and a query.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from hashlib import blake2b

@@ -1,7 +1,5 @@
 """Leadership transfer before a node stops, or when clients cannot reach the leader."""
 
-from __future__ import annotations
-
 from collections.abc import Container
 
 from paxos.heartbeat import NEVER

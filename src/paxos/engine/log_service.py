@@ -6,8 +6,6 @@ commands share an entry, when a query may be answered, when to take a snapshot, 
 nodes catch up.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import chain
 from typing import Any, Generic, TypeVar, assert_never

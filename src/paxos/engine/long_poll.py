@@ -12,8 +12,6 @@ A poll is encoded as the query of an `Ask`. A node of an earlier release would c
 on an unknown request type, but it answers an unknown query with an error.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections import OrderedDict
 from collections.abc import Callable

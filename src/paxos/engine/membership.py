@@ -1,7 +1,5 @@
 """Membership changes that clients request from the leader, one at a time."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Container, Iterable, Mapping
 

@@ -4,8 +4,6 @@ A node is ready if the leader counts its votes, and it has applied everything th
 election timeout ago.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Any
 

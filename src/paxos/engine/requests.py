@@ -3,8 +3,6 @@
 A command is identified by its bytes, which include its session and sequence number.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from heapq import heappop, heappush

@@ -16,8 +16,6 @@ their lengths.
 `paxos.proof.verify.rollback` explores this protocol exhaustively.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Annotated, Final, TypeAlias
 

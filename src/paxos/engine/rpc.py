@@ -4,8 +4,6 @@ In format version 1, each message is an array that starts with a tag. The client
 request, and the reply repeats the number.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Annotated, TypeAlias
 

@@ -3,8 +3,6 @@
 Recording a value takes well under a microsecond, so it is always on. `/metrics` publishes them.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Sequence
 from itertools import accumulate

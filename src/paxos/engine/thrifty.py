@@ -12,8 +12,6 @@ A `ChosenBelow` is delayed too, so that the newest one replaces all earlier ones
 for a follower that serves reads or watches, because its clients wait for those entries.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, TypeAlias
 

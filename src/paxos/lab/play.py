@@ -4,8 +4,6 @@ A page is a function of its request. So the same function serves `paxos lab`, th
 tests without a browser.
 """
 
-from __future__ import annotations
-
 import re
 import zlib
 from collections.abc import Generator, Iterable

@@ -4,8 +4,6 @@ The server is stateless, and serves a fixed set of files. It checks the Origin a
 which blocks cross-site requests and DNS rebinding.
 """
 
-from __future__ import annotations
-
 from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from importlib.resources import files

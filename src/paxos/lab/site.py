@@ -5,8 +5,6 @@ downloaded from their registries, in the versions pinned below. The responses to
 clicks are precomputed, so that readers need not wait for Python to start.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

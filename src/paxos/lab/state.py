@@ -1,7 +1,5 @@
 """The state of a reader's page. The page sends it with each click, so the server is stateless."""
 
-from __future__ import annotations
-
 import zlib
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 

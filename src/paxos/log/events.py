@@ -4,8 +4,6 @@
 these events, as well as those of `paxos.messages`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, Generic, TypeAlias, TypeVar
 

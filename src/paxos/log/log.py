@@ -26,8 +26,6 @@ the leader's part. `Log` has the acceptor and the learner, and routes messages:
 | `SavedBelow` | a removed member: `removal.receive_saved_below` | |
 """
 
-from __future__ import annotations
-
 from typing import Generic, Self, cast
 
 from msgspec.structs import replace

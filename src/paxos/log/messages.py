@@ -8,8 +8,6 @@ explorer read those lists.
 slot, or reports which slots are chosen.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Final, Generic, TypeAlias, get_args, get_origin
 
 from msgspec import Meta

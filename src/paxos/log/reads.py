@@ -36,8 +36,6 @@ stops while a laptop sleeps or a virtual machine is suspended. Nothing else depe
 is chosen stays chosen.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import NamedTuple, Self

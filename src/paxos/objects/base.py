@@ -1,7 +1,5 @@
 """The base class of all objects: a name, a declared type, reading and watching."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncGenerator, Iterable

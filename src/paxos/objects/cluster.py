@@ -1,7 +1,5 @@
 """`join`, `connect`, and the `ObjectCluster` that they open."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import AsyncGenerator, Awaitable, Callable

@@ -5,8 +5,6 @@ transaction's calls there. The transaction therefore sees its own writes. It get
 and errors as on the cluster, unless a key that it has read changes, which the commit checks.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final, TypeVar
 
 from msgspec.msgpack import decode

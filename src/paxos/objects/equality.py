@@ -1,7 +1,5 @@
 """Python's equality, for values that a cluster stores and compares as bytes."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import fields, is_dataclass
 from datetime import UTC, date, datetime, time

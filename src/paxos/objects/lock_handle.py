@@ -1,7 +1,5 @@
 """The handle of a held lock, and the errors of locks."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Replicated queues, with delays, retries and dead letters."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncGenerator

@@ -8,8 +8,6 @@ The methods of `ObjectReader` are generators. Their driver handles what they yie
 - A float is a pause in seconds. 0 lets other tasks run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterable, Iterator
 from itertools import count, islice
 from typing import Any, Final, NoReturn, TypeAlias, TypeVar

@@ -1,7 +1,5 @@
 """Encode values of a declared type, and describe the type as a string that clients compare."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from copy import copy

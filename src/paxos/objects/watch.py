@@ -1,7 +1,5 @@
 """Long polls for the watchers of one client. One poll serves many watchers."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from itertools import chain

@@ -3,8 +3,6 @@
 Each call opens its own connection.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import AsyncGenerator

@@ -6,8 +6,6 @@ A client needs only the cluster's name and one reachable address. It learns the 
 and the cluster ID from the nodes, and leaves the size limit of commands to them.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from pathlib import Path

@@ -9,8 +9,6 @@ The handshake is not authenticated. If untrusted hosts can reach the port, use m
 in the cluster file).
 """
 
-from __future__ import annotations
-
 import asyncio
 import struct
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """State machine errors: rejected commands, bugs, and errors that may be specific to one node."""
 
-from __future__ import annotations
-
 import errno
 import signal
 from collections.abc import Callable, Generator

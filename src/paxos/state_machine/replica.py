@@ -9,8 +9,6 @@ snapshot.
 A replica does no I/O and uses no randomness. Its optional clock only detects slow commands.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress

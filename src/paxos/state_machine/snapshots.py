@@ -5,8 +5,6 @@ can be sent between chunks. The description holds the digest of the whole stream
 accepted or rejected as a whole.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from enum import Enum

@@ -4,8 +4,6 @@ The anchor is stored as the label of the write-ahead log, so it changes atomical
 and the list of segments.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Annotated, Final, TypeAlias
 

@@ -1,7 +1,5 @@
 """Performs a node's disk work: saves its state, and runs jobs between saves."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from paxos.durable.errors import FullError

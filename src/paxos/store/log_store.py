@@ -10,8 +10,6 @@ snapshot, or the last saved state, which may have been written without a mark. F
 `first_kept` to the end of that prefix, the newest vote in the log is the chosen one.
 """
 
-from __future__ import annotations
-
 from array import array
 from collections.abc import Iterable
 from contextlib import suppress

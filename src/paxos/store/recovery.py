@@ -18,8 +18,6 @@ that is higher, because a vote implies a promise. The membership is that of the 
 later chosen `Change` applied in order.
 """
 
-from __future__ import annotations
-
 from array import array
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The error that conformance suites raise, and helpers for raising it."""
 
-from __future__ import annotations
-
 
 class ContractError(AssertionError):
     """An implementation violates its contract. The message gives the actual and expected result."""

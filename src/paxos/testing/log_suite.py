@@ -14,8 +14,6 @@ A log holds a label, and batches of bytes in the order in which they were append
 5. After a failed append, the earlier batches are intact, and the log refuses further calls.
 """
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Sequence
 from typing import ClassVar, Protocol

@@ -20,8 +20,6 @@ The disk model: a sector is written atomically, writes may be reordered until a 
 damage never restores old content. `paxos.proof.sim.disk_state` has the details.
 """
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Iterator
 from functools import partial

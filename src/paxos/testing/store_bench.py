@@ -5,8 +5,6 @@ also has the check that every test uses: open the store on a given disk, and com
 the acceptable ones.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial

@@ -18,8 +18,6 @@ Its contract:
 A node relies on nothing else. In particular, it needs neither ordering nor connections.
 """
 
-from __future__ import annotations
-
 import asyncio
 import tracemalloc
 from contextlib import suppress

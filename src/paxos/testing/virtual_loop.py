@@ -4,8 +4,6 @@ The clock jumps straight to the next timer. A test therefore takes only as long 
 its result does not depend on the load of the host.
 """
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import selectors

@@ -1,7 +1,5 @@
 """Virtual-time replacements for the threads of nodes and clients."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Callable, Coroutine

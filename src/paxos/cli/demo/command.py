@@ -1,7 +1,5 @@
 """`paxos demo`: run one of the demos, and check the final state."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os

@@ -5,8 +5,6 @@ selects the proposers, the first victim and all delays. The leader still varies 
 it also depends on the operating system's scheduling. Finally, every node and disk is checked.
 """
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from collections.abc import Coroutine, Mapping, Sequence

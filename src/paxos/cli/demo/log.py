@@ -5,8 +5,6 @@ SIGKILL and restarted. Then a new node replaces a member. At the end, every node
 every acknowledged write exactly once.
 """
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Code that both demos share: node processes, the timeline, and the final checks."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import signal

@@ -1,7 +1,5 @@
 """Draws a run with one step for each beat, alone or above the same steps with all rules."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from paxos.lab._html.markup import Child, Html, button, el

@@ -1,7 +1,5 @@
 """The dialogs of the page."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cache
 from importlib.resources import files

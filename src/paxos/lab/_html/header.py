@@ -1,7 +1,5 @@
 """The top of the page: a headline about the last step, and a hint about the next one."""
 
-from __future__ import annotations
-
 import re
 from itertools import pairwise
 

@@ -1,7 +1,5 @@
 """Builds HTML and SVG: `el("p", "1 < 2", cls="hint")`. All text is escaped."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from functools import cache
 from html import escape

@@ -1,7 +1,5 @@
 """Renders the whole page for one step of a run."""
 
-from __future__ import annotations
-
 from functools import cache
 
 from paxos.lab._html import board, dialogs, header, panels

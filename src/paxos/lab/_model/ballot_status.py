@@ -1,7 +1,5 @@
 """The progress of a ballot: which replies it lacks, and whether it can still succeed."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from paxos.lab._model.recording import Letter, Recording

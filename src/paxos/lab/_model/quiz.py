@@ -4,8 +4,6 @@ The wrong answers come from mutants that each lack one rule, so the page can nam
 reader overlooked.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from paxos.errors import ConflictError, MisuseError

@@ -4,8 +4,6 @@ Pyodide has no threads, so each request runs one slice of the search, and the pa
 next. Any other click cancels the search.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

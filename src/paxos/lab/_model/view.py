@@ -1,7 +1,5 @@
 """Immutable views of a node's state, as the page shows it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """The terms of this page, and what the Paxos papers and Raft call the same things."""
 
-from __future__ import annotations
-
 import re
 
 from paxos.lab._html.markup import Html, el

@@ -1,7 +1,5 @@
 """Hints that explain new terms, and suggest the next click."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 from typing import Any
 

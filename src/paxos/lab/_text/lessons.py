@@ -1,7 +1,5 @@
 """Loads the lessons from `course.toml`, and checks their goals."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from importlib.resources import files
 from typing import Any

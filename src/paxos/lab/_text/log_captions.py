@@ -1,7 +1,5 @@
 """Captions for the steps of a log."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from paxos.engine import rpc as calls

@@ -1,7 +1,5 @@
 """Plain-English descriptions of messages, and of a log's commands."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """Extracts titles and narration from the comments of scenarios."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from functools import cache

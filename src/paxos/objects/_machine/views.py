@@ -3,8 +3,6 @@
 Views are local to a node, and are not replicated. A client whose view is gone starts over.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

@@ -7,8 +7,6 @@ history has no order, neither does the original. A read whose write was weakened
 for a conflict, because the write can still take effect.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Sequence
 from functools import reduce

@@ -5,8 +5,6 @@ a keyword, `nil` is null, commas are whitespace, `;` starts a comment, and `#nam
 a type.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

@@ -5,8 +5,6 @@ Each operation is an `invoke` and at most one response: `ok`, `fail` (it certain
 `info` (the outcome is unknown). docs/histories.md describes the format.
 """
 
-from __future__ import annotations
-
 import math
 import sys
 from codecs import BOM_UTF8

@@ -12,8 +12,6 @@ its invocation and its response.
 `ordering` searches one partition for a valid order, and `conflict` finds the operations to blame.
 """
 
-from __future__ import annotations
-
 from collections import deque
 
 from paxos.errors import MisuseError

@@ -5,8 +5,6 @@ A model is a sequential specification (Herlihy and Wing 1990, section 2.2). Four
 register, a key-value store, a counter and a queue. To write your own, subclass `Model`.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from bisect import bisect_left
 from collections import Counter

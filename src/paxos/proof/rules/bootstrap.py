@@ -1,7 +1,5 @@
 """A mutant that breaks the bootstrap rule. The Markdown file of the same name has the rule."""
 
-from __future__ import annotations
-
 from paxos.engine.bootstrap import Bootstrapper, BootstrapPlan
 
 

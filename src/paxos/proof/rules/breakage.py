@@ -1,7 +1,5 @@
 """Builds nodes that break one rule, by replacing real classes with mutants."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, fields, replace
 from importlib import import_module

@@ -3,8 +3,6 @@
 The Markdown file of the same name has the rules.
 """
 
-from __future__ import annotations
-
 from paxos.objects.machine import Objects
 from paxos.objects.records import Retry, Stored, Taken
 

@@ -4,8 +4,6 @@
 The rules are described in the Markdown file of the same name.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from paxos.heartbeat import NEVER

@@ -1,7 +1,5 @@
 """The mutants of each rule, by rule ID: for a single decision, for a log, or both."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from dataclasses import replace
 from typing import TypeVar

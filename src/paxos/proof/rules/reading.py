@@ -5,8 +5,6 @@ paragraphs in `PARTS`, in that order; the last is a list of `FACTS`. A rule for 
 the explorer's shortest path to a violation.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 from importlib.resources import files

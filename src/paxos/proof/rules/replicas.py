@@ -4,8 +4,6 @@
 The rules are described in the Markdown file of the same name.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import partial
 

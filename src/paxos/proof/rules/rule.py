@@ -1,7 +1,5 @@
 """The data model of a rule."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Mapping
 from dataclasses import dataclass, field

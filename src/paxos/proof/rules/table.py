@@ -3,8 +3,6 @@
 Tests, the explorer, the simulator and the command line use it.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from msgspec import to_builtins

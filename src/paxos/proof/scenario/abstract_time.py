@@ -8,8 +8,6 @@ This deliberately allows more behaviors than real clocks do, so a property that 
 all clocks. In particular, a late or duplicated heartbeat round counts as a new one.
 """
 
-from __future__ import annotations
-
 from typing import TypeVar, cast
 
 from msgspec.structs import replace

@@ -8,8 +8,6 @@ Each invariant ("always") has a coverage condition ("sometimes"). A run that nev
 condition has not exercised the invariant.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 from itertools import combinations

@@ -1,7 +1,5 @@
 """The parser for the first line of a scenario, which declares the cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import fields
 from typing import Any, TypeAlias

@@ -15,8 +15,6 @@ an intended change, regenerate the output and review the diff. (The format is mo
 `testdata` of etcd's raft.)
 """
 
-from __future__ import annotations
-
 import difflib
 import shlex
 from collections.abc import Callable, Iterable, Sequence

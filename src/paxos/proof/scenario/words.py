@@ -4,8 +4,6 @@
 Parsing formatted text returns an equal object. Floats are formatted with `repr`, which is lossless.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import re

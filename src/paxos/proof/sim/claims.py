@@ -1,7 +1,5 @@
 """The invariants that the simulator checks, read from `claims.md`, and their results in a run."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from importlib.resources import files

@@ -1,7 +1,5 @@
 """A simulated clock with drift and offset."""
 
-from __future__ import annotations
-
 import math
 
 

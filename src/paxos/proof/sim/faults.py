@@ -1,7 +1,5 @@
 """The kinds of faults that the simulator injects."""
 
-from __future__ import annotations
-
 import enum
 
 from paxos.errors import MisuseError

@@ -7,8 +7,6 @@ Checkers and workloads are *observers*. An observer subscribes to an event type 
 named `on_...` whose parameter is annotated with that type.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable
 from functools import cache

@@ -1,7 +1,5 @@
 """Runs one seed from start to finish, and reports the outcome."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The process of a simulated node: its service, its store and its pending disk work."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field

@@ -8,8 +8,6 @@ Single-decree clusters and logs share this loop. `Application` and `LogWorkload`
 differ.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 from typing import Any, Protocol

@@ -5,8 +5,6 @@ sent can be delivered any number of times, or never. Time advances only on comma
 from a scenario file or from the simulator, and every event is reported to a callback.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from contextlib import suppress

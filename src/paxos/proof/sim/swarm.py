@@ -13,8 +13,6 @@ No disk is wiped, because single-decree Paxos is not safe against that. Only pee
 disk would reject a member's new one, and a proposer with a new disk could reuse a ballot.
 """
 
-from __future__ import annotations
-
 import enum
 import random
 import string

@@ -3,8 +3,6 @@
 All times are whole microseconds, so that they print briefly and exactly.
 """
 
-from __future__ import annotations
-
 import heapq
 import math
 import random

@@ -1,7 +1,5 @@
 """The checkers for leaders and for disks, which apply to every kind of cluster."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field

@@ -11,8 +11,6 @@ The invariant is that a second log never chooses an entry while any disk that bo
 log still exists, because that disk may hold acknowledged data.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 from functools import cache

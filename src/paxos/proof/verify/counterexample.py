@@ -1,7 +1,5 @@
 """Turns a path to a violation into the commands of a scenario or, for a log, into sentences."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from paxos.immutable import Immutable

@@ -1,8 +1,6 @@
 # ruff: noqa: D102 - `NodeModel` says what its methods return
 """The explorer's model of single-decree nodes, and its bounds. `model` has the base class."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import cast
 

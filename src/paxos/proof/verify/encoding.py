@@ -9,8 +9,6 @@ A sent message stays in the state: it may arrive at any time, any number of time
 loss, duplication, reordering and delay need no separate steps.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from paxos.errors import MisuseError

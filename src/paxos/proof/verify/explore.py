@@ -1,7 +1,5 @@
 """The entry points of the explorer, with their options and results."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from pathlib import Path

@@ -11,8 +11,6 @@ completes. Nacks, decisions and recipients are not in the specification, so the 
 them out.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import product
 from typing import TypeAlias

@@ -4,8 +4,6 @@
 normally make: which node starts a ballot, and when messages are resent.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, Self, TypeAlias
 

@@ -1,7 +1,5 @@
 """The bounds for exploring a log."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import ClassVar

@@ -4,8 +4,6 @@ A fact about a log is a message that a node sent, or an entry that it learned. T
 each verdict, so the invariants also declare which earlier facts a verdict depends on.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from paxos.immutable import Immutable

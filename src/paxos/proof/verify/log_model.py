@@ -4,8 +4,6 @@
 Disks store records, so a crash may keep any prefix of the records being written.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Data structures that all searches share: caches, numbered values, and paths to states."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from typing import Generic, TypeVar

@@ -15,8 +15,6 @@ A crash loses unsynced data. A crash that keeps it is equivalent to a run in whi
 completed first, and its messages never arrive.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from dataclasses import field

@@ -18,8 +18,6 @@ stale and stops voting. The model knows which run wrote every batch, and checks 
    counts as a member, the directory retires, and stays retired after a restart.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import cache
 from itertools import permutations

@@ -4,8 +4,6 @@ Breadth-first search finds a shortest path to a violation. Predecessors are not 
 path to a state, the search looks for a predecessor in the previous level.
 """
 
-from __future__ import annotations
-
 import gc
 import sys
 from collections.abc import Callable, Generator, Iterator

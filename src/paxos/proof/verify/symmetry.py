@@ -12,8 +12,6 @@ Two assumptions are checked: that each message, fact and local state belongs to 
 and that the library's classes do not depend on node names (`check_no_flaw`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import fields, is_dataclass
 from functools import cache, partial

@@ -8,8 +8,6 @@ Two reductions are built in. *Unnoticed* steps, which other nodes cannot observe
 (`paths`), and replies that do not change their sender are sent immediately (`with_replies`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from functools import cache, partial, reduce
 from typing import NamedTuple, TypeAlias

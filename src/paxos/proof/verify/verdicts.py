@@ -4,8 +4,6 @@ A step adds facts to those that a state holds as bits. The verdict on a new fact
 few earlier facts, so there are far fewer verdicts than states.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from functools import reduce

@@ -12,8 +12,6 @@ A backup is written under a temporary name, verified, and then renamed, so a fil
 name is always complete. Writing and reading each take one pass, so a backup can be piped.
 """
 
-from __future__ import annotations
-
 import os
 import struct
 from collections.abc import Generator, Iterable, Iterator

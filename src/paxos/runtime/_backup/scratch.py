@@ -1,7 +1,5 @@
 """Temporary directories that are cleaned up even if a backup or restore is killed."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Generator
 from contextlib import contextmanager, suppress

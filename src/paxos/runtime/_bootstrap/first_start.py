@@ -5,8 +5,6 @@ subdirectory `founding` with the node's `BootstrapRecord`. The log is created at
 node may vote.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import secrets

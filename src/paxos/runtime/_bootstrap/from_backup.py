@@ -5,8 +5,6 @@ slot that the old cluster could have reached. So clients and nodes of the lost c
 mistake it for theirs, and no session, fencing token or position is ever reused.
 """
 
-from __future__ import annotations
-
 import gc
 import shutil
 from functools import partial

@@ -1,7 +1,5 @@
 """Preparing the nodes of a new cluster that starts from a backup."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import time

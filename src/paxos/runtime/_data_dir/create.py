@@ -1,7 +1,5 @@
 """Creating and opening a node's data directory."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Callable
 from contextlib import suppress

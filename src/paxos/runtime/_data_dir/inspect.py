@@ -1,7 +1,5 @@
 """Read-only inspection of a log node's data directory."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from dataclasses import dataclass
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Recovery of a log node: opens its data directory and replays its log."""
 
-from __future__ import annotations
-
 import logging
 import secrets
 import time

@@ -4,8 +4,6 @@ Certificate warnings come from `tls.watch_certificates`, and slow commands are r
 replica.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import shutil

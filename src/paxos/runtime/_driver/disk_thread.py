@@ -5,8 +5,6 @@ disk is fast, the event loop blocks until the save completes, up to a short limi
 runs nothing but a node can avoid the thread switch too: see `InlineDisk`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import queue
 import threading

@@ -3,8 +3,6 @@
 It contains no protocol logic. `perform` drives it, both for a log and for a single decision.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

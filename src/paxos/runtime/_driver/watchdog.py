@@ -3,8 +3,6 @@
 Without this, a state machine command that never returns would stop every node with no explanation.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sys

@@ -8,8 +8,6 @@ so they are tried in turn, most recent first. A joining node may not be in the c
 replies go to the address in its handshake.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import ssl

@@ -1,7 +1,5 @@
 """Helpers that read type annotations."""
 
-from __future__ import annotations
-
 from types import UnionType
 from typing import Annotated, Any, Final, Union, get_args, get_origin
 

@@ -1,7 +1,5 @@
 """Lints a typed machine: finds class attributes and module variables that commands change."""
 
-from __future__ import annotations
-
 import ast
 from collections import Counter
 from collections.abc import (

@@ -5,8 +5,6 @@ name. Types that cannot be encoded, or have no fixed order, are rejected when th
 defined, before any log contains them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
 from inspect import Parameter, isfunction, signature

@@ -1,7 +1,5 @@
 """State machine versions: `Since` markers, and encoding values for older code."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from operator import ge

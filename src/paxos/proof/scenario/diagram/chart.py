@@ -4,8 +4,6 @@ A *place* is an index into the run's list of events. An arrow goes from the plac
 was sent to the place where it arrived.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Iterable

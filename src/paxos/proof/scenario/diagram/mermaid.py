@@ -5,8 +5,6 @@ the number of that step. A message that never arrives appears where it was sent,
 cross.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from operator import itemgetter
 

@@ -4,8 +4,6 @@ Each node is a horizontal line, and time runs to the right. The whole run always
 closer together, and a label that would overlap another one is shortened or left to its tooltip.
 """
 
-from __future__ import annotations
-
 import math
 import textwrap
 import unicodedata

@@ -1,7 +1,5 @@
 """Turns the events of a run into a picture, with one step for each command."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from paxos.messages import NO_PROPOSAL, Accepted, Proposal

@@ -6,8 +6,6 @@ is healed and must make progress. Each liveness goal has a limit, measured in el
 persist take at most 0.1 election timeouts (`swarm.CALM`).
 """
 
-from __future__ import annotations
-
 from functools import partial
 
 from paxos.heartbeat import HeartbeatNode

@@ -1,7 +1,5 @@
 """The checker for a single-decree cluster: the safety invariants, and the handling of ticks."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Any
 

@@ -5,8 +5,6 @@
 messages in flight. Some replies are also lost.
 """
 
-from __future__ import annotations
-
 import math
 import random
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The description of a simulated log: its nodes, limits and implementation classes."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from functools import cached_property
 from typing import ClassVar

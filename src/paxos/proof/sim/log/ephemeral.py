@@ -1,7 +1,5 @@
 """Client processes set and overwrite ephemeral keys, while a model tracks each key's owner."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from msgspec import msgpack

@@ -1,7 +1,5 @@
 """Client processes set keys with and without a TTL, while a model tracks each key's deadline."""
 
-from __future__ import annotations
-
 from math import inf
 
 from paxos.objects.machine import Objects

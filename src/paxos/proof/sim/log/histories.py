@@ -6,8 +6,6 @@ first slot that its node has not applied. If this order respects real time and t
 the history is linearizable. So the check takes one pass, and always reaches a verdict.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 

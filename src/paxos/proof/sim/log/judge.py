@@ -4,8 +4,6 @@
 could commit. This module adds checks for disks, reads and leadership transfers.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """The key-value state machines of simulated servers, which match the `KeyValue` model."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from functools import lru_cache
 from typing import Any, NamedTuple

@@ -3,8 +3,6 @@
 The limits below are measured in election timeouts ("windows").
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from typing import cast

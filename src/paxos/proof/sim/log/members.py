@@ -10,8 +10,6 @@ node is shut down, because a new member would not know the position. Afterward, 
 from its own data directory.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import chain, permutations
 from typing import cast

@@ -1,7 +1,5 @@
 """The simulated counterpart of `ticking`: the leader submits commands that advance log time."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from typing import Any
 

@@ -5,8 +5,6 @@ tolerate. A member may lose its disk only if every configuration that may still 
 its quorums. The run checks this when the fault is due, because only then is the membership known.
 """
 
-from __future__ import annotations
-
 import random
 import string
 from collections.abc import Iterator, Sequence

@@ -5,8 +5,6 @@ holds a lock, until it is done or its clock says that the lease has expired. Pro
 without warning.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any

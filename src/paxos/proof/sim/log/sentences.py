@@ -1,7 +1,5 @@
 """The narrator for a log, which turns its events into transcript lines."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, cast
 

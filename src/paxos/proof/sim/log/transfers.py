@@ -1,7 +1,5 @@
 """Client processes move money between accounts, and audit them, with real transaction drafts."""
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from typing import Any
 
