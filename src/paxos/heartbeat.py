@@ -362,7 +362,7 @@ class Heartbeats(Immutable):
         return self._turn(Stance.FOLLOWING, until, ballot=NO_PROPOSAL, **changes)
 
     def persist_began(self, now: float) -> Self:
-        """Set the deadline for a persist: one election timeout, or more on a slow disk."""
+        """Set the deadline for a disk write: one election timeout, or more on a slow disk."""
         return replace(self, persist_due=now + self.timing.window + self.disk_lag)
 
     def persist_ended(self, now: float = -NEVER) -> Self:

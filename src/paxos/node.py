@@ -429,7 +429,7 @@ class Node(Immutable, Generic[V]):
         return replace(self, proposer=self.proposer.abandon())
 
     def send_again(self) -> Step[Self, V]:
-        """Repeat the unanswered message of this node's ballot to all members."""
+        """Resend the current ballot's unanswered message to all members."""
         unanswered = self.proposer.unanswered
         return Step(self, () if unanswered is None else self.to_members(unanswered))
 

@@ -254,7 +254,7 @@ class Log(Immutable, Generic[C]):
         return LogStep(log, log.to(sender, page))
 
     def _receive_accept(self, sender: str, accept: AcceptIn[C]) -> LogStep[Self, C]:
-        """Vote. If the proposer is behind, notify it; if it is far ahead, catch up from it."""
+        """Vote. Notify a proposer that is behind, and catch up from one that is far ahead."""
         slot = accept.slot
         if slot < self.slots.first:
             return LogStep(self, self.to(sender, self._how_far()))

@@ -428,9 +428,10 @@ class Slots(Immutable, Generic[C]):
 def vote_of(node: Node[Entry[C]]) -> Proposal[Entry[C]] | NothingAccepted:
     """Return the vote that a slot's node reports in a promise, and keeps on disk.
 
-    A node that knows the decision reports it as if it had voted for it. Every higher proposal has
-    the same value (PMS 2.2, P2b), so the highest reported one has it, too. If the node's own vote
-    has a higher ID, it is reported instead, so that the reported ID never falls.
+    A node that knows the decision reports the chosen value as its own vote. Every higher proposal
+    has the same value (PMS 2.2, P2b), so the highest reported one has it, too. If the node's actual
+    vote has a higher ID, the node reports that vote instead, so that the reported ID never
+    decreases.
     """
     accepted, chosen = node.acceptor.accepted, node.learner.chosen
     if chosen is NOTHING_CHOSEN:

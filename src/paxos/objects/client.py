@@ -91,8 +91,8 @@ class Calling:
 
         Args:
             call: The command and its arguments, such as `Inventory.reserve.call("bolt", 2)`.
-            timeout: How many seconds to wait. The default is 10, after the wait for the first
-                leader that `join` describes.
+            timeout: How many seconds to wait. The default is 10, counted only once there is a
+                first leader (see `join`).
 
         Raises:
             CommandError: The state machine rejected the command.
@@ -121,8 +121,8 @@ class Calling:
         Args:
             call: The query and its arguments, such as `Inventory.count.call("bolt")`.
             stale: Allow a result that misses recent writes. This needs no quorum.
-            timeout: How many seconds to wait. The default is 10. Unless `stale` is set, that
-                follows the wait for the first leader that `join` describes.
+            timeout: How many seconds to wait. The default is 10. Unless `stale` is set, the
+                timeout starts only once there is a first leader (see `join`).
 
         Raises:
             CommandError: The state machine rejected the query.
@@ -213,7 +213,7 @@ class Calling:
         return len(MARK + _guarded(call, holding).payload) <= self._settings.older_value_bytes
 
     async def read(self, call: Call[R], *, stale: bool = False) -> R:
-        """Run a query of `Objects`. A stale one uses this process's node, if there is one.
+        """Run a query of `Objects`. A stale read uses the node in this process, if any.
 
         A query that needs version 3 activates it.
 
@@ -325,7 +325,7 @@ class Calling:
         raise OlderNodeError("the leader runs an older release of the library: upgrade all nodes")
 
     async def _activate_objects(self, needed: int) -> None:
-        """Activate this version of objects. Nodes of earlier releases may not know a later one.
+        """Activate only version `needed` of `Objects`, because old nodes may lack newer versions.
 
         This retries until the timeout, because nodes need a moment to connect after they start.
         Then it raises `RefusedError`, which names the nodes that are down or run older code.

@@ -396,7 +396,8 @@ class LogStore:
     def open_snapshot(self) -> SnapshotReader | None:
         """Open the newest snapshot for reading at any offset. The caller closes the reader.
 
-        It stays readable after a newer one is installed. Its `check` method verifies the contents.
+        The snapshot stays readable after a newer one is installed. Its `check` method verifies the
+        contents.
         """
         return self._log.snapshot()
 

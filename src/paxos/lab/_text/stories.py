@@ -105,7 +105,7 @@ def sentences(story: str) -> list[str]:
 
 
 def parts(text: str) -> Iterator[tuple[Line, str | None]]:
-    """Yield the commands of a scenario, the first of each part with the comment above it."""
+    """Yield each command of a scenario, with the comment above it if it starts a section."""
     comment: list[str] = []
     for block in parse(text):
         lines = [line.text[1:].strip() for line in block.lines if line.text.startswith("#")]
@@ -123,9 +123,9 @@ def told_in(name: str) -> str:
 
 
 def story_of(run: Recording, at: int) -> str:
-    """Return the comment of the part that starts with this beat.
+    """Return the comment on the section of the scenario that starts at step `at`.
 
-    The first comment appears below the title. If a rule is removed, it appears at step 1 instead.
+    The first comment appears below the title, or at step 1 in a scenario that removes a rule.
     """
     first, here = run.beats[0].story or "", run.beats[at].story or ""
     if first.startswith(DROPPED) and at < 2:

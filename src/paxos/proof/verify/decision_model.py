@@ -238,10 +238,11 @@ class DecisionModel(NodeModel):
     def observed(self, step: ModelStep) -> Effect:
         """Return the effect of a step, with its coverage conditions and the facts to check.
 
-        The invariants check each decision that a node learns, whether or not it reports it, unless
-        it has just received it in a `Chosen`. A node may report only what it has learned itself. So
-        every reported decision was checked when its sender learned it, and it stays true, because
-        votes only accumulate. As a result, a `Chosen` is checked even if it is never delivered.
+        The invariants check each decision that a node learns, reported or not, unless the decision
+        has just arrived in a `Chosen` message. A node may report only what it has learned itself.
+        So every reported decision was checked when its sender learned it, and it stays true,
+        because votes only accumulate. As a result, a `Chosen` is checked even if it is never
+        delivered.
         """
         node, events = plain_node(step.node), cast("list[Event[str]]", step.events)
         messages: list[Message[str]] = [sending.envelope.message for sending in step.sent]

@@ -182,8 +182,8 @@ def growth_ahead(states: set[int], more: int) -> int:
 def without_collection() -> Generator[None]:
     """Disable the garbage collector inside the block.
 
-    A search creates no cycles, but millions of long-lived objects. Scanning them repeatedly would
-    take a third of its time.
+    A search creates millions of long-lived objects, but no reference cycles. Scanning the objects
+    repeatedly would take a third of its time.
     """
     was_enabled = gc.isenabled()
     gc.disable()

@@ -112,7 +112,7 @@ class ClientTransport:
     def begin(self, operation: PendingOperation, ended: Action | None = None) -> None:
         """Start an operation. `ended` is called when the operation completes or times out.
 
-        Without `ended`, it has no timeout, so that it may take effect long after it was started.
+        Without `ended`, the operation has no timeout, and may take effect long after it starts.
         """
         self._callbacks[operation] = ended
         if ended is not None:
