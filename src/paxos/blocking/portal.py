@@ -1,4 +1,4 @@
-"""The bridge from threads to one open cluster: their calls, their blocks, and its shutdown.
+"""The bridge from threads to one open cluster: it handles calls, `with` blocks and shutdown.
 
 Two rules make this safe against interrupts. First, only a normal exit of a `with` block
 acknowledges an item, and anything else aborts the block. Second, the portal registers every block
@@ -99,7 +99,7 @@ class Portal:
     # Blocks.
 
     def enter(self, block: TaskBlock[T]) -> T:
-        """Enter a block for this thread. Always call `discard` afterward, even if this raises."""
+        """Enter a `with` block for this thread. Always call `discard` later, even after errors."""
         return self.run(self._enter(block, threading.current_thread()))
 
     async def _enter(self, block: TaskBlock[T], owner: threading.Thread) -> T:
@@ -145,7 +145,7 @@ class Portal:
     # Shutdown.
 
     def close(self, error: BaseException | None) -> None:
-        """Close the cluster. If other threads are inside blocks, the last one to exit closes it."""
+        """Close the cluster now, or when the last of the other threads exits its `with` block."""
         closer = threading.current_thread()
         close = partial(self._close, error, lambda it: it is not closer and _is_alive(it))
         try:
@@ -179,9 +179,9 @@ class Portal:
         self._finish()
 
     async def _drain(self, is_running: Callable[[threading.Thread], bool]) -> bool:
-        """End all calls, and all blocks except those of running threads.
+        """Cancel all calls, and abort each `with` block unless its thread is still inside it.
 
-        Return True if no block remains.
+        Return True if no block remains open.
         """
         await self._thread.cancel_calls(self)
         if self._cluster is not None:

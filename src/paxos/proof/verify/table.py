@@ -307,8 +307,8 @@ class Table:
     def with_replies(self, state: int) -> int:
         """Return the state after every node has sent the replies that do not change it.
 
-        Sending such a reply early is like delaying it in the network: it need not arrive, and it
-        rules out no other step.
+        Sending such a reply early loses no behavior: the network may still delay or drop it, and
+        all other steps remain possible.
         """
         if not self._may_reply:
             return state

@@ -85,7 +85,7 @@ class DiskThread:
     """The seconds after which an inline task counts as hung, and the callback to run then."""
 
     _watched_until = 0.0
-    """The thread wakes at this time to look for a hung save. After it, nobody would notice one."""
+    """When the thread wakes to check for a hung save. A later hang would go undetected."""
 
     def __init__(self, close: Callable[[], None], data_dir: Path) -> None:
         """Take ownership of the open store in `data_dir`, which `close` closes."""

@@ -70,7 +70,7 @@ def carry_out(values: dict[str, str], ask: KeyValueAsk) -> str | bool | None:
             values[key] = value or ""
             raise ArithmeticError("a mistake in this command shows half-way")
         case _:
-            raise MalformedCommandError(f"nobody here knows {f}")
+            raise MalformedCommandError(f"unknown operation {f}")
     return None
 
 
