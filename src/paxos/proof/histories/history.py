@@ -298,7 +298,7 @@ def _check_same(number: int, event: Event, operation: Operation) -> None:
     for name, given, asked in ("f", event.f, operation.f), ("key", event.key, operation.key):
         if given is not None and given != asked:
             problem = f"{name} is {given!r}, but line {operation.invoked} asked for {asked!r}"
-            raise HistoryError(number, f"{problem}: repeat it, or leave it out")
+            raise HistoryError(number, f"{problem}: use the same value, or omit the field")
 
 
 def _value(event: Event) -> Hashable:

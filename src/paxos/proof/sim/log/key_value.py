@@ -68,7 +68,7 @@ def carry_out(values: dict[str, str], ask: KeyValueAsk) -> str | bool | None:
             return before == expected
         case "fail":
             values[key] = value or ""
-            raise ArithmeticError("a mistake in this command shows half-way")
+            raise ArithmeticError("this command fails halfway through")
         case _:
             raise MalformedCommandError(f"unknown operation {f}")
     return None
