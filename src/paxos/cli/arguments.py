@@ -26,6 +26,8 @@ from paxos.errors import MisuseError
 MAX_SUGGESTED = 5
 """The maximum number of names that an error suggests."""
 
+TIMEOUT_HELP = "how long to wait for a reply (default: 10)"
+
 
 def program() -> argparse.ArgumentParser:
     """Build the parser for the whole command line."""
@@ -36,21 +38,15 @@ def program() -> argparse.ArgumentParser:
     )
     parser.add_argument("-V", "--version", action="version", version=f"paxos {paxos.__version__}")
     commands = parser.add_subparsers(dest="command", metavar="COMMAND", title="commands")
-    for add in (
-        _add_demo,
-        _add_node_commands,
-        _add_client_commands,
-        _add_objects,
-        _add_lock_commands,
-        _add_backup_commands,
-        _add_rules,
-        _add_replay,
-        _add_lab,
-        _add_sim,
-        _add_explore,
-        _add_check,
-    ):
-        add(commands)
+    _add_demo(commands)
+    _add_node_commands(commands)
+    _add_client_commands(commands)
+    _add_objects(commands)
+    _add_lock_commands(commands)
+    _add_backup_commands(commands)
+    _add_learning_commands(commands)
+    _add_sim(commands)
+    _add_checkers(commands)
     return parser
 
 
@@ -270,6 +266,11 @@ def _add_flag(arguments: Any, name: str, text: str) -> None:
     arguments.add_argument(name, action="store_true", help=text)
 
 
+def _add_own_code(arguments: Any) -> None:
+    text = "use your own class instead of the built-in one, such as my.py:MyAcceptor"
+    _add(arguments, "--with FILE.py:CLASS", text, dest="own")
+
+
 def _add_diagrams(arguments: Any) -> None:
     _add(arguments, "--svg FILE", "write the run as an SVG diagram", type=file_to_write)
     _add(arguments, "--mermaid FILE", "write the run as a Mermaid diagram", type=file_to_write)
@@ -303,11 +304,10 @@ def _add_node_commands(commands: Any) -> None:
     text = "create TLS certificates for all nodes and clients of a test cluster"
     certs = _command(commands, "certs", "certs:make_certificates", text, "")
     _add_cluster(init, node, certs)
-    for command, text, number in (
-        (init, "the data directory to create", None),
-        (node, "the data directory (default: next to the cluster file, such as shop-A)", "?"),
-    ):
-        command.add_argument("data_dir", type=file_name, metavar="DIR", help=text, nargs=number)
+    text = "the data directory to create"
+    init.add_argument("data_dir", type=file_name, metavar="DIR", help=text)
+    text = "the data directory (default: next to the cluster file, such as shop-A)"
+    node.add_argument("data_dir", type=file_name, metavar="DIR", help=text, nargs="?")
     text = "a node's data directory, or a backup; - reads a backup from standard input"
     inspect.add_argument("data_dir", type=file_to_read, metavar="DIR", help=text)
 
@@ -315,8 +315,7 @@ def _add_node_commands(commands: Any) -> None:
 def _add_client_commands(commands: Any) -> None:
     text = "show the status of each node"
     status = _command(commands, "status", "status:status", text, "--watch")
-    text = "refresh every 2 seconds until Ctrl-C (log mode only)"
-    _add_flag(status, "--watch", text)
+    _add_flag(status, "--watch", "refresh every 2 seconds until Ctrl-C (log mode only)")
     text = "propose a value, and print the value that is chosen"
     decide = _command(commands, "decide", "client:decide", text, "tea --node A")
     _add(decide, "VALUE", "the value to propose")
@@ -350,9 +349,8 @@ def _add_client_commands(commands: Any) -> None:
     for command in (decide, put, get, watch):
         command.takes_text = True
     _add_connection(status, decide, put, get, watch, members, activate)
-    text = "how long to wait for a reply (default: 10)"
     for command in (decide, put, get, members, activate):
-        _add(command, "--timeout SECONDS", text, type=positive_number, default=10.0)
+        _add(command, "--timeout SECONDS", TIMEOUT_HELP, type=positive_number, default=10.0)
 
 
 def _add_objects(commands: Any) -> None:
@@ -378,10 +376,9 @@ def _add_objects(commands: Any) -> None:
     _add(set_key, "VALUE", "the value, as JSON; a string needs no quotes")
     _add(set_key, "--type TYPE", "create the dict if needed, with a type such as 'dict[str, int]'")
     _add(set_key, "--ttl TIME", "remove the key after this time, like 1h", type=_duration(0.1))
-    text = "how long to wait for a reply (default: 10)"
     for command in (objects, *actions.choices.values()):
         _add_connection(command)
-        _add(command, "--timeout SECONDS", text, type=positive_number)
+        _add(command, "--timeout SECONDS", TIMEOUT_HELP, type=positive_number)
     objects.set_defaults(timeout=10.0, type=None, ttl=None)
 
 
@@ -389,8 +386,7 @@ def _add_lock_commands(commands: Any) -> None:
     text = "list the locks that are held, with the host and PID of each holder and waiter"
     locks = _command(commands, "locks", "locks:locks", text, "--force-release report")
     _add(locks, "--force-release NAME", "take this lock away from its holders")
-    text = "how long to wait for a reply (default: 10)"
-    _add(locks, "--timeout SECONDS", text, type=positive_number, default=10.0)
+    _add(locks, "--timeout SECONDS", TIMEOUT_HELP, type=positive_number, default=10.0)
     text = "run a command while holding a lock, and exit with its status"
     lock = _command(commands, "lock", "locks:lock", text, "report --once-per 1h -- ./report.sh")
     lock.takes_program, lock.usage = True, "paxos lock NAME [options] -- COMMAND [ARGUMENT ...]"
@@ -447,13 +443,11 @@ def _add_cluster(*commands: argparse.ArgumentParser) -> None:
 # Learning and verification.
 
 
-def _add_rules(commands: Any) -> None:
+def _add_learning_commands(commands: Any) -> None:
     text = "list the rules of Paxos, or explain one with a quiz question"
     rules = _command(commands, "rules", "rules:rules", text, "adopts-the-highest")
     _add(rules, "RULE", "the rule to explain", nargs="?")
 
-
-def _add_replay(commands: Any) -> None:
     text = "play a scenario step by step, or list the scenarios"
     replay = _command(commands, "replay", "replay:replay", text, "02 --svg run.svg")
     text = "a file, - for standard input, or the name or number of a scenario in the list"
@@ -462,13 +456,6 @@ def _add_replay(commands: Any) -> None:
     _add_own_code(replay)
     _add_diagrams(replay)
 
-
-def _add_own_code(arguments: Any) -> None:
-    text = "use your own class instead of the built-in one, such as my.py:MyAcceptor"
-    _add(arguments, "--with FILE.py:CLASS", text, dest="own")
-
-
-def _add_lab(commands: Any) -> None:
     text = "play with Paxos in the browser: deliver messages, crash nodes, rewind"
     lab = _command(commands, "lab", "lab:lab", text, "03")
     _add(lab, "SCENARIO", "a file, a scenario of `replay`, or a copied exercise", nargs="?")
@@ -512,7 +499,7 @@ def _add_sim(commands: Any) -> None:
     _add(campaign, "--save DIR", "write shrunk failures to this directory", type=directory_to_write)
 
 
-def _add_explore(commands: Any) -> None:
+def _add_checkers(commands: Any) -> None:
     text = "model-check every order of messages, crashes and timeouts, within bounds"
     example = "--break promise-refuses-lower"
     command = _command(commands, "explore", "explore:explore", text, example)
@@ -520,8 +507,6 @@ def _add_explore(commands: Any) -> None:
     _add(command, "--save FILE", "write a counterexample as a scenario", type=file_to_write)
     _add_diagrams(command)
 
-
-def _add_check(commands: Any) -> None:
     text = "check whether a recorded history is linearizable"
     check = _command(commands, "check", "check:check", text, "history.jsonl --model register")
     text = "the history, as JSON lines; - is standard input"

@@ -17,6 +17,7 @@ try:
     from cryptography import x509
     from cryptography.hazmat.primitives import hashes, serialization
     from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519
+    from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 except ModuleNotFoundError as error:
     raise MisuseError("a required package is missing: pip install cryptography") from error
 
@@ -98,8 +99,7 @@ def make_certificate(
         made = made.add_extension(extension, is_critical)
     is_edwards = isinstance(signer, ed25519.Ed25519PrivateKey | ed448.Ed448PrivateKey)
     algorithm = None if is_edwards else hashes.SHA256()
-    signed = made.sign(signer, algorithm).public_bytes(serialization.Encoding.PEM)
-    _write(certificate, signed, 0o666)
+    _write(certificate, made.sign(signer, algorithm).public_bytes(Encoding.PEM), 0o666)
 
 
 def _ca_identity(
@@ -122,12 +122,8 @@ def _ca_identity(
 def _load_or_create_key(path: Path) -> CertificateIssuerPrivateKeyTypes:
     """Load a private key, generating it first if the file does not exist."""
     if not path.exists():
-        secret = ec.generate_private_key(ec.SECP256R1()).private_bytes(
-            serialization.Encoding.PEM,
-            serialization.PrivateFormat.PKCS8,
-            serialization.NoEncryption(),
-        )
-        _write(path, secret, 0o600)
+        key = ec.generate_private_key(ec.SECP256R1())
+        _write(path, key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()), 0o600)
     found = _read(path, lambda data: serialization.load_pem_private_key(data, None))
     return cast("CertificateIssuerPrivateKeyTypes", found)  # other key types cannot sign
 

@@ -166,11 +166,8 @@ async def _serve_until_signal(
 
 async def _stop_once_removed(server: LogServer, stop: asyncio.Event, out: Output) -> None:
     await server.removed()
-    node_id, name = server.identity.node_id, server.cluster.name
-    _print(
-        out,
-        f"{node_id} was removed from {name}. The node and its data directory are no longer needed",
-    )
+    removed = f"{server.identity.node_id} was removed from {server.cluster.name}"
+    _print(out, f"{removed}. The node and its data directory are no longer needed")
     stop.set()
 
 
@@ -179,10 +176,8 @@ async def _run_until(
 ) -> None:
     _print(out, f"{node_id} of {cluster.name} listens at {cluster.bind(node_id)}")
     if not is_member:
-        _print(
-            out,
-            f"{node_id} is not a member of {cluster.name} yet: run `paxos members --add {node_id}`",
-        )
+        remedy = f"run `paxos members --add {node_id}`"
+        _print(out, f"{node_id} is not a member of {cluster.name} yet: {remedy}")
     await stop.wait()
     _print(out, f"{node_id} stops")
 
@@ -252,12 +247,10 @@ def inspect(options: argparse.Namespace, out: Output) -> Answer:
 
 def _show_bootstrap(record: BootstrapRecord, out: Output) -> Answer:
     """Show the data directory of an initial member that is still bootstrapping."""
-    plan = record.plan
-    members = () if plan is None else plan.configuration.members
+    members = () if record.plan is None else record.plan.configuration.members
     names = [member.node_id for member in members]
-    joined = (
-        f"has joined the bootstrap of {', '.join(names)}" if names else "has not joined a bootstrap"
-    )
+    listed = ", ".join(names)
+    joined = f"has joined the bootstrap of {listed}" if names else "has not joined a bootstrap"
     what = f"the cluster has not started yet: node {record.node_id} {joined}, and has never voted"
     if record.state:
         what += ". Its log will start from a backup"
@@ -275,11 +268,9 @@ def _show_report(
     """Show the store's condition and owner. Any problem is reported on standard error."""
     details = f": {what}" if answer in USABLE else ""
     out.print(f"{answer}{details}{' (in use)' if report.locked else ''}")
-    if report.owner is not None:
-        owner = report.owner
-        out.print(
-            f'node {owner.node_id} of cluster "{owner.cluster}", incarnation {owner.incarnation}'
-        )
+    if (owner := report.owner) is not None:
+        node = f'node {owner.node_id} of cluster "{owner.cluster}"'
+        out.print(f"{node}, incarnation {owner.incarnation}")
     kind = file_system_of(data_dir)
     if kind in WHEN_FULL:
         out.print(f"disk     {kind}: if it is full, {WHEN_FULL[kind]}")
@@ -345,9 +336,7 @@ def _log_state(found: LogInspection, out: Output) -> dict[str, object]:
         f"all slots below {state.chosen_below} are chosen"
     )
     members = state.configurations.newest.members
-    out.print(
-        "members  " + ", ".join(f"{member.node_id} at {member.address}" for member in members)
-    )
+    out.print("members  " + ", ".join(f"{it.node_id} at {it.address}" for it in members))
     return {
         "segments": report.segments,
         "ballot": state.ballot,

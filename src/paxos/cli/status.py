@@ -116,10 +116,8 @@ def problems_in(
     problems = [f"no answer from {', '.join(silent)}"] if silent else []
     if waiting:
         problems.append(f"no status from {', '.join(waiting)}: see the reply for the reason")
-    if leaderless := [node_id for node_id, status in found.items() if _has_no_leader(status)]:
-        problems.append(
-            _why_no_leader(", ".join(leaderless), found.values(), is_missing=bool(silent))
-        )
+    if leaderless := ", ".join(name for name, status in found.items() if _has_no_leader(status)):
+        problems.append(_why_no_leader(leaderless, found.values(), is_missing=bool(silent)))
     if differ:
         problems.append(
             f"the replicas on {', '.join(differ)} have diverged: a stale data directory was "

@@ -226,7 +226,6 @@ def _remarks(row: NodeLine, now: float) -> str:
     end = row.certificate_end
     if end is not None and end - now < EXPIRY_WARNING:
         days = (end - now) / 86400
-        remarks.append(
-            f"certificate expires in {days:.0f} days" if end > now else "certificate expired"
-        )
+        expiry = f"expires in {days:.0f} days" if end > now else "expired"
+        remarks.append(f"certificate {expiry}")
     return ", ".join(remarks)

@@ -174,9 +174,8 @@ class WriteAheadLogSuite(StoreSuite):
     def test_a_trim_whose_disk_fails_loses_no_tail(self, error: int) -> None:
         """A trim keeps the newest batches, whichever disk call fails."""
         before = self._log_with(12).state
-        for failed in self.failing(
-            before, lambda log: log.trim(3, b"trimmed"), error, self.open_log
-        ):
+        failures = self.failing(before, lambda log: log.trim(3, b"trimmed"), error, self.open_log)
+        for failed in failures:
             for left in (failed.disk.state, *self.power_cuts(failed.disk.state)):
                 self._require_tail(left, 3, {b"label", b"trimmed"}, failed.how)
 
@@ -191,10 +190,8 @@ class WriteAheadLogSuite(StoreSuite):
             log.close()
             size = sum(len(disk.state.content(path)) for path in disk.state.paths)
             limit = limit or 3 * size
-            check(
-                size <= limit,
-                f"the log takes {size} bytes after {number} batches, though only 2 are kept",
-            )
+            taken = f"the log takes {size} bytes after {number} batches"
+            check(size <= limit, f"{taken}, though only 2 are kept")
 
     def _log_with(self, count: int) -> SimulatedDisk:
         """Return a disk with a closed log of this many batches."""
@@ -210,9 +207,8 @@ class WriteAheadLogSuite(StoreSuite):
         self, state: DiskState, keep: int, labels: set[bytes], how: object, count: int = 12
     ) -> None:
         found: list[LogUnderTest] = []
-        fault = self.attempt(
-            f"{how}\nopen", lambda: found.append(self.open_log(SimulatedDisk(state)))
-        )
+        disk = SimulatedDisk(state)
+        fault = self.attempt(f"{how}\nopen", lambda: found.append(self.open_log(disk)))
         check(fault is None, f"{how}\nBut open raised {fault!r}")
         label, batches = found[0].label, found[0].batches
         check(label in labels, f"{how}\nThe label is {label!r}")

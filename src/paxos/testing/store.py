@@ -57,7 +57,7 @@ class StoreSuite(StoreBench):
 
     def test_a_new_store_holds_the_initial_state(self) -> None:
         """`open` finds the store that `create` created."""
-        self.require(self.created().state, {self.filled("i"): "the initial one"}, "Created.")
+        self.require(self.created().state, self._initial, "Created.")
 
     def test_what_was_saved_last_is_there_when_it_is_opened_again(self) -> None:
         """A save replaces the previous state, whether that was longer, shorter or empty."""
@@ -65,12 +65,10 @@ class StoreSuite(StoreBench):
         for state in (self.filled("a"), b"short", b"", self.filled("b"), b"\0", self.filled("c")):
             store = self.open(disk)
             store.save(state)
-            check(
-                store.state == state,
-                f"save({short(state)}) returned, and the state is {short(store.state)}",
-            )
+            how = f"save({short(state)}) returned"
+            check(store.state == state, f"{how}, and the state is {short(store.state)}")
             store.close()
-            self.require(disk.state, {state: "saved last"}, f"save({short(state)}) returned.")
+            self.require(disk.state, {state: "saved last"}, f"{how}.")
 
     def test_many_saves_in_one_life_end_with_the_last(self) -> None:
         """Repeated saves do not exhaust any resource."""
@@ -85,15 +83,11 @@ class StoreSuite(StoreBench):
         """A second `create` is refused, whether or not a state was ever saved."""
         for disk in (self.created(), self.disk_with("a")):
             held = self.look(disk.state, "Created.")
-            self.require_misuse(
-                "create, where there is a store,",
-                partial(self.create, disk, self.filled("x")),
-            )
+            create = partial(self.create, disk, self.filled("x"))
+            self.require_misuse("create, where there is a store,", create)
             check(disk.open_handles == 0, "create was refused, and left files open")
-            check(
-                self.look(disk.state, "create was refused.") == held,
-                "create was refused, but the store is not what it was",
-            )
+            after = self.look(disk.state, "create was refused.")
+            check(after == held, "create was refused, but the store is not what it was")
 
     def test_open_never_creates(self) -> None:
         """A lost store must not be mistaken for a new one."""
@@ -123,8 +117,7 @@ class StoreSuite(StoreBench):
         check(disk.open_handles == 0, "close left files open")
         self.open(disk)
         disk.kill()
-        store = self.open(disk)
-        store.close()
+        self.open(disk).close()
         check(disk.open_handles == 0, "close left files open")
 
     def test_a_closed_store_takes_nothing(self) -> None:
@@ -156,8 +149,7 @@ class StoreSuite(StoreBench):
 
     def test_a_new_store_survives_a_power_cut(self) -> None:
         """The file's content, its directory entry and the directory itself are all durable."""
-        initial = {self.filled("i"): "the initial one"}
-        self.require_after_power_cuts(self.created().state, initial, "create returned.")
+        self.require_after_power_cuts(self.created().state, self._initial, "create returned.")
 
     def test_a_crash_during_create_leaves_a_whole_store_or_none(self) -> None:
         """After a crash, either the store holds the initial state or `create` can be retried."""
@@ -180,8 +172,7 @@ class StoreSuite(StoreBench):
                 self._require_durable_after_open(failed.disk.state, self._old_or_new, how)
         for crash in self._crashes_of_create():
             if crash.before is None and self.look(crash.state, crash) is not None:
-                initial = {self.filled("i"): "the initial one"}
-                self._require_durable_after_open(crash.state, initial, crash)
+                self._require_durable_after_open(crash.state, self._initial, crash)
 
     def test_a_second_crash_during_opening_costs_nothing_more(self) -> None:
         """A crash during a save, followed by another during `open`, loses no acknowledged state."""
@@ -333,10 +324,8 @@ class StoreSuite(StoreBench):
     def test_damage_after_a_write_that_was_cut_off_brings_back_nothing_older(self) -> None:
         """`open` returns the acknowledged state or the one being saved, or raises a fault."""
         disk = self.disk_with("x", "o")
-        store = self.open(disk)
-        with disk.recorded() as record:
-            store.save(self.filled("n"))
-        torn = [state.flush() for state in record.moments[1:-1]]
+        moments = disk.moments_of(partial(self.open(disk).save, self.filled("n")))
+        torn = [state.flush() for state in moments[1:-1]]
         for state in (torn[n] for n in sorted({0, len(torn) // 2, len(torn) - 1})):
             for path, offset in self._offsets(state):
                 how = f"A save was interrupted, and bit rot changed byte {offset} of {path}."
@@ -402,6 +391,10 @@ class StoreSuite(StoreBench):
     # Checks that several tests share.
 
     @property
+    def _initial(self) -> dict[bytes, str]:
+        return {self.filled("i"): "the initial one"}
+
+    @property
     def _old_or_new(self) -> Acceptable:
         return {self.filled("o"): "acknowledged", self.filled("n"): "being saved"}
 
@@ -442,12 +435,11 @@ class StoreSuite(StoreBench):
         self.require_after_power_cuts(disk.state, given, f"{how}\nThen the store was opened.")
 
     def _require_whole_or_none(self, state: DiskState, how: object) -> None:
-        initial = {self.filled("i"): "the initial one"}
         disk = SimulatedDisk(state)
-        if self.require(state, initial, how, or_fault=True) is not None:
+        if self.require(state, self._initial, how, or_fault=True) is not None:
             what = f"{how}\nThen there was a store, and create"
             self.require_misuse(what, lambda: self.create(disk, self.filled("x")))
-            self.require(disk.state, initial, f"{what} was refused.")
+            self.require(disk.state, self._initial, f"{what} was refused.")
             return
         how = f"{how}\nThen there was no store, and create was called again."
         try:
@@ -459,7 +451,7 @@ class StoreSuite(StoreBench):
     def _run_history(self, rng: Random, where: str) -> None:
         """Open the store many times on one disk, and stop or crash it in a random way each time."""
         disk = self.created()
-        acceptable = {self.filled("i"): "the initial one"}
+        acceptable = self._initial
         for life in range(20):
             how = f"{where}, in run {life}:"
             with disk.recorded() as record:
@@ -477,9 +469,7 @@ class StoreSuite(StoreBench):
                 continue
             last = self.filled(chr(ord("a") + life))
             if rng.random() < 0.5:
-                with disk.recorded() as record:
-                    store.save(last)
-                _crash(disk, rng, record.moments)
+                _crash(disk, rng, disk.moments_of(partial(store.save, last)))
             else:
                 disk.fault = nth_call_fails(rng.randrange(10), errno.EIO)
                 if self.attempt("save", partial(store.save, last)) is None:
@@ -501,8 +491,7 @@ class StoreSuite(StoreBench):
     def _require_done_or_fault(
         self, disk: SimulatedDisk, fault: Exception | None, how: str
     ) -> None:
-        returned = {self.filled("n"): "being saved"}
-        acceptable = returned if fault is None else self._old_or_new
+        acceptable = {self.filled("n"): "being saved"} if fault is None else self._old_or_new
         how += " save returned." if fault is None else f" save raised {fault!r}."
         self.require(disk.state, acceptable, how)
         self.require_after_power_cuts(disk.state, acceptable, how)
@@ -512,8 +501,7 @@ class StoreSuite(StoreBench):
     ) -> None:
         check(disk.open_handles == 0, f"{how} Then create left files open")
         if fault is None:
-            initial = {self.filled("i"): "the initial one"}
-            self.require_after_power_cuts(disk.state, initial, f"{how} create returned.")
+            self.require_after_power_cuts(disk.state, self._initial, f"{how} create returned.")
         else:
             self._require_whole_or_none(disk.state, how)
 

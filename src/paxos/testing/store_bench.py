@@ -175,12 +175,8 @@ class StoreBench:
 
     def power_cuts(self, state: DiskState) -> Iterator[DiskState]:
         """Yield the distinct disk states that a power cut at this point can leave."""
-        seen: set[DiskState] = set()
         rng = Random(0)  # noqa: S311 - must be reproducible
-        for left in state.some_power_cuts(self.power_cuts_at_most, rng):
-            if left not in seen:
-                seen.add(left)
-                yield left
+        yield from dict.fromkeys(state.some_power_cuts(self.power_cuts_at_most, rng))
 
     def crashes(self, what: str, record: Record) -> list[CrashOutcome]:
         """Return every kill and power cut during the recorded calls, but none after the last."""

@@ -147,8 +147,7 @@ class TransportSuite(TransportBench):
         """An oversized envelope arrives intact or not at all, and does not affect others."""
         async with self.network("AB") as network, network.node("A") as a, network.node("B") as b:
             for size in (self.value_bytes + 5000, MAX_VALUE_BYTES, MAX_VALUE_BYTES + 1):
-                large = Request(bytes(size))
-                network.send(a, Envelope(a.identity, "B", large))
+                network.send(a, Envelope(a.identity, "B", Request(bytes(size))))
                 await turns(TALKS)
                 await network.talk(a, b)
 
@@ -166,10 +165,8 @@ class TransportSuite(TransportBench):
                     used, _ = tracemalloc.get_traced_memory()
                 finally:
                     tracemalloc.stop()
-                check(
-                    used < self.most_bytes_waiting,
-                    f"{used} bytes are buffered for peers that do not read",
-                )
+                buffered = f"{used} bytes are buffered for peers that do not read"
+                check(used < self.most_bytes_waiting, buffered)
 
     @in_event_loop
     async def test_a_peer_that_never_reads_does_not_hold_up_another(self) -> None:
@@ -278,6 +275,5 @@ class TransportSuite(TransportBench):
         for _ in range(size // self.value_bytes // 50 + 1):
             for _ in range(50):
                 value = bytes(self.value_bytes)  # a new object each time, to use memory
-                envelope = Envelope(sender.identity, recipient, Request(value))
-                network.forge(sender, envelope)
+                network.forge(sender, Envelope(sender.identity, recipient, Request(value)))
             await turns(5)

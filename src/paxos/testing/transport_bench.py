@@ -244,9 +244,8 @@ class TestedNetwork:
         for node in self.nodes:
             for envelope in node.heard[node.judged :]:
                 to, by = envelope.recipient, envelope.sender
-                check(
-                    to == node.node_id, f"{node.node_id} received an envelope for {to}: {envelope}"
-                )
+                if to != node.node_id:
+                    raise ContractError(f"{node.node_id} received an envelope for {to}: {envelope}")
                 if envelope not in self.sent:
                     raise ContractError(f"{node.node_id} received what {by} never sent: {envelope}")
                 node.judged += 1

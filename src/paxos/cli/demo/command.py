@@ -6,14 +6,12 @@ import os
 import secrets
 import shlex
 import tempfile
-from collections.abc import Sequence
 from pathlib import Path
 
 from rich.text import Text
 
 from paxos.cli.demo.decision import DecisionDemo
 from paxos.cli.demo.log import LogDemo
-from paxos.cli.demo.processes import DemoCheck
 from paxos.cli.output import FAILED, OK, Answer, Output, create_directory
 from paxos.errors import MisuseError
 
@@ -33,7 +31,10 @@ def _play(options: argparse.Namespace, out: Output, directory: Path) -> Answer:
     demo = _prepare(options, out, directory, seed)
     asyncio.run(demo.play())
     checks = demo.checks()
-    _show_checks(checks, out)
+    out.print()
+    for check in checks:
+        verdict = Text("holds", "green") if check.holds else Text("BROKEN", "bold red")
+        out.print(Text(f"{check.name:<12}"), verdict, Text(f"  {check.detail}"))
     answer = {"seed": seed, "seconds": round(demo.seconds, 3)} | demo.measurements(out)
     flags = "--log" if options.log else f"--nodes {len(demo.nodes)}"
     values = "".join(f" --value {shlex.quote(value)}" for value in options.value or ())
@@ -56,10 +57,3 @@ def _prepare(
         raise MisuseError("the demo has two proposers: give --value twice, or not at all")
     count = 5 if options.nodes is None else options.nodes
     return DecisionDemo(out, directory, count, values, seed)
-
-
-def _show_checks(checks: Sequence[DemoCheck], out: Output) -> None:
-    out.print()
-    for check in checks:
-        verdict = Text("holds", "green") if check.holds else Text("BROKEN", "bold red")
-        out.print(Text(f"{check.name:<12}"), verdict, Text(f"  {check.detail}"))

@@ -148,9 +148,8 @@ class LogDemo(Demo[LogStatus]):
         self.announce(f"restarts {leader} from its disk")
         await self.nodes[leader].start()
         await until(lambda: self._has_caught_up(leader))
-        self.announce(
-            f"{leader} has caught up: {self.statuses[leader].applied_below} entries applied"
-        )
+        applied = self.statuses[leader].applied_below
+        self.announce(f"{leader} has caught up: {applied} entries applied")
 
     async def _replace_member(self) -> None:
         """Replace a follower with a new node that has a new ID."""
@@ -164,9 +163,8 @@ class LogDemo(Demo[LogStatus]):
         await until(lambda: self._has_caught_up(NEW_MEMBER))
         snapshot = self.statuses[NEW_MEMBER].snapshot_below
         origin = f"a snapshot of {snapshot} entries" if snapshot else "the log"
-        self.announce(
-            f"the members are now {', '.join(self.members)}; {NEW_MEMBER} started from {origin}"
-        )
+        members = ", ".join(self.members)
+        self.announce(f"the members are now {members}; {NEW_MEMBER} started from {origin}")
         await until(lambda: not self.nodes[old].is_running)
         self.exit_codes[old] = await self.nodes[old].end(signal.SIGTERM)
         self.statuses.pop(old, None)
@@ -211,17 +209,14 @@ class LogDemo(Demo[LogStatus]):
         gap = max((later - earlier for earlier, later in pairwise(times)), default=0.0)
         rate = len(times) / (times[-1] - times[0]) if len(times) > 1 else 0.0
         syncs = {name: content.status.syncs for name, content in self.contents.items()}
-        out.print(
-            f"\nwrites      {len(writer.acknowledged)} acknowledged, "
-            f"{len(writer.unknown)} unknown, {writer.refused} refused"
-        )
+        outcomes = {"acknowledged": len(writer.acknowledged), "unknown": len(writer.unknown)}
+        outcomes["refused"] = writer.refused
+        out.print("\nwrites      " + ", ".join(f"{n} {outcome}" for outcome, n in outcomes.items()))
         out.print(f"speed       {rate:,.0f} writes per second; the longest pause took {gap:.2f} s")
         counts = ", ".join(f"{name} {count}" for name, count in syncs.items())
         out.print(f"disk syncs  {counts} (since each node's last start)")
         return {
-            "acknowledged": len(writer.acknowledged),
-            "unknown": len(writer.unknown),
-            "refused": writer.refused,
+            **outcomes,
             "commits_per_second": round(rate, 1),
             "longest_gap": round(gap, 3),
             "syncs": syncs,
@@ -241,14 +236,12 @@ class LogDemo(Demo[LogStatus]):
         )
         ends = {(node.status.digest, node.status.applied_below) for node in contents.values()}
         views = {tuple(member[0] for member in node.status.members) for node in contents.values()}
-        has_restarted = self.nodes[self.killed].starts == 2
+        failover = f"the leader {self.killed} was killed, and came back"
         return [
             DemoCheck("all there", bool(acknowledged) and not missing, missing or present),
             DemoCheck("once", is_once, f"each was applied once; {unknown} have an unknown outcome"),
             DemoCheck("agreement", len(ends) == 1, f"{len(contents)} nodes have the same state"),
-            DemoCheck(
-                "failover", has_restarted, f"the leader {self.killed} was killed, and came back"
-            ),
+            DemoCheck("failover", self.nodes[self.killed].starts == 2, failover),
             DemoCheck("replaced", views == {members}, f"{NEW_MEMBER} replaced {self.replaced}"),
             self.clean_stop(),
         ]

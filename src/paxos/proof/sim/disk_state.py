@@ -154,6 +154,13 @@ class SimulatedFile(NamedTuple):
         """Return the file emptied, but not synced. After a power cut, old data may reappear."""
         return SimulatedFile(tuple(cell.write(_ZEROS) for cell in self.sectors), self.size.write(0))
 
+    def damage(self, offset: int, data: bytes) -> SimulatedFile:
+        """Return the file with these bytes overwritten, both on disk and in the cache."""
+        rotten, sectors = self.write(offset, data), list(self.sectors)
+        for sector in range(offset // SECTOR_BYTES, -(-(offset + len(data)) // SECTOR_BYTES)):
+            sectors[sector] = settled(rotten.sectors[sector].cached)
+        return SimulatedFile(tuple(sectors), self.size)
+
     def sync(self, *, fails: bool = False) -> SimulatedFile:
         """Return the file after a sync. A failed sync only clears the dirty flags."""
         sectors = [cell.sync(fails=fails) if cell.dirty else cell for cell in self.sectors]
@@ -328,14 +335,9 @@ class DiskState(NamedTuple):
         """Corrupt a file by overwriting bytes at an offset, both on disk and in the cache."""
         number = self._number(path)
         file = self.files[number]
-        end = offset + len(data)
-        if not 0 <= offset <= end <= file.size.cached:
+        if not 0 <= offset <= offset + len(data) <= file.size.cached:
             raise MisuseError(f"the damage is outside the {file.size.cached} bytes of {path}")
-        rotten = file.write(offset, data)
-        sectors = list(file.sectors)
-        for sector in range(offset // SECTOR_BYTES, -(-end // SECTOR_BYTES)):
-            sectors[sector] = settled(rotten.sectors[sector].cached)
-        return self.with_file(number, SimulatedFile(tuple(sectors), file.size))
+        return self.with_file(number, file.damage(offset, data))
 
     def flip(self, path: Path, offset: int, bits: int = 0xFF) -> DiskState:
         """Corrupt a file by flipping bits of one byte."""
@@ -343,8 +345,7 @@ class DiskState(NamedTuple):
         return self.damage(path, offset, bytes([byte[0] ^ bits]))
 
     def _cells(self) -> Iterator[Cell[int | None] | Cell[int] | Cell[bytes]]:
-        for _, cell in self.names:
-            yield cell
+        yield from (cell for _, cell in self.names)
         for file in self.files:
             yield file.size
             yield from file.sectors

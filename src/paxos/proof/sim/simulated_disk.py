@@ -21,14 +21,7 @@ from pathlib import Path
 from typing import NamedTuple, TypeAlias
 
 from paxos.errors import MisuseError
-from paxos.proof.sim.disk_state import (
-    DIRECTORY,
-    SECTOR_BYTES,
-    DiskState,
-    SimulatedFile,
-    Survivor,
-    settled,
-)
+from paxos.proof.sim.disk_state import DIRECTORY, SECTOR_BYTES, DiskState, SimulatedFile, Survivor
 
 CallFault: TypeAlias = Callable[[str], int | None]
 """A hook called with the method name before each disk call. It returns an errno to fail the call,
@@ -191,10 +184,8 @@ class SimulatedDisk:
         if not sectors:
             raise MisuseError("a crash discarded the last synced data: save something first")
         sector = sectors[nth % len(sectors)]
-        content = file.sectors[sector].cached
-        rotten = settled(bytes([content[0] ^ 0xFF]) + content[1:])
-        sectors_after = (*file.sectors[:sector], rotten, *file.sectors[sector + 1 :])
-        self._set_state(self.state.with_file(number, SimulatedFile(sectors_after, file.size)))
+        flipped = bytes([file.sectors[sector].cached[0] ^ 0xFF])
+        self._set_state(self.state.with_file(number, file.damage(sector * SECTOR_BYTES, flipped)))
 
     def make_folder(self, path: Path) -> None:
         """Create a directory, unless it exists."""
@@ -317,10 +308,8 @@ class SimulatedDisk:
         if self.refused is not None and method in OPENING:
             self.refused += 1
             raise _os_error(errno.EMFILE)
-        if self.fault is not None:
-            error = self.fault(method)
-            if error is not None:
-                raise _os_error(error)
+        if self.fault is not None and (error := self.fault(method)) is not None:
+            raise _os_error(error)
 
     def _set_state(self, state: DiskState) -> None:
         self.state = state
@@ -334,8 +323,7 @@ class SimulatedDisk:
         if self._record is not None:  # a kill can occur between any two sectors
             ends[:0] = range(SECTOR_BYTES - offset % SECTOR_BYTES, len(data), SECTOR_BYTES)
         for end in ends:
-            written = before.write(offset, data[:end])
-            self._set_state(self.state.with_file(handle.target, written))
+            self._set_state(self.state.with_file(handle.target, before.write(offset, data[:end])))
 
     def _sync(self, method: str, handle: _Handle) -> None:
         try:
@@ -374,10 +362,9 @@ class SimulatedDisk:
         return self._next_handle
 
     def _held(self, handle: int) -> _Handle:
-        try:
-            return self._handles[handle]
-        except KeyError:
-            raise _os_error(errno.EBADF) from None
+        if handle not in self._handles:
+            raise _os_error(errno.EBADF)
+        return self._handles[handle]
 
     def _file(self, handle: _Handle) -> SimulatedFile:
         if handle.target == DIRECTORY:

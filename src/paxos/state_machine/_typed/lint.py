@@ -1,15 +1,8 @@
 """Lints a typed machine: finds class attributes and module variables that commands change."""
 
 import ast
-from collections import Counter
-from collections.abc import (
-    Callable,
-    Collection,
-    Iterator,
-    MutableMapping,
-    MutableSequence,
-    MutableSet,
-)
+from collections import Counter, abc
+from collections.abc import Callable, Collection, Iterator
 from importlib.util import find_spec
 from inspect import getattr_static, getsource, isfunction, unwrap
 from textwrap import dedent
@@ -25,6 +18,8 @@ CHANGING: Final = {
     "update",
 }
 """The methods that change dicts, lists, sets and similar types."""
+
+MUTABLE: Final = abc.MutableMapping, abc.MutableSequence, abc.MutableSet
 
 HEAPS: Final = frozenset({"heappush", "heappop", "heapify", "heapreplace", "heappushpop"})
 
@@ -98,16 +93,11 @@ def _missing_modules(function: FunctionType) -> set[str]:
 def _module_variables(function: FunctionType) -> set[str]:
     """Return the module variables that a function changes."""
     source = _source_of(function)
-    found = {
-        name for node in ast.walk(source) if isinstance(node, ast.Global) for name in node.names
-    }
+    declarations = [node for node in ast.walk(source) if isinstance(node, ast.Global)]
     used = {name: function.__globals__.get(name) for name in function.__code__.co_names}
-    for changed in _changed_in(source):
-        if isinstance(changed, ast.Name) and isinstance(
-            used.get(changed.id), MutableMapping | MutableSequence | MutableSet
-        ):
-            found.add(changed.id)
-    return found
+    changed = {node.id for node in _changed_in(source) if isinstance(node, ast.Name)}
+    mutated = {name for name in changed if isinstance(used.get(name), MUTABLE)}
+    return mutated.union(*(node.names for node in declarations))
 
 
 def _source_of(function: Callable[..., object]) -> ast.Module:
@@ -121,21 +111,13 @@ def _changed_by(method: FunctionType, cls: type) -> Iterator[str]:
     """Yield the attributes of a machine or its class that a method changes."""
     source = _source_of(method)
     (self_name, *_) = method.__code__.co_varnames or ("self",)
-    owners = {
-        self_name,
-        f"type({self_name})",
-        f"{self_name}.__class__",
-        *(item.__name__ for item in cls.__mro__),
-    }
-    aliases = _aliases(source, owners)
+    classes = [item.__name__ for item in cls.__mro__]
+    owners = {self_name, f"type({self_name})", f"{self_name}.__class__", *classes}
+    aliases = _aliases(source)
     for changed in _changed_in(source):
-        match changed:
-            case ast.Attribute(value=owner, attr=name) if ast.unparse(owner) in owners:
-                yield name
-            case ast.Name(id=name) if name in aliases:
-                yield aliases[name]
-            case _:
-                pass
+        target = aliases.get(changed.id) if isinstance(changed, ast.Name) else changed
+        if isinstance(target, ast.Attribute) and ast.unparse(target.value) in owners:
+            yield target.attr
 
 
 def _changed_in(source: ast.AST) -> Iterator[ast.expr]:
@@ -156,19 +138,10 @@ def _changed_in(source: ast.AST) -> Iterator[ast.expr]:
         yield changed
 
 
-def _aliases(source: ast.AST, owners: Collection[str]) -> dict[str, str]:
-    """Return the local variables that only alias an attribute, as in `names = self.names`."""
-    nodes = list(ast.walk(source))
-    stored = Counter(
-        node.id for node in nodes if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store)
-    )
-    found: dict[str, str] = {}
-    for node in nodes:
-        match node:
-            case ast.Assign([ast.Name(id=name)], ast.Attribute(value=owner, attr=attribute)) if (
-                stored[name] == 1 and ast.unparse(owner) in owners
-            ):
-                found[name] = attribute
-            case _:
-                pass
-    return found
+def _aliases(source: ast.AST) -> dict[str, ast.expr]:
+    """Return the value of each variable that is assigned only once, as in `names = self.names`."""
+    names = [node for node in ast.walk(source) if isinstance(node, ast.Name)]
+    stored = Counter(name.id for name in names if isinstance(name.ctx, ast.Store))
+    assignments = [node for node in ast.walk(source) if isinstance(node, ast.Assign)]
+    values = {ast.unparse(it.targets[0]): it.value for it in assignments if len(it.targets) == 1}
+    return {name: value for name, value in values.items() if stored[name] == 1}
