@@ -3,6 +3,7 @@
 import subprocess
 import sys
 from importlib import import_module
+from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
@@ -45,3 +46,9 @@ def test_the_leader_that_heartbeats_name_is_a_ballot():
 
 def test_the_leader_that_heartbeats_name_has_a_ballot_and_its_times():
     assert (LEADER.ballot, LEADER.since, LEADER.until) == (ProposalID(1, "A"), 2.0, float("inf"))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", Path(__file__).with_name("modules-0.3.0.txt").read_text().split())
+def test_every_module_of_release_0_3_0_can_still_be_imported(name: str) -> None:
+    assert import_module(name).__name__.startswith("paxos")
