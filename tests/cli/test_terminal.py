@@ -58,8 +58,8 @@ async def test_keys_and_values_are_escaped_on_a_terminal(screen, tmp_path, monke
     with log_loopback(tmp_path, "A") as shop:
         write_cluster_file("cluster.toml", shop.cluster)
         async with serve_log(shop.cluster, shop.folder("A"), KeyValues):
-            assert "shared objects" in await asyncio.to_thread(screen, "get")
-            assert "shared objects" in await asyncio.to_thread(screen, "get", "flags")
+            assert "paxos objects" in await asyncio.to_thread(screen, "get")
+            assert "paxos objects" in await asyncio.to_thread(screen, "get", "flags")
             await asyncio.to_thread(screen, "put", "a\x1b[2J\nb", "c\r\nd")
             assert await asyncio.to_thread(screen, "get") == "a\\x1b[2J\\nb\n"
             assert await asyncio.to_thread(screen, "get", "a\x1b[2J\nb") == "c\\r\nd\n"

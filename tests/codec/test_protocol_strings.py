@@ -52,8 +52,8 @@ CONSTANTS = {
     "runtime._net.log_protocol.ENVELOPE": b"\0",
     "runtime._net.log_protocol.PIECE": b"\1",
     "objects.combined.MARK": b"\xc1",
-    "objects.machine.QUEUE": "\0queue ",
-    "objects.machine.ONLY": b"",
+    "objects._machine.leases.QUEUE": "\0queue ",
+    "objects._machine.store.ONLY": b"",
     "objects.containers.THERE": b"",
     # Files in a data directory.
     "durable.disk.LOCK_FILE": "lock",

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 import random
+import re
 from contextlib import aclosing
 from datetime import timedelta
 from typing import Any
@@ -145,7 +146,7 @@ def test_every_call_that_waits_has_a_timeout() -> None:
         for name in blocking.__all__
         for method, function in inspect.getmembers(getattr(blocking, name), inspect.isfunction)
         if not method.startswith("_")
-        and function.__annotations__.get("return", "").startswith(("Generator", "ThreadBlock"))
+        and re.match(r"[\w.]*(Generator|ThreadBlock)", str(function.__annotations__.get("return")))
     }
     assert {"Dict.watch", "Queue.take", "ObjectCluster.lock"} <= waiting.keys()
     assert [name for name, parameters in waiting.items() if "timeout" not in parameters] == []

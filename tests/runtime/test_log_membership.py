@@ -110,7 +110,7 @@ async def test_an_address_that_earlier_versions_allowed_stops_no_node(
         with pytest.raises(RefusedError, match=r"'192\.0\.2\.256:7000' is not"):
             await client.change_members(wanted)
         with monkeypatch.context() as earlier:
-            earlier.setattr(log_server, "_why_invalid_addresses", lambda _: "")
+            earlier.setattr(log_server.LogServer, "_why_invalid", lambda *_: "")
             await client.change_members(wanted)
     async with log_of_one.serving("A") as servers, log_of_one.client() as client:
         assert str(impossible) in str(members_of(servers["A"]))

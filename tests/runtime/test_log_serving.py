@@ -114,7 +114,7 @@ async def test_a_stale_query_is_answered_without_a_leader(log_of_three: LogLoopb
 @in_event_loop
 async def test_without_a_leader_no_other_query_is_answered(log_of_three: LogLoopback) -> None:
     async with log_of_three.serve("A"), log_of_three.client("A", pinned=True) as client:
-        with pytest.raises(UnreachableError, match="nothing was done: no node leads"):
+        with pytest.raises(UnreachableError, match="nothing was done: there is no leader"):
             await client.ask(Ledger.count.call("tea"), timeout=1)
 
 

@@ -42,6 +42,7 @@ def cluster_file(root, one, other) -> None:
         tls = runtime.TLSFiles(one(root / "ca"), other(root / "pem"), one(root / "key"))
         runtime.write_cluster_file(one(root / "file"), replace(shop.cluster, tls=tls))
     assert runtime.read_cluster_file(other(root / "file")).tls == tls
+    assert runtime.find_cluster(other(root / "file")).tls == tls
 
 
 def backups(root, one, other) -> None:
