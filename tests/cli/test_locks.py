@@ -11,6 +11,7 @@ import subprocess
 import sys
 from collections.abc import Generator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -102,12 +103,14 @@ def test_a_busy_lock_and_an_unreachable_cluster_have_different_exit_codes(url: s
 @pytest.mark.parametrize("name", ["HUP", "INT", "TERM", "USR1"])
 def test_a_signal_is_forwarded_and_the_lock_is_held_until_the_exit(url: str, name: str) -> None:
     script = f"trap 'echo caught; read line; exit 9' {name}; echo ready; read line"
+    number, command = signal.Signals[f"SIG{name}"], (*PAXOS, "lock", "x", "--", "sh", "-c", script)
+    reset = partial(signal.signal, number, signal.SIG_DFL)  # the tests may run under nohup
     with (
-        started(*PAXOS, "lock", "x", "--", "sh", "-c", script, stdin=subprocess.PIPE) as process,
+        started(*command, stdin=subprocess.PIPE, preexec_fn=reset) as process,
         blocking.connect(url) as cluster,
     ):
         assert process.stdout.readline() == "ready\n"
-        process.send_signal(signal.Signals[f"SIG{name}"])
+        process.send_signal(number)
         assert process.stdout.readline() == "caught\n"
         assert cluster.list_locks()[0].holders[0].pid == process.pid
         process.communicate("\n", timeout=60)

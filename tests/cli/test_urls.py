@@ -69,6 +69,7 @@ async def test_a_url_can_name_a_cluster_for_one_decision(paxos, tmp_path):
             assert (await paxos("status", "--cluster", url))["nodes"][address]["chosen"] == "tea"
 
 
+@pytest.mark.long
 @in_event_loop
 async def test_a_wrong_name_is_reported_with_the_right_one(tmp_path, capsys):
     with log_loopback(tmp_path, "A") as shop:

@@ -116,6 +116,7 @@ def default_handlers() -> Iterator[None]:
     signal.signal(signal.SIGINT, before[1])
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("default_handlers")
 @pytest.mark.parametrize("error", [asyncio.CancelledError, KeyError])
 @pytest.mark.parametrize(
@@ -127,7 +128,7 @@ def default_handlers() -> Iterator[None]:
         (signal.SIGTERM, "signal"),
     ],
 )
-def test_a_signal_refunds_the_attempt_of_a_task_whoever_handles_it(
+def test_a_signal_refunds_the_attempt_of_a_task_under_any_handler(
     number: signal.Signals, handler: str, error: type[BaseException]
 ) -> None:
     async def main() -> None:

@@ -12,7 +12,7 @@ from paxos.runtime import TLS, protocol, serve_log
 from paxos.runtime.cluster_file import HTTP
 from runtime.event_loop import connection, in_event_loop
 from runtime.log_loopback import Ledger, LogLoopback
-from runtime.loopback import Loopback
+from runtime.loopback import Loopback, free_addresses
 from runtime.test_tls import ours, tls
 
 __all__ = ["ours", "tls"]  # fixtures
@@ -33,10 +33,11 @@ async def answer_to(said: bytes, made: Loopback | LogLoopback) -> bytes:
 async def test_a_browser_on_the_paxos_port_is_pointed_to_the_http_port(
     log_of_one: LogLoopback, caplog: pytest.LogCaptureFixture
 ) -> None:
-    made = log_of_one.with_cluster(http=HTTP("127.0.0.1", 1))
-    where = HTTP("127.0.0.1", 1).at(made.cluster.addresses["A"])
-    async with made.serve("A"):
-        answer = await answer_to(BROWSER, made)
+    with free_addresses(1) as (where,):
+        offset = where.port - log_of_one.cluster.addresses["A"].port
+        made = log_of_one.with_cluster(http=HTTP("127.0.0.1", offset))
+        async with made.serve("A"):
+            answer = await answer_to(BROWSER, made)
     assert answer.startswith(b"HTTP/1.1 400 Bad Request\r\n")
     assert answer.endswith(f"/livez, /readyz and /metrics are at http://{where}\n".encode())
     assert (

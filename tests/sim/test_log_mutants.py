@@ -25,8 +25,9 @@ SHOWN_BY = {
     "ephemeral-keys-return": 10,
     "holder-watches-its-own-clock": 1207,
     "hung-disk-is-silence": 143,
+    "old-tokens-write-nothing": 300,
     "outdated-nodes-never-vote": 335,
-    "read-asks-a-quorum": 175,
+    "read-asks-a-quorum": 289,
     "restart-makes-no-difference": 36,
     "watchers-learn-of-gaps": 41,
 }
