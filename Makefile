@@ -139,7 +139,7 @@ bench: $(DEV) ## run the benchmarks, and write docs/performance.md (12 minutes);
 	@mkdir -p .benchmarks
 	@$(PIP) install --no-deps --require-hashes -r requirements/peers.txt
 	@status=0; \
-	$(BIN)/python -m pytest benchmarks -q -o addopts=--import-mode=importlib --benchmark-only --benchmark-quiet \
+	$(BIN)/python -m pytest benchmarks -q -p no:asyncio -o addopts=--import-mode=importlib --benchmark-only --benchmark-quiet \
 	    --benchmark-json=.benchmarks/latest.json $(if $(ONLY),-k '$(ONLY)') || status=$$?; \
 	test -s .benchmarks/latest.json && \
 	$(BIN)/python benchmarks/report.py .benchmarks/latest.json $(if $(ONLY),,docs/performance.md) || status=$$?; \
