@@ -24,8 +24,7 @@ from paxos.proof.sim.log.activity import Activity
 from paxos.proof.sim.log.calls import Calls, ClientTransport
 from paxos.proof.sim.log.locks import LockChecker
 from paxos.proof.sim.log.plan import Sharing
-from paxos.proof.sim.log.tasks import RETRY, TASKS
-from paxos.proof.sim.log.workloads import DICT, operation_of
+from paxos.proof.sim.log.workloads import DICT, RETRY, TASKS, operation_of
 from paxos.proof.sim.swarm import rng_for
 from paxos.proof.sim.timeline import Timeline
 from paxos.state_machine.sessions import Verdict

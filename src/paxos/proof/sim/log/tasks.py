@@ -8,18 +8,12 @@ from typing import TYPE_CHECKING
 from msgspec import msgpack
 
 from paxos.objects.machine import Objects
-from paxos.objects.records import Retry, Stored
+from paxos.objects.records import Stored
 from paxos.proof.sim.log.activity import Activity, AppliedCall, entries_of
-from paxos.proof.sim.log.workloads import operation_of
+from paxos.proof.sim.log.workloads import DEAD, MAX_ATTEMPTS, RETRY, TASKS, operation_of
 
 if TYPE_CHECKING:
     from paxos.proof.sim.log.programs import Program
-
-TASKS = "tasks", "queue[str]"
-"""The name and the type of the queue."""
-
-MAX_ATTEMPTS, DEAD = 2, "dead tasks"
-RETRY = Retry(300, MAX_ATTEMPTS, DEAD)
 
 
 class Tasks(Activity):

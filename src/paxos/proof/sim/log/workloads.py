@@ -19,6 +19,7 @@ from paxos.engine.rpc import Answered, Ask, Submit
 from paxos.objects._machine.store import ONLY
 from paxos.objects.combined import MARK
 from paxos.objects.machine import Objects
+from paxos.objects.records import Retry
 from paxos.proof.histories.history import Event, Json
 from paxos.proof.sim.faults import Fault
 from paxos.proof.sim.log.calls import Calls, ClientTransport
@@ -121,6 +122,12 @@ class KeyValueClient(SimulatedClient):
 
 DICT, COUNTER, QUEUE = ("stock", "dict[str, str]"), ("hits", "counter"), ("jobs", "queue[str]")
 """The shared objects: the name and the type of each."""
+
+TASKS = "tasks", "queue[str]"
+"""The name and the type of the job queue."""
+
+MAX_ATTEMPTS, DEAD = 2, "dead tasks"
+RETRY = Retry(300, MAX_ATTEMPTS, DEAD)
 
 _encode = msgpack.Encoder().encode
 
