@@ -24,9 +24,9 @@ from subprocess import DEVNULL
 from expiry import ballots
 
 from paxos import Quorums
-from paxos.cli.demo.processes import free_addresses
 from paxos.objects import Counter, Transaction, connect
 from paxos.runtime import Cluster, log_status, write_cluster_file
+from paxos.runtime._net.listen import free_addresses
 
 BATCH = 500
 READER = "from paxos import blocking; keys = blocking.connect().dict[str, int]('keys'); "
@@ -100,6 +100,7 @@ async def measure(directory: Path, count: int, stack: ExitStack) -> bool:
     for name in addresses:
         start(name)
     async with connect(file, timeout=60) as cluster:
+        await cluster.counter("hits").add()
         for first in range(0, count, BATCH):
             await cluster.transact(partial(write_batch, first))
         latencies: list[float] = []
