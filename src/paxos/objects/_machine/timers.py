@@ -1,6 +1,6 @@
 """The timer index: everything that happens after a delay in log time, such as a lease's expiry.
 
-A timer never fires early. Log time stands still between ticks, so a countdown cannot start from the
+A timer never fires early. Log time is constant between ticks, so a countdown cannot start from the
 log time of the command that sets the timer. It starts at the first tick that was *measured* after
 that command was applied.
 """
