@@ -2,7 +2,8 @@
 
 Three `paxos node` processes and three etcd nodes run side by side, and all clients talk to the
 leader. etcd has no queue, so there an item is a key: it is put, found by its prefix, and deleted.
-To take an item, a transaction also claims it under a lease.
+To take an item, a transaction also claims it under a lease. A transfer reads and writes two keys.
+On etcd, it sends what etcd's own STM sends: a linearizable read, a serializable read, and a `Txn`.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ import commits
 from commit_load import VALUE
 from report import Row, against
 
-from paxos.objects import ObjectCluster, connect
+from paxos.objects import ObjectCluster, Transaction, connect
 
 aetcd = pytest.importorskip("aetcd", reason="`make bench` installs it")
 
@@ -66,6 +67,15 @@ class Objects:
         async with self.queue.take() as item:
             assert item == VALUE
 
+    async def transfer(self) -> None:
+        async def move(tx: Transaction) -> None:
+            accounts = tx.dict[str, int]("accounts")
+            a, b = await accounts.get("a", 0), await accounts.get("b", 0)
+            await accounts.set("a", a - 1)
+            await accounts.set("b", b + 1)
+
+        await self.cluster.transact(move)
+
     async def watch(self) -> AsyncIterator[object]:
         async for change in self.values.watch():
             yield change.value
@@ -99,6 +109,15 @@ class Etcd:
         is_free, mine = step.create(claim) == 0, step.put(claim, b"", lease=self.lease)
         assert (await self.client.transaction([is_free], [mine], []))[0]
         await self.client.transaction([], [step.delete(key), step.delete(claim)], [])
+
+    async def transfer(self) -> None:
+        step = self.client.transactions
+        a, b = await self.client.get(b"a"), await self.client.get(b"b", serializable=True)
+        unchanged, writes = [], []
+        for key, old, amount in ((b"a", a, -1), (b"b", b, 1)):
+            unchanged.append(step.mod(key) == (old.mod_revision if old else 0))
+            writes.append(step.put(key, b"%d" % (int(old.value if old else 0) + amount)))
+        assert (await self.client.transaction(unchanged, writes, []))[0]
 
     async def watch(self) -> AsyncIterator[object]:
         watch = await self.client.watch(b"key")
@@ -177,6 +196,7 @@ JOBS: dict[str, Job] = {
     "lock and release": repeated(lock_and_release),
     "put and pop": repeated(lambda side: side.put_and_pop()),
     "put and take": repeated(lambda side: side.put_and_take()),
+    "transaction on two keys": repeated(lambda side: side.transfer()),
     "lock handover": handover,
     "watch latency": watch_latency,  # last, so that no other job runs beside a watcher
 }
