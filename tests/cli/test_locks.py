@@ -62,6 +62,11 @@ def test_everything_after_the_first_separator_belongs_to_the_command() -> None:
         assert options.once_per == (5400 if "1.5h" in before else None)
 
 
+@pytest.mark.parametrize("period", ["1w", "7d", "168h", "10080m", "604800s", "604800"])
+def test_a_period_can_be_given_in_any_unit(period: str) -> None:
+    assert program().parse_args(["lock", "x", "--once-per", period, "--", "a"]).once_per == 604_800
+
+
 @pytest.mark.parametrize(
     "words",
     ["x", "x --", "x true", "-- true", "x --timeout=-1 -- true", "x --timeout nan -- true"]

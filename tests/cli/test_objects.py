@@ -115,6 +115,17 @@ def test_set_writes_what_a_program_would(cluster, paxos, kind, text, value):
     assert config.compare_and_set("flags/beta", value, None)
 
 
+def test_stats_counts_the_items_that_get_does_not_show(cluster, paxos, capsys):
+    jobs = cluster.queue[Point]("jobs")
+    for delay in (0, 0, 0, 600, 600, 600):
+        jobs.put(Point(1, 2), delay=delay)
+    with jobs.take():
+        assert len(paxos("get", "jobs")["value"]) == 2
+        assert paxos("stats", "jobs")["value"] == {"ready": 2, "delayed": 3, "in_progress": 1}
+    assert main(["objects", "stats", "jobs"]) == 0
+    assert capsys.readouterr().out == '{"ready":2,"delayed":3,"in_progress":0}\n'
+
+
 def test_keys_are_parsed_as_their_declared_type(cluster, paxos):
     weights = cluster.dict[tuple[str, float], Point]("weights")
     weights.set(("a", 1.0), Point(1, 2))
@@ -159,13 +170,17 @@ def test_delete_removes_an_item_or_the_whole_object(cluster, paxos):
 
 MISTAKES = [
     ("get nothing", "there is no object 'nothing'"),
+    ("get report", "`paxos locks`"),
     ("delete nothing", "there is no object 'nothing'"),
     ("set nothing a 1", "create a dict with `set --type"),
     ("get stock nut", "'stock' has no key 'nut'"),
     ("delete stock nut", "'stock' has no key 'nut'"),
     ("get hits a", "has no keys"),
-    ("delete jobs 0", "has no keys"),
+    ("delete jobs 0", "has no keys to get or delete"),
     ("set hits a 1", "changes only dicts"),
+    ("stats stock", "counts only queues"),
+    ("stats hits", "counts only queues"),
+    ("stats nothing", "there is no object 'nothing'"),
     ("watch jobs", "cannot be watched"),
     ("set stock bolt many", "VALUE must be JSON of the type int, not 'many'"),
     ("set stock bolt true", "VALUE must be JSON of the type int"),

@@ -146,8 +146,8 @@ def _duration(minimum: float) -> Callable[[str], float]:
     """Return an argument type for seconds, which also accepts a unit."""
 
     def parse(argument: str) -> float:
-        found = re.fullmatch(r"([0-9]{1,8}(?:\.[0-9]+)?)([smhd]?)", argument)
-        units = {"m": 60, "h": 3600, "d": 86_400}
+        found = re.fullmatch(r"([0-9]{1,8}(?:\.[0-9]+)?)([smhdw]?)", argument)
+        units = {"m": 60, "h": 3600, "d": 86_400, "w": 604_800}
         if found and (seconds := float(found[1]) * units.get(found[2], 1)) >= minimum:
             return seconds
         raise argparse.ArgumentTypeError(f"{argument!r} is not {minimum}s or more, like 30s or 1h")
@@ -304,8 +304,7 @@ def _add_node_commands(commands: Any) -> None:
     text = "create TLS certificates for all nodes and clients of a test cluster"
     certs = _command(commands, "certs", "certs:make_certificates", text, "")
     _add_cluster(init, node, certs)
-    text = "the data directory to create"
-    init.add_argument("data_dir", type=file_name, metavar="DIR", help=text)
+    init.add_argument("data_dir", type=file_name, metavar="DIR", help="the new data directory")
     text = "the data directory (default: next to the cluster file, such as shop-A)"
     node.add_argument("data_dir", type=file_name, metavar="DIR", help=text, nargs="?")
     text = "a node's data directory, or a backup; - reads a backup from standard input"
@@ -360,6 +359,7 @@ def _add_objects(commands: Any) -> None:
     for name, text in (
         ("list", "print the name, type and size of each object (the default)"),
         ("get", "print an object, or the value of one key, as JSON"),
+        ("stats", "print how many items of a queue are ready, delayed and in progress"),
         ("set", "set the value of a key in a dict"),
         ("delete", "delete an object, or one key"),
         ("watch", "print each entry and then each change as a line of JSON, until Ctrl-C"),
@@ -369,7 +369,7 @@ def _add_objects(commands: Any) -> None:
         _add_flag(action, "--json", "print one JSON document instead of text")
         if name != "list":
             _add(action, "NAME", "the name of the object")
-        if name not in {"list", "watch"}:
+        if name not in {"list", "stats", "watch"}:
             key = "a key of a dict or an item of a set, as JSON; a string needs no quotes"
             _add(action, "KEY", key, nargs=None if name == "set" else "?", default=None)
     set_key = actions.choices["set"]
@@ -379,7 +379,7 @@ def _add_objects(commands: Any) -> None:
     for command in (objects, *actions.choices.values()):
         _add_connection(command)
         _add(command, "--timeout SECONDS", TIMEOUT_HELP, type=positive_number)
-    objects.set_defaults(timeout=10.0, type=None, ttl=None)
+    objects.set_defaults(timeout=10.0, type=None, ttl=None, key=None)
 
 
 def _add_lock_commands(commands: Any) -> None:
@@ -393,7 +393,7 @@ def _add_lock_commands(commands: Any) -> None:
     _add(lock, "NAME", "the lock. The command gets its token as $PAXOS_FENCING_TOKEN")
     text = "exit with status 75 if the lock stays busy this long; may be 0 (default: wait)"
     _add(lock, "--timeout SECONDS", text, type=_duration(0))
-    text = "do nothing if the command has been started in this period, such as 30s, 15m, 1h or 1d"
+    text = "do nothing if the command has been started in this period, such as 15m, 1h, 1d or 1w"
     _add(lock, "--once-per PERIOD", text, type=_duration(1))
     _add_connection(locks, lock)
 
@@ -511,9 +511,7 @@ def _add_checkers(commands: Any) -> None:
     check = _command(commands, "check", "check:check", text, "history.jsonl --model register")
     text = "the history, as JSON lines; - is standard input"
     check.add_argument("history", type=file_to_read, metavar="FILE", help=text)
-    text = (
-        "the data type that the clients used: a register, a key-value store, a counter or a queue"
-    )
+    text = "the data type that the clients used; kv is a key-value store"
     models = "register", "kv", "counter", "queue"
     check.add_argument("--model", required=True, choices=models, help=text)
     _add_number(check, "--states", 1, "stop the search for a key after N configurations")

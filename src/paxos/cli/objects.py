@@ -60,7 +60,7 @@ async def _declared_type(cluster: ObjectCluster, name: str) -> str:
         await Untyped(cluster, name, "?").size()
     except CommandError as error:
         return str(error).rpartition(" is a ")[2].removesuffix(", not a ?")
-    hint = "see `paxos objects`, or create a dict with `set --type 'dict[str, int]'`"
+    hint = "see `paxos objects` and `paxos locks`, or create a dict with `set --type TYPE`"
     raise MisuseError(f"there is no object {name!r}: {hint}")
 
 
@@ -83,7 +83,7 @@ class Untyped(Shared):
     async def key(self, text: str) -> bytes:
         """Return the stored form of a dict's key or a set's item."""
         if self.sort not in {"dict", "set"}:
-            raise MisuseError(f"{self.name!r} is a {self.kind}, which has no keys: omit KEY")
+            raise MisuseError(f"{self.name!r} is a {self.kind}, which has no keys to get or delete")
         self._coders = (self.coder(0),)
         return await self._stored_key(_parse(self._coders[0], text, "KEY"))
 
@@ -142,6 +142,11 @@ async def _get(shared: Untyped, options: argparse.Namespace) -> Answer:
         if (found := await shared._get(await shared.key(options.key))) is None:
             return FAILED, {"error": f"{shared.name!r} has no key {options.key!r}"}
         value: object = shared.sort == "set" or _plain(found)
+    elif options.action == "stats":
+        if shared.sort != "queue":
+            raise MisuseError(f"{shared.name!r} is a {shared.kind}: `stats` counts only queues")
+        stats = await shared._cluster.read(Objects.stats.call(shared.name, shared.kind))
+        value = msgspec.structs.asdict(stats)
     elif shared.sort == "dict":
         entries = (await shared._read()).items()
         value = {_as_text(_plain(key)): _plain(data) for key, data in entries}
@@ -187,4 +192,4 @@ async def _watch(shared: Untyped, _: argparse.Namespace) -> Answer:
     return OK, None
 
 
-ACTIONS: Final = {"get": _get, "set": _set, "delete": _delete, "watch": _watch}
+ACTIONS: Final = {"get": _get, "stats": _get, "set": _set, "delete": _delete, "watch": _watch}
