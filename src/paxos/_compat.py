@@ -43,6 +43,8 @@ EXPORTS: Final = {
     "paxos.runtime": {"back_up": "create_backup", "back_up_folder": "create_backup_from_dir"},
     "paxos.runtime.protocol": {
         "ClientGreeting": "ClientHandshake",
+        "GREETING_BYTES": "HANDSHAKE_BYTES",
+        "Greeting": "Handshake",
         "PeerGreeting": "PeerHandshake",
         "decode_greeting": "decode_handshake",
     },

@@ -8,9 +8,10 @@ from importlib import import_module
 from pathlib import Path
 
 import pytest
+from msgspec.msgpack import Decoder
 
 from docs.pages import PAGES, code_in, tables
-from paxos import MisuseError, _compat, runtime
+from paxos import FaultError, MisuseError, _compat, runtime
 from paxos.cli.arguments import program
 from paxos.objects import HeldLock
 from paxos.testing import LocalCluster
@@ -86,6 +87,15 @@ def test_a_method_with_an_old_argument_is_still_a_coroutine_function():
 
 def test_an_old_function_is_the_new_one():
     assert runtime.back_up is runtime.create_backup
+
+
+def test_a_frame_is_decoded_as_in_release_0_3():
+    protocol = runtime.protocol
+    greeting, decoder = protocol.ClientGreeting("shop"), Decoder(protocol.Greeting)
+    (body,) = protocol.Frames(protocol.GREETING_BYTES).cut(protocol.encode(greeting))
+    assert protocol.decoded(decoder, body) == greeting
+    with pytest.raises(FaultError, match="cannot decode"):
+        protocol.decoded(decoder, body[:-1])
 
 
 def test_old_options_work():

@@ -19,7 +19,8 @@ from msgspec import Meta, Struct
 from msgspec.msgpack import Decoder, Encoder
 
 from paxos._compat import old_exports
-from paxos.codec.decision import ENVELOPE_OVERHEAD, MalformedError, Name, Wire, decoded
+from paxos.codec.decision import ENVELOPE_OVERHEAD, MalformedError, Name, Wire
+from paxos.codec.decision import decoded as _decoded
 from paxos.engine import decision_service
 from paxos.errors import FaultError
 
@@ -116,7 +117,12 @@ def encode(struct: Struct) -> bytes:
 
 def decoder(kind: Any) -> Callable[[bytes], Any]:
     """Return a function that decodes a frame body as this type, or raises `MalformedError`."""
-    return partial(decoded, Decoder(kind).decode)
+    return partial(_decoded, Decoder(kind).decode)
+
+
+def decoded(decoder: Decoder[T], body: bytes) -> T:
+    """Decode a frame body with your own decoder. Raises only `MalformedError`."""
+    return _decoded(decoder.decode, body)
 
 
 decode_handshake: Callable[[bytes], Handshake] = decoder(Handshake)
@@ -183,8 +189,7 @@ class Frames:
             if self._missing > 0:
                 return
             data = b"".join(self._pieces)
-            self._pieces.clear()
-            self._missing = 0
+            self._pieces, self._missing = [], 0
         elif self._rest:
             data = self._rest + data
             self._rest = b""
