@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import shutil
+from contextlib import AsyncExitStack
 from dataclasses import replace
+from itertools import product
 from pathlib import Path
 from typing import Any
 
@@ -19,7 +22,15 @@ from paxos.log.entries import Commands
 from paxos.objects import connect, with_objects
 from paxos.objects.combined import MARK
 from paxos.objects.machine import Objects
-from paxos.runtime import LogServer, RefusedError, log_server, read_cluster_file, write_cluster_file
+from paxos.runtime import (
+    Cluster,
+    LogServer,
+    RefusedError,
+    UnreachableError,
+    log_server,
+    read_cluster_file,
+    write_cluster_file,
+)
 from paxos.runtime._net.log_protocol import encode_part
 from paxos.state_machine import Replica
 from paxos.state_machine._typed.versions import version_of
@@ -186,3 +197,39 @@ async def test_a_large_call_is_not_sent_to_a_node_of_an_earlier_release(
             with pytest.raises(RefusedError, match=r"upgrade A$"):
                 await call
         await pages.set(b"", bytes(2900))
+
+
+async def first_call(cluster: Cluster, kind: str, size: int, timeout: float) -> None:
+    """Make one command or query of this size, as the first call of a new client."""
+    async with connect(cluster, timeout=timeout) as client:
+        pages = client.dict[bytes, bytes]("pages")
+        await (pages.set(b"", bytes(size)) if kind == "command" else pages.get(bytes(size)))
+
+
+FIRST_CALLS = [*product(["command", "query"], [1, len(LARGE)])]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("state", ["down", "without a leader", "bootstrapping"])
+@in_event_loop
+async def test_a_first_call_of_any_size_waits_for_the_cluster(
+    three: LogLoopback, state: str
+) -> None:
+    def calls(timeout: float) -> asyncio.Future[list[Any]]:
+        made = (first_call(three.cluster, *it, timeout) for it in FIRST_CALLS)
+        return asyncio.gather(*made, return_exceptions=True)
+
+    for name in "ABC" if state == "bootstrapping" else "":
+        shutil.rmtree(three.folder(name))
+    async with AsyncExitStack() as stack:
+
+        def start(name: str) -> asyncio.Task[Any]:
+            return asyncio.create_task(stack.enter_async_context(joined(three, name)))
+
+        starting = [] if state == "down" else [start("A")]
+        waiting = calls(60)
+        errors = [type(error) for error in await calls(1)]
+        assert not waiting.done()
+        await asyncio.gather(*starting, *map(start, "ABC"[len(starting) :]))
+        assert await waiting == [None] * len(FIRST_CALLS)
+    assert errors == [UnreachableError] * len(FIRST_CALLS)

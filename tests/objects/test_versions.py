@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import pytest
 
+from objects.local import on_local_nodes
 from objects.test_cluster import joined
 from paxos.objects import ObjectCluster, with_objects
 from paxos.objects.client import OlderNodeError
 from paxos.objects.machine import Objects
-from paxos.runtime import RefusedError, log_server
+from paxos.runtime import RefusedError, UnreachableError, log_server
+from paxos.testing import AsyncLocalCluster
 from runtime.event_loop import in_event_loop, until
 from runtime.log_loopback import Ledger, LogLoopback
 
@@ -68,3 +70,15 @@ async def test_a_query_unknown_to_an_older_node_raises_older_node_error(
         monkeypatch.setattr(Objects, "_queries", type(Objects._queries)(known))
         with pytest.raises(OlderNodeError, match="the leader runs an older release"):
             await cluster.read(Objects.tokens.call(1))
+
+
+@on_local_nodes
+async def test_activation_waits_as_long_as_any_other_call(local: AsyncLocalCluster) -> None:
+    for node in "ABC":
+        await local.crash(node)
+    async with local.connect("program") as program:
+        for timeout in (1, 15):
+            program.timeout, started = timeout, local.now
+            with pytest.raises(UnreachableError):
+                await program._activate_objects(3)
+            assert local.now - started == pytest.approx(timeout)

@@ -334,7 +334,7 @@ class Calling:
         deadline = loop.time() + self.timeout
         while True:
             try:
-                await self.client.activate_version(version)
+                await self.client.activate_version(version, timeout=self.timeout)
             except RefusedError as error:  # an older leader prints the version as one long number
                 self.refusal = str(error).replace(str(version), version_text(version))
                 if loop.time() >= deadline:

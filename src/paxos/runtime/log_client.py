@@ -425,8 +425,9 @@ class LogClient:
             return timeout
         now = asyncio.get_running_loop().time
         deadline = now() + timeout
-        status = await self.status(timeout=timeout)  # the node identifies itself first
-        if not self._is_upgraded:
+        # Unlike `status`, this waits while the nodes are bootstrapping, as the call itself would.
+        if not (await self.node_info(timeout=timeout)).library_version:
+            status = await self.status(timeout=deadline - now())
             raise RefusedError(self._cluster.needs_upgrade([status.node_id]))
         return deadline - now()
 
