@@ -33,8 +33,11 @@ TICK: Final = 0.5
 RARE_TICK: Final = 10.0
 """Seconds between two ticks while the next deadline is far away. A restart can lose this much."""
 
-BUSY_TICK: Final = 0.01
-"""Seconds between two ticks while there is a backlog of timers or expired keys."""
+BUSY_TICK: Final = 0.002
+"""Seconds between two ticks while there is a backlog of timers or expired keys.
+
+Only one tick is in flight at a time, so other commands still get their turn.
+"""
 
 TIMEOUT: Final = 5.0
 """Seconds until a tick without a reply is retried."""
@@ -148,12 +151,13 @@ class _Clock:
     async def run(self) -> None:
         while True:
             await asyncio.sleep(min(interval(self._machine.objects), TICK / 2))
-            now = asyncio.get_running_loop().time()
+            now, machine = asyncio.get_running_loop().time(), self._machine
+            is_outdated = machine.has_objects and machine.objects.active_version < Objects.version
             with suppress(PaxosError):  # the node reports its own failure
-                if self._server.leads and self._is_outdated:
+                if self._server.leads and is_outdated:
                     version = version_of(Objects.version, 1)
                     self._server.world.feed_soon(Called(self, AskToActivate(0, version)))
-                if tick := self._ticker.poll(self._machine.objects, now, leads=self._server.leads):
+                if tick := self._ticker.poll(machine.objects, now, leads=self._server.leads):
                     self._server.world.feed_soon(Called(self, tick))
 
     def reply(self, _: LogReply) -> None:
@@ -165,9 +169,3 @@ class _Clock:
         machine = self._server.replica.machine  # loading a snapshot replaces it
         assert isinstance(machine, Combined)  # noqa: S101 - checked at the start
         return machine
-
-    @property
-    def _is_outdated(self) -> bool:
-        """Whether the log runs an earlier version of objects."""
-        machine = self._machine
-        return machine.has_objects and machine.objects.active_version < Objects.version
