@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 from heapq import heappop, heappush
-from itertools import count, islice, pairwise
+from itertools import count, islice, pairwise, product
 
 import pytest
 
@@ -76,6 +76,35 @@ def test_a_write_without_a_ttl_makes_a_key_permanent() -> None:
     objects.put(*SEEN, b"key", b"2")
     elapse(objects, 1, DAY)
     assert has_key(objects)
+
+
+KEY = bytes(8)  # also the key of a queue's first item
+WITH_TIMER = {
+    "dict": lambda it, delay: it.put_for("name", "dict", KEY, b"1", delay),
+    "set": lambda it, delay: it.put_for("name", "set", KEY, b"", delay),
+    "counter": lambda it, delay: it.add_for("name", "counter", 1, delay),
+    "queue": lambda it, delay: it.append_later("name", "queue", b"1", delay),
+}
+PERMANENT = {
+    "dict": lambda it: it.put("name", "dict", KEY, b"1"),
+    "set": lambda it: it.replace("name", "set", KEY, None, b""),
+    "counter": lambda it: it.add("name", "counter", 1),
+    "queue": lambda it: it.append("name", "queue", b"1"),
+}
+
+
+@pytest.mark.parametrize(("old", "new"), [*product(WITH_TIMER, repeat=2)])
+def test_the_timer_of_a_deleted_object_has_no_effect_and_ends(old: str, new: str) -> None:
+    for has_started, has_timer in product([False, True], repeat=2):
+        objects = newest()
+        WITH_TIMER[old](objects, 1000)
+        elapse(objects, *[1] * has_started)
+        objects.delete("name", old)
+        WITH_TIMER[new](objects, DAY) if has_timer else PERMANENT[new](objects)
+        last_change = objects.last
+        elapse(objects, 1, 2000)
+        assert objects.last == last_change
+        assert len(objects.starting | objects.deadlines) == len(objects.schedule) == has_timer
 
 
 def run_ticker(objects: Objects, seconds: float, latency: float) -> tuple[float, int]:
