@@ -137,7 +137,7 @@ class Checker:
 
     def lost(self, found: Any, acknowledged: Any, cut_off: Sequence[Work]) -> Iterator[str]:
         """Describe each piece of acknowledged state that is missing from the recovered state."""
-        raise NotImplementedError
+        raise NotImplementedError(f"{type(self).__name__} must override `lost`")
 
     def on_work_began(self, began: happenings.SaveBegan | happenings.JobBegan) -> None:
         if began.node_id in self._rotten:
