@@ -170,7 +170,7 @@ def test_every_watch_times_out_and_refuses_a_bad_timeout() -> None:
             lambda timeout: cluster.watch(Constant.get.call(), timeout=timeout),
         ]:
             for timeout in (0, 0.5, timedelta(seconds=1)):
-                with pytest.raises(TimeoutError):
+                with pytest.raises(TimeoutError, match=r"saw no change within [\d.]+ seconds"):
                     list(watch(timeout=timeout))
             for bad in (-1, float("nan"), True, "1"):
                 with pytest.raises(MisuseError, match="`timeout`"):

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Callable, Coroutine, Generator
+from collections.abc import AsyncGenerator, Callable, Coroutine, Generator, Iterable
 from contextlib import AbstractAsyncContextManager
 from functools import partial
 from inspect import iscoroutinefunction, isfunction
 from types import TracebackType
 from typing import Any, Never, Self, TypeVar, get_args
 
-from paxos.blocking.loop_thread import LoopThread
+from paxos.blocking.loop_thread import CLOSED, ClosedError, LoopThread
 from paxos.blocking.portal import Portal, ThreadBlock
 from paxos.errors import MisuseError
 from paxos.objects.locks import check_on_lost
@@ -92,6 +92,13 @@ class Blocking:
             return
         finally:  # the garbage collector may run this in any thread
             self._thread.soon(inner.aclose())
+
+    def _while_open(self, items: Iterable[T]) -> Generator[T, None, None]:
+        """Yield items that have already arrived, and raise `ClosedError` after `close`."""
+        for item in items:
+            if self._thread.is_closing:
+                raise ClosedError(CLOSED)
+            yield item
 
 
 class BlockingMaker(Blocking):

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator, Mapping
 from datetime import timedelta
-from typing import TYPE_CHECKING, Generic, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, Unpack, overload
 
 from paxos._compat import compatible
 from paxos.blocking.base import Blocking, BlockingMaker
@@ -16,6 +16,7 @@ from paxos.objects import base as async_base
 from paxos.objects import cluster as async_cluster
 from paxos.objects import containers
 from paxos.objects.containers import Changed
+from paxos.objects.contexts import timed
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.queues import QueueOptions
 from paxos.objects.records import QueueStats
@@ -61,6 +62,11 @@ class Shared(Named):
         """Return the number of items."""
         return self._wait(self._inner.size(stale=stale))
 
+    def _watch(self, prefix: str | bytes | None, timeout: Timeout) -> Generator[Any, None, None]:
+        """Yield the changes. Each batch takes one round trip to the event loop's thread."""
+        for batch in self._iterate(timed(self._inner._batches(prefix), timeout)):
+            yield from self._while_open(batch)
+
 
 class Counter(Shared):
     """A replicated 64-bit integer that starts at 0. Get one with `cluster.counter("hits")`."""
@@ -87,7 +93,7 @@ class Counter(Shared):
 
     def watch(self, *, timeout: Timeout = None) -> Generator[int, None, None]:
         """Yield the current value, if the counter exists, and then every new value, in order."""
-        return self._iterate(self._inner.watch(timeout=timeout))
+        return self._watch(None, timeout)
 
 
 class DictMaker(BlockingMaker):
@@ -166,13 +172,13 @@ class Dict(Shared, Generic[K, V]):
         return self._wait(self._inner.copy(prefix=prefix, stale=stale))
 
     def __iter__(self) -> Iterator[K]:
-        return self._iterate(self._inner.__aiter__())
+        yield from self._while_open(self.copy())
 
     def watch(
         self, *, prefix: str | bytes | None = None, timeout: Timeout = None
     ) -> Generator[Changed[K, V], None, None]:
         """Yield every current entry, and then every change, in order."""
-        return self._iterate(self._inner.watch(prefix=prefix, timeout=timeout))
+        return self._watch(prefix, timeout)
 
 
 class SetMaker(BlockingMaker):
@@ -214,13 +220,13 @@ class Set(Shared, Generic[V]):
         return self._wait(self._inner.copy(prefix=prefix, stale=stale))
 
     def __iter__(self) -> Iterator[V]:
-        return self._iterate(self._inner.__aiter__())
+        yield from self._while_open(self.copy())
 
     def watch(
         self, *, prefix: str | bytes | None = None, timeout: Timeout = None
     ) -> Generator[Changed[V, bool], None, None]:
         """Yield every current item, and then every change, in order."""
-        return self._iterate(self._inner.watch(prefix=prefix, timeout=timeout))
+        return self._watch(prefix, timeout)
 
 
 class QueueMaker(BlockingMaker):

@@ -8,22 +8,16 @@ from typing import Any, ClassVar, TypeVar, get_args
 
 from paxos.errors import FaultError, MisuseError
 from paxos.objects.client import Calling, OlderNodeError
+from paxos.objects.contexts import timed
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.machine import Objects
-from paxos.objects.reader import (
-    RETRY_DELAY,
-    UNSUPPORTED,
-    Entries,
-    ObjectReader,
-    Step,
-    Update,
-    batches,
-)
+from paxos.objects.reader import RETRY_DELAY, UNSUPPORTED, Entries, ObjectReader, Step, batches
 from paxos.objects.records import Watched
-from paxos.objects.serializers import Coder, check_text
+from paxos.objects.serializers import Coder, Timeout, check_text
 from paxos.state_machine.application import Call
 
 R = TypeVar("R")
+Prefix = str | bytes | None
 
 log = logging.getLogger("paxos.objects")
 
@@ -118,7 +112,7 @@ class Shared:
     async def _get(self, key: bytes, *, stale: bool = False) -> bytes | None:
         return await self._cluster.read(Objects.get.call(self.name, self.kind, key), stale=stale)
 
-    def _reader(self, prefix: str | bytes | None) -> ObjectReader:
+    def _reader(self, prefix: Prefix) -> ObjectReader:
         """Return a reader for keys with this prefix. Raises `MisuseError` if the types differ."""
         data = check_text("`prefix`", prefix).encode() if isinstance(prefix, str) else prefix
         word = "str" if isinstance(prefix, str) else "bytes" if isinstance(prefix, bytes) else ""
@@ -126,7 +120,7 @@ class Shared:
             raise MisuseError(f"`prefix` and keys must both be str or both bytes: {prefix!r:.99}")
         return ObjectReader(self.name, self.kind, data or b"")
 
-    async def _read(self, prefix: str | bytes | None = None, *, stale: bool = False) -> Entries:
+    async def _read(self, prefix: Prefix = None, *, stale: bool = False) -> Entries:
         """Return a consistent copy of all entries, or of those whose keys have a prefix."""
         steps, result = self._reader(prefix).copy(), None
         while True:
@@ -137,8 +131,17 @@ class Shared:
                 return entries
             result = await self._perform(step, stale=stale)
 
-    async def _updates(self, prefix: str | bytes | None = None) -> AsyncGenerator[Update]:
+    async def _updates(self, prefix: Prefix = None, timeout: Timeout = None) -> AsyncGenerator[Any]:
         """Yield every entry, and then every change, in order."""
+        async for batch in timed(self._batches(prefix), timeout):
+            for update in batch:
+                yield update
+
+    async def _batches(self, prefix: Prefix) -> AsyncGenerator[Iterable[Any]]:
+        """Yield the updates that have arrived together, at least one at a time.
+
+        A batch is decoded lazily, so a value that cannot be decoded fails only when it is reached.
+        """
         steps = self._reader(prefix).watch()
         step = next(steps)
         while True:
@@ -148,9 +151,13 @@ class Shared:
                 log.warning("%r: watch failed, retrying: %s", self, error)
                 await asyncio.sleep(RETRY_DELAY)
                 continue
-            for update in step if isinstance(step, list) else ():
-                yield update
+            if isinstance(step, list) and step:
+                yield (self._change(*update) for update in step)
             step = steps.send(result)
+
+    def _change(self, key: bytes, value: bytes | None) -> object:
+        """Return what a watch reports for a key's new value, which is None after a removal."""
+        return key, value
 
     async def _perform(self, step: Step, *, stale: bool = False) -> object:
         """Do the I/O for one step of an `ObjectReader`, and return its result."""

@@ -13,7 +13,6 @@ from paxos.errors import MisuseError
 from paxos.objects._machine.expiry import THERE
 from paxos.objects._machine.store import LARGEST, ONLY, digest_of, fingerprint
 from paxos.objects.base import Shared, paced
-from paxos.objects.contexts import timed
 from paxos.objects.equality import are_equal
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.machine import Objects
@@ -227,7 +226,7 @@ class Dict(Shared, Generic[K, V]):
         """
         entries = await self._read(prefix, stale=stale)
         return {
-            self._key.decode_key(key): self._value.decode(value)
+            self._coders[0].decode_key(key): self._value.decode(value)
             async for key, value in paced(entries.items())
         }
 
@@ -235,7 +234,7 @@ class Dict(Shared, Generic[K, V]):
         async for key in paced(await self.copy()):
             yield key
 
-    async def watch(
+    def watch(
         self, *, prefix: str | bytes | None = None, timeout: Timeout = None
     ) -> AsyncGenerator[Changed[K, V]]:
         """Yield every current entry, and then every change, in order.
@@ -249,14 +248,12 @@ class Dict(Shared, Generic[K, V]):
             timeout: Raise `TimeoutError` after this many seconds without a change, even in an
                 outage. That ends the watch. By default, there is no limit.
         """
-        async for key, value in timed(self._updates(prefix), timeout):
-            yield Changed(
-                self._key.decode(key), None if value is None else self._value.decode(value)
-            )
+        return self._updates(prefix, timeout)
 
-    @cached_property
-    def _key(self) -> Coder[K]:
-        return self._coders[0]
+    def _change(self, key: bytes, value: bytes | None) -> Changed[K, V]:
+        return Changed(
+            self._coders[0].decode(key), None if value is None else self._value.decode(value)
+        )
 
     @cached_property
     def _value(self) -> Coder[V]:
@@ -330,13 +327,13 @@ class Set(Shared, Generic[V]):
             stale: Allow a result that misses recent writes. This needs no quorum.
         """
         entries = await self._read(prefix, stale=stale)
-        return {self._item.decode_key(key) async for key in paced(entries)}
+        return {self._coders[0].decode_key(key) async for key in paced(entries)}
 
     async def __aiter__(self) -> AsyncIterator[V]:
         async for item in paced(await self.copy()):
             yield item
 
-    async def watch(
+    def watch(
         self, *, prefix: str | bytes | None = None, timeout: Timeout = None
     ) -> AsyncGenerator[Changed[V, bool]]:
         """Yield every current item, and then every change, in order.
@@ -350,12 +347,10 @@ class Set(Shared, Generic[V]):
             timeout: Raise `TimeoutError` after this many seconds without a change, even in an
                 outage. That ends the watch. By default, there is no limit.
         """
-        async for key, value in timed(self._updates(prefix), timeout):
-            yield Changed(self._item.decode(key), None if value is None else True)
+        return self._updates(prefix, timeout)
 
-    @cached_property
-    def _item(self) -> Coder[V]:
-        return self._coders[0]
+    def _change(self, key: bytes, value: bytes | None) -> Changed[V, bool]:
+        return Changed(self._coders[0].decode(key), None if value is None else True)
 
 
 class Counter(Shared):
@@ -406,7 +401,7 @@ class Counter(Shared):
         found = await self._get(ONLY, stale=stale)
         return 0 if found is None else self._number.decode(found)
 
-    async def watch(self, *, timeout: Timeout = None) -> AsyncGenerator[int]:
+    def watch(self, *, timeout: Timeout = None) -> AsyncGenerator[int]:
         """Yield the current value, if the counter exists, and then every new value, in order.
 
         Deleting the counter yields 0. Slow watchers and outages are handled as in `Dict.watch`.
@@ -415,8 +410,10 @@ class Counter(Shared):
             timeout: Raise `TimeoutError` after this many seconds without a change, even in an
                 outage. That ends the watch. By default, there is no limit.
         """
-        async for _, value in timed(self._updates(), timeout):
-            yield 0 if value is None else self._number.decode(value)
+        return self._updates(None, timeout)
+
+    def _change(self, key: bytes, value: bytes | None) -> int:
+        return 0 if value is None else self._number.decode(value)
 
 
 def _lifetime(ttl: object, holding: object = None, *, ephemeral: bool = False) -> int | None:

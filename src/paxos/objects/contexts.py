@@ -114,8 +114,11 @@ async def timed(source: AsyncGenerator[T], timeout: Timeout) -> AsyncGenerator[T
     seconds = check_seconds(timeout, is_strict=True)
     async with aclosing(source):
         while True:
-            async with asyncio.timeout(seconds):
-                item = await anext(source)
+            try:
+                async with asyncio.timeout(seconds):
+                    item = await anext(source)
+            except TimeoutError:
+                raise TimeoutError(f"the watch saw no change within {seconds} seconds") from None
             yield item
 
 
