@@ -50,10 +50,8 @@ class Shared:
         """A coder for each type parameter, as in `Dict[str, int](cluster, name)`."""
         types = get_args(getattr(self, "__orig_class__", None))
         if len(types) != len(getattr(self, "__parameters__", ())):
-            name = type(self).__name__
-            raise MisuseError(
-                f"type parameters are required, as in {name}[...](cluster, {self.name!r})"
-            )
+            example = f"{type(self).__name__}[...](cluster, {self.name!r})"
+            raise MisuseError(f"type parameters are required, as in {example}")
         return tuple(map(Coder[Any], types))
 
     async def delete(self, *, holding: HeldLock | None = None) -> bool:
@@ -132,13 +130,13 @@ class Shared:
             result = await self._perform(step, stale=stale)
 
     async def _updates(self, prefix: Prefix = None, timeout: Timeout = None) -> AsyncGenerator[Any]:
-        """Yield every entry, and then every change, in order."""
+        """Yield every entry, and then every change, in order. `_change` determines their type."""
         async for batch in timed(self._batches(prefix), timeout):
             for update in batch:
                 yield update
 
     async def _batches(self, prefix: Prefix) -> AsyncGenerator[Iterable[Any]]:
-        """Yield the updates that have arrived together, at least one at a time.
+        """Yield nonempty batches of the updates that arrived together.
 
         A batch is decoded lazily, so a value that cannot be decoded fails only when it is reached.
         """

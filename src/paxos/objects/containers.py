@@ -226,7 +226,7 @@ class Dict(Shared, Generic[K, V]):
         """
         entries = await self._read(prefix, stale=stale)
         return {
-            self._coders[0].decode_key(key): self._value.decode(value)
+            self._key.decode_key(key): self._value.decode(value)
             async for key, value in paced(entries.items())
         }
 
@@ -251,9 +251,11 @@ class Dict(Shared, Generic[K, V]):
         return self._updates(prefix, timeout)
 
     def _change(self, key: bytes, value: bytes | None) -> Changed[K, V]:
-        return Changed(
-            self._coders[0].decode(key), None if value is None else self._value.decode(value)
-        )
+        return Changed(self._key.decode(key), None if value is None else self._value.decode(value))
+
+    @cached_property
+    def _key(self) -> Coder[K]:
+        return self._coders[0]
 
     @cached_property
     def _value(self) -> Coder[V]:
@@ -327,7 +329,7 @@ class Set(Shared, Generic[V]):
             stale: Allow a result that misses recent writes. This needs no quorum.
         """
         entries = await self._read(prefix, stale=stale)
-        return {self._coders[0].decode_key(key) async for key in paced(entries)}
+        return {self._item.decode_key(key) async for key in paced(entries)}
 
     async def __aiter__(self) -> AsyncIterator[V]:
         async for item in paced(await self.copy()):
@@ -350,7 +352,11 @@ class Set(Shared, Generic[V]):
         return self._updates(prefix, timeout)
 
     def _change(self, key: bytes, value: bytes | None) -> Changed[V, bool]:
-        return Changed(self._coders[0].decode(key), None if value is None else True)
+        return Changed(self._item.decode(key), None if value is None else True)
+
+    @cached_property
+    def _item(self) -> Coder[V]:
+        return self._coders[0]
 
 
 class Counter(Shared):

@@ -5,8 +5,8 @@ import logging
 from collections.abc import AsyncGenerator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from datetime import timedelta
-from functools import partial
-from typing import ClassVar, Final, Generic, TypedDict, TypeVar, cast
+from functools import cached_property, partial
+from typing import ClassVar, Final, Generic, TypedDict, TypeVar
 
 from paxos._compat import compatible
 from paxos.errors import MisuseError
@@ -18,7 +18,7 @@ from paxos.objects.contexts import ReusableContext
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.machine import Objects
 from paxos.objects.records import QueueStats, Retry
-from paxos.objects.serializers import Timeout, check_seconds, check_text, milliseconds
+from paxos.objects.serializers import Coder, Timeout, check_seconds, check_text, milliseconds
 
 V = TypeVar("V")
 
@@ -95,7 +95,7 @@ class Queue(Shared, Generic[V]):
         Raises:
             MisuseError: The item is too large, or would not be read back intact.
         """
-        data = self._coders[0].encode(item)
+        data = self._item.encode(item)
         wait = 0 if delay is None else milliseconds("delay", delay, may_be_zero=True)
         call = Objects.append.call(self.name, self.kind, data)
         later = Objects.append_later.call(self.name, self.kind, data, wait) if wait else call
@@ -117,7 +117,7 @@ class Queue(Shared, Generic[V]):
         if found is None:
             return None
         try:
-            return cast("V", self._coders[0].decode(found))
+            return self._item.decode(found)
         except MisuseError as error:
             await self._requeue(found, error)
             raise
@@ -179,7 +179,7 @@ class Queue(Shared, Generic[V]):
                     if attempt is None:
                         raise _SkipError
                     try:
-                        item = self._coders[0].decode(data)
+                        item = self._item.decode(data)
                     except MisuseError as error:
                         if retry and retry.max_attempts:
                             log.warning("%r: attempt at %.200r failed: %s", self, data, error)
@@ -211,7 +211,7 @@ class Queue(Shared, Generic[V]):
             stale: Allow a result that misses recent writes. This needs no quorum.
         """
         entries = await self._read(stale=stale)
-        return [self._coders[0].decode(entries[key]) async for key in paced(sorted(entries))]
+        return [self._item.decode(entries[key]) async for key in paced(sorted(entries))]
 
     async def stats(self, *, stale: bool = False) -> QueueStats:
         """Return how many items are ready, delayed and in progress.
@@ -220,3 +220,7 @@ class Queue(Shared, Generic[V]):
             stale: Allow a result that misses recent writes. This needs no quorum.
         """
         return await self._cluster.read(Objects.stats.call(self.name, self.kind), stale=stale)
+
+    @cached_property
+    def _item(self) -> Coder[V]:
+        return self._coders[0]
