@@ -379,7 +379,7 @@ def _add_objects(commands: Any) -> None:
     for command in (objects, *actions.choices.values()):
         _add_connection(command)
         _add(command, "--timeout SECONDS", TIMEOUT_HELP, type=positive_number)
-    objects.set_defaults(timeout=10.0, type=None, ttl=None, key=None)
+    objects.set_defaults(timeout=10.0, type=None, ttl=None)
 
 
 def _add_lock_commands(commands: Any) -> None:

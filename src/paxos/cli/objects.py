@@ -142,11 +142,6 @@ async def _get(shared: Untyped, options: argparse.Namespace) -> Answer:
         if (found := await shared._get(await shared.key(options.key))) is None:
             return FAILED, {"error": f"{shared.name!r} has no key {options.key!r}"}
         value: object = shared.sort == "set" or _plain(found)
-    elif options.action == "stats":
-        if shared.sort != "queue":
-            raise MisuseError(f"{shared.name!r} is a {shared.kind}: `stats` counts only queues")
-        stats = await shared._cluster.read(Objects.stats.call(shared.name, shared.kind))
-        value = msgspec.structs.asdict(stats)
     elif shared.sort == "dict":
         entries = (await shared._read()).items()
         value = {_as_text(_plain(key)): _plain(data) for key, data in entries}
@@ -155,6 +150,18 @@ async def _get(shared: Untyped, options: argparse.Namespace) -> Answer:
     else:
         items = [_plain(data) for _, data in sorted((await shared._read()).items())]
         value = items if shared.sort == "queue" else sum(items)
+    return _show(value, options)
+
+
+async def _stats(shared: Untyped, options: argparse.Namespace) -> Answer:
+    if shared.sort != "queue":
+        raise MisuseError(f"{shared.name!r} is a {shared.kind}: `stats` counts only queues")
+    stats = await shared._cluster.read(Objects.stats.call(shared.name, shared.kind))
+    return _show(msgspec.structs.asdict(stats), options)
+
+
+def _show(value: object, options: argparse.Namespace) -> Answer:
+    """Print a value as JSON, unless `--json` will print the whole answer."""
     if not options.json:
         write_line(encode_json(value))
     return OK, {"value": value}
@@ -192,4 +199,4 @@ async def _watch(shared: Untyped, _: argparse.Namespace) -> Answer:
     return OK, None
 
 
-ACTIONS: Final = {"get": _get, "stats": _get, "set": _set, "delete": _delete, "watch": _watch}
+ACTIONS: Final = {"get": _get, "stats": _stats, "set": _set, "delete": _delete, "watch": _watch}
