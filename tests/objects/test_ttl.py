@@ -304,10 +304,9 @@ def test_a_jump_spares_later_deadlines_that_are_close_together(paxos_cluster: Lo
 
 
 @pytest.mark.long
-@pytest.mark.long
 @on_local_nodes
 async def test_200_batches_expire_within_two_seconds(local: AsyncLocalCluster) -> None:
-    """That is 100,000 keys with the real batch size. Virtual time does not count CPU time."""
+    """With the real batch size, that is 100,000 keys. Virtual time excludes CPU time."""
     seen = local.set[int]("seen")
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(Objects, "max_removed", 1)
@@ -317,6 +316,7 @@ async def test_200_batches_expire_within_two_seconds(local: AsyncLocalCluster) -
         assert await seen.size() == 0
 
 
+@pytest.mark.long
 @on_local_nodes
 async def test_a_jump_waits_for_all_batches(local: AsyncLocalCluster) -> None:
     members = local.set[int]("members")
