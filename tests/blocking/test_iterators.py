@@ -54,11 +54,16 @@ def cluster() -> Generator[LocalCluster]:
 
 
 @pytest.mark.parametrize("name", ITERATORS)
-def test_items_that_have_arrived_take_one_call(
+def test_a_batch_of_items_needs_only_one_call(
     cluster: LocalCluster, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     items, calls, run = ITERATORS[name](cluster), [], Portal.run
-    monkeypatch.setattr(Portal, "run", lambda *it: calls.append(it) or run(*it))
+
+    def recorded_run(*args: Any) -> Any:
+        calls.append(args)
+        return run(*args)
+
+    monkeypatch.setattr(Portal, "run", recorded_run)
     numbers = [getattr(item, "key", item) for item in islice(items, COUNT)]
     assert (numbers, len(calls)) == ([*range(1, COUNT + 1)], 1)
 

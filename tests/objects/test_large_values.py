@@ -219,8 +219,9 @@ async def test_a_first_call_of_any_size_waits_for_the_cluster(
         made = (first_call(three.cluster, *it, timeout) for it in FIRST_CALLS)
         return asyncio.gather(*made, return_exceptions=True)
 
-    for name in "ABC" if state == "bootstrapping" else "":
-        shutil.rmtree(three.folder(name))
+    if state == "bootstrapping":
+        for name in "ABC":
+            shutil.rmtree(three.folder(name))
     async with AsyncExitStack() as stack:
 
         def start(name: str) -> asyncio.Task[Any]:

@@ -94,13 +94,17 @@ PERMANENT = {
 
 
 @pytest.mark.parametrize(("old", "new"), [*product(WITH_TIMER, repeat=2)])
-def test_the_timer_of_a_deleted_object_has_no_effect_and_ends(old: str, new: str) -> None:
+def test_the_timer_of_a_deleted_object_has_no_effect_and_is_removed(old: str, new: str) -> None:
     for has_started, has_timer in product([False, True], repeat=2):
         objects = newest()
         WITH_TIMER[old](objects, 1000)
-        elapse(objects, *[1] * has_started)
+        if has_started:
+            elapse(objects, 1)
         objects.delete("name", old)
-        WITH_TIMER[new](objects, DAY) if has_timer else PERMANENT[new](objects)
+        if has_timer:
+            WITH_TIMER[new](objects, DAY)
+        else:
+            PERMANENT[new](objects)
         last_change = objects.last
         elapse(objects, 1, 2000)
         assert objects.last == last_change
