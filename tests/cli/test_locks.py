@@ -145,7 +145,7 @@ def test_a_forced_release_kills_the_command_and_its_children(url: str, capsys) -
             assert held.fencing_token > token
             with pytest.raises(blocking.CommandError, match="no longer held"):
                 cluster.counter("hits").add(holding=blocking.HeldLock("x", token))
-        assert "was lost" in holder.communicate(timeout=60)[1]
+        assert holder.communicate(timeout=60)[1].count("was lost") == 1
         assert holder.returncode == 76
     assert main(["locks", "--force-release", "x", "--json"]) == 1
     assert "is not held" in told_error(capsys)
