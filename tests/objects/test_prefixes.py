@@ -6,6 +6,7 @@ import asyncio
 import inspect
 import random
 import re
+import sys
 from contextlib import aclosing
 from datetime import timedelta
 from typing import Any
@@ -16,8 +17,9 @@ from msgspec.msgpack import encode
 from objects.local import on_local_nodes
 from objects.test_reader import Direct
 from paxos import MisuseError, Quorums, blocking
-from paxos.objects import Changed
+from paxos.objects import Changed, UnavailableError
 from paxos.objects._machine.store import has_prefix
+from paxos.objects.contexts import timed
 from paxos.objects.machine import Objects
 from paxos.runtime import Cluster, UnreachableError
 from paxos.state_machine import TypedStateMachine, query
@@ -175,3 +177,36 @@ def test_every_watch_times_out_and_refuses_a_bad_timeout() -> None:
             for bad in (-1, float("nan"), True, "1"):
                 with pytest.raises(MisuseError, match="`timeout`"):
                     next(watch(timeout=bad))
+
+
+@pytest.mark.parametrize("timeout", [None, 60])
+@pytest.mark.parametrize("kind", [TimeoutError, UnavailableError])
+@in_event_loop
+async def test_a_watch_passes_on_a_timeout_error_that_is_not_its_own(kind, timeout) -> None:
+    error = kind("from a decoder")
+
+    async def failing():
+        yield 1
+        raise error
+
+    with pytest.raises(kind) as raised:
+        _ = [it async for it in timed(failing(), timeout)]
+    assert raised.value is error
+
+
+@on_local_nodes
+async def test_closing_a_watch_leaves_no_generator_to_the_event_loop(
+    local: AsyncLocalCluster,
+) -> None:
+    """The loop would close it in a task, which is reported as destroyed if the loop stops first."""
+    stock, seen, hits = local.dict[int, int]("dict"), local.set[int]("set"), local.counter("hits")
+    await asyncio.gather(stock.set(1, 1), seen.add(1), hits.add())
+    abandoned, hooks = [], sys.get_asyncgen_hooks()
+    sys.set_asyncgen_hooks(finalizer=abandoned.append)
+    try:
+        for watched in (stock, seen, hits, local.election("election")):
+            async with aclosing(watched.watch()) as changes:
+                await anext(changes)
+    finally:
+        sys.set_asyncgen_hooks(*hooks)
+    assert abandoned == []

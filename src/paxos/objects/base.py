@@ -3,6 +3,7 @@
 import asyncio
 import logging
 from collections.abc import AsyncGenerator, Iterable
+from contextlib import aclosing
 from functools import cached_property
 from typing import Any, ClassVar, TypeVar, get_args
 
@@ -131,9 +132,10 @@ class Shared:
 
     async def _updates(self, prefix: Prefix = None, timeout: Timeout = None) -> AsyncGenerator[Any]:
         """Yield every entry, and then every change, in order. `_change` determines their type."""
-        async for batch in timed(self._batches(prefix), timeout):
-            for update in batch:
-                yield update
+        async with aclosing(timed(self._batches(prefix), timeout)) as arriving:
+            async for batch in arriving:
+                for update in batch:
+                    yield update
 
     async def _batches(self, prefix: Prefix) -> AsyncGenerator[Iterable[Any]]:
         """Yield nonempty batches of the updates that arrived together.

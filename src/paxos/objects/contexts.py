@@ -114,10 +114,13 @@ async def timed(source: AsyncGenerator[T], timeout: Timeout) -> AsyncGenerator[T
     seconds = check_seconds(timeout, is_strict=True)
     async with aclosing(source):
         while True:
+            limit = asyncio.timeout(seconds)
             try:
-                async with asyncio.timeout(seconds):
+                async with limit:
                     item = await anext(source)
             except TimeoutError:
+                if not limit.expired():
+                    raise
                 raise TimeoutError(f"the watch saw no change within {seconds} seconds") from None
             yield item
 
