@@ -83,6 +83,22 @@ def objects_from_before_the_fork_work(cluster):
     assert (next(started), hits.add(), jobs.size()) == (2, 3, 0)
 
 
+def a_child_continues_in_the_middle_of_a_batch(cluster):
+    stock = cluster.dict[int, int]("stock")
+    for key in range(3):
+        stock.set(key, 0)
+    changes, keys = stock.watch(), iter(stock)
+    seen = {next(changes).key}, {next(keys)}
+
+    def finish():
+        assert {*seen[0], next(changes).key, next(changes).key} == {*seen[1], *keys} == {0, 1, 2}
+        stock.set(3, 0)
+        assert next(changes).key == 3
+
+    wait_for(in_child(finish), in_child(changes.close))
+    finish()
+
+
 def children_have_their_own_sessions(cluster):
     hits = cluster.counter("hits")
     hits.add()

@@ -19,6 +19,7 @@ from runtime.loopback import free_addresses
 PROGRAM = Path(__file__).with_name("forking.py")
 SCENARIOS = [
     "objects_from_before_the_fork_work",
+    "a_child_continues_in_the_middle_of_a_batch",
     "children_have_their_own_sessions",
     "a_child_inherits_no_lock_job_or_key",
     "a_grandchild_reconnects_too",
