@@ -1,9 +1,9 @@
-"""The limit: what three processes on uvloop reach that do nothing but gather, sync and replicate.
+"""The baseline: three processes on uvloop that only batch, sync and replicate writes.
 
-No elections, no ballots, no recovery. The first process takes values from clients; while one batch
-is being synced the next one gathers. A batch goes to both others and to the own disk at once, and
-its clients are answered when two of three have it synced. Records bear a checksum, and every
-process keeps the values in a dict, as a replica would.
+There are no elections, ballots or recovery. The first process accepts values from clients, and
+collects the next batch while the current one is being synced. It sends each batch to both followers
+and to its own disk in parallel, and replies when two of the three have synced it. Records have a
+checksum, and every process keeps the values in a dict, as a replica would.
 
 Usage: python benchmarks/bare.py NUMBER FOLDER PORT PORT PORT, where NUMBER is 0, 1 or 2.
 """
@@ -32,7 +32,7 @@ _DONE = _LENGTH.pack(1) + b"1"
 
 
 class Framed(asyncio.Protocol):
-    """A connection that carries frames: a length, and as many bytes."""
+    """A connection that carries length-prefixed frames."""
 
     def __init__(self) -> None:
         self.rest = b""
@@ -53,7 +53,7 @@ class Framed(asyncio.Protocol):
 
 
 class Journal:
-    """A file to append to, on a thread of its own; and the values that are in it."""
+    """An append-only file with its own writer thread, and the values that it contains."""
 
     def __init__(self, path: Path) -> None:
         self.file = os.open(path, os.O_CREAT | os.O_WRONLY, 0o644)
@@ -74,7 +74,7 @@ class Journal:
 
 
 class Follower(Framed):
-    """Takes batches from the leader: checks, applies and syncs them, and says how far it is."""
+    """Verifies, applies and syncs the leader's batches, and acknowledges the last index."""
 
     def __init__(self, journal: Journal) -> None:
         super().__init__()
@@ -110,7 +110,7 @@ class Follower(Framed):
 
 
 class Leader:
-    """Gathers values, replicates them, and answers when two of three have them."""
+    """Batches and replicates values, and replies when two of three processes have synced them."""
 
     def __init__(self, journal: Journal) -> None:
         self.journal = journal
@@ -156,7 +156,7 @@ class Leader:
 
 
 class Link(asyncio.Protocol):
-    """The leader's way to a follower."""
+    """The leader's connection to a follower."""
 
     def __init__(self, leader: Leader) -> None:
         self.leader = leader
@@ -188,7 +188,7 @@ class Client(Framed):
 
 
 async def main(number: int, folder: Path, ports: list[int]) -> None:
-    """Run one of the three processes, for ever."""
+    """Run one of the three processes until it is killed."""
     loop = asyncio.get_running_loop()
     journal = Journal(folder / f"bare-{number}")
     if number:

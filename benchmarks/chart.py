@@ -1,4 +1,4 @@
-"""Draw throughput against latency as one SVG file that needs nothing else."""
+"""Plot latency against throughput as a self-contained SVG file."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ STYLE = """
 
 
 class Axis:
-    """A logarithmic scale with room for all these figures."""
+    """A logarithmic scale that covers all the given values."""
 
     def __init__(self, figures: Sequence[float], start: float, end: float) -> None:
         low, high = math.log10(min(figures)) - 0.15, math.log10(max(figures)) + 0.15
@@ -37,7 +37,7 @@ class Axis:
         self._low, self._start, self._scale = low, start, (end - start) / (high - low)
 
     def at(self, figure: float) -> float:
-        """Where this figure is."""
+        """Return the coordinate of a value."""
         return round(self._start + (math.log10(figure) - self._low) * self._scale, 1)
 
 

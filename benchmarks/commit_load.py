@@ -1,10 +1,11 @@
-"""Clients that write or read as fast as they may, each with one connection and one request.
+"""A closed-loop load generator. Each client has one connection and one request in flight.
 
-Usage: python benchmarks/commit_load.py bare|log|etcd HOST PORT CLIENTS. It says when it is ready.
-Then each line on standard input is `write` or `read`, and how often. When all is answered, a line
-of JSON says how many seconds it took, how many of them this process was busy, and how many
-microseconds each request took. The same process, and the same loop, loads them all; only the frames
-differ.
+Usage: python benchmarks/commit_load.py bare|log|etcd HOST PORT CLIENTS
+
+It prints `ready` once all clients are connected. Each line on standard input is then a job: `write`
+or `read`, and a number of requests. After each job, it prints a line of JSON with the elapsed
+seconds, its own CPU seconds, and the latency of each request in microseconds. All three systems get
+their load from the same code. Only the wire format differs.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 class Load:
-    """What all clients share."""
+    """The state of the current job, which all clients share."""
 
     def __init__(self) -> None:
         self.left = 0
@@ -37,7 +38,7 @@ class Load:
         self.done = asyncio.Event()
 
     async def run(self, clients: list[Client], job: str, count: int) -> float:
-        """Have the clients send so many requests; return how many seconds it took."""
+        """Send `count` requests through the clients, and return the elapsed seconds."""
         self.reads, self.left, self.missing = job == "read", count, count
         self.times, self.done = [], asyncio.Event()
         began = time.perf_counter()
@@ -48,7 +49,7 @@ class Load:
 
 
 class Client(asyncio.Protocol):
-    """One client."""
+    """The base class of clients. Subclasses implement the wire format."""
 
     def __init__(self, load: Load) -> None:
         self.load = load
@@ -63,7 +64,7 @@ class Client(asyncio.Protocol):
         sys.exit(f"a connection was lost: {exc}")
 
     def go(self) -> None:
-        """Send the next request, if any are left. Keys count down to 1, in each job."""
+        """Send the next request, if any are left. In each job, the keys count down to 1."""
         load = self.load
         if load.left:
             key = b"%016d" % load.left
@@ -89,7 +90,7 @@ class Client(asyncio.Protocol):
 
 
 class BareClient(Client):
-    """Of the bare processes, which answer no reads."""
+    """A client of the baseline in `bare.py`, which does not support reads."""
 
     def write(self, key: bytes, value: bytes) -> bytes:
         return (len(key) + len(value)).to_bytes(4) + key + value
@@ -102,7 +103,7 @@ class BareClient(Client):
 
 
 class LogClient(Client):
-    """Of a log: it opens a session first."""
+    """A client of a Plain Paxos log. It opens a session before its first request."""
 
     session: SessionID | None = None
     sequence = 0
@@ -138,10 +139,10 @@ class LogClient(Client):
 
 
 class EtcdClient(Client):
-    """Of etcd: gRPC, with as much of HTTP/2 as one request at a time needs.
+    """A gRPC client of etcd, with just enough HTTP/2 for one request at a time.
 
-    It leaves pings unanswered. Otherwise, etcd would send one with each request, to measure the
-    bandwidth, and be slower.
+    It ignores pings. Otherwise, etcd would send one with each request to estimate the bandwidth,
+    which would slow it down.
     """
 
     DATA, HEADERS, SETTINGS, WINDOW_UPDATE = 0, 1, 4, 8
@@ -154,7 +155,7 @@ class EtcdClient(Client):
         self.transport.write(
             b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
             + self.framed(self.SETTINGS, 0, 0, b"")
-            + self.framed(self.WINDOW_UPDATE, 0, 0, (2**31 - 2**16).to_bytes(4))  # never again
+            + self.framed(self.WINDOW_UPDATE, 0, 0, (2**31 - 2**16).to_bytes(4))  # only once
         )
 
     def write(self, key: bytes, value: bytes) -> bytes:
@@ -190,7 +191,7 @@ class EtcdClient(Client):
 
 
 def _headers(method: bytes) -> bytes:
-    """The headers of a call, in HPACK: each literally, and in no table."""
+    """Encode the headers of a call as HPACK literals, without indexing."""
     headers = {
         b":method": b"POST",
         b":scheme": b"http",
@@ -207,7 +208,7 @@ KINDS = {"bare": BareClient, "log": LogClient, "etcd": EtcdClient}
 
 
 async def main(kind: str, host: str, port: int, count: int) -> None:
-    """Connect, and work off the lines of standard input."""
+    """Connect the clients, and run the jobs from standard input."""
     loop, load = asyncio.get_running_loop(), Load()
     clients: list[Client] = []
     for _ in range(count):

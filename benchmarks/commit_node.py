@@ -1,4 +1,4 @@
-"""A node of a log whose machine does what the bare processes do: it keeps values in a dict.
+"""A node whose state machine keeps values in a dict, like the baseline in `bare.py`.
 
 Usage: python benchmarks/commit_node.py FOLDER CLUSTER_FILE
 
@@ -28,7 +28,7 @@ ITEMS_A_CHUNK = 1000
 
 
 class Values(StateMachine):
-    """Keys of 16 bytes, and what was written last under each."""
+    """Maps 16-byte keys to their latest values."""
 
     def __init__(self) -> None:
         self.values: dict[bytes, bytes] = {}
@@ -57,7 +57,7 @@ class Values(StateMachine):
 
 
 async def main(folder: Path, cluster_file: Path) -> None:
-    """Run the node until it is told to stop."""
+    """Run the node until SIGTERM."""
     stop = asyncio.Event()
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stop.set)
     worker = DiskThread if "EMBEDDED" in os.environ else InlineDisk
@@ -68,7 +68,7 @@ async def main(folder: Path, cluster_file: Path) -> None:
 if __name__ == "__main__":
     folder, cluster_file = sys.argv[1:]
     running = main(Path(folder), Path(cluster_file))
-    if "PROFILE" in os.environ:  # a file for each node, for pstats
+    if "PROFILE" in os.environ:  # write one pstats file per node
         cProfile.run("uvloop.run(running)", f"{os.environ['PROFILE']}-{Path(folder).name}")
     else:
         uvloop.run(running)

@@ -1,10 +1,10 @@
-"""Clusters side by side on one disk, and clients that load them in turn.
+"""Compare the throughput and latency of clusters that run side by side on one disk.
 
     python benchmarks/commits.py --clients 1,16,64,256 --job write --rounds 5 --only log,bare
 
-prints a table of the commits of a log, or with `--job read` of its linearizable reads, beside three
-bare processes and, if it is installed, etcd. A shared machine may be twice as fast a second later,
-so they take turns, and the ratio is the median of those of all turns.
+This prints a table of writes, or of linearizable reads with `--job read`. It compares Plain Paxos
+with the baseline in `bare.py` and, if it is installed, with etcd. The speed of a shared machine can
+double within a second, so the systems take turns, and each ratio is the median over all rounds.
 """
 
 from __future__ import annotations
@@ -47,34 +47,34 @@ HERE = Path(__file__).parent
 NAMES = ("A", "B", "C")
 
 COUNTS = {1: 250, 16: 2_000, 64: 4_000, 256: 6_000}
-"""Requests in one turn, by clients: half a second or so."""
+"""Requests per turn, by number of clients. A turn takes about half a second."""
 
 WANTED = {
     ("write", "bare"): {1: 0.75, 16: 0.75, 64: 0.75, 256: 0.65},
     ("write", "etcd"): {1: 1.1, 16: 1.7, 64: 1.8, 256: 2.0},
     ("read", "etcd"): {1: 1, 16: 1.5, 64: 1.5, 256: 1.5},
 }
-"""What part of the others' rates a log should reach, by clients."""
+"""Goals for the throughput of Plain Paxos relative to each other system, by number of clients."""
 
 Processes = list[subprocess.Popen[bytes]]
 
 
 @dataclass
 class Target:
-    """Something to load."""
+    """A running cluster to benchmark."""
 
     kind: str
     address: Callable[[], Address]
-    """Where its leader is just now."""
+    """Returns the address of the current leader."""
 
     processes: Processes
 
     def memory(self) -> list[float]:
-        """MiB that each process holds."""
+        """Return the resident memory of each process, in MiB."""
         return [_memory(process.pid) for process in self.processes]
 
     def cpu(self) -> list[float]:
-        """Seconds of processor time that each process has used."""
+        """Return the CPU time that each process has used, in seconds."""
         return [_cpu(process.pid) for process in self.processes]
 
 
@@ -91,7 +91,7 @@ def _cpu(pid: int) -> float:
 
 @contextmanager
 def bare(folder: Path) -> Generator[Target]:
-    """Three bare processes."""
+    """Run the three baseline processes of `bare.py`."""
     folder.mkdir(exist_ok=True)
     addresses = free_addresses(3)
     ports = [str(each.port) for each in addresses]
@@ -105,7 +105,7 @@ def bare(folder: Path) -> Generator[Target]:
 
 @contextmanager
 def etcd(folder: Path) -> Generator[Target]:
-    """Three nodes of etcd, with the settings that it has by itself."""
+    """Run three etcd nodes with default settings."""
     addresses = free_addresses(6)
     urls = [f"http://{address}" for address in addresses]
     cluster = ",".join(map("=".join, zip(NAMES, urls[:3], strict=True)))
@@ -141,7 +141,7 @@ def etcd(folder: Path) -> Generator[Target]:
 
 @contextmanager
 def nodes(folder: Path, script: str = "commit_node.py") -> Generator[Target]:
-    """Three nodes of a log, each a process that runs this script."""
+    """Run three Plain Paxos nodes, each as a process that executes `script`."""
     folder.mkdir(exist_ok=True)
     addresses = dict(zip(NAMES, free_addresses(3), strict=True))
     cluster = Cluster(CLUSTER, addresses, Quorums.majority(NAMES), is_log=True)
@@ -156,17 +156,17 @@ def nodes(folder: Path, script: str = "commit_node.py") -> Generator[Target]:
 
 
 def start_node(folder: Path, name: str, script: str = "commit_node.py") -> subprocess.Popen[bytes]:
-    """One node as a process."""
+    """Start the process of one node."""
     return subprocess.Popen(
         [sys.executable, str(HERE / script), str(folder / name), str(folder / "cluster.toml")]
     )
 
 
 async def find_leader(cluster: Cluster) -> str:
-    """Who leads, once somebody does."""
+    """Wait until there is a leader, and return its node ID."""
     while True:
         for name in cluster.addresses:
-            with suppress(FaultError):  # it is starting
+            with suppress(FaultError):  # the node is still starting
                 if (await log_status(cluster, name)).leads:
                     return name
         await asyncio.sleep(0.05)
@@ -176,14 +176,14 @@ KINDS = {"log": nodes, "bare": bare} | ({"etcd": etcd} if shutil.which("etcd") e
 
 
 class Turn(NamedTuple):
-    """What a process with clients reports."""
+    """The load generator's report on one job."""
 
     seconds: float
     busy: float
-    """Seconds of processor time that it used itself."""
+    """The CPU time of the load generator, in seconds."""
 
     times: list[int]
-    """Of each request, in microseconds."""
+    """The latency of each request, in microseconds."""
 
 
 Run = Callable[[str, int], Turn]
@@ -191,7 +191,7 @@ Run = Callable[[str, int], Turn]
 
 @contextmanager
 def load(target: Target, clients: int) -> Generator[Run]:
-    """A process with so many clients: gives a function that has them `write` or `read`."""
+    """Start a load generator, and yield a function that runs a `write` or `read` job on it."""
     while True:
         address = target.address()
         where = (address.host, str(address.port), str(clients))
@@ -204,7 +204,7 @@ def load(target: Target, clients: int) -> Generator[Run]:
         assert process.stdin is not None
         assert process.stdout is not None
         with process.stdout, process.stdin:
-            if process.stdout.readline():  # else the leader has changed meanwhile
+            if process.stdout.readline():  # otherwise, the leader has changed: retry
                 yield partial(_run, process.stdin, process.stdout)
                 process.stdin.close()
                 process.wait(300)
@@ -222,12 +222,12 @@ def _run(to: IO[str], told: IO[str], job: str, count: int) -> Turn:
 
 
 class LeaderLostError(Exception):
-    """A request was not answered, because a processor or a disk stalled for too long."""
+    """A request failed because a CPU or disk stall caused a leader change."""
 
 
 @dataclass
 class Reached:
-    """What one target reached in all its turns."""
+    """The measurements of one target over all rounds."""
 
     rates: list[float] = field(default_factory=list)
     times: list[int] = field(default_factory=list)
@@ -235,7 +235,7 @@ class Reached:
     busy: float = 0.0
 
     def take_turn(self, target: Target, run: Run, job: str, count: int) -> None:
-        """Have the clients send so many requests."""
+        """Run a job of `count` requests, and record its measurements."""
         before = target.cpu()
         turn = run(job, count)
         self.rates.append(count / turn.seconds)
@@ -247,12 +247,12 @@ class Reached:
 def take_turns(
     targets: Sequence[Target], clients: int, job: str, count: int, rounds: int
 ) -> list[Reached]:
-    """Let clients load each target in turn, again and again."""
+    """Run the job on each target in turn, for the given number of rounds."""
     all_reached = [Reached() for _ in targets]
     with ExitStack() as stack:
         runs = [stack.enter_context(load(target, clients)) for target in targets]
         for run in runs:
-            run("write", 4 * count)  # until files are there and caches warm
+            run("write", 4 * count)  # warm-up: create the files and fill the caches
         for _ in range(rounds):
             for target, run, reached in zip(targets, runs, all_reached, strict=True):
                 reached.take_turn(target, run, job, count)
@@ -262,7 +262,7 @@ def take_turns(
 def measure(
     targets: Sequence[Target], clients: int, job: str, *, count: int = 0, rounds: int = 25
 ) -> list[Row]:
-    """Return a row of a table for each target. The first one is compared with the others."""
+    """Return a table row for each target. The first target is compared with the others."""
     count = count or COUNTS.get(clients, 20 * clients)
     while True:
         try:
@@ -323,13 +323,13 @@ def _wait_for(address: Address) -> None:
 
 
 def main() -> None:
-    """Measure, and print a table."""
+    """Run the benchmark, and print a table."""
     parser = argparse.ArgumentParser()
     parser.add_argument("--clients", default="1,16,64,256")
     parser.add_argument("--job", choices=("write", "read"), default="write")
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--folder", type=Path, default=None)
-    parser.add_argument("--only", default=",".join(KINDS), help="of log, bare and etcd")
+    parser.add_argument("--only", default=",".join(KINDS), help="a subset of log,bare,etcd")
     options = parser.parse_args()
     kinds = [kind for kind in options.only.split(",") if (options.job, kind) != ("read", "bare")]
     with ExitStack() as stack:

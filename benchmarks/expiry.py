@@ -1,4 +1,4 @@
-"""What many keys with a TTL cost a cluster of three processes.
+"""Measure the cost of many keys with a TTL on a three-node cluster.
 
     python benchmarks/expiry.py --keys 100000
 
@@ -37,7 +37,7 @@ async def fill(items: Set[int], count: int, ttl: Callable[[], float]) -> None:
 
 
 async def ballots(settings: Cluster) -> list[str]:
-    """Return the promise of each node. Any election changes them."""
+    """Return the promised ballot of each node. Any election changes these ballots."""
     return [(await log_status(settings, node)).promised for node in settings.addresses]
 
 
@@ -75,7 +75,7 @@ async def measure(settings: Cluster, count: int, idle: float) -> bool:
 
 
 def main() -> None:
-    """Start the nodes, and measure."""
+    """Start the nodes, and run the benchmark."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--keys", type=int, default=100_000)
     parser.add_argument("--idle", type=float, default=60, help="seconds to count idle entries")

@@ -1,4 +1,4 @@
-"""Whether a large state stalls three `paxos node` processes with default timeouts.
+"""Check whether a large state stalls three `paxos node` processes with default timeouts.
 
     python benchmarks/large_state.py --keys 1000000
 
@@ -40,7 +40,7 @@ async def write_batch(first: int, tx: Transaction) -> None:
 
 
 async def write_forever(hits: Counter, latencies: list[float]) -> None:
-    """Write one command after the other, and record how long each takes."""
+    """Send writes one at a time, and record the latency of each."""
     while True:
         started = time.monotonic()
         await hits.add()
@@ -118,7 +118,7 @@ async def measure(directory: Path, count: int, stack: ExitStack) -> bool:
 
 
 def main() -> None:
-    """Start the nodes, and measure."""
+    """Start the nodes, and run the benchmark."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--keys", type=int, default=1_000_000)
     with tempfile.TemporaryDirectory() as directory, ExitStack() as stack:

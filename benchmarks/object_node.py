@@ -1,6 +1,6 @@
-"""A node of a log with objects, and a machine of its own beside them, as a process.
+"""A node with shared objects and a custom state machine.
 
-python benchmarks/object_node.py FOLDER CLUSTER_FILE
+Usage: python benchmarks/object_node.py FOLDER CLUSTER_FILE
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from paxos.objects import join
 
 
 async def main(folder: Path, cluster_file: Path) -> None:
-    """Run the node until the process is told to end."""
+    """Run the node until SIGTERM."""
     ended = asyncio.Event()
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, ended.set)
     async with join(cluster_file, folder.name, machine=KeyValues, folder=folder):

@@ -1,6 +1,6 @@
-"""A program that watches so many counters, and prints when it hears of each change.
+"""Watch COUNT counters, and print the time at which each change arrives.
 
-python benchmarks/object_watchers.py CLUSTER_FILE COUNT
+Usage: python benchmarks/object_watchers.py CLUSTER_FILE COUNT
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ def name_of(number: int) -> str:
 
 
 async def watch(cluster: ObjectCluster, number: int) -> None:
-    """Print the number of the counter, its value, and the time, which all processes share."""
+    """On each change, print the counter's number and value, and the system-wide monotonic time."""
     async for value in cluster.counter(name_of(number)).watch():
         sys.stdout.write(f"{number} {value} {time.monotonic()}\n")
         sys.stdout.flush()

@@ -32,7 +32,7 @@ Row: TypeAlias = dict[str, float | str]
 
 
 def against(figure: float, goal: float | None, sign: str = "≥") -> str:
-    """Write a figure with its goal, if it has one: at least (≥) or at most (≤) that."""
+    """Format a figure with its goal, if any. The goal is a minimum (≥) or a maximum (≤)."""
     if goal is None:
         return _text(figure)
     reached = figure >= goal if sign == "≥" else figure <= goal
@@ -45,7 +45,7 @@ def without_goals(row: Row) -> Row:
 
 
 def table(rows: Sequence[Row]) -> str:
-    """Write rows as a table in Markdown, which is readable in a terminal, too."""
+    """Format rows as a Markdown table, aligned so that it is also readable in a terminal."""
     cells = [[*rows[0]], *([_text(cell) for cell in row.values()] for row in rows)]
     widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
     sides = ["<" if cell[:1].isalpha() else ">" for cell in cells[1]]
@@ -73,7 +73,7 @@ def _part(benchmark: dict[str, Any], base: dict[str, Any] | None) -> Row:
 
 
 def _rate(benchmark: dict[str, Any]) -> float:
-    """Operations per second, in the median run."""
+    """Return the operations per second of the median run."""
     count: int = benchmark["extra_info"].get("count", 1)
     median: float = benchmark["stats"]["median"]
     return count / median

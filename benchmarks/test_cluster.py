@@ -1,6 +1,6 @@
-"""What users of a log of three nodes feel: commits, reads, memory, restarts, and lost leaders.
+"""End-to-end benchmarks of a three-node cluster: commits, reads, memory, recovery and failover.
 
-Values have 100 bytes. Each client has one connection and one request under way. A write is
+Values are 100 bytes. Each client has one connection and one request in flight. A write is
 acknowledged when two of three nodes have synced it.
 """
 
@@ -17,7 +17,7 @@ from typing import Any
 
 import pytest
 
-sys.path.insert(0, str(Path(__file__).parent))  # for what the processes import, too
+sys.path.insert(0, str(Path(__file__).parent))  # share modules with the scripts
 
 import commits
 from commit_load import VALUE
@@ -37,7 +37,7 @@ pytestmark = pytest.mark.long
 
 @pytest.mark.benchmark(group="faults")
 def test_recovery(benchmark: Any, tmp_path: Path) -> None:
-    """The memory of nodes after so many writes, and how soon one has them again."""
+    """Measure a node's memory after many writes, and the time to recover them from disk."""
     count = 50 if benchmark.disabled else ENTRIES
     folder = tmp_path / "log"
     with commits.nodes(folder) as target:
@@ -88,7 +88,7 @@ def test_failover(benchmark: Any, tmp_path: Path) -> None:
 async def kill_leaders(
     processes: commits.Processes, cluster: Cluster, folder: Path, kills: int
 ) -> list[float]:
-    """Kill so many leaders; return the longest time that one of three clients waited for each."""
+    """Kill the leader repeatedly. For each kill, return the longest stall of three clients."""
     writers = [Writer(cluster, b"%016d" % number) for number in range(3)]
     gaps: list[float] = []
     async with asyncio.TaskGroup() as group:
@@ -115,13 +115,13 @@ async def kill_leaders(
 
 
 class Writer:
-    """A client that writes again and again."""
+    """A client that writes in a loop."""
 
     def __init__(self, cluster: Cluster, key: bytes) -> None:
         self.cluster, self.key = cluster, key
         self.answered = asyncio.Event()
         self.gap = 0.0
-        """The longest time between two answers."""
+        """The longest time between two replies."""
 
     async def write(self) -> None:
         async with LogClient(self.cluster) as client:
@@ -145,7 +145,7 @@ async def until_it_follows(cluster: Cluster, name: str) -> None:
 
 @pytest.fixture(scope="module")
 def targets(tmp_path_factory: pytest.TempPathFactory) -> Generator[list[commits.Target]]:
-    """A log, bare processes and etcd, all on one disk. They start after the tests above."""
+    """Run Plain Paxos, the baseline and etcd on one disk. They start after the tests above."""
     root = tmp_path_factory.mktemp("commits")
     with ExitStack() as stack:
         yield [stack.enter_context(start(root / kind)) for kind, start in commits.KINDS.items()]
@@ -166,6 +166,6 @@ def test_commits(benchmark: Any, targets: list[commits.Target], clients: int) ->
 @pytest.mark.benchmark(group="reads")
 @pytest.mark.parametrize("clients", commits.COUNTS)
 def test_reads(benchmark: Any, targets: list[commits.Target], clients: int) -> None:
-    """Linearizable ones, which the bare processes do not know."""
+    """Measure linearizable reads, which the baseline does not support."""
     readable = [target for target in targets if target.kind != "bare"]
     measure(benchmark, readable, clients, "read")

@@ -1,7 +1,7 @@
-"""How many decisions a second one process makes: by roles, by nodes, by machines; and a peer.
+"""Decisions per second in one process, with roles, nodes and machines, and with another library.
 
-Each decision starts from nothing: three fresh acceptors, one proposer, one learner; promises and
-votes of all three. Nothing is stored and nothing is sent.
+Each decision starts from scratch, with three new acceptors, one proposer and one learner. All three
+acceptors promise and vote. There is no disk or network I/O.
 """
 
 from __future__ import annotations
@@ -75,9 +75,10 @@ def decide_by_machines() -> object:
 
 
 def decide_by_composable_paxos(peer: Any) -> object:
-    """The same by an earlier library, whose `None` below every ID is replaced by an ID.
+    """Make the same decision with `composable_paxos`, which was written for Python 2.
 
-    Without that nothing in it runs on Python 3. Its learner gets votes to start from.
+    It compares proposal IDs with `None`, which fails on Python 3. So all its roles start with a
+    lowest ID instead, and its learner starts with votes for that ID.
     """
     nothing = peer.ProposalID(0, "")
     proposer = peer.Proposer("A", 2)

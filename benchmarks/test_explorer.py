@@ -1,8 +1,8 @@
-"""States that one core explores in a second, next to a plain search of the published specification.
+"""States explored per second on one core, compared with a plain search of the published spec.
 
-The plain search stores tuples and sets, and knows four actions. The explorer drives the library's
-own classes, judges each step by all invariants, and stores full states: each state of the
-specification stands for many of these.
+The plain search stores tuples and sets, and has four actions. The explorer runs the library's own
+classes, checks all invariants after each step, and stores full states. Many of those correspond to
+one state of the specification.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from paxos.proof.verify import Bounds, Plan, Progress, explore, separate_roles
 from verify.published import explore as explore_published
 
 STATES = 100_000
-"""So many are enough to see the speed, learning the steps included."""
+"""Enough states to measure the speed, including the time to fill the cache of transitions."""
 
 SEPARATE_ROLES = separate_roles(3, 2, 3)
 NODES = Bounds(ClusterModel(("A", "B", "C")), (("A", "x"), ("B", "y")), ballots=2, crashes=1)
@@ -45,13 +45,13 @@ def test_separate_roles(benchmark: Any) -> None:
 
 @pytest.mark.long
 def test_separate_roles_with_symmetry(benchmark: Any) -> None:
-    """Each state stands for up to six: three acceptors can be renamed."""
+    """Each state represents up to six states, one for each permutation of the three acceptors."""
     states = benchmark(lambda: explore(SEPARATE_ROLES, Plan(watch=enough)).progress.states)
     benchmark.extra_info["count"] = states
 
 
 @pytest.mark.long
 def test_nodes(benchmark: Any) -> None:
-    """Most of this time the library's steps are taken for the first time."""
+    """Most of the time goes into transitions that are not cached yet."""
     states = benchmark(lambda: explore(NODES, Plan(watch=enough)).progress.states)
     benchmark.extra_info["count"] = states

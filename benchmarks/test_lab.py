@@ -1,4 +1,4 @@
-"""The time in which the lab answers a click in a run of 1,000 steps. It must stay below 50 ms."""
+"""The lab's response time to a click in a run of 1,000 steps. It must stay below 50 ms."""
 
 from __future__ import annotations
 

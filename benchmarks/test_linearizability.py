@@ -1,6 +1,6 @@
-"""How many operations of a history are checked in a second, beside a search that knows no hints.
+"""Operations checked per second by the linearizability checker, with and without hints.
 
-That one gets a short history, because its time grows with the square of the length.
+The search without hints gets a short history, because its running time is quadratic.
 """
 
 from __future__ import annotations

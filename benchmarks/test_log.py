@@ -1,6 +1,6 @@
-"""How many commands a second a log's leader takes: its machine alone, without disk and network.
+"""Commands per second through the leader's `LogMachine` alone, without disk or network I/O.
 
-The followers vote at once, and every persist is done at once. Each command has 16 bytes.
+Followers vote immediately, and writes to disk complete immediately. Each command is 16 bytes.
 """
 
 from __future__ import annotations
@@ -34,10 +34,10 @@ pytestmark = pytest.mark.benchmark(group="commands through a leader", min_rounds
 
 
 class Leader:
-    """The machine of A, and two followers that say yes to everything."""
+    """The machine of node A, with two fake followers that accept every request."""
 
     def __init__(self, slot: int = 0) -> None:
-        """Begin where all slots below this one are chosen, and on the disk."""
+        """Start with all slots below `slot` chosen and persisted."""
         state = LogState[bytes](
             first=slot, chosen_below=slot, configurations=Configurations.fixed(MEMBERS)
         )
@@ -50,7 +50,7 @@ class Leader:
             self.give(Tick())
 
     def give(self, *inputs: Any) -> None:
-        """Let these come one after the other, and do all that follows from them."""
+        """Feed these inputs in order, and process the outputs until the machine is idle."""
         for each in inputs:
             self.machine.receive(each, self.now)
         while not (ready := self.machine.ready()).is_empty:
@@ -94,7 +94,7 @@ def test_in_batches_of_64(benchmark: Any) -> None:
 
 
 def test_in_16_concurrent_batches_of_64(benchmark: Any) -> None:
-    """The leader cuts them into batches of its own, and keeps several slots open."""
+    """The leader forms its own batches from them, and pipelines several slots."""
     benchmark.extra_info.update(wanted=20, wanted_rate=100_000)
     leader = Leader()
     appends = [Append(commands(64))] * 16

@@ -1,4 +1,4 @@
-"""What shared objects cost a log of three nodes: writes, locks that are held, and watchers."""
+"""The cost of shared objects on a three-node cluster: writes, held locks and watchers."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-sys.path.insert(0, str(Path(__file__).parent))  # for what the processes import, too
+sys.path.insert(0, str(Path(__file__).parent))  # share modules with the scripts
 
 import commits
 from object_watchers import name_of
@@ -24,23 +24,23 @@ from paxos.objects import ObjectCluster, connect
 from paxos.runtime import log_status, read_cluster_file
 
 TASKS = 64
-"""How many tasks of one program write at once."""
+"""The number of concurrent writer tasks in one client."""
 
 PROGRAMS, WATCHED = 10, 100
-"""How many programs watch, and how many objects each."""
+"""The number of watcher processes, and the number of objects that each one watches."""
 
 pytestmark = [pytest.mark.long, pytest.mark.benchmark(group="objects")]
 
 
 @pytest.fixture(scope="module")
 def file(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The cluster file of the nodes."""
+    """Return the path of the cluster file."""
     return tmp_path_factory.mktemp("objects") / "log" / "cluster.toml"
 
 
 @pytest.fixture(scope="module", autouse=True)
 def log(file: Path) -> Generator[commits.Target]:
-    """Three nodes with objects."""
+    """Run three nodes with shared objects."""
     with commits.nodes(file.parent, "object_node.py") as target:
         yield target
 
@@ -50,7 +50,7 @@ def measure(benchmark: Any, run: Callable[[], Coroutine[Any, Any, list[Row]]]) -
 
 
 def test_writes(benchmark: Any, file: Path) -> None:
-    """Through an object, and by a command of the program's own machine, in turn."""
+    """Alternate between dict writes and commands of a custom state machine, and compare them."""
     rounds, count = (1, 1) if benchmark.disabled else (15, 20)
 
     async def run() -> list[Row]:
@@ -68,7 +68,7 @@ def test_writes(benchmark: Any, file: Path) -> None:
 
 
 async def seconds(count: int, write: Callable[[], Awaitable[object]]) -> float:
-    """Let tasks write at once, each so often. Return how long that takes."""
+    """Run concurrent tasks that each write `count` times, and return the elapsed seconds."""
 
     async def repeat() -> None:
         for _ in range(count):
@@ -80,7 +80,7 @@ async def seconds(count: int, write: Callable[[], Awaitable[object]]) -> float:
 
 
 def test_idle_holders(benchmark: Any, file: Path) -> None:
-    """Programs that hold a lock, and do nothing."""
+    """Count the log entries that idle lock holders cause."""
     lasts = 1 if benchmark.disabled else 20
 
     async def run() -> list[Row]:
@@ -111,7 +111,7 @@ def test_idle_holders(benchmark: Any, file: Path) -> None:
 
 
 def test_watchers(benchmark: Any, log: commits.Target, file: Path) -> None:
-    """How soon they hear of a change, and what they cost the leader."""
+    """Measure the latency of watchers, and the CPU time that they cost the nodes."""
     changes = 5 if benchmark.disabled else 200
 
     async def run() -> list[Row]:
@@ -142,7 +142,7 @@ def test_watchers(benchmark: Any, log: commits.Target, file: Path) -> None:
 async def watching(
     file: Path, programs: int, objects: int
 ) -> AsyncGenerator[list[asyncio.StreamReader]]:
-    """Programs that watch, once they have heard of all objects."""
+    """Start watcher processes, and yield their outputs once they have all initial values."""
     script = str(Path(__file__).parent / "object_watchers.py")
     started = [
         await asyncio.create_subprocess_exec(
@@ -167,10 +167,10 @@ async def changed(
     told: list[asyncio.StreamReader],
     objects: int = WATCHED,
 ) -> tuple[float, float, float]:
-    """Change objects, one after the other.
+    """Change the objects one at a time.
 
-    Return the median times until a change was answered, and until the last watcher heard of it, and
-    the processor time of all nodes for each.
+    Return the median write latency, the median time until the last watcher received a change, and
+    the total CPU time of the nodes per change.
     """
     answered, heard, before = list[float](), [0.0], sum(log.cpu())
     for number in range(count):

@@ -1,4 +1,4 @@
-"""Shared objects and etcd do the same work, each through its asyncio client, in turn.
+"""Compare shared objects with etcd on the same operations, each through its asyncio client.
 
 Three `paxos node` processes and three etcd nodes run side by side, and all clients talk to the
 leader. etcd has no queue, so there an item is a key: it is put, found by its prefix, and deleted.
@@ -21,7 +21,7 @@ from typing import Any
 
 import pytest
 
-sys.path.insert(0, str(Path(__file__).parent))  # for what the processes import, too
+sys.path.insert(0, str(Path(__file__).parent))  # share modules with the scripts
 
 import commits
 from commit_load import VALUE
@@ -130,7 +130,7 @@ class Etcd:
 
 Side = Objects | Etcd
 Job = Callable[[Side, Side, int], Awaitable[float]]
-"""Uses one or two clients for so many operations, and returns the seconds for one."""
+"""Runs a number of operations with one or two clients, and returns the seconds per operation."""
 
 
 def repeated(operation: Callable[[Side], Awaitable[object]], tasks: int = 1) -> Job:
@@ -152,7 +152,7 @@ async def lock_and_release(side: Side) -> None:
 
 
 async def handover(one: Side, other: Side, count: int) -> float:
-    """From the end of one client's block to the start of the other's, which was waiting."""
+    """Return the median time from one client's release until the waiting client has the lock."""
     holds: list[tuple[float, float, Side]] = []
 
     async def hold(side: Side) -> None:
@@ -168,7 +168,7 @@ async def handover(one: Side, other: Side, count: int) -> float:
 
 
 async def watch_latency(one: Side, other: Side, count: int) -> float:
-    """From the start of a write until the other client's watcher has it."""
+    """Return the median time from the start of a write until another client's watcher sees it."""
     seen = asyncio.Queue[tuple[object, float]]()
 
     async def watch() -> None:
@@ -198,7 +198,7 @@ JOBS: dict[str, Job] = {
     "put and take": repeated(lambda side: side.put_and_take()),
     "transaction on two keys": repeated(lambda side: side.transfer()),
     "lock handover": handover,
-    "watch latency": watch_latency,  # last, so that no other job runs beside a watcher
+    "watch latency": watch_latency,  # last, so that no other job runs with a watcher
 }
 
 

@@ -1,6 +1,7 @@
-"""How many commands a second one replica applies, in entries of 64; and how fast snapshots are.
+"""Commands applied per second by one replica, in entries of 64, and the speed of snapshots.
 
-All small: eight bytes in, two bytes out. Requests are decoded, outcomes and entries are digested.
+Untyped commands are eight bytes, and their results two. The time includes decoding the requests,
+and computing the digests of outcomes and entries.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ snapshots = pytest.mark.benchmark(group="snapshot bytes", min_rounds=3)
 
 
 class Counter(StateMachine):
-    """Does as little as a machine can."""
+    """A minimal state machine."""
 
     def __init__(self) -> None:
         self.count = 0
@@ -47,7 +48,7 @@ class Counter(StateMachine):
 
 
 class Inventory(TypedStateMachine):
-    """A small typed machine."""
+    """A small typed state machine."""
 
     stock: dict[str, int]
 
@@ -69,7 +70,7 @@ def without_sessions(command: bytes) -> list[Entry[bytes]]:
 
 
 def with_sessions(command: bytes) -> list[Entry[bytes]]:
-    """As many clients as commands in an entry; each acknowledges all that came before."""
+    """Return entries with one command per client. Each command acknowledges all earlier replies."""
     return [
         batch(OpenSession(number) for number in range(BATCH)),
         *(
@@ -145,7 +146,7 @@ def test_restore(benchmark: Any) -> None:
 @pytest.mark.long
 @pytest.mark.benchmark(group="snapshot chunks", min_rounds=3)
 def test_encode_one_chunk(benchmark: Any) -> None:
-    """Encoding one chunk is how long a snapshot occupies a node at a time."""
+    """A snapshot blocks a node for as long as it takes to encode one chunk."""
     replica = full()
     taking = replica.snapshot()
 

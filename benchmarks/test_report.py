@@ -30,7 +30,7 @@ def benchmark(group: str, median: float = 1.0, **extra: Any) -> dict[str, Any]:
 
 
 def reported(tmp_path: Path, *benchmarks: dict[str, Any]) -> tuple[int, str]:
-    """The exit status, and the page."""
+    """Run the report, and return its exit status and the page."""
     results, page = tmp_path / "results.json", tmp_path / "page.md"
     results.write_text(json.dumps({"machine_info": MACHINE, "benchmarks": benchmarks}))
     page.write_text(PAGE.read_text())

@@ -1,4 +1,4 @@
-"""How many durable saves a second, against a bare loop that overwrites as many bytes and syncs."""
+"""Durable saves per second, compared with a bare loop that overwrites and syncs the same size."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ pytestmark = [
 
 
 def test_bare_overwrite_and_sync(benchmark: Any, tmp_path: Path) -> None:
-    """Two preallocated blocks, written in turn, as a durable store has them."""
+    """Alternate between two preallocated blocks, as a durable store does."""
     benchmark.extra_info["is_baseline"] = True
     file = os.open(tmp_path / "bare", os.O_RDWR | os.O_CREAT)
     os.pwrite(file, bytes(2 * SLOT_BYTES), 0)

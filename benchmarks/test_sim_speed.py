@@ -1,4 +1,4 @@
-"""How many effects a second one core simulates: with the dice, the faults and all invariants."""
+"""Effects simulated per second on one core, with random scheduling, faults and all invariants."""
 
 from __future__ import annotations
 

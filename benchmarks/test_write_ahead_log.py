@@ -1,7 +1,7 @@
-"""How fast the memory of a log is: saves, against bare writes and syncs of as many bytes; opening.
+"""The speed of the write-ahead log: recovery, and saves compared with bare writes of equal size.
 
-A save is all that a `Ready` wants persisted: here one vote for one slot, and the mark of what is
-chosen.
+A save persists everything that one `Ready` requires. Here, that is one vote for one slot, and the
+`chosen_below` mark.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="compares with f
 
 
 def saves(count: int) -> pytest.MarkDecorator:
-    """The group of saves of so many commands."""
+    """Return the benchmark group for saves of `count` commands."""
     return pytest.mark.benchmark(group=f"log saves, batch size {count}")
 
 
@@ -39,7 +39,7 @@ PREALLOCATED = 64 << 20
 
 
 class Unsynced(PosixDisk):
-    """For what is prepared, and measured by nobody."""
+    """A disk that skips syncs, for setup and for benchmarks that exclude the sync time."""
 
     def sync(self, file: int) -> None:
         pass
@@ -52,14 +52,14 @@ def made(folder: Path, *, synced: bool = True) -> LogStore:
 
 
 def saver(store: LogStore, commands: int) -> Callable[[], None]:
-    """What saves one more slot, each time it is called."""
+    """Return a function that saves one more slot on each call."""
     state = replace(store.state, ballot=1, promised=BALLOT)
     slots = itertools.count(state.first)
     batch = Commands(tuple([b"%020d" % n + bytes(80) for n in range(commands)]))
 
     def save() -> None:
         nonlocal state
-        slot, vote = next(slots), Proposal(BALLOT, batch)  # a new one: it is encoded anew, too
+        slot, vote = next(slots), Proposal(BALLOT, batch)  # new, so no encoding is reused
         state = replace(state, first=slot, votes=(vote,), chosen_below=slot)
         store.save(state)
 
@@ -67,7 +67,7 @@ def saver(store: LogStore, commands: int) -> Callable[[], None]:
 
 
 def bare(benchmark: Any, folder: Path, size: int) -> None:
-    """Write so many bytes behind the last ones, in a file that is there as a whole, and sync."""
+    """Measure sequential writes of `size` bytes to a preallocated file, with a sync after each."""
     benchmark.extra_info["is_baseline"] = True
     file = os.open(folder / "bare", os.O_RDWR | os.O_CREAT)
     os.pwrite(file, bytes(PREALLOCATED), 0)
