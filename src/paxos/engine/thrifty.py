@@ -24,8 +24,11 @@ from paxos.log.log_node import LogNode
 from paxos.log.messages import AcceptedIn, AcceptIn, AskToRead, ChosenBelow, Confirm, Decisions
 from paxos.messages import Envelope
 
-DELAY = 0.01
-"""The longest that a server delays a message, in seconds."""
+DELAY = 0.025
+"""The longest that a server delays a message, in seconds.
+
+Each batch costs every node a wake-up and one of them a sync, so a shorter delay lowers throughput.
+"""
 
 AnyEnvelope: TypeAlias = Envelope[Any]
 Node: TypeAlias = LogNode[bytes]

@@ -319,7 +319,7 @@ class LogServer:
     def on_applied(self, callback: Callable[[int], object]) -> Callable[[], None]:
         """Call a function after entries were applied, or a snapshot was installed.
 
-        A follower gets entries up to 10 ms late, unless it has served a linearizable read within
+        A follower gets entries up to 25 ms late, unless it has served a linearizable read within
         three election timeouts. To avoid that delay, call `read_barrier` regularly.
 
         Args:
