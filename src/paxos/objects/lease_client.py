@@ -111,6 +111,11 @@ class Ephemeral:
     """The lease under which the key is set, or is being set."""
 
     put_at: float = -NEVER
+    """When the key may be written again.
+
+    Only one write is in flight at a time. If a write under an earlier lease were applied last, it
+    would take this client's own key for another client's.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -412,13 +417,13 @@ class Holder:
 
     def _put(self, ephemeral: Ephemeral) -> Order:
         lease = ephemeral.under = self.lease
-        self._puts += 1
+        self._puts, ephemeral.put_at = self._puts + 1, NEVER
         earlier = [*ephemeral.leases] if ephemeral.is_there else []
         if lease not in ephemeral.leases:
             ephemeral.leases.append(lease)
 
         def answered(is_there: bool | None, _: float) -> None:
-            self._puts -= 1
+            self._puts, ephemeral.put_at = self._puts - 1, -NEVER
             if is_there:
                 ephemeral.is_there, ephemeral.leases = True, [lease]
             elif is_there is None and lease == self.lease:
@@ -429,9 +434,8 @@ class Holder:
 
         def failed(now: float) -> None:
             self._puts -= 1
-            if ephemeral.under == lease:
-                self._unset[ephemeral] = None
-                ephemeral.under, ephemeral.put_at = 0, now + RETRY_DELAY
+            self._unset[ephemeral] = None
+            ephemeral.under, ephemeral.put_at = 0, now + RETRY_DELAY
 
         return Order(ephemeral.put(lease, earlier), answered, failed, ephemeral)
 
