@@ -139,6 +139,12 @@ class Program:
         for block in self._blocks:
             block.leave_at = -NEVER
 
+    def slow_down(self) -> None:
+        """Stop adding load, and let the clock run no faster than that of a healthy node."""
+        if not self.is_stopped:
+            self.stop()
+        self._clock.set(self._time.now, rate=1.1)
+
     def _die(self) -> None:
         for block in self._blocks:
             block.good_until = -NEVER
