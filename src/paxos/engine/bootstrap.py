@@ -193,9 +193,7 @@ class Bootstrapper:
 
     def _next_record(self) -> BootstrapRecord | None:
         """Return the next record to save if this disk can join or propose a plan, or None."""
-        records = [
-            record for record in self.replies.values() if isinstance(record, BootstrapRecord)
-        ]
+        records = [reply for reply in self.replies.values() if isinstance(reply, BootstrapRecord)]
         newest = max([record.round for record in (self.record, *records)])
         for record in records:
             plan = record.joined

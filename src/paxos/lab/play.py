@@ -467,9 +467,7 @@ def played(text: str) -> Recording:
     """Play a scenario. Raises `MisuseError`, with the line, for an impossible command."""
     stories = dict(parts(text))
     if not stories:
-        raise MisuseError(
-            "there is no command in this scenario: start it with `cluster node A B C`"
-        )
+        raise MisuseError("this scenario has no commands: start it with `cluster node A B C`")
     opening, *commands = stories
     run = numbered(opening, lambda line: Recording(line.text, stories[line] or ""))
     for command in commands:

@@ -465,7 +465,5 @@ async def _close(cluster: ObjectCluster, *, cancel_holders: bool) -> None:
 def _checked_ttl(session_ttl: float | timedelta) -> float:
     seconds = milliseconds("session_ttl", session_ttl) / 1000
     if not 2 <= seconds <= 3600:
-        raise MisuseError(
-            f"`session_ttl` must be from 2 seconds to 1 hour, not {seconds:g} seconds"
-        )
+        raise MisuseError(f"`session_ttl` must be from 2 seconds to 1 hour, not {seconds:g} s")
     return seconds

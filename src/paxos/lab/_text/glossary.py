@@ -73,9 +73,7 @@ def meanings(text: str) -> str:
 def table() -> Html:
     """Return the glossary as a table."""
     head = el("tr", *(el("th", title) for title in ("On this page", "In papers on Paxos", "Raft")))
-    rows = [
-        el("tr", el("th", ours), el("td", paxos), el("td", raft)) for ours, paxos, raft in WORDS
-    ]
+    rows = [el("tr", el("th", own), el("td", paxos), el("td", raft)) for own, paxos, raft in WORDS]
     about = (
         "Raft elects only a node with an up-to-date log. In Paxos, any node may lead: it learns"
         " from the promises what others have voted for, and proposes that."

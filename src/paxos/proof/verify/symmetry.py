@@ -74,9 +74,7 @@ class Renaming:
         return renamed  # a record, not a set
 
 
-_FIELDS = Computed[Any, list[str]](
-    lambda kind: [field.name for field in fields(kind) if field.init]
-)
+_FIELDS = Computed[Any, list[str]](lambda kind: [each.name for each in fields(kind) if each.init])
 
 
 def _are_same(some: Iterable[object], others: Iterable[object]) -> bool:
