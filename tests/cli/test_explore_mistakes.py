@@ -65,6 +65,7 @@ def my_file(tmp_path: Path) -> Path:
     return file
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("named", ["", ":VotesForEverything"])
 def test_a_custom_class_replaces_the_built_in_one(
     named: str, my_file: Path, capsys: Capture

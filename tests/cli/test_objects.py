@@ -85,6 +85,7 @@ def test_get_shows_every_kind_of_object_without_its_types(cluster, paxos, capsys
     assert capsys.readouterr().out == "[3,1,2]\n"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("kind", "text", "value"),
     [

@@ -114,6 +114,7 @@ def test_one_decision_is_not_watched(tmp_path: Path, capsys: Capture) -> None:
     assert "does not describe a log: omit --watch" in capsys.readouterr().err
 
 
+@pytest.mark.long
 @pytest.mark.skipif(sys.platform == "win32", reason="it has no terminals of this kind")
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_the_cursor_is_back_after_a_signal(tmp_path: Path, number: signal.Signals) -> None:

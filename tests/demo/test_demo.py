@@ -38,6 +38,7 @@ def processor_seconds() -> float:
     return used.ru_utime + used.ru_stime
 
 
+@pytest.mark.long
 def test_all_processes_agree_although_two_were_killed(told: dict[str, Any]) -> None:
     assert told["ok"] is True
     assert told["checks"] == {

@@ -57,6 +57,7 @@ def test_three_processes_agree_on_a_proposed_value(life: Life) -> None:
     assert value.strip('"') in PROPOSED
 
 
+@pytest.mark.long
 def test_killed_nodes_keep_their_promises(life: Life) -> None:
     assert life.promised_later == life.promised
     assert set(life.promised) != {"none"}  # one may have learned the decision from the others

@@ -41,6 +41,7 @@ def test_a_lesson_can_be_solved(number: int) -> None:
     assert "breaks=" in lesson.start or played(unpack(reader.state["run"])).broken == {}
 
 
+@pytest.mark.long
 @each_lesson
 def test_show_me_plays_a_solution_that_does_not_count_as_solved(number: int) -> None:
     reader = Reader().do(f"lesson {number}").click("Show me").do("go", "9999")

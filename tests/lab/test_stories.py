@@ -26,6 +26,7 @@ def one_in(many: int) -> pytest.MarkDecorator:
 run_of = cache(lambda name: played(shipped()[name]))
 
 
+@pytest.mark.long
 @one_in(4)
 def test_the_facts_of_a_step_are_behind_its_caption(name: str) -> None:
     run: Recording = run_of(name)

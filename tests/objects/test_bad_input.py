@@ -145,6 +145,7 @@ async def test_an_invalid_timeout_is_refused_and_leaves_no_claim(
             await local.lock("invoices", timeout=0).__aenter__()
 
 
+@pytest.mark.long
 def test_code_that_waits_for_its_own_lock_is_warned(caplog: pytest.LogCaptureFixture) -> None:
     warning = (
         "the lock 'invoices' is not reentrant, and the caller already holds it: "

@@ -11,6 +11,8 @@ from collections.abc import Generator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
+import pytest
+
 from docs.pages import ROOT
 from paxos import Quorums
 from paxos.objects import connect
@@ -49,6 +51,7 @@ def hear(program: subprocess.Popen[str], *lines: str) -> None:
         missing.discard(line.strip())
 
 
+@pytest.mark.long
 def test_three_processes_share_a_dict_and_survive_a_kill(tmp_path: Path) -> None:
     async def set_bolts(cluster: Cluster) -> None:
         async with connect(cluster, timeout=60) as client:

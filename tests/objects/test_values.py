@@ -290,6 +290,7 @@ def test_a_lossless_conversion_to_the_declared_type_is_accepted(
     assert Coder(kind).decode(Coder(kind).encode(value)) == converted
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("wrap", [lambda it: [it], lambda it: {"a": it}, lambda it: {1: (it,)}])
 @pytest.mark.parametrize("kind", [Any, int])
 def test_a_deeply_nested_value_is_refused(kind: Any, wrap: Any) -> None:

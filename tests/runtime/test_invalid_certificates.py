@@ -115,6 +115,7 @@ def write_ca(root: Path, kind: str, key_id: bytes = b"", *, is_ca: bool = True) 
     (root / "ca.key").write_bytes(key.private_bytes(pem, form, serialization.NoEncryption()))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("key_id", [b"", b"chosen by the CA"])
 @pytest.mark.parametrize("kind", KEYS)
 def test_certificates_fit_an_existing_ca(kind, key_id, tmp_path) -> None:

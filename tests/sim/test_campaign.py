@@ -167,6 +167,7 @@ def run_sim(capsys: Capture, *arguments: str) -> tuple[int, dict[str, Any]]:
     return code, json.loads(capsys.readouterr().out)
 
 
+@pytest.mark.long
 def test_the_command_finds_shrinks_and_saves_a_mutant(capsys: Capture, tmp_path: Path) -> None:
     code, said = run_sim(
         capsys, "--seeds", "10", "--break", "quorum-of-votes", "--until-failure",

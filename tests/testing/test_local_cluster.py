@@ -220,6 +220,7 @@ def test_put(paxos_cluster):
 """
 
 
+@pytest.mark.long
 def test_a_test_that_pytest_would_leave_out_is_an_error(tmp_path: Path) -> None:
     (tmp_path / "test_kv.py").write_text(FORGOTTEN_KEYWORD)
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", tmp_path]
