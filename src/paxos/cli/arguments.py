@@ -426,7 +426,7 @@ def _add_connection(*commands: argparse.ArgumentParser) -> None:
     for command in commands:
         _add(command, "--cluster URL|FILE", text, type=_url_or_file)
         files = command.add_argument_group("TLS options (override [tls] in the cluster file)")
-        _add(files, "--cacert FILE", "the CA certificate", type=file_name)
+        _add(files, "--cacert FILE", "the CA certificate (alias: --authority)", type=file_name)
         _add(files, "--cert FILE", "the client certificate", type=file_name)
         _add(files, "--private-key FILE", "the client certificate's private key", type=file_name)
 
