@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator, Mapping
+from contextlib import closing
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, Unpack, overload
 
@@ -64,8 +65,9 @@ class Shared(Named):
 
     def _watch(self, prefix: str | bytes | None, timeout: Timeout) -> Generator[Any, None, None]:
         """Yield the changes. Each batch takes one round trip to the event loop's thread."""
-        for batch in self._iterate(timed(self._inner._batches(prefix), timeout)):
-            yield from self._while_open(batch)
+        with closing(self._iterate(timed(self._inner._batches(prefix), timeout))) as batches:
+            for batch in batches:
+                yield from self._while_open(batch)
 
 
 class Counter(Shared):
