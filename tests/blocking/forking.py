@@ -197,10 +197,11 @@ def a_fork_may_interrupt_calls_of_other_threads(cluster):
 
 
 def a_child_has_no_descriptors_of_the_parent(cluster):
-    def check():
-        assert open_files() == FILES_AT_START, open_files() - FILES_AT_START
+    def check(*ignored):
+        assert open_files() - {*ignored} == FILES_AT_START, open_files() - FILES_AT_START
 
-    wait_for(in_child(check))  # while a client is still connecting
+    # A client is still connecting, and a node may be listing its data directory to check its size.
+    wait_for(in_child(lambda: check(str(Path("shop-A").resolve()))))
     cluster.counter("hits").add()
     assert open_files() > FILES_AT_START
     wait_for(in_child(check))
