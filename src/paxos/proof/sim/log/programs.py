@@ -140,7 +140,7 @@ class Program:
             block.leave_at = -NEVER
 
     def slow_down(self) -> None:
-        """Stop adding load, and let the clock run no faster than that of a healthy node."""
+        """Stop adding load, and run the clock at the highest rate that a healthy node can have."""
         if not self.is_stopped:
             self.stop()
         self._clock.set(self._time.now, rate=1.1)
