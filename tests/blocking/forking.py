@@ -197,11 +197,13 @@ def a_fork_may_interrupt_calls_of_other_threads(cluster):
 
 
 def a_child_has_no_descriptors_of_the_parent(cluster):
-    def check(*ignored):
-        assert open_files() - {*ignored} == FILES_AT_START, open_files() - FILES_AT_START
+    def check():
+        assert open_files() == FILES_AT_START, open_files() - FILES_AT_START
 
-    # A client is still connecting, and a node may be listing its data directory to check its size.
-    wait_for(in_child(lambda: check(str(Path("shop-A").resolve()))))
+    for thread in threading.enumerate():  # a new node lists its data directory to check its size
+        if "_Call._run" in repr(getattr(thread, "_target", None)):
+            thread.join()
+    wait_for(in_child(check))  # while a client is still connecting
     cluster.counter("hits").add()
     assert open_files() > FILES_AT_START
     wait_for(in_child(check))
