@@ -28,6 +28,7 @@ from paxos.runtime.log_client import (
 from paxos.runtime.log_server import LogServer, serve_log
 from paxos.runtime.server import NodeServer, StoppedError, serve
 from paxos.runtime.tls import TLS, TLSFiles
+from paxos.runtime.work_budget import WorkBudget
 from paxos.state_machine.sessions import SessionExpiredError
 
 __all__ = [
@@ -52,6 +53,7 @@ __all__ = [
     "TLSFiles",
     "UnknownOutcomeError",
     "UnreachableError",
+    "WorkBudget",
     "client",
     "create_backup",
     "create_backup_from_dir",
