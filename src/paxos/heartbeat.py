@@ -24,6 +24,7 @@ whether it may lead. At any time, a node has one stance:
 - A heartbeat means "I can get values chosen", not "I am alive". So a node whose disk hangs neither
   sends nor answers heartbeats.
 - A slow disk is not a hung disk. Its node extends the timeouts for persists and ballots.
+- A slow network is not a failed one. `SetLinkLag` extends the election timeout.
 
 `Heartbeats` knows ballots and time, but not the values. `HeartbeatNode` is a `Node` with
 `Heartbeats`. All times are seconds on the local monotonic clock, and are passed in.
@@ -48,6 +49,7 @@ from paxos.machine import (
     PersistEnded,
     PersistFailed,
     Propose,
+    SetLinkLag,
     Step,
     Tick,
     refuse_input,
@@ -97,7 +99,7 @@ class Timing:
 
     window: float = 0.3
     """The election timeout: how long a leader may be silent. It should exceed several intervals,
-    and two slow syncs.
+    and two slow syncs. On a slow network, servers extend it by themselves.
     """
 
     backoff: float = 0.05
@@ -188,10 +190,18 @@ class Heartbeats(Immutable):
     """The extra time to wait for persists and ballots. It is 0 unless a persist took more than one
     window."""
 
+    link_lag: float = 0.0
+    """The extra time to wait for other nodes. It is 0 unless the round trip to them is long."""
+
     @classmethod
     def begin(cls, node_id: str, quorums: Quorums, timing: Timing, now: float) -> Self:
         """Start a node. It first waits one window for a leader."""
         return cls(node_id, quorums, timing, now + timing.window + timing.delay(node_id, 0))
+
+    @property
+    def timeout(self) -> float:
+        """The election timeout in effect: one window, or more on a slow network."""
+        return self.timing.window + self.link_lag
 
     @property
     def deadline(self) -> float:
@@ -245,7 +255,7 @@ class Heartbeats(Immutable):
         A leader counts its followers. A node in a pre-vote counts the members that have no leader,
         and starts a ballot once they form quorums of both phases.
         """
-        until = answer.round + self.timing.window
+        until = answer.round + self.timeout
         is_asking = self.stance is Stance.ASKING
         is_awaited = (is_asking or self.leads) and self.quorums.is_member(sender)
         if not is_awaited or not answer.round <= now < until:
@@ -282,7 +292,7 @@ class Heartbeats(Immutable):
             return Reaction(self)
         # The Prepare and a Promise may each wait behind another persist, and the lag covers three.
         windows = min(1 + self.attempt, MAX_CHALLENGE_WINDOWS)
-        timeout = self.timing.window * windows + 2 * self.disk_lag
+        timeout = self.timeout * windows + 2 * self.disk_lag
         challenger = self._turn(Stance.CHALLENGING, now + timeout, followed=NOBODY)
         return challenger._round(now)._replace(challenge=True)
 
@@ -294,7 +304,7 @@ class Heartbeats(Immutable):
         """Become the leader and announce it. Followers have one window to reply."""
         leader = Leader(self.ballot, since=now, until=NEVER)
         leading = self._turn(Stance.LEADING, NEVER, followed=leader, attempt=0)
-        followers = dict.fromkeys(self.quorums.members, now + self.timing.window)
+        followers = dict.fromkeys(self.quorums.members, now + self.timeout)
         return leading.count(followers)._round(now)
 
     def end_ballot(self, reason: str, now: float) -> Reaction:
@@ -332,7 +342,7 @@ class Heartbeats(Immutable):
         if is_late or ballot == self.ballot:
             return self
         since = self.followed.since if ballot == self.followed.ballot else now
-        leader = Leader(ballot, since, until=now + self.timing.window)
+        leader = Leader(ballot, since, until=now + self.timeout)
         waits_until = leader.until + self.timing.delay(self.node_id, 0)
         return self.hold_back(waits_until, followed=leader, heard=heartbeat, attempt=0)
 
@@ -344,7 +354,7 @@ class Heartbeats(Immutable):
         if prepare.node_id == self.node_id or self.stance in (Stance.CHALLENGING, Stance.LEADING):
             return self
         delay = self.timing.delay(self.node_id, self.attempt)
-        return self.hold_back(now + self.timing.window + self.disk_lag + delay)
+        return self.hold_back(now + self.timeout + self.disk_lag + delay)
 
     def ignores(self, prepare: ProposalID, now: float) -> bool:
         """Whether to ignore a Prepare, because its ballot has ended or a leader is established.
@@ -354,7 +364,7 @@ class Heartbeats(Immutable):
         """
         if prepare.node_id == self.node_id:
             return prepare != self.ballot
-        is_settled = now >= self.followed.since + self.timing.window
+        is_settled = now >= self.followed.since + self.timeout
         return is_settled and self.follows(now) not in (NO_PROPOSAL, prepare)
 
     def hold_back(self, until: float, **changes: Any) -> Self:
@@ -520,6 +530,8 @@ class HeartbeatNode(Immutable, Generic[V]):
             case PersistFailed():
                 reaction = self.heartbeats.end_ballot("its disk failed", now)
                 return self._react(reaction, Step(self.node))
+            case SetLinkLag(seconds):
+                return Step(replace(self, heartbeats=replace(self.heartbeats, link_lag=seconds)))
             case Propose() | Tick() if self.chosen is not NOTHING_CHOSEN:
                 return Step(self)
             case Propose(value):

@@ -49,6 +49,12 @@ class Tick(Immutable):
     """Input: time has passed."""
 
 
+class SetLinkLag(Immutable):
+    """Input: extend the election timeout by this many seconds, because the network is slow."""
+
+    seconds: float
+
+
 class PersistInput(Immutable):
     """The base class of the inputs with which `Machine` reports on the disk."""
 
@@ -66,7 +72,13 @@ class PersistFailed(PersistInput):
 
 
 Input: TypeAlias = (
-    Envelope[Message[V]] | Propose[V] | Tick | PersistBegan | PersistEnded | PersistFailed
+    Envelope[Message[V]]
+    | Propose[V]
+    | Tick
+    | SetLinkLag
+    | PersistBegan
+    | PersistEnded
+    | PersistFailed
 )
 
 D = TypeVar("D", bound=Hashable)
@@ -221,13 +233,15 @@ class Machine(Generic[N, D, V]):
         """The number of uncollected messages and events. `receive` raises at `MAX_QUEUED`."""
         return len(self._send) + len(self._events)
 
-    def receive(self, input: Envelope[Message[V]] | Propose[V] | Tick, now: float) -> None:
+    def receive(
+        self, input: Envelope[Message[V]] | Propose[V] | Tick | SetLinkLag, now: float
+    ) -> None:
         """Handle one input.
 
         A message that proves data corruption stops the machine, and is reported as an event.
 
         Args:
-            input: An envelope, a `Propose` or a `Tick`.
+            input: An envelope, a `Propose`, a `Tick` or a `SetLinkLag`.
             now: The current time, in seconds on a monotonic clock.
 
         Raises:

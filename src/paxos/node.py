@@ -21,7 +21,7 @@ from msgspec.structs import replace
 
 from paxos.errors import ConflictError, MisuseError
 from paxos.immutable import Immutable
-from paxos.machine import Input, PersistInput, Propose, Step, Tick, refuse_input
+from paxos.machine import Input, PersistInput, Propose, SetLinkLag, Step, Tick, refuse_input
 from paxos.messages import (
     FORMAT_VERSION,
     MESSAGES,
@@ -392,7 +392,7 @@ class Node(Immutable, Generic[V]):
                 return self.propose(value)
             case Tick():
                 return self.send_again()
-            case PersistInput():
+            case PersistInput() | SetLinkLag():
                 return Step(self)
             case _:
                 refuse_input(input)

@@ -85,7 +85,7 @@ class StillLedger(Ledger):
 class Node:
     """A log of one node. Its disk does jobs when it is told to."""
 
-    def __init__(self, make=Ledger, every=1000):
+    def __init__(self, make=Ledger, every=1000, **options):
         disk, owner = SimulatedDisk(), Owner("shop", "A", "of A")
         create_log_store(
             FOLDER, owner, ALONE, window=64, secret=SECRET, segment_bytes=1 << 18, disk=disk
@@ -106,6 +106,7 @@ class Node:
             value_bytes=1000,
             snapshot_entries=every,
             draw=0.5,
+            **options,
         )
         self.jobs, self.replies, self.number, self.notes = [], {}, 0, ""
         while not self.service.leads:

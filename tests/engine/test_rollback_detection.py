@@ -9,6 +9,7 @@ import pytest
 
 from paxos.codec.decision import MalformedError
 from paxos.codec.log import MAX_MEMBERS
+from paxos.engine.link import INITIAL_WINDOW
 from paxos.engine.rollback_detection import (
     ACCUSATION,
     MAX_RUNS,
@@ -17,7 +18,6 @@ from paxos.engine.rollback_detection import (
     is_report,
 )
 from paxos.runtime._net.log_protocol import encode_part
-from paxos.runtime._net.outbound import SMALL_BYTES
 from paxos.store.jobs import KeepNote
 
 
@@ -187,7 +187,9 @@ def test_a_report_stays_a_small_frame_after_any_number_of_restarts() -> None:
     assert not c.report_to(a)
     for _ in range(2 * MAX_RUNS):
         a = a.restarted().write()
-    assert sum(len(encode_part(it)) for it in a.disks.report(c.name, a.synced)) <= SMALL_BYTES
+    assert (
+        sum(len(encode_part(it)) for it in a.disks.report(c.name, a.synced)) <= INITIAL_WINDOW // 2
+    )
     assert not a.report_to(c)
 
 

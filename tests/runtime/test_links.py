@@ -7,13 +7,17 @@ import logging
 import socket
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 
 import pytest
 import uvloop
 
+from paxos import Timing
+from paxos.engine.link import ACKNOWLEDGMENT, FIRST_PROBE, SendQueue
+from paxos.log.messages import Decisions
 from paxos.runtime import Address, protocol
 from paxos.runtime._net import outbound
-from paxos.runtime._net.outbound import PIECE_BYTES, SMALL_BYTES, FrameQueue, Link
+from paxos.runtime._net.outbound import Link
 from paxos.runtime.protocol import PeerHandshake, Refused
 from runtime.event_loop import TOO_LONG, in_event_loop, turns, until
 
@@ -23,90 +27,8 @@ HOST = "127.0.0.1"
 Peer = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 
 
-LARGE = SMALL_BYTES + 1
-
-
-def large(number: int, size: int = LARGE) -> bytes:
-    return b"%d" % number * size
-
-
-def taken(outbox: FrameQueue) -> list[bytes]:
-    """What goes each time, until nothing waits."""
-    return list(iter(outbox.take, b""))
-
-
-def test_an_outbox_gives_small_frames_in_their_order_and_all_at_once() -> None:
-    outbox = FrameQueue()
-    assert outbox.is_empty
-    for frame in (b"one", b"", b"two"):
-        outbox.put(frame)
-    assert not outbox.is_empty
-    assert taken(outbox) == [b"onetwo"]
-    assert outbox.is_empty
-
-
-def test_a_heartbeat_goes_before_all_large_frames_that_wait() -> None:
-    outbox = FrameQueue()
-    for number in range(3):
-        outbox.put(large(number, PIECE_BYTES))
-    assert outbox.take() == large(0, PIECE_BYTES)
-    outbox.put(b"heartbeat")
-    assert taken(outbox) == [b"heartbeat" + large(1, PIECE_BYTES), large(2, PIECE_BYTES)]
-
-
-def test_of_large_frames_a_piece_goes_at_a_time_or_one_that_is_larger() -> None:
-    outbox = FrameQueue()
-    frames = [large(n, size * PIECE_BYTES // 4) for n, size in enumerate((1, 2, 2, 5, 1))]
-    for frame in frames:
-        outbox.put(frame)
-    assert taken(outbox) == [frames[0] + frames[1], frames[2], frames[3], frames[4]]
-
-
-def test_a_frame_queued_in_turn_overtakes_nothing() -> None:
-    outbox = FrameQueue()
-    outbox.put(large(1))
-    outbox.put_in_turn(b"all is chosen")
-    outbox.put(b"heartbeat")
-    assert taken(outbox) == [b"heartbeat" + large(1) + b"all is chosen"]
-
-
-def test_bulk_goes_when_nothing_else_waits_and_little_of_it_may_wait() -> None:
-    outbox = FrameQueue()
-    assert [outbox.put_bulk(each) for each in (b"1", b"2", b"3")] == [True, True, False]
-    outbox.put(large(0))
-    assert taken(outbox) == [large(0), b"1", b"2"]
-
-
-def test_of_too_many_small_frames_the_oldest_go() -> None:
-    outbox = FrameQueue(max_frames=2)
-    for frame in (b"1", b"2", b"3", b"4"):
-        outbox.put(frame)
-    assert taken(outbox) == [b"34"]
-
-
-def test_of_too_many_bytes_the_oldest_large_frames_go_and_no_small_one() -> None:
-    outbox = FrameQueue(max_bytes=2 * LARGE)
-    outbox.put(b"heartbeat")
-    for number in range(4):
-        outbox.put(large(number))
-    assert taken(outbox) == [b"heartbeat" + large(2) + large(3)]
-    outbox.put(large(4, 3 * LARGE))
-    assert outbox.is_empty
-
-
-def test_taken_frames_no_longer_count_toward_the_limit() -> None:
-    outbox = FrameQueue(max_frames=1, max_bytes=LARGE)
-    for number in range(3):
-        outbox.put(b"heartbeat")
-        outbox.put(large(number))
-        assert taken(outbox) == [b"heartbeat" + large(number)]
-
-
-def test_a_large_frame_that_waits_does_not_wait_twice() -> None:
-    outbox = FrameQueue()
-    for number in (1, 2, 1):
-        outbox.put(large(number))
-    assert taken(outbox) == [large(1) + large(2)]
+OPENING = len(GREETING) + len(protocol.frame(FIRST_PROBE))
+"""The bytes with which a link starts a connection."""
 
 
 @asynccontextmanager
@@ -146,8 +68,15 @@ async def running(link: Link) -> AsyncGenerator[asyncio.Task[None]]:
             await task
 
 
-def link_to(address: Address) -> Link:
-    return Link("B", address, GREETING, jitter=lambda: 1.0)
+def link_to(address: Address, *, probes: bool = False) -> Link:
+    new_queue = partial(SendQueue, Timing(), probes=probes)
+    return Link("B", address, GREETING, lambda: 1.0, new_queue)
+
+
+def send_entries(link: Link, slot: int, size: int) -> None:
+    now = asyncio.get_running_loop().time()
+    link.queue.put(Decisions(slot, (), 0), lambda: bytes(size), now)
+    link.flush()
 
 
 @in_event_loop
@@ -156,8 +85,8 @@ async def test_a_link_sends_its_handshake_first() -> None:
 
     async def peer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         heard.put_nowait(await reader.readexactly(len(GREETING)))
-        link.send(b"a frame")
-        heard.put_nowait(await reader.readexactly(7))
+        link.send_control(b"a frame")
+        heard.put_nowait(await protocol.read_frame(reader, 100))
         writer.close()
 
     async with listening(peer) as address:
@@ -198,7 +127,7 @@ def test_frames_for_a_peer_that_just_disconnected_are_dropped_silently() -> None
             link = link_to(address)
             async with running(link):
                 while gone < 5:
-                    link.send(b"a frame")
+                    link.send_control(b"a frame")
                     await asyncio.sleep(0)
 
     uvloop.run(send_while_it_goes())
@@ -210,14 +139,14 @@ async def test_nothing_waits_for_a_peer_that_is_not_there() -> None:
 
     async def peer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readexactly(len(GREETING))
-        link.send(b"new")
-        heard.put_nowait(await reader.readexactly(3))
+        link.send_control(b"new")
+        heard.put_nowait(await protocol.read_frame(reader, 100))
         writer.close()
 
     async with listening(peer) as address:
         link = link_to(address)
         for _ in range(2000):
-            link.send(b"old")
+            link.send_control(b"old")
         async with running(link):
             assert await heard.get() == b"new"
 
@@ -241,8 +170,9 @@ async def test_a_refusal_is_logged_with_its_reason(caplog: pytest.LogCaptureFixt
         protocol.frame(b"\x92\xa7refuse\xff\xa2no"),
         protocol.frame(b"\xc1"),
         b"\xff" * 5,
+        protocol.frame(ACKNOWLEDGMENT),
     ],
-    ids=["out of turn", "not ours", "no Unicode", "no MessagePack", "endless"],
+    ids=["out of turn", "not ours", "no Unicode", "no MessagePack", "endless", "no probe"],
 )
 @in_event_loop
 async def test_a_link_reconnects_after_any_reply(said: bytes) -> None:
@@ -348,9 +278,9 @@ async def test_a_peer_that_does_not_read_does_not_hold_up_a_stop() -> None:
         deaf.listen()
         link = link_to(Address(HOST, deaf.getsockname()[1]))
         task = asyncio.create_task(link.run())
-        await until(lambda: link._outbox is not None)
-        for _ in range(8):
-            link.send(bytes(1 << 20))
+        await until(lambda: link.is_connected)
+        for slot in range(8):
+            send_entries(link, slot, 1 << 20)
         await until(lambda: link._transport is None or link._transport.get_write_buffer_size() > 0)
         task.cancel()
         _, pending = await asyncio.wait([task], timeout=TOO_LONG)
@@ -370,16 +300,31 @@ async def test_a_heartbeat_overtakes_what_waits_for_a_slow_peer() -> None:
 
     async def peer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readexactly(len(GREETING))
-        for number in range(9):
-            link.send(large(number, 1 << 20))
-        link.send(b"heartbeat")
-        heard.set_result(await reader.readexactly((9 << 20) + len(b"heartbeat")))
+        for slot in range(8):
+            send_entries(link, slot, 1 << 20)
+        link.send_control(b"heartbeat")
+        heard.set_result(await reader.readexactly((8 << 20) + len(b"heartbeat")))
         writer.close()
 
     async with listening(peer) as address:
         link = link_to(address)
         async with running(link):
-            assert (await heard).index(b"heartbeat") <= 1 << 20
+            assert (await heard).index(b"heartbeat") <= protocol.FRAME.size * 2 + (1 << 20)
+
+
+@in_event_loop
+async def test_a_link_reports_each_acknowledged_probe() -> None:
+    async def peer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.readexactly(OPENING)
+        writer.write(protocol.frame(ACKNOWLEDGMENT))
+        await reader.read()
+
+    events = asyncio.Queue()
+    async with listening(peer) as address:
+        link = link_to(address, probes=True)
+        link.report = events.put_nowait
+        async with running(link):
+            assert (await events.get()).node_id == "B"
 
 
 @in_event_loop

@@ -4,7 +4,7 @@
 storage; `paxos.runtime` drives them with asyncio, TCP and files.
 """
 
-from paxos.engine.client import Caller, CallerReady, PendingOperation, Problem
+from paxos.engine.client import Caller, CallerReady, PendingOperation, Priority, Problem
 from paxos.engine.events import Called, JobDone, Note, PartReceived, PeerConnected, PeerLost, Stop
 from paxos.engine.log_service import LogService
 from paxos.engine.rpc import (
@@ -45,6 +45,7 @@ __all__ = [
     "PeerConnected",
     "PeerLost",
     "PendingOperation",
+    "Priority",
     "Problem",
     "Stop",
     "Submit",

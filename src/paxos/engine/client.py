@@ -3,21 +3,26 @@
 The driver submits operations to a `Caller`, and reports connections, replies and the time. The
 caller decides where to connect and what to send, and talks to one node at a time. Each command has
 a sequence number in a session, so it is applied only once even if it is retried.
+
+`operations` decides how much is sent at a time, and `liveness` when a node has failed.
 """
 
 from __future__ import annotations
 
-import enum
 from collections.abc import Mapping
-from dataclasses import dataclass
+from operator import attrgetter
 from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.structs import replace
 
 from paxos._compat import compatible
 from paxos.codec.decision import MAX_NUMBER
+from paxos.engine.liveness import Liveness
+from paxos.engine.long_poll import MARK
+from paxos.engine.operations import Lane, PendingOperation, Priority, Problem
 from paxos.engine.rpc import (
     Answered,
+    Ask,
     AskLogStatus,
     Declined,
     LogCall,
@@ -26,6 +31,7 @@ from paxos.engine.rpc import (
     NotLeader,
     Overloaded,
     Submit,
+    TimedSubmit,
     Unclear,
     numbers_from,
 )
@@ -41,6 +47,8 @@ from paxos.state_machine.sessions import (
 if TYPE_CHECKING:
     from random import Random
 
+__all__ = ["Caller", "CallerReady", "PendingOperation", "Priority", "Problem"]
+
 RETRY_DELAY = 0.02
 """The initial delay before trying another node or retrying an overloaded one, in seconds."""
 
@@ -52,69 +60,13 @@ RETRY_BYTES = 16 << 10
 MEMBERS_INTERVAL = 60.0
 """Seconds between refreshes of the member list."""
 
-MAX_GROWTH = 4
-"""The maximum factor by which the timeout for an unresponsive node grows."""
+MAX_REFUSAL_DELAY = 1.0
+"""The delay after a refusal doubles each time, up to about this many seconds."""
 
+RESERVED_FOR_RENEWALS = 4
+"""How many sequence numbers of a session's window other commands leave free."""
 
-class Problem(enum.Enum):
-    """The reason why an operation ended without a reply."""
-
-    REFUSED = "refused"
-    """A node declined the operation. It had no effect."""
-
-    UNREACHABLE = "unreachable"
-    """No leader could be reached. The operation had no effect."""
-
-    OVERLOADED = "overloaded"
-    """The cluster or the session was overloaded. The operation had no effect."""
-
-    UNKNOWN = "unknown"
-    """No node reported the outcome. The operation may have taken effect, or may still do so."""
-
-    OTHER_CLUSTER = "other cluster"
-    """The cluster was replaced by another one. The operation had no effect."""
-
-
-@dataclass(eq=False)
-class PendingOperation:
-    """One client operation, across all of its retries."""
-
-    call: LogCall
-    """The request to send. For a command, the caller fills this in from its session."""
-
-    command: bytes | None = None
-    """The command to apply, if any. Commands need a session."""
-
-    changes: bool = True
-    """Whether the operation may change the state. Only then can its outcome be unknown."""
-
-    session: SessionClient | None = None
-    sequence: int = 0
-    """The command's sequence number in its session."""
-
-    is_out: bool = False
-    """Whether the request is in flight on the current connection.
-
-    It is never in flight twice on one connection, because a refusal of one copy would say nothing
-    about the other.
-    """
-
-    is_unclear: bool = False
-    """Whether an earlier attempt was sent and never answered."""
-
-    again_at: float = NEVER
-    """When to retry after a node was overloaded."""
-
-    has_ended: bool = False
-    reply: LogReply | None = None
-    problem: Problem = Problem.UNREACHABLE
-    """The problem to report if no reply arrives."""
-
-    reason: str = ""
-
-    def refused(self, reason: str, problem: Problem = Problem.UNREACHABLE) -> None:
-        """Record why the latest attempt failed."""
-        self.reason, self.problem = reason, problem
+TOO_BUSY = "too many requests of this client are waiting"
 
 
 class CallerReady(NamedTuple):
@@ -140,8 +92,8 @@ class Caller:
         first: The ID of the node to try first.
         pinned: Whether to use only that node.
         silence: Seconds to wait for a reply before trying another node, because a node that hangs
-            or loses power does not close its connections. The timeout doubles each time, since the
-            whole cluster may be slow.
+            or loses power does not close its connections. The timeout grows to at most four times
+            this, if round trips are long or several nodes are silent.
         rng: The source of session numbers and retry jitter.
     """
 
@@ -150,6 +102,9 @@ class Caller:
     ) -> None:
         self.target = targets[first]
         """The address of the current node, connected or not."""
+
+        self.sends_timed_submits = False
+        """Whether the current node accepts `TimedSubmit`. Set it after `connected`, if it does."""
 
         self._configured = dict(targets)
         self._known = list(targets.values())
@@ -165,14 +120,29 @@ class Caller:
         """Addresses that could not be reached, with the reason if it is known."""
 
         self._pinned = pinned
-        self._silence = self._shortest_silence = silence
+        self._liveness = Liveness(silence)
         self._rng = rng
         self._numbers = numbers_from(1)
-        self._operations: dict[int, PendingOperation] = {}
-        """Started operations, by request number."""
+        self._positions = numbers_from(1)
+        self._commands = Lane()
+        self._queries = Lane()
+        self._renewals = Lane(is_limited=False)
+        self._releases = Lane(is_limited=False)
+        self._others = Lane(is_limited=False)
+        """Long polls, which a node holds on purpose, and administrative requests."""
 
-        self._waiting: list[PendingOperation] = []
-        """Commands that are waiting for a session, or for room in its window."""
+        self._lanes = self._renewals, self._releases, self._others, self._commands, self._queries
+        self._in_flight: dict[int, tuple[PendingOperation, Lane]] = {}
+        """The requests on the current connection that have no reply yet, by number."""
+
+        self._pending: dict[PendingOperation, Lane] = {}
+        """All operations that have neither ended nor been given up."""
+
+        self._last_failure = ""
+        """Why no node is serving this client, or an empty string."""
+
+        self._is_served = False
+        """Whether the current node has served or refused a request, rather than redirected it."""
 
         self._session: SessionClient | None = None
         self._opening: PendingOperation | None = None
@@ -184,8 +154,8 @@ class Caller:
         self._moves = 0
         """The number of redirects since the last successful reply."""
 
-        self._silent_since = NEVER
-        """When the node last sent data, while a reply is outstanding."""
+        self._retry_at = NEVER
+        """When the first refused operation is due again."""
 
         self._ended: list[PendingOperation] = []
         self._abandoned = ""
@@ -194,10 +164,9 @@ class Caller:
     @property
     def deadline(self) -> float:
         """The time by which `ready` must be called, in seconds."""
-        again_at = min((op.again_at for op in self._operations.values()), default=NEVER)
-        if self._is_connected:
-            return min(again_at, self._silent_since + self._silence, self._ask_at)
-        return NEVER if self._is_connecting else self._connect_at
+        if not self._is_connected:
+            return NEVER if self._is_connecting else self._connect_at
+        return min(self._retry_at, self._liveness.fails_at, self._status_at)
 
     def begin(self, operation: PendingOperation) -> None:
         """Start an operation. It is retried until it ends or `give_up` is called."""
@@ -206,18 +175,18 @@ class Caller:
             return
         if self._connect_at == NEVER:
             self._connect_at = -NEVER
+        lane = self._lane_for(operation)
+        operation.position = next(self._positions)
         if operation.command is None:
-            self._add(operation)
-        else:
-            self._waiting.append(operation)
+            operation.call = replace(operation.call, number=next(self._numbers))
+        self._pending[operation] = lane
+        lane.unsent[operation] = None
 
     def give_up(self, operation: PendingOperation) -> None:
         """Stop retrying an unfinished operation, and record what is known about its outcome."""
         if operation.has_ended:
             return
         self._classify(operation)
-        if operation in self._waiting:
-            self._waiting.remove(operation)
         self._forget(operation)
 
     def close(self) -> LogCall | None:
@@ -237,7 +206,8 @@ class Caller:
         """Report that the connection to `target` is open."""
         self._is_connecting, self._is_connected = False, True
         self._unreachable.pop(self.target, None)
-        self._silent_since = NEVER
+        self.sends_timed_submits = False
+        self._liveness.connected()
         self._ask_at = NEVER if self._pinned else -NEVER
 
     def abandon(self, reason: str) -> None:
@@ -245,15 +215,13 @@ class Caller:
         self._leave()
         self._abandoned, self._connect_at = reason, NEVER
         self._session = self._opening = None
-        waiting, self._waiting = self._waiting, []
-        for operation in [*self._operations.values(), *waiting]:
+        for operation in [*self._pending]:
             self._declined(operation, reason, Problem.OTHER_CLUSTER)
 
     def turned_away(self, reason: str, now: float) -> None:
         """Try another node, because this one has ignored all requests on the connection."""
-        for operation in self._operations.values():
-            operation.is_out = False
-            operation.refused(reason)
+        self._take_back_all(is_unclear=False)
+        self._fail_attempts(reason)
         self._redirected("", "", now)
 
     def lost(self, now: float, reason: str = "") -> None:
@@ -263,87 +231,184 @@ class Caller:
         was_connected, self._is_connected, self._is_connecting = self._is_connected, False, False
         if not was_connected:
             self._unreachable[self.target] = f": {reason}" if reason else ""
-        self._mark_unanswered()
+        self._take_back_all(is_unclear=True)
         if was_connected and reason:
-            for operation in self._operations.values():
-                operation.refused(f"{self.target} closed the connection: {reason}")
-        if was_connected and reason and not (self._operations or self._waiting):
+            self._fail_attempts(f"{self.target} closed the connection: {reason}")
+        if was_connected and reason and not self._pending:
             self._connect_at = NEVER  # the node is full: reconnect on the next call
         else:
             self._try_another(now)
 
+    def receiving(self, now: float) -> None:
+        """Report that a part of a reply has arrived. On a slow link, the rest may take long."""
+        self._liveness.progressed(now, owes_more=bool(self._in_flight))
+
     def heard(self, reply: LogReply, now: float) -> None:
         """Handle a reply from the node."""
         if isinstance(reply, LogStatus) and not reply.number:
+            self._liveness.status_received(now, leads=reply.leads)
             self._update_members(reply)
             return
-        owes_more = any(op.is_out for n, op in self._operations.items() if n != reply.number)
-        self._silent_since = now if owes_more else NEVER
-        operation = self._operations.get(reply.number)
-        if operation is None:
+        sent = self._in_flight.pop(reply.number, None)
+        self._liveness.progressed(now, owes_more=bool(self._in_flight))
+        if sent is None:
             return
-        operation.is_out = False
-        match reply:
-            case NotLeader(_, node_id, address):
-                if not address:
-                    operation.refused("there is no leader at the moment")
-                self._redirected(node_id, address, now)
-            case Overloaded():
-                self._send_later(operation, now)
-            case Answered(_, outcome) if outcome.verdict is Verdict.TOO_FAR_AHEAD:
-                if operation.session is not None:  # acknowledge the results received so far
-                    request = operation.session.encoded(operation.sequence)
-                    operation.call = Submit(operation.call.number, request)
-                self._send_later(operation, now)
-            case Unclear():
-                operation.is_unclear = True
-                operation.again_at = now + self._jittered_delay()
-            case Declined(_, reason):
-                self._declined(operation, reason)
-            case _:
-                self._retry_delay, self._moves = RETRY_DELAY, 0
-                self._silence = max(0.9 * self._silence, self._shortest_silence)
-                self._answered(operation, reply)
+        operation, lane = sent
+        if isinstance(reply, (NotLeader, Unclear)):
+            lane.landed(operation)
+        elif isinstance(reply, Overloaded):
+            lane.overloaded(operation)
+            self._is_served = True
+        else:
+            lane.answered(operation, now)
+            self._is_served = True
+        if operation in self._pending:
+            self._handle(operation, reply, now)
 
     def ready(self, now: float) -> CallerReady:
         """Return the effects to perform at time `now`."""
-        if self._is_connected and now >= self._silent_since + self._silence:
-            self._silence = min(2 * self._silence, MAX_GROWTH * self._shortest_silence)
+        if self._is_connected and now >= self._liveness.fails_at:
+            self._liveness.failed()
             self._leave()
             self._try_another(now)
-        self._use_session()
         hang_up, self._hangs_up = self._hangs_up, False
         if hang_up:
-            self._mark_unanswered()
+            self._take_back_all(is_unclear=True)
         connect = None
         if not (self._is_connected or self._is_connecting) and now >= self._connect_at:
             self._is_connecting, connect = True, self.target
+        calls = self._calls(now)
         ended, self._ended = self._ended, []
-        return CallerReady(hang_up, connect, self._calls(now), ended)
+        return CallerReady(hang_up, connect, calls, ended)
 
-    # Operations.
+    # Sending.
 
-    def _add(self, operation: PendingOperation) -> None:
-        number = next(self._numbers)
-        operation.call = replace(operation.call, number=number)
-        self._operations[number] = operation
+    def _lane_for(self, operation: PendingOperation) -> Lane:
+        if operation.command is None:
+            call = operation.call
+            is_query = isinstance(call, Ask) and not call.query.startswith(MARK)
+            return self._queries if is_query else self._others
+        if operation.priority is Priority.NORMAL:
+            return self._commands
+        return self._renewals if operation.priority is Priority.RENEWAL else self._releases
+
+    @property
+    def _status_at(self) -> float:
+        """When to ask for the status: for the member list, or to probe a slow leader."""
+        if self._commands.in_flight or self._renewals.in_flight or self._releases.in_flight:
+            return min(self._ask_at, self._liveness.probe_at)
+        return self._ask_at
 
     def _calls(self, now: float) -> list[LogCall]:
         """Return the calls to send now."""
         if not self._is_connected:
             return []
+        if self._session is None:
+            self._open_session()
         calls: list[LogCall] = []
-        for operation in self._operations.values():
-            if operation.is_out or (operation.again_at > now and operation.again_at < NEVER):
-                continue
-            operation.is_out, operation.again_at = True, NEVER
-            calls.append(operation.call)
-        if calls and self._silent_since == NEVER:
-            self._silent_since = now
-        if now >= self._ask_at:
-            self._ask_at = now + MEMBERS_INTERVAL
+        self._retry_at = NEVER
+        for lane in self._lanes:
+            is_blocked = bool(lane.retries) and not self._send_retries(lane, calls, now)
+            if lane.unsent and not is_blocked:
+                self._send_unsent(lane, calls, now)
+        if calls:
+            self._liveness.sent(now)
+        if now >= self._status_at:
+            self._ask_at = NEVER if self._pinned else now + MEMBERS_INTERVAL
+            self._liveness.probed(now)
             calls.append(AskLogStatus(0))  # operations count from 1
         return calls
+
+    def _send_retries(self, lane: Lane, calls: list[LogCall], now: float) -> bool:
+        """Send the retries that are due, and return whether new operations may follow.
+
+        In a limited lane, all later operations wait for a refused one. That keeps them in order,
+        and makes the whole client back off, however many calls it has.
+        """
+        for operation in sorted(lane.retries, key=attrgetter("position")):
+            if lane.is_too_late(operation, now):
+                self._expire(operation)
+            elif now < operation.again_at < NEVER:
+                self._retry_at = min(self._retry_at, operation.again_at)
+                if lane.is_limited:
+                    return False
+            elif lane.has_room(now) and self._prepare(operation, lane):
+                del lane.retries[operation]
+                calls.append(self._send(operation, lane, now))
+        return not (lane.is_limited and lane.retries)
+
+    def _send_unsent(self, lane: Lane, calls: list[LogCall], now: float) -> None:
+        is_release = lane is self._releases
+        first_held = self._commands.first_position if is_release else NEVER
+        while lane.unsent:
+            operation = next(iter(lane.unsent))
+            if operation.position > first_held or not lane.has_room(now):
+                return
+            if lane.is_too_late(operation, now):
+                self._expire(operation)
+            elif self._prepare(operation, lane):
+                del lane.unsent[operation]
+                calls.append(self._send(operation, lane, now))
+            else:
+                return
+
+    def _prepare(self, operation: PendingOperation, lane: Lane) -> bool:
+        """Give a command its sequence number. Return False if it must wait for one."""
+        if operation.command is None or operation.session is not None:
+            return True
+        session = self._session
+        if session is None:
+            return False
+        if lane is self._renewals:
+            has_room = session.has_room()
+        else:
+            has_room = session.has_room(RESERVED_FOR_RENEWALS) and not session.is_heavy
+        if has_room:
+            operation.session = session
+            operation.sequence, request = session.add(operation.command)
+            operation.call = Submit(next(self._numbers), request)
+        return has_room
+
+    def _send(self, operation: PendingOperation, lane: Lane, now: float) -> LogCall:
+        call = operation.call
+        lane.sent(operation, now)
+        self._in_flight[call.number] = operation, lane
+        if not self.sends_timed_submits or not isinstance(call, Submit):
+            return call
+        time_left = NEVER if operation.is_unclear else max(0.0, operation.deadline - now)
+        is_urgent = operation.priority is not Priority.NORMAL
+        return TimedSubmit(call.number, call.request, time_left, is_urgent)
+
+    # Outcomes.
+
+    def _handle(self, operation: PendingOperation, reply: LogReply, now: float) -> None:
+        """End an operation, or schedule its next attempt."""
+        match reply:
+            case Answered(_, outcome) if outcome.verdict is Verdict.TOO_FAR_AHEAD:
+                if operation.session is not None:  # acknowledge the results received so far
+                    request = operation.session.encoded(operation.sequence)
+                    operation.call = Submit(operation.call.number, request)
+                self._send_later(operation, now)
+            case NotLeader(_, node_id, address):
+                if not address:
+                    self._last_failure = "there is no leader at the moment"
+                    operation.refused(self._last_failure)
+                self._retry(operation)
+                self._redirected(node_id, address, now)
+            case Overloaded():
+                self._send_later(operation, now)
+            case Unclear():
+                operation.is_unclear = True
+                self._retry(operation, now + self._jittered_delay())
+            case Declined(_, reason):
+                self._declined(operation, reason)
+            case _:
+                self._retry_delay = RETRY_DELAY
+                self._moves = 0
+                self._last_failure = ""
+                is_query = self._pending[operation] is self._queries
+                self._liveness.served(self._queries.latency if is_query else 0.0)
+                self._answered(operation, reply)
 
     def _answered(self, operation: PendingOperation, reply: LogReply) -> None:
         if operation is self._opening:
@@ -369,15 +434,28 @@ class Caller:
         self._end(operation)
         if operation is self._opening:  # also fail the commands that wait for this session
             self._opening = None
-            waiting, self._waiting = self._waiting, []
-            for command in waiting:
-                self._declined(command, reason)
+            for other in [*self._pending]:
+                if other.command is not None and other.session is None:
+                    self._declined(other, reason)
 
     def _send_later(self, operation: PendingOperation, now: float) -> None:
         operation.refused("the leader is overloaded", Problem.OVERLOADED)
-        query: bytes = getattr(operation.call, "query", b"")
-        weight = 1 + len(operation.command or query) // RETRY_BYTES
-        operation.again_at = now + weight * self._jittered_delay()
+        weight = 1 + operation.size // RETRY_BYTES
+        backoff = weight * self._retry_delay * 2 ** min(operation.refusals, 10)
+        operation.refusals += 1
+        delay = min(backoff, MAX_REFUSAL_DELAY) * (0.5 + self._rng.random())
+        self._retry(operation, now + delay)
+
+    def _retry(self, operation: PendingOperation, at: float = NEVER) -> None:
+        """Send an operation again: at this time, or by default as soon as possible."""
+        operation.again_at = at
+        self._retry_at = min(self._retry_at, at)
+        self._pending[operation].retries[operation] = None
+
+    def _expire(self, operation: PendingOperation) -> None:
+        """End an operation that would time out before its reply."""
+        self._classify(operation)
+        self._end(operation)
 
     def _end(self, operation: PendingOperation) -> None:
         operation.has_ended = True
@@ -385,7 +463,9 @@ class Caller:
         self._ended.append(operation)
 
     def _forget(self, operation: PendingOperation) -> None:
-        self._operations.pop(operation.call.number, None)
+        lane = self._pending.pop(operation, None)
+        if lane is not None:
+            lane.remove(operation)
         if operation.session is not None:
             operation.session.give_up(operation.sequence)
 
@@ -395,33 +475,34 @@ class Caller:
             reason = "no answer in time: the request may have been applied, or may still be"
             operation.refused(reason, Problem.UNKNOWN)
             return
-        if operation in self._waiting:
-            if self._session is not None:
-                reason = "too many requests of this client are waiting"
-                operation.refused(reason, Problem.OVERLOADED)
-            elif self._opening is not None:
-                operation.refused(self._opening.reason, self._opening.problem)
+        lane = self._pending.get(operation)
+        if lane is not None and not operation.is_out and not operation.refusals:
+            self._explain_wait(operation)
         reasons = [operation.reason] if operation.reason else []
         if operation.problem is Problem.UNREACHABLE:
             silent = self._unreachable or ({} if reasons else {self.target: ""})
             reasons += [f"{address} does not answer{why}" for address, why in silent.items()]
         operation.reason = f"nothing was done: {'; '.join(reasons)}"
 
+    def _explain_wait(self, operation: PendingOperation) -> None:
+        """Record why an operation is not in flight, although no node has refused it."""
+        opening = self._opening
+        if operation.command is not None and opening is not None and opening.reason:
+            operation.refused(opening.reason, opening.problem)
+        elif self._is_connected and self._is_served and opening is None:
+            operation.refused(TOO_BUSY, Problem.OVERLOADED)
+        elif not operation.reason:
+            operation.refused(self._last_failure)
+
     # The session.
 
-    def _use_session(self) -> None:
-        """Assign sequence numbers to waiting commands, or open a session for them."""
-        if self._waiting and self._session is None and self._opening is None:
+    def _open_session(self) -> None:
+        """Open a session if a command needs one."""
+        lanes = self._commands, self._releases, self._renewals
+        if self._opening is None and any(lane.unsent or lane.retries for lane in lanes):
             request = encode_request(OpenSession(self._rng.randrange(MAX_NUMBER)))
             self._opening = PendingOperation(Submit(0, request), changes=False)
-            self._add(self._opening)
-        session = self._session
-        while self._waiting and session is not None and not session.is_full:
-            operation = self._waiting.pop(0)
-            operation.session = session
-            operation.sequence, request = session.request(operation.command or b"")
-            operation.call = Submit(0, request)
-            self._add(operation)
+            self.begin(self._opening)
 
     def _opened(self, opening: PendingOperation, reply: LogReply) -> None:
         self._forget(opening)
@@ -438,9 +519,8 @@ class Caller:
             operation.refused(reason, Problem.UNKNOWN)
             self._end(operation)
         else:
-            self._forget(operation)
             operation.session = None
-            self._waiting.append(operation)
+            self._retry(operation)
 
     # The connection.
 
@@ -470,11 +550,22 @@ class Caller:
         if self._is_connected:
             self._is_connected, self._hangs_up = False, True
 
-    def _mark_unanswered(self) -> None:
-        """Mark the requests in flight as having an unknown outcome."""
-        for operation in self._operations.values():
-            operation.is_unclear |= operation.is_out
-            operation.is_out = False
+    def _take_back_all(self, *, is_unclear: bool) -> None:
+        """Retry the requests in flight, whose replies will not arrive."""
+        for operation, lane in self._in_flight.values():
+            lane.landed(operation)
+            if operation in self._pending:
+                operation.is_unclear |= is_unclear
+                self._retry(operation)
+        self._in_flight.clear()
+        self._is_served = False
+
+    def _fail_attempts(self, reason: str) -> None:
+        """Record why the operations that were sent have failed, and why the others wait."""
+        self._last_failure = reason
+        for lane in self._lanes:
+            for operation in lane.retries:
+                operation.refused(reason)
 
     def _update_members(self, status: LogStatus) -> None:
         """Prefer the current members, because every configured node may eventually be replaced.

@@ -7,6 +7,7 @@ from typing import TypeAlias
 
 from paxos.codec.decision import Value, Wire
 from paxos.engine.events import Called, Client, Stop
+from paxos.engine.round_trips import RoundTrips
 from paxos.engine.rpc import Reason
 from paxos.errors import FaultError
 from paxos.heartbeat import HeartbeatNode
@@ -16,6 +17,7 @@ from paxos.messages import (
     NOTHING_ACCEPTED,
     NOTHING_CHOSEN,
     Envelope,
+    HeartbeatAnswer,
     Message,
     Proposal,
     ValueChosen,
@@ -94,6 +96,7 @@ class DecisionService:
     def __init__(self, machine: Machine[HeartbeatNode[bytes], DurableState[bytes], bytes]) -> None:
         """Wrap a machine whose durable state matches the store."""
         self._machine = machine
+        self.round_trips = RoundTrips()
         self._now = float("-inf")
         self._waiting: list[Client] = []
         """The clients that wait for the decision."""
@@ -136,6 +139,13 @@ class DecisionService:
                 self._watching = [other for other in self._watching if other is not client]
             case Stop():
                 pass
+            case Envelope(sender=sender, message=HeartbeatAnswer(round=sent_at)):
+                change = self.round_trips.observe(
+                    self.node.heartbeats, sender.node_id, sent_at, now
+                )
+                if change is not None:
+                    self._machine.receive(change, now)
+                self._machine.receive(input, now)
             case _:
                 self._machine.receive(input, now)
 

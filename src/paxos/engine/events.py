@@ -49,6 +49,20 @@ class PeerLost(Immutable):
     node_id: str
 
 
+class ProbeAcknowledged(Immutable):
+    """Input: a peer has acknowledged the probe that its link sent at `sent_at`."""
+
+    node_id: str
+    sent_at: float
+
+
+class PromiseInTransit(Immutable):
+    """Input: a link has sent or received a fragment of a large promise."""
+
+
+LinkEvent: TypeAlias = ProbeAcknowledged | PromiseInTransit
+
+
 class RefusedByNode(Immutable):
     """Input: a peer has refused this node's connection."""
 
@@ -99,6 +113,7 @@ ServiceInput: TypeAlias = (
     | PartReceived
     | PeerConnected
     | PeerLost
+    | LinkEvent
     | RefusedByNode
     | JobDone
     | Tick

@@ -58,6 +58,9 @@ class NodeInfo(Struct, frozen=True):
     machine: str = ""
     """The name of the cluster's state machine."""
 
+    knows_timed_submit: bool = False
+    """Whether the node accepts `TimedSubmit`. Earlier releases would close the connection."""
+
 
 def identify(expected: str) -> Ask:
     """Return the query for a `NodeInfo`. A node of another cluster then closes the connection."""
@@ -165,7 +168,7 @@ class FirstEntry:
         if origin is None or not node.heartbeats.leads or connected.keys() - self.peers:
             return False
         has_all = {node.node_id, *connected}.issuperset(node.log.voters)
-        is_due = has_all or now >= since + node.heartbeats.timing.window
+        is_due = has_all or now >= since + node.heartbeats.timeout
         # An earlier leader may have left commands behind. Then it is too late for an origin.
         is_idle = node.log.proposer.next_slot == replica.applied_below
         if is_due and is_idle and node.log.may_change_members:

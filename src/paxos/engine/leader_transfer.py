@@ -43,7 +43,7 @@ class LeaderTransfer:
             self.end()
             return
         self._asked.append(successor)
-        self.due = now + self._machine.node.heartbeats.timing.window
+        self.due = now + self._machine.node.heartbeats.timeout
         self._machine.receive(Transfer(successor), now)
 
     def end(self) -> None:

@@ -6,21 +6,27 @@ commands share an entry, when a query may be answered, when to take a snapshot, 
 nodes catch up.
 """
 
+from collections import deque
 from functools import partial
 from itertools import chain
 from typing import Any, Generic, TypeVar, assert_never
 
 from paxos._compat import compatible
+from paxos.engine.admission import Admission
+from paxos.engine.budget import Clock, stopped_clock
 from paxos.engine.catch_up import CatchUp
 from paxos.engine.events import (
     Called,
     Client,
     JobDone,
+    LinkEvent,
     Note,
     Outbox,
     PartReceived,
     PeerConnected,
     PeerLost,
+    ProbeAcknowledged,
+    PromiseInTransit,
     RefusedByNode,
     ServiceInput,
     StepDown,
@@ -34,6 +40,7 @@ from paxos.engine.membership import MemberChanges, why_not_activate
 from paxos.engine.readiness import not_ready_reason
 from paxos.engine.requests import Batcher, PendingRequests, read_numbers
 from paxos.engine.rollback_detection import PeerDisks, StaleDataError
+from paxos.engine.round_trips import RoundTrips
 from paxos.engine.rpc import (
     Ask,
     AskForMembers,
@@ -47,6 +54,7 @@ from paxos.engine.rpc import (
     LogStatus,
     NotLeader,
     Overloaded,
+    Part,
     Submit,
     Unclear,
 )
@@ -68,10 +76,18 @@ from paxos.log.events import (
     Transfer,
 )
 from paxos.log.log_node import LogMachine, LogNode
-from paxos.log.messages import AcceptedIn, Confirmed, LogMessage
+from paxos.log.messages import AcceptedIn, AcceptIn, ChosenBelow, Confirmed, Decisions, LogMessage
 from paxos.log.slots import LogState
 from paxos.machine import Ready, Tick
-from paxos.messages import NO_PROPOSAL, Envelope, LeaderChanged, LeadershipLost, Stopped
+from paxos.messages import (
+    NO_PROPOSAL,
+    Envelope,
+    Heartbeat,
+    HeartbeatAnswer,
+    LeaderChanged,
+    LeadershipLost,
+    Stopped,
+)
 from paxos.state_machine._typed.versions import joined, knows, parts_of, requested
 from paxos.state_machine.application import StateMachine
 from paxos.state_machine.replica import Replica
@@ -96,6 +112,9 @@ An election usually takes little more than one, so holding a request is faster t
 REFUSAL_LASTS = 3.0
 """Seconds for which a peer's refusal stays in effect. A refused node retries every second."""
 
+MAX_DEFERRED = 256
+"""How many messages about entries may wait while the replica is behind. The oldest are dropped."""
+
 NOTHING = Ready[LogState[bytes], bytes](None, (), (), ())
 
 M = TypeVar("M", bound=StateMachine)
@@ -117,6 +136,8 @@ class LogService(Generic[M]):
         disks: The state of rollback detection, if it is used.
         origin: The cluster identity to record if this node becomes the first leader.
         thrifty: Delays the messages that no client waits for. By default, none is delayed.
+        clock: A monotonic clock that advances during a call, such as `time.monotonic`. It limits
+            how long one call applies commands or runs queries. By default, there is no limit.
     """
 
     _now = -NEVER
@@ -129,6 +150,9 @@ class LogService(Generic[M]):
 
     _leaderless_since = NEVER
     """When the last leader was lost, or the first request arrived."""
+
+    _election_paused_until = -NEVER
+    """A large promise may take longer than any timeout. While it moves, its election must last."""
 
     def __init__(
         self,
@@ -144,15 +168,21 @@ class LogService(Generic[M]):
         disks: PeerDisks | None = None,
         origin: Origin | None = None,
         thrifty: Thrifty | None = None,
+        clock: Clock = stopped_clock,
     ) -> None:
         self._machine = machine
         self._store = store
         self._value_bytes = value_bytes
         self._max_waiting = most_waiting
         self._out = Outbox()
-        self._requests = PendingRequests(replica, self._out)
-        self._proposing = Batcher[bytes](machine.node.log.slots.limits.batch)
-        """The commands that wait for an entry."""
+        self._requests = PendingRequests(replica, self._out, clock)
+        batch_size = machine.node.log.slots.limits.batch
+        self._admission = Admission(
+            self._requests, self._refusal, batch_size=batch_size, max_pending=most_waiting
+        )
+        self._proposing = self._admission.batcher
+        self._deferred: deque[Envelope[LogMessage[bytes]]] = deque(maxlen=MAX_DEFERRED)
+        self.round_trips = RoundTrips()
 
         self._reading = Batcher[Query](most_waiting)
         """The queries that wait for the leader to confirm a read, which takes a round of messages.
@@ -229,8 +259,14 @@ class LogService(Generic[M]):
         requests = self._leader_due  # batches that are held back need no tick
         if requests == NEVER:
             requests = min(self._proposing.due, self._reading.due)
-        others = self._leader_transfer.due, self._requests.poll_at, self._thrifty.due
-        return min(self.node.heartbeats.deadline, requests, *others)
+        others = self._leader_transfer.due, self._requests.due, self._thrifty.due
+        election = max(self.node.heartbeats.deadline, self._election_paused_until)
+        return min(election, requests, self._admission.expires_at, *others)
+
+    @property
+    def queue_delay(self) -> float:
+        """How long the oldest queued command or query has waited for its turn, in seconds."""
+        return max(self._admission.queue_delay(self._now), self._requests.queue_delay)
 
     @property
     def stopped(self) -> FaultError | None:
@@ -289,6 +325,7 @@ class LogService(Generic[M]):
         if self._machine.stopped is not None and (is_from_node or not self.is_outdated):
             return
         was_dirty, self._now, self._is_dirty = self._is_dirty, now, True
+        self._requests.now = now
         match input:
             case Envelope():
                 self._is_dirty = self._on_envelope(input) or was_dirty
@@ -298,10 +335,10 @@ class LogService(Generic[M]):
                 self._tick()
             case JobDone():
                 self._catch_up.job_done(input, self.node.log.chosen_below, now)
-            case PartReceived(sender, part) if part == KNOWS_ORIGINS:
-                self._first_entry.peers.add(sender)
             case PartReceived(sender, part):
-                self._catch_up.receive(sender, part, self.node.log.chosen_below, now)
+                self._on_part(sender, part)
+            case ProbeAcknowledged() | PromiseInTransit():
+                self._on_link_event(input)
             case PeerConnected() | PeerLost() | RefusedByNode():
                 self._on_peer_change(input)
             case Stop() | StepDown():
@@ -310,6 +347,19 @@ class LogService(Generic[M]):
             case _:
                 assert_never(input)
 
+    def _on_part(self, sender: str, part: Part) -> None:
+        if part == KNOWS_ORIGINS:
+            self._first_entry.peers.add(sender)
+        else:
+            self._catch_up.receive(sender, part, self.node.log.chosen_below, self._now)
+
+    def _on_link_event(self, event: LinkEvent) -> None:
+        heartbeats = self.node.heartbeats
+        if isinstance(event, ProbeAcknowledged):
+            self._measure(event.node_id, event.sent_at)
+        elif heartbeats.follows(self._now) == NO_PROPOSAL:
+            self._election_paused_until = self._now + heartbeats.timeout
+
     def _on_peer_change(self, input: PeerConnected | PeerLost | RefusedByNode) -> None:
         match input:
             case PeerConnected(node_id, version):
@@ -317,6 +367,7 @@ class LogService(Generic[M]):
             case PeerLost(node_id):
                 self._connected.pop(node_id, None)
                 self._thrifty.quorum = ()
+                self.round_trips.forget(node_id)
                 self._first_entry.peers.discard(node_id)
                 if node_id == self.node.heartbeats.follows(self._now).node_id:
                     self._leaderless_since = self._now
@@ -338,10 +389,30 @@ class LogService(Generic[M]):
         machine, message, now, node = self._machine, envelope.message, self._now, self._machine.node
         if isinstance(message, AcceptedIn) and message.slot < node.log.slots.chosen_below:
             return False  # the slot is already chosen
+        if isinstance(message, (AcceptIn, Decisions, ChosenBelow)) and self._must_defer(envelope):
+            self._deferred.append(envelope)
+            return False
+        if isinstance(message, HeartbeatAnswer):
+            self._measure(envelope.sender.node_id, message.round)
+        elif now < self._election_paused_until and _is_pre_vote(message):
+            return False
         self.stats.observe(message, node.heartbeats, now)
         machine.receive(envelope, now)
         self._thrifty.observe(envelope, node, machine.node, now)
         return not isinstance(message, (AcceptedIn, Confirmed)) or machine.outputs > 0
+
+    def _must_defer(self, envelope: Envelope[LogMessage[bytes]]) -> bool:
+        """Whether to hold back a peer's entries, until this node has applied the earlier ones.
+
+        Late votes slow the leader down. Otherwise a slow follower would queue entries without end.
+        """
+        return self._requests.is_behind and envelope.sender.node_id != self.node.node_id
+
+    def _measure(self, peer: str, sent_at: float) -> None:
+        """Adapt the election timeout to a peer's reply."""
+        change = self.round_trips.observe(self.node.heartbeats, peer, sent_at, self._now)
+        if change is not None and self._machine.stopped is None:
+            self._machine.receive(change, self._now)
 
     def ready(self) -> Ready[LogState[bytes], bytes]:
         """Return the pending effects. Perform them, and call again until none are left.
@@ -350,6 +421,8 @@ class LogService(Generic[M]):
         """
         if not self._is_dirty:
             return NOTHING
+        if self._deferred:
+            self._resume_deferred()
         self._flush_requests()
         ready: Ready[Any, Any] = self._machine.ready()
         events: Any = ready.events
@@ -370,19 +443,26 @@ class LogService(Generic[M]):
         self._requests.poll(self._window, self._now)
         out = self._out
         if self._requests.answered:
-            self._proposing.answered(self._requests.answered, self._now)
+            self._admission.applied(self._requests.answered, self._now)
             self._requests.answered = 0
         effects = Ready(
             ready.persist, self._thrifty.filter(ready.send, self._now), ready.send_after_persist,
             events, out.replies, out.parts, out.jobs, out.notes,
         )  # fmt: skip
         out.replies, out.parts, out.jobs, out.notes = [], [], [], []
-        self._is_dirty = bool(
-            out.orders or self._reading.waiting or self._proposing.waiting or self._members.waiting
-        )
+        has_calls = self._reading.waiting or self._admission.has_commands or self._members.waiting
+        self._is_dirty = bool(out.orders or has_calls or self._deferred)
         self._changed_while_saving = self._is_saving
         self._is_saving = self._is_saving or ready.persist is not None
         return effects
+
+    def _resume_deferred(self) -> None:
+        """Handle the deferred messages up to the next one that has effects."""
+        machine = self._machine
+        while self._deferred and not self._requests.is_behind and machine.stopped is None:
+            self._on_envelope(self._deferred.popleft())
+            if machine.outputs:
+                return
 
     def persisted(self, now: float) -> None:
         """Report that the pending save is on stable storage."""
@@ -398,10 +478,12 @@ class LogService(Generic[M]):
     def give_up(self) -> None:
         """Reply to all waiting clients before stopping. Their commands have an unknown outcome."""
         self._is_dirty = True
+        self._admission.open_queue()
         self._proposing.waiting.clear()
         self._requests.give_up_all(Unclear)
         self._members.give_up(Unclear, Unclear)
         queries = [*self._requests.withdraw_queries(), *self._requests.withdraw_watched()]
+        queries += self._requests.withdraw_runnable()
         for query in chain(self._reading.waiting, queries, *self._reads.values()):
             self._reply(query.client, self._not_leader(query.number))
         self._reading.waiting.clear()
@@ -413,8 +495,8 @@ class LogService(Generic[M]):
         match call:
             case Submit(number) | Ask(number, stale=False) if self.is_outdated:
                 self._reply(client, self._not_leader(number))
-            case Submit(number, request):
-                self._submit(client, number, request)
+            case Submit():
+                self._submit(client, call)
             case Ask(number, payload, stale):
                 self._ask(Query(client, number, payload), is_stale=stale)
             case AskLogStatus(number):
@@ -439,7 +521,9 @@ class LogService(Generic[M]):
         else:
             self._reply(client, Declined(number, f"{node_id} is not a member"))
 
-    def _submit(self, client: Client, number: int, request: bytes) -> None:
+    def _submit(self, client: Client, call: Submit) -> None:
+        number = call.number
+        request = call.request
         if self.is_stopping:
             self._reply(client, self._not_leader(number))
         elif len(request) > self._value_bytes + REQUEST_OVERHEAD:
@@ -454,14 +538,12 @@ class LogService(Generic[M]):
             )
             self._reply(client, Declined(number, reason))
         else:
-            self._propose(client, number, request)
+            self._propose(client, call)
 
-    def _propose(self, client: Client, number: int, request: bytes) -> None:
+    def _propose(self, client: Client, call: Submit) -> None:
         """Append a request to the log, and reply once it is applied."""
-        if self._requests.waiting >= self._max_waiting:
-            self._reply(client, Overloaded(number))
-        elif self._requests.wait_for(request, client, number):
-            self._proposing.waiting.append(request)
+        if not self._admission.offer(client, call, self._now):
+            self._reply(client, self._refusal(call.number))
 
     def _ask(self, query: Query, *, is_stale: bool) -> None:
         if is_stale and not self._snapshot.is_gathering:
@@ -486,10 +568,15 @@ class LogService(Generic[M]):
         if reason := why_not_activate(version, members, known):
             self._reply(client, Declined(number, reason))
         else:
-            self._propose(client, number, encode_request(ActivateVersion(version, number)))
+            request = encode_request(ActivateVersion(version, number))
+            self._propose(client, Submit(number, request))
 
     def _reply(self, client: Client, reply: LogReply) -> None:
         self._out.replies.append((client, reply))
+
+    def _refusal(self, number: int) -> LogReply:
+        """Return the reply to a command that this node will not propose."""
+        return Overloaded(number) if self.leads else self._not_leader(number)
 
     def _not_leader(self, number: int) -> LogReply:
         """Return a reply that redirects the client to the leader."""
@@ -500,7 +587,7 @@ class LogService(Generic[M]):
     def _flush_requests(self) -> None:
         """Pass the clients' requests on to the machine."""
         machine, now, replica = self._machine, self._now, self._requests.replica
-        has_requests = self._proposing.waiting or self._reading.waiting
+        has_requests = self._admission.has_commands or self._reading.waiting
         has_work = has_requests or replica.is_blank or self._members.waiting or self._out.orders
         if not has_work or machine.stopped is not None:
             return
@@ -508,8 +595,9 @@ class LogService(Generic[M]):
         is_held = replica.is_blank and self._first_entry.propose(replica, since, now)
         if has_requests and not self._awaits_leader() and not is_held:
             in_flight = log.leads and log.proposer.next_slot > log.chosen_below
-            commands = self._proposing.next_batch(now, in_flight=in_flight)
-            if commands:
+            if not log.leads:
+                self._admission.open_queue()
+            for commands in self._admission.batches(now, in_flight=in_flight):
                 self.stats.proposed(commands, now)
                 machine.receive(Append(tuple(commands)), now)
             queries = self._reading.next_batch(now, in_flight=bool(self._reads))
@@ -526,7 +614,7 @@ class LogService(Generic[M]):
         """Return whether to hold requests because a leader may be elected soon."""
         beats = self.node.heartbeats
         self._leaderless_since = min(self._leaderless_since, self._now)
-        due = self._leaderless_since + LEADER_WAIT_TIMEOUTS * self._window
+        due = self._leaderless_since + LEADER_WAIT_TIMEOUTS * beats.timeout
         is_known = beats.leads or beats.follows(self._now).node_id in self._connected
         waits = not is_known and not self.is_stopping and self._now < due
         self._leader_due = due if waits else NEVER
@@ -547,7 +635,8 @@ class LogService(Generic[M]):
                     self._reply(query.client, self._not_leader(query.number))
             case CommandsRefused(commands):
                 self.stats.gave_up()
-                self._requests.give_up(commands, Overloaded if self.leads else self._not_leader)
+                self._admission.interrupted()
+                self._requests.give_up(commands, self._refusal)
             case EntriesWanted(recipient, slot):
                 self._catch_up.read_for(recipient, slot, self._now)
             case _:
@@ -558,6 +647,7 @@ class LogService(Generic[M]):
         match event:
             case LeaderChanged(leader):
                 self._leaderless_since = self._now
+                self._election_paused_until = -NEVER
                 self.stats.leaders += leader != NO_PROPOSAL
                 # Perhaps only the old leader knew the read point.
                 self._reading.waiting += self._requests.withdraw_queries()
@@ -578,6 +668,8 @@ class LogService(Generic[M]):
         Clients whose commands were never proposed are redirected instead.
         """
         self._lost_leadership = False
+        self._admission.interrupted()
+        self._admission.open_queue()
         self._requests.give_up_all(Unclear, but=self._proposing.waiting)
         self._members.give_up(Unclear, self._not_leader)
         self._leader_transfer.end()
@@ -586,12 +678,19 @@ class LogService(Generic[M]):
         now = self._now
         if self._snapshot.is_gathering:
             self._snapshot.gather()
-        if self._machine.stopped is None and now >= self.node.deadline:
+        self._requests.tick()
+        self._admission.expire(now)
+        is_due = now >= max(self.node.deadline, self._election_paused_until)
+        if self._machine.stopped is None and is_due:
             self._machine.receive(Tick(), now)
             if self.leads:
                 self.stats.reports.record(self.node.log.chosen_below, now)
         if now >= self._leader_transfer.due:
             self._leader_transfer.ask_next(now, leads=self.leads)
+
+
+def _is_pre_vote(message: LogMessage[bytes]) -> bool:
+    return isinstance(message, Heartbeat) and message.leading == NO_PROPOSAL
 
 
 Service = LogService

@@ -1,6 +1,9 @@
 """Pending client requests: batching them, and replying once they are applied.
 
 A command is identified by its bytes, which include its session and sequence number.
+
+Entries and queries each have a `TimeBudget`. What exceeds it waits for the next tick, so that slow
+commands delay neither heartbeats nor each other's replies.
 """
 
 from collections import deque
@@ -9,9 +12,12 @@ from heapq import heappop, heappush
 from itertools import chain
 from typing import Any, Generic, TypeVar
 
+from paxos.engine.budget import Clock, TimeBudget, stopped_clock
+from paxos.engine.delay_window import REQUEST_COST
 from paxos.engine.events import Client, Note, Outbox
+from paxos.engine.fair_queue import MAX_QUEUE_DELAY, FairQueue
 from paxos.engine.long_poll import MARK, LongPolls, Query
-from paxos.engine.rpc import Answered, Declined, LogReply, numbers_from
+from paxos.engine.rpc import Answered, Declined, LogReply, Overloaded, numbers_from
 from paxos.heartbeat import NEVER
 from paxos.log.entries import Commands, Entry
 from paxos.state_machine.application import MachineError
@@ -89,25 +95,69 @@ class Batcher(Generic[T]):
 class PendingRequests:
     """Applies entries to the replica in order, and replies to the waiting clients."""
 
-    def __init__(self, replica: Replica[Any], out: Outbox) -> None:
+    def __init__(self, replica: Replica[Any], out: Outbox, clock: Clock = stopped_clock) -> None:
+        """`clock` measures how long commands and queries run."""
         self.replica = replica
         self.answered = 0
         """The number of clients whose commands were applied. The service resets it."""
 
+        self.now = 0.0
+        """The time of the latest input. The service sets it."""
+
+        self._entry_budget = TimeBudget(clock)
+        self._query_budget = TimeBudget(clock)
         self._polls = LongPolls(self._answer_to, out, lambda: self.replica.machine)
         self._out = out
         self._commands: dict[bytes, list[tuple[Client, int]]] = {}
         self._bytes = 0
         self._queries: list[tuple[int, int, Query]] = []
+        """A heap of the queries that wait for a slot to be applied."""
+
+        self._runnable = FairQueue[Query]()
+        """The queries that wait only for time to run."""
+
         self._tickets = numbers_from(0)
         self._is_held = False
-        self._held_back: deque[tuple[int, Entry[bytes]]] = deque()
-        """The entries that were chosen since `hold`, with their slots."""
+        self._unapplied: deque[tuple[int, Entry[bytes]]] = deque()
+        """The chosen entries, with their slots, that wait for `release` or for the next tick."""
+
+    @property
+    def count(self) -> int:
+        """The number of pending requests."""
+        return len(self._commands) + len(self._queries) + len(self._runnable)
 
     @property
     def waiting(self) -> int:
-        """The number of pending requests. Large commands count several times."""
-        return len(self._commands) + len(self._queries) + self._bytes // REQUEST_BYTES
+        """Like `count`, but large commands count several times."""
+        return self.count + self._bytes // REQUEST_BYTES
+
+    @property
+    def command_cost(self) -> int:
+        """The cost of all pending commands, as a `DelayWindow` counts it."""
+        return self._bytes + REQUEST_COST * len(self._commands)
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether chosen entries wait because applying the earlier ones takes time."""
+        return bool(self._unapplied) and not self._is_held
+
+    @property
+    def due(self) -> float:
+        """The time by which `tick` and `poll` must be called."""
+        if self._is_held:
+            return NEVER
+        if self._unapplied or self._runnable.cost:
+            return self.now
+        return self._polls.due
+
+    @property
+    def queue_delay(self) -> float:
+        """How long the oldest query has waited for time to run, in seconds."""
+        return max(0.0, self.now - self._runnable.oldest)
+
+    def is_pending(self, request: bytes) -> bool:
+        """Whether a client is waiting for this command."""
+        return request in self._commands
 
     def waiting_before(self, query: Query, batches: list[list[Query]]) -> int:
         """Return `waiting`, plus the queries of these batches, which have no read point yet.
@@ -118,7 +168,8 @@ class PendingRequests:
         if len(query.payload) < REQUEST_BYTES:
             return count
         queries = chain((it for _, _, it in self._queries), *batches)
-        return count + sum(len(it.payload) for it in queries) // REQUEST_BYTES
+        size = self._runnable.cost + sum(len(it.payload) for it in queries)
+        return count + size // REQUEST_BYTES
 
     def wait_for(self, request: bytes, client: Client, number: int) -> bool:
         """Reply to this client once the request is applied. Return False for a duplicate."""
@@ -142,14 +193,21 @@ class PendingRequests:
         self.give_up([request for request in self._commands if request not in kept], reply)
 
     def chosen(self, slot: int, entry: Entry[bytes]) -> None:
-        """Apply an entry, now or after `release`. Raises the errors of `Replica.apply`.
+        """Apply an entry, now or later. Raises the errors of `Replica.apply`.
 
         A slot is skipped if the replica's snapshot already contains it.
         """
-        if self._is_held:
-            self._held_back.append((slot, entry))
-        elif slot >= self.replica.applied_below:
-            self._apply(slot, entry)
+        self._unapplied.append((slot, entry))
+        self._apply_entries()
+
+    def tick(self) -> None:
+        """Continue with the entries and queries that had exceeded their budget."""
+        self._entry_budget.renew()
+        self._query_budget.renew()
+        if self._unapplied:
+            self._apply_entries()
+        if self._runnable.cost:
+            self._run_queries()
 
     def hold(self) -> None:
         """Leave the replica unchanged until `release`, while a snapshot is taken or installed."""
@@ -158,8 +216,7 @@ class PendingRequests:
     def release(self) -> None:
         """Apply the entries that were chosen since `hold`."""
         self._is_held = False
-        while self._held_back:
-            self.chosen(*self._held_back.popleft())
+        self._apply_entries()
         self._answer_queries()
 
     def answer_at(self, slot: int, query: Query) -> None:
@@ -178,22 +235,56 @@ class PendingRequests:
         waiting, self._queries = sorted(self._queries), []
         return [query for _, _, query in waiting]
 
-    def answer(self, query: Query) -> None:
-        """Answer a query from the current state, or start a long poll."""
-        if query.payload.startswith(MARK):
-            self._polls.begin(query)
-        else:
-            self._out.replies.append((query.client, self._answer_to(query)))
+    def withdraw_runnable(self) -> list[Query]:
+        """Remove and return the queries that wait for time to run."""
+        return self._runnable.expire(NEVER)
 
-    @property
-    def poll_at(self) -> float:
-        """The time by which `poll` must be called."""
-        return NEVER if self._is_held else self._polls.due
+    def answer(self, query: Query) -> None:
+        """Answer a query from the current or a later state, or start a long poll."""
+        if not self._runnable.cost and not self._query_budget.is_spent:
+            with self._query_budget:
+                self._run(query)
+        elif self._runnable.has_standing_queue(query.client, self.now):
+            self._out.replies.append((query.client, Overloaded(query.number)))
+        else:
+            self._runnable.add(query.client, query, len(query.payload) + REQUEST_COST, self.now)
 
     def poll(self, window: float, now: float) -> None:
         """Reply to the long polls that are due."""
         if not self._is_held:
             self._polls.poll(self.replica.applied_below, window, now)
+
+    def _run(self, query: Query) -> None:
+        if query.payload.startswith(MARK):
+            self._polls.begin(query)
+        else:
+            self._out.replies.append((query.client, self._answer_to(query)))
+
+    def _run_queries(self) -> None:
+        """Run the queries that have waited, and refuse those that have waited too long."""
+        if self._is_held:
+            return
+        with self._query_budget:
+            while self._runnable.cost and not self._query_budget.is_spent:
+                self._run(self._runnable.pop().item)
+        for query in self._runnable.expire(self.now - MAX_QUEUE_DELAY):
+            self._out.replies.append((query.client, Overloaded(query.number)))
+
+    def _apply_entries(self) -> None:
+        """Apply chosen entries until the budget is spent, which may be within an entry."""
+        budget = self._entry_budget
+        while self._unapplied and not self._is_held and not budget.is_spent:
+            slot, entry = self._unapplied[0]
+            if slot < self.replica.applied_below:
+                self._unapplied.popleft()
+                continue
+            with budget:
+                has_run = self.replica.apply_part(slot, entry, self._must_pause, self._finish_entry)
+            if has_run:
+                self._finish_entry()
+
+    def _must_pause(self) -> bool:
+        return self._entry_budget.is_spent
 
     def _answer_to(self, query: Query) -> LogReply:
         """Run a query against the current state.
@@ -220,7 +311,9 @@ class PendingRequests:
             else:
                 self._out.notes.append(Note(f"caught an exception in a command: {error}", error))
 
-    def _apply(self, slot: int, entry: Entry[bytes]) -> None:
+    def _finish_entry(self) -> None:
+        """Complete the first unapplied entry, and reply to its clients."""
+        slot, entry = self._unapplied.popleft()
         outcomes = self.replica.apply(slot, entry)
         if self.replica.mistakes:
             self._log_errors()
@@ -239,6 +332,8 @@ class PendingRequests:
         return clients
 
     def _answer_queries(self) -> None:
+        if self._is_held:
+            return
         while self._queries and self._queries[0][0] <= self.replica.applied_below:
             self.answer(heappop(self._queries)[2])
 

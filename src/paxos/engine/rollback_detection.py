@@ -32,8 +32,7 @@ NOTE_INTERVAL = 10.0
 """The minimum number of seconds between saves of the records. Each save costs one sync."""
 
 MAX_RUNS: Final = 64
-"""The maximum number of runs in a lineage. It keeps a report small, so that frames stay in order.
-"""
+"""The maximum number of runs in a lineage. It keeps a report small: heartbeats wait behind it."""
 
 ANONYMOUS: Final = 0
 """The number of a run that could not save its lineage. Peers do not record its batches."""

@@ -33,6 +33,16 @@ class Submit(Wire, tag="submit", frozen=True):
     request: Value
 
 
+class TimedSubmit(Submit, tag="timed submit", frozen=True):
+    """Request: like `Submit`, with what a busy leader needs to schedule it. See `admission`."""
+
+    time_left: Annotated[float, Meta(ge=0)]
+    """For how many more seconds the caller waits for the reply. It may be infinite."""
+
+    is_urgent: bool
+    """Whether it overtakes all queued commands, including the same client's."""
+
+
 class Ask(Wire, tag="ask", frozen=True):
     """Request: run a query. Unless `stale`, it sees all previously acknowledged commands."""
 
@@ -195,7 +205,14 @@ class Piece(Wire, tag="piece", frozen=True):
 
 
 LogCall: TypeAlias = (
-    Submit | Ask | AskForMembers | AskForTransfer | AskToActivate | AskLogStatus | AskForSnapshot
+    Submit
+    | TimedSubmit
+    | Ask
+    | AskForMembers
+    | AskForTransfer
+    | AskToActivate
+    | AskLogStatus
+    | AskForSnapshot
 )
 LogReply: TypeAlias = (
     Answered | Done | NotLeader | Overloaded | Unclear | Declined | LogStatus | SnapshotPart

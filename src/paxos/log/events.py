@@ -10,7 +10,7 @@ from typing import Any, Generic, TypeAlias, TypeVar
 from paxos.immutable import Immutable
 from paxos.log.entries import C, Configuration, Configurations, Entry
 from paxos.log.messages import LogMessage
-from paxos.machine import PersistBegan, PersistEnded, PersistFailed, Tick
+from paxos.machine import PersistBegan, PersistEnded, PersistFailed, SetLinkLag, Tick
 from paxos.messages import (
     Envelope,
     EnvelopeRefused,
@@ -69,6 +69,7 @@ LogInput: TypeAlias = (
     | Transfer
     | Installed
     | Tick
+    | SetLinkLag
     | PersistBegan
     | PersistEnded
     | PersistFailed

@@ -59,7 +59,15 @@ from paxos.log.messages import (
 )
 from paxos.log.reads import NO_LEASES, WINDOWS_TO_READ, Lease, Leases, Reader, Reads
 from paxos.log.slots import LogState, then
-from paxos.machine import Machine, PersistBegan, PersistEnded, PersistFailed, Tick, refuse_input
+from paxos.machine import (
+    Machine,
+    PersistBegan,
+    PersistEnded,
+    PersistFailed,
+    SetLinkLag,
+    Tick,
+    refuse_input,
+)
 from paxos.messages import (
     NO_PROPOSAL,
     Envelope,
@@ -158,6 +166,8 @@ class LogNode(Immutable, Generic[C]):
                 return self._transfer(node_id)
             case Installed(chosen_below, configurations):
                 return self._follow_up(self.log.install(chosen_below, configurations), now)
+            case SetLinkLag(seconds):
+                return LogStep(replace(self, heartbeats=replace(self.heartbeats, link_lag=seconds)))
             case _:
                 refuse_input(input)
 
@@ -247,7 +257,7 @@ class LogNode(Immutable, Generic[C]):
             progress = EVERY_LATER_SLOT if has_reached else earlier[learner]
             log = replace(log, proposer=log.proposer.having_heard(log.slots, learner, progress))
         if has_reached or not is_in_time:
-            heard[learner.node_id] = now + 2 * self.heartbeats.timing.window, log.chosen_below
+            heard[learner.node_id] = now + 2 * self.heartbeats.timeout, log.chosen_below
         targets = [(each.node_id, heard[each.node_id]) for each, _ in log.proposer.learners]
         return replace(step, node=replace(step.node, log=log, targets=tuple(targets)))
 
@@ -301,7 +311,7 @@ class LogNode(Immutable, Generic[C]):
         beats = self.heartbeats
         followed_until = dict(beats.answers).get(member, NEVER)  # one window after it last followed
         is_refused = beats.leads and nack.id == beats.ballot
-        return is_refused and followed_until + beats.timing.window <= now < beats.persist_due
+        return is_refused and followed_until + beats.timeout <= now < beats.persist_due
 
     def _lead_above(self, promised: ProposalID, now: float) -> LogStep[Self, C]:
         """As the leader, start a ballot above this promise, like a leadership transfer to itself.
@@ -334,7 +344,7 @@ class LogNode(Immutable, Generic[C]):
         if now < beats.deadline:
             return LogStep(self)
         # A non-voting node does not ask to lead. It requests missed entries from all members.
-        rested = beats.hold_back(now + beats.timing.window, followed=NOBODY)
+        rested = beats.hold_back(now + beats.timeout, followed=NOBODY)
         step = replace(self, log=replace(self.log, learning=None))._apply(Reaction(rested))
         learning = step.node.log.ask_to_learn(*step.node.log.voters)
         return then(step, LogStep(replace(step.node, log=learning.node), learning.messages))
@@ -440,7 +450,7 @@ class LogNode(Immutable, Generic[C]):
         if leader == NO_PROPOSAL or len(self.asking) >= MAX_READS:
             reason = "no leader is known" if leader == NO_PROPOSAL else "too many reads are waiting"
             return LogStep(self, (), (ReadFailed(number, reason),))
-        until = now + WINDOWS_TO_READ * self.heartbeats.timing.window
+        until = now + WINDOWS_TO_READ * self.heartbeats.timeout
         state = replace(self, asking=(*self.asking, (number, until)))
         return LogStep(state, self.log.to(leader.node_id, AskToRead((number,))))
 
@@ -561,7 +571,7 @@ def _leads_and_promises_alike(before: Log[C], after: Log[C]) -> bool:
 
 def _with_quorums(heartbeats: Heartbeats, quorums: Quorums, now: float) -> Heartbeats:
     """Replace the members. Each new one gets one election timeout to follow this leader."""
-    answers = dict.fromkeys(quorums.members, now + heartbeats.timing.window)
+    answers = dict.fromkeys(quorums.members, now + heartbeats.timeout)
     answers |= {member: until for member, until in heartbeats.answers if member in answers}
     return replace(heartbeats, quorums=quorums).count(answers if heartbeats.leads else {})
 

@@ -15,7 +15,7 @@ from paxos._compat import compatible
 from paxos.errors import FaultError, MisuseError, PaxosError
 from paxos.objects.combined import MARK, Nothing
 from paxos.objects.contexts import timed
-from paxos.objects.lease_client import Ephemeral
+from paxos.objects.lease_client import Ephemeral, priority_of
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.locks import LEASE_DURATION, Locks
 from paxos.objects.machine import Objects
@@ -159,11 +159,12 @@ class Calling:
         sent = _guarded(call, holding)
         self.check_size(sent if sized_as is None else _guarded(sized_as, holding))
         submit, payload = self.client.submit, MARK + sent.payload
+        priority = priority_of(call)
         try:
-            result = sent.decode(await submit(payload, await self._call_timeout()))
+            result = sent.decode(await submit(payload, await self._call_timeout(), priority))
         except UnknownCommandError:
             await self._activate_objects(max(getattr(Objects, call.name).newest, 2))
-            result = sent.decode(await submit(payload, self.timeout))
+            result = sent.decode(await submit(payload, self.timeout, priority))
         return cast("R", result) if holding is None else call.decode(result)
 
     async def overwrite(

@@ -19,6 +19,7 @@ from functools import partial
 from itertools import chain, islice
 from typing import Any, Final, TypeAlias
 
+from paxos.engine.operations import Priority
 from paxos.heartbeat import NEVER
 from paxos.objects.machine import Objects
 from paxos.objects.records import PLAIN, Retry, Terms
@@ -43,6 +44,20 @@ LONGEST_SILENCE: Final = 10.0 / RENEWALS
 
 Process: TypeAlias = tuple[str, int] | None
 """The host name and process ID to record in the log, or None."""
+
+
+PRIORITIES: Final = {
+    Objects.renew.name: Priority.RENEWAL,
+    Objects.release.name: Priority.RELEASE,
+    Objects.refund.name: Priority.RELEASE,
+    Objects.finish.name: Priority.RELEASE,
+    Objects.end_lease.name: Priority.RELEASE,
+}
+
+
+def priority_of(call: Call[Any]) -> Priority:
+    """Return the priority of a command of `Objects`, so that overload costs no client its locks."""
+    return PRIORITIES.get(call.name, Priority.NORMAL)
 
 
 def claim_of(lock: str, note: str, terms: Terms, lease: int, number: int) -> Call[int | None]:
@@ -161,6 +176,9 @@ class Holder:
         self._next_claim = 1
         self._releases: list[tuple[int, int, bool]] = []
         """The lease and the number of each claim to release, and whether to refund it."""
+
+        self._releasing: set[int] = set()
+        """The claims of the current lease whose release is in flight."""
 
         self._polled_under = 0
         """The lease of the long poll that is in flight, or 0. One poll covers all claims."""
@@ -300,6 +318,9 @@ class Holder:
     def _renew(self, now: float) -> Order:
         lease, self._is_renewing = self.lease, True
         known = {number: request.token for number, request in self._requests.items()}
+        # A renewal drops the claims that it does not name, and it may overtake this client's
+        # writes. So it must leave a claim to its release, which waits for those writes.
+        known |= dict.fromkeys(sorted(self._releasing), 0)
 
         def answered(tokens: list[int | None] | None, _: float) -> None:
             if lease != self.lease:
@@ -329,6 +350,7 @@ class Holder:
     def _end_lease(self) -> None:
         """Mark all locks as lost. Waiters go to the back of the queue under a new lease."""
         self.lease, self._is_renewing, self._next_call = 0, False, -NEVER
+        self._releasing.clear()
         for number, request in list(self._requests.items()):
             request.in_line = False
             if request.token:
@@ -405,7 +427,10 @@ class Holder:
         return request
 
     def _release(self, lease: int, number: int, refunds: bool) -> Order:
-        def answered(_was_there: bool, _now: float) -> None: ...
+        self._releasing.add(number)
+
+        def answered(_was_there: bool, _now: float) -> None:
+            self._releasing.discard(number)
 
         def failed(_now: float) -> None:
             self._releases.append((lease, number, refunds))

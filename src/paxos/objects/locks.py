@@ -19,7 +19,15 @@ from paxos.errors import FaultError, MisuseError, PaxosError
 from paxos.heartbeat import NEVER
 from paxos.objects._machine.store import LARGEST
 from paxos.objects.contexts import ReusableContext, timed
-from paxos.objects.lease_client import RETRY_DELAY, Ephemeral, Holder, LockRequest, Order, claim_of
+from paxos.objects.lease_client import (
+    RETRY_DELAY,
+    Ephemeral,
+    Holder,
+    LockRequest,
+    Order,
+    claim_of,
+    priority_of,
+)
 from paxos.objects.lock_handle import HeldLock, LockLostError, UnavailableError
 from paxos.objects.machine import Objects
 from paxos.objects.records import PLAIN, READ, WRITE, Claim, Retry, Terms
@@ -390,7 +398,8 @@ class Locks:
         if (end := self._holder.end()) is not None:
             with suppress(PaxosError):  # the lease will expire instead
                 client = self._cluster.client
-                await client.call(self._cluster.marked(end), timeout=RELEASE_TIMEOUT)
+                payload = self._cluster.marked(end).payload
+                await client.submit(payload, RELEASE_TIMEOUT, priority_of(end))
 
     def _step(self) -> list[asyncio.Task[None]]:
         """Send the holder's calls, wake the waiters, and cancel the blocks that lost a lock."""

@@ -32,7 +32,7 @@ from paxos._compat import compatible
 from paxos.codec.decision import MAX_NUMBER, UNREADABLE, MalformedError
 from paxos.codec.log import MAX_ENTRY_BYTES
 from paxos.engine import rpc
-from paxos.engine.client import Caller, PendingOperation, Problem
+from paxos.engine.client import Caller, PendingOperation, Priority, Problem
 from paxos.engine.identity import NodeInfo, identify
 from paxos.engine.long_poll import CHANGED, UNCHANGED, when_changed
 from paxos.errors import FaultError, MisuseError
@@ -129,6 +129,8 @@ class NodeConnection(asyncio.Protocol):
                 if isinstance(reply, protocol.Refused):
                     raise MalformedError(reply.reason)
                 self._client.heard(self, reply)
+            if self._frames.is_incomplete:
+                self._client.receiving(self)
         except MalformedError as fault:
             self._client.lost(self, str(fault))
             self.abort()
@@ -258,14 +260,16 @@ class LogClient:
         self._cluster.require_value(command)
         return await self.submit(command, timeout)
 
-    async def submit(self, command: bytes, timeout: float) -> bytes:
+    async def submit(
+        self, command: bytes, timeout: float, priority: Priority = Priority.NORMAL
+    ) -> bytes:
         """Like `command`, but leave the size check to the node, which allows a few more bytes.
 
         :meta private:
         """
         if not self._is_upgraded:
             timeout = await self._check_release(command, timeout)
-        operation = PendingOperation(rpc.Submit(0, b""), command)
+        operation = PendingOperation(rpc.Submit(0, b""), command, priority=priority)
         return _outcome(await self._execute(operation, timeout)).value()
 
     async def query(
@@ -458,7 +462,9 @@ class LogClient:
         self.check_loop()
         loop = asyncio.get_running_loop()
         # A timer is much cheaper than `asyncio.timeout`. The operation records what is known.
-        timer = loop.call_later(NEVER if timeout is None else timeout, self._wake, operation)
+        operation.timeout = NEVER if timeout is None else timeout
+        operation.deadline = loop.time() + operation.timeout
+        timer = loop.call_later(operation.timeout, self._wake, operation)
         answer = self._answers[operation] = loop.create_future()
         caller.begin(operation)
         self._perform_soon(is_alone=len(self._answers) == 1)
@@ -492,9 +498,18 @@ class LogClient:
             self._pin(connection, self._caller, _info_in(reply))
         self._perform_soon(is_alone=reply.number > 0 and len(self._answers) == 1)
 
+    def receiving(self, connection: NodeConnection) -> None:
+        """Handle the arrival of a part of a large reply.
+
+        :meta private:
+        """
+        if connection is self._connection and self._caller is not None:
+            self._caller.receiving(asyncio.get_running_loop().time())
+
     def _pin(self, connection: NodeConnection, caller: Caller, info: NodeInfo) -> None:
         """Pin the first cluster ID, and fail permanently if a node reports another one."""
         connection.may_identify = self._is_upgraded = bool(info.library_version)
+        caller.sends_timed_submits = info.knows_timed_submit
         self.cluster_id = self.cluster_id or info.cluster_id
         if info.cluster_id not in {"", self.cluster_id}:
             caller.abandon(

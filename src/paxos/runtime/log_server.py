@@ -30,6 +30,7 @@ from paxos.codec.log import decode_envelope, encode_unchecked
 from paxos.engine import rpc
 from paxos.engine.events import (
     Called,
+    LinkEvent,
     PartReceived,
     PeerConnected,
     PeerLost,
@@ -47,6 +48,7 @@ from paxos.engine.identity import (
     new_origin,
     why_not_grow,
 )
+from paxos.engine.link import SendQueue
 from paxos.engine.log_service import REFUSAL_LASTS, LogService
 from paxos.engine.rollback_detection import is_report
 from paxos.engine.rpc import LogStatus
@@ -57,7 +59,6 @@ from paxos.log.events import LogEvent, MembersChanged, Removed
 from paxos.log.log_node import LogMachine, LogNode
 from paxos.log.slots import LogState
 from paxos.messages import Identity
-from paxos.runtime import protocol
 from paxos.runtime._bootstrap.first_start import bootstrap_log, machine_of_peers, pending_bootstrap
 from paxos.runtime._data_dir.recover import Recovered, recover
 from paxos.runtime._driver.disk_thread import DiskThread
@@ -71,6 +72,7 @@ from paxos.runtime._net.outbound import JITTER
 from paxos.runtime.cluster_file import LARGEST_COMMAND_BYTES, Address, Cluster, read_cluster_file
 from paxos.runtime.log_client import DEFAULT_TIMEOUT, LogClient
 from paxos.runtime.tls import TLS, first_expiry
+from paxos.runtime.work_budget import WorkBudget, running_clock
 from paxos.state_machine.application import StateMachine
 from paxos.state_machine.replica import Make, Replica, WithObjects, adapted
 from paxos.state_machine.sessions import (
@@ -176,6 +178,9 @@ class LogServer:
     ) -> None:
         """Use `serve_log` instead of calling this directly."""
         self.cluster = cluster
+        self.work_budget = WorkBudget()
+        """Keeps the application's tasks from delaying this node's heartbeats."""
+
         self._store, replica = found.archive.store, found.replica
         owner, now = self._store.owner, asyncio.get_running_loop().time()
         self.identity = Identity(owner.cluster, owner.node_id, owner.incarnation)
@@ -193,6 +198,7 @@ class LogServer:
             disks=found.peer_disks,
             origin=new_origin(owner.incarnation, clock()),
             thrifty=Thrifty(node.log),
+            clock=running_clock(),
         )
         self._disputes = Disputes(owner.node_id)
         self._older = set[str]()
@@ -220,7 +226,9 @@ class LogServer:
             save=self._save,
             work=found.archive.perform,
             handshake_to=self._handshake_to,
-            frame=lambda envelope: protocol.frame(wire.ENVELOPE + encode_unchecked(envelope)),
+            encode=lambda envelope: wire.ENVELOPE + encode_unchecked(envelope),
+            new_send_queue=partial(SendQueue, self.cluster.timing),
+            on_link_event=self._on_link_event,
             disk_report=self._disk_report,
             decode_handshake=wire.decode_handshake,
             hint='this node runs in log mode: does your cluster.toml say mode = "log"?',
@@ -300,6 +308,16 @@ class LogServer:
     def stats(self) -> Stats:
         """This node's counters and latency histograms since it started."""
         return self._service.stats
+
+    @property
+    def queue_delay(self) -> float:
+        """How long the oldest queued command or query has waited for its turn, in seconds."""
+        return self._service.queue_delay
+
+    @property
+    def round_trips(self) -> dict[str, float]:
+        """The latest round-trip time to each connected member, in seconds."""
+        return self._service.round_trips.latest
 
     def watch(self, told: Callable[[LogEvent[bytes]], object]) -> Callable[[], None]:
         """Subscribe to this node's events. If the node has failed, this raises its error.
@@ -394,8 +412,9 @@ class LogServer:
             )
         ) + wire.encode_part(KNOWS_ORIGINS)  # fmt: skip
 
-    def _disk_report(self, node_id: str) -> bytes:
-        return b"".join(map(wire.encode_part, self._peer_disks.report(node_id, self._store.synced)))
+    def _disk_report(self, node_id: str) -> list[bytes]:
+        report = self._peer_disks.report(node_id, self._store.synced)
+        return [wire.part_body(piece) for piece in report]
 
     def _admit(self, peer: PeerHandshake) -> None:
         assert isinstance(peer, wire.LogPeerHandshake)  # noqa: S101 - from `decode_handshake`
@@ -492,7 +511,7 @@ class LogServer:
 
     def _identify(self, client: Connection, call: rpc.Ask) -> None:
         """Describe this node. Raises `MalformedError` if the client expects another cluster."""
-        info = NodeInfo(self.cluster_id, __version__, self._store.machine)
+        info = NodeInfo(self.cluster_id, __version__, self._store.machine, knows_timed_submit=True)
         _answer_locally(client, call, info)
         if call.query.removeprefix(IDENTIFY) not in {b"", info.cluster_id.encode()}:
             own = info.cluster_id or "not known yet"
@@ -530,7 +549,16 @@ class LogServer:
         """Answer `NODE_METRICS`."""
         tls = self.world.tls
         ends = {} if tls is None else {"certificate_end": float(first_expiry(tls))}
-        return self.stats.figures() | ends
+        load = {
+            "queue_delay": self.queue_delay,
+            "refusals": self.world.replies[rpc.Overloaded],
+            "election_timeout": self.node.heartbeats.timeout,
+        }
+        round_trips = {f"round_trip:{peer}": seconds for peer, seconds in self.round_trips.items()}
+        return self.stats.figures() | ends | load | round_trips
+
+    def _on_link_event(self, event: LinkEvent) -> None:
+        self.world.feed_soon(event)
 
     def _lost(self, connection: Connection) -> None:
         if connection.peer is not None:

@@ -172,6 +172,11 @@ class Frames:
         self._pieces: list[bytes] = []
         self._missing = 0
 
+    @property
+    def is_incomplete(self) -> bool:
+        """Whether the body of a frame has arrived only in part."""
+        return self._missing > 0
+
     def only(self, data: bytes) -> bytes | None:
         """Return the body if the data is exactly one frame. This is the usual case, and fast."""
         if self._missing or self._rest or len(data) < FRAME.size:

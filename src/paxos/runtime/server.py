@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Generator, Iterable
 from contextlib import asynccontextmanager, contextmanager
+from functools import partial
 from pathlib import Path
 
 from msgspec.structs import astuple, replace
@@ -22,6 +23,7 @@ from paxos.codec.decision import MalformedError, decode_envelope, encode_envelop
 from paxos.codec.recovery import NodeMachine, recover_machine
 from paxos.engine.decision_service import ClientLost, Decide, DecisionService, Status, Watch
 from paxos.engine.events import Called
+from paxos.engine.link import SendQueue
 from paxos.errors import FaultError
 from paxos.heartbeat import HeartbeatNode
 from paxos.machine import Propose
@@ -122,8 +124,9 @@ class NodeServer:
         hooks = ServerHooks(
             save=save,
             handshake_to=lambda _: handshake,
-            frame=lambda envelope: protocol.frame(encode_envelope(envelope)),
-            disk_report=lambda _: b"",
+            encode=encode_envelope,
+            new_send_queue=partial(SendQueue, cluster.timing, probes=False),
+            disk_report=lambda _: (),
             decode_handshake=protocol.decode_handshake,
             hint='this node makes one decision: does its cluster.toml say mode = "log"?',
             admit=self._admit,

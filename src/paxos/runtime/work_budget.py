@@ -8,12 +8,20 @@ import asyncio
 import math
 import time
 from collections import OrderedDict
+from collections.abc import Callable
 from itertools import islice
 
 from paxos.errors import MisuseError
 
 MAX_WOKEN = 64
 """How many waiters are woken at once. Those that find no time left keep their place in line."""
+
+
+def running_clock() -> Callable[[], float]:
+    """Return a clock for the running event loop that advances while a callback runs."""
+    loop = asyncio.get_running_loop()
+    # uvloop's clock stands still during an iteration. asyncio's may be a virtual one.
+    return loop.time if isinstance(loop, asyncio.BaseEventLoop) else time.monotonic
 
 
 class WorkBudget:
@@ -31,9 +39,7 @@ class WorkBudget:
             raise MisuseError(f"a work budget must be a positive number of seconds, not {seconds}")
         self._seconds = seconds
         self._loop = asyncio.get_running_loop()
-        # uvloop's clock stands still during an iteration. asyncio's may be a virtual one.
-        is_asyncio = isinstance(self._loop, asyncio.BaseEventLoop)
-        self._clock = self._loop.time if is_asyncio else time.monotonic
+        self._clock = running_clock()
         self._deadline: float | None = None
         """When the current time slice ends, or None if the budget is idle."""
 

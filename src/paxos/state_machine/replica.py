@@ -192,6 +192,12 @@ class Replica(Generic[M]):
         self._unkept: dict[int, bytes] = {}
         """Results of the current entry that are too large to cache, by command index."""
 
+        self._outcomes: list[Outcome] = []
+        """The outcomes of those commands of the current entry that have run."""
+
+        self._finish_entry: Callable[[], object] | None = None
+        """Completes the entry that `apply_part` has started, if there is one."""
+
         self._reported: set[tuple[str, ...]] = set()
         self._sessions = Sessions(limits)
         self._failure: FaultError | None = None
@@ -227,17 +233,12 @@ class Replica(Generic[M]):
         outcomes: list[Outcome] = []
         record: tuple[object, ...] = (self.digest, slot)
         if isinstance(entry, Commands):
-            clock, self.is_blank = self._clock, False
-            started = 0.0 if clock is None else clock()
-            for place, command in enumerate(entry.commands):
-                outcomes.append(self._apply_command(SessionID(slot, place), command))
-                if clock is not None:
-                    ended = clock()
-                    if ended >= started + SLOW:
-                        call = getattr(decode_request(command), "command", command)
-                        where = f"slot {slot}, command {place}"
-                        self._report_slow(where, "command", call, ended - started)
-                    started = ended
+            outcomes = self._outcomes
+            if len(outcomes) < len(entry.commands):
+                self._run_commands(slot, entry.commands)
+            self._outcomes = []
+            self._finish_entry = None
+            self.is_blank = False
             record = (*record, entry.commands, outcomes)
         elif isinstance(entry, Change):
             self._change(slot, entry)
@@ -251,6 +252,52 @@ class Replica(Generic[M]):
             outcome = outcomes[place]
             outcomes[place] = Outcome(outcome.session, outcome.sequence, Verdict.ANSWERED, answer)
         return outcomes
+
+    def apply_part(
+        self,
+        slot: int,
+        entry: Entry[bytes],
+        must_pause: Callable[[], bool],
+        finish: Callable[[], object],
+    ) -> bool:
+        """Run the next commands of an entry, so that a slow one does not block the caller.
+
+        Return whether all have run. Either way, `apply` completes the entry. Until then, queries
+        see the commands that have run. Whatever needs a whole number of entries, such as a
+        snapshot, first calls `finish`, which must call `apply`.
+
+        :meta private:
+        """
+        self._check_ready_to_apply(slot)
+        if not isinstance(entry, Commands):
+            return True
+        self._finish_entry = finish
+        self._run_commands(slot, entry.commands, must_pause)
+        return len(self._outcomes) == len(entry.commands)
+
+    def _run_commands(
+        self, slot: int, commands: tuple[bytes, ...], must_pause: Callable[[], bool] | None = None
+    ) -> None:
+        """Run those commands of the current entry that have no outcome yet."""
+        outcomes = self._outcomes
+        clock = self._clock
+        started = 0.0 if clock is None else clock()
+        for place in range(len(outcomes), len(commands)):
+            command = commands[place]
+            outcomes.append(self._apply_command(SessionID(slot, place), command))
+            if clock is not None:
+                ended = clock()
+                if ended >= started + SLOW:
+                    call = getattr(decode_request(command), "command", command)
+                    where = f"slot {slot}, command {place}"
+                    self._report_slow(where, "command", call, ended - started)
+                started = ended
+            if must_pause is not None and must_pause():
+                return
+
+    def _reach_end_of_entry(self) -> None:
+        if self._finish_entry is not None:
+            self._finish_entry()
 
     def query(self, query: bytes) -> Outcome:
         """Run a query on the current state.
@@ -288,6 +335,7 @@ class Replica(Generic[M]):
         """
         self._check_alive()
         self._check_no_snapshot()
+        self._reach_end_of_entry()
         before = self._savepoint
         ended = partial(self._on_snapshot_end, before, len(before.steps) if before else 0)
         metadata, keeps = self._start_description(), before is not None
@@ -301,6 +349,7 @@ class Replica(Generic[M]):
         """
         self._check_alive()
         self._check_no_snapshot()
+        self._reach_end_of_entry()
         return digest_of(self._stream()).value()
 
     def _state_digests(self) -> dict[int, bytes]:
@@ -310,7 +359,8 @@ class Replica(Generic[M]):
         digests differ. Negating the slot keeps the two kinds from being compared.
         """
         found = [] if self._newest is None else [self._newest]
-        if self._snapshot is None and all(size <= MAX_COMPARED for _, size, _ in found):
+        is_at_rest = self._snapshot is None and self._finish_entry is None
+        if is_at_rest and all(size <= MAX_COMPARED for _, size, _ in found):
             digest = digest_of(self._stream())
             found.append((self.applied_below, digest.size, digest.value()))
         return {slot if size <= NESTED_ITEMS_PER_PART else -slot: it for slot, size, it in found}
@@ -354,6 +404,7 @@ class Replica(Generic[M]):
         """Install the result of `restored`. Raises `SnapshotError` if it is outdated by now."""
         self._check_alive()
         self._check_no_snapshot()
+        self._reach_end_of_entry()
         description = restored.description
         self._check_fits(description)
         self._sessions, self.machine = restored.sessions, restored.machine

@@ -450,13 +450,34 @@ class SessionClient:
     @property
     def is_full(self) -> bool:
         """Whether the next request must wait until the oldest pending one completes."""
-        is_heavy = self._bytes >= WINDOW_BYTES
-        return is_heavy or self.next_sequence >= self.acknowledged_below + self.window
+        return self.is_heavy or not self.has_room()
+
+    @property
+    def is_heavy(self) -> bool:
+        """Whether the pending requests have reached their size limit.
+
+        :meta private:
+        """
+        return self._bytes >= WINDOW_BYTES
+
+    def has_room(self, reserved: int = 0) -> bool:
+        """Whether the window has a free sequence number, besides the `reserved` ones.
+
+        :meta private:
+        """
+        return self.next_sequence + reserved < self.acknowledged_below + self.window
 
     def request(self, command: bytes) -> tuple[int, bytes]:
         """Return the next request's number and bytes. Raises `MisuseError` if `is_full`."""
         if self.is_full:
             raise MisuseError(f"the session is full: wait for request {self.acknowledged_below}")
+        return self.add(command)
+
+    def add(self, command: bytes) -> tuple[int, bytes]:
+        """Like `request`, but without the size limit. The window must have room.
+
+        :meta private:
+        """
         sequence = self.next_sequence
         self._commands[sequence] = command
         try:

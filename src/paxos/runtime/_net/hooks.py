@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterable, Mapping
+from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Generic, TypeAlias, TypeVar
 
+from paxos.engine.events import LinkEvent
+from paxos.engine.link import SendQueue
 from paxos.messages import Envelope
 from paxos.runtime import protocol
 from paxos.runtime._net import log_protocol as wire
@@ -39,11 +41,14 @@ class ServerHooks(Generic[D, E]):
     handshake_to: Callable[[str], bytes]
     """Encodes the handshake frame for a peer."""
 
-    frame: Callable[[AnyEnvelope], bytes]
-    """Encodes an envelope."""
+    encode: Callable[[AnyEnvelope], bytes]
+    """Encodes an envelope as the body of a frame."""
 
-    disk_report: Callable[[str], bytes]
-    """Encodes the rollback detection report for a peer. Returns no bytes if detection is off."""
+    new_send_queue: Callable[[float], SendQueue]
+    """Returns the queue for a connection to a peer that starts at this time."""
+
+    disk_report: Callable[[str], Sequence[bytes]]
+    """Encodes the messages of the rollback detection report for a peer, if detection is on."""
 
     decode_handshake: Callable[[bytes], Handshake]
     hint: str
@@ -84,6 +89,9 @@ class ServerHooks(Generic[D, E]):
 
     step_down: Callable[[], object] = lambda: None
     """Transfers leadership, because new clients cannot connect to this node."""
+
+    on_link_event: Callable[[LinkEvent], object] = lambda _event: None
+    """Called with what a connection has found out about a peer."""
 
     refused: Callable[[str, str], object] = lambda _node_id, _reason: None
     """Called with a peer's ID and reason when that peer rejects this node."""

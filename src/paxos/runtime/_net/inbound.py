@@ -9,13 +9,15 @@ from __future__ import annotations
 import asyncio
 import logging
 import socket
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from typing import Any, cast
 from weakref import WeakSet
 
 from paxos.codec.decision import MalformedError
 from paxos.engine import decision_service, rpc
+from paxos.engine.events import PromiseInTransit
+from paxos.engine.link import Reassembler
 from paxos.errors import FaultError, MisuseError
 from paxos.runtime import protocol
 from paxos.runtime._net import listen
@@ -224,6 +226,7 @@ class Connection(asyncio.Protocol):
         self._connections = connections
         connections.handshaking.add(self)
         self._frames = wire.Frames(wire.HANDSHAKE_BYTES)
+        self._reassembler = Reassembler(connections.hooks.peer_bytes)
         self._loop = asyncio.get_running_loop()
         self.transport: asyncio.Transport | None = None
         self._handshake_timer: asyncio.TimerHandle | None = None
@@ -273,7 +276,7 @@ class Connection(asyncio.Protocol):
         """
         try:
             if self.peer is not None:
-                self._connections.hooks.on_frames(self.peer, self._frames.cut(data))
+                self._on_peer_frames(self.peer, self._frames.cut(data))
                 return
             only = self._frames.only(data)
             self.has_sent_one = only is not None
@@ -383,7 +386,19 @@ class Connection(asyncio.Protocol):
     def _on_early_frame(self, body: bytes) -> None:
         """Handle peer frames that arrive in the same read as the handshake."""
         if self.peer is not None:
-            self._connections.hooks.on_frames(self.peer, [body])
+            self._on_peer_frames(self.peer, [body])
+
+    def _on_peer_frames(self, peer: PeerHandshake, bodies: Iterable[bytes]) -> None:
+        """Pass on a peer's complete messages, and acknowledge its probes."""
+        hooks = self._connections.hooks
+        hooks.on_frames(peer, self._reassembler.messages(bodies))
+        if self._reassembler.is_receiving_promise:
+            hooks.on_link_event(PromiseInTransit())
+        acknowledgments = self._reassembler.take_acknowledgments()
+        if acknowledgments and self.transport is not None and not self.transport.is_closing():
+            if self._is_buffer_full:
+                raise MalformedError(f"{peer.node_id} does not read the replies to its probes")
+            self.transport.write(b"".join([protocol.frame(body) for body in acknowledgments]))
 
     def _on_call(self, body: bytes) -> None:
         self._waiting += 1

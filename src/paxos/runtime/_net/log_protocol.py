@@ -1,8 +1,9 @@
 """The wire protocol of a replicated log. It uses the framing of `paxos.runtime.protocol`.
 
-After `LogPeerHandshake`, every frame is an envelope or a snapshot message, distinguished by its
-first byte. After `LogClientHandshake`, a client sends any number of requests. Each reply carries
-the number of its request, and replies may arrive in any order.
+After `LogPeerHandshake`, every frame is an envelope, a snapshot message, a fragment or a probe,
+distinguished by its first byte: see `paxos.engine.link`. After `LogClientHandshake`, a client sends
+any number of requests. Each reply carries the number of its request, and replies may arrive in any
+order.
 """
 
 from __future__ import annotations
@@ -16,13 +17,13 @@ from msgspec.structs import astuple
 
 from paxos.codec.decision import Name, Number, Wire
 from paxos.codec.log import MAX_MEMBERS, MAX_MESSAGE_BYTES
-from paxos.engine import rpc
+from paxos.engine import link, rpc
 from paxos.runtime import protocol
 from paxos.runtime.protocol import Refused, decoder, frame
 from paxos.state_machine.sessions import REQUEST_OVERHEAD, SessionLimits
 
-ENVELOPE: Final = b"\0"
-PIECE: Final = b"\1"
+ENVELOPE: Final = link.ENVELOPE
+PIECE: Final = link.PART
 """The first byte of a peer frame, which marks it as an envelope or a snapshot message."""
 
 CALL_OVERHEAD: Final = REQUEST_OVERHEAD + 64
@@ -104,9 +105,14 @@ encode = protocol.encode
 """Aliases that keep the import paths of version 0.1.0 working."""
 
 
+def part_body(part: rpc.Part) -> bytes:
+    """Encode a snapshot message as the body of a peer frame."""
+    return PIECE + _encode(part)
+
+
 def encode_part(part: rpc.Part) -> bytes:
     """Encode a snapshot message as a peer frame."""
-    return frame(PIECE + _encode(part))
+    return frame(part_body(part))
 
 
 # Each decodes the body of a frame, and raises only `MalformedError`.

@@ -1,4 +1,4 @@
-"""Outgoing links to peers: their addresses, connections and send queues.
+"""Outgoing links to peers: their addresses and connections.
 
 Each node opens one connection to every peer, and reconnects when it breaks.
 
@@ -19,10 +19,11 @@ from random import SystemRandom
 from typing import Any, Final
 
 from paxos.codec.decision import ENVELOPE_OVERHEAD, MalformedError
-from paxos.engine import rpc
-from paxos.engine.events import CatchUpMessage
+from paxos.engine.events import CatchUpMessage, LinkEvent, ProbeAcknowledged, PromiseInTransit
+from paxos.engine.link import ACKNOWLEDGMENT, MAX_WRITE_BYTES, SendQueue
 from paxos.errors import FaultError, MisuseError
-from paxos.log.messages import ChosenBelow, Decisions
+from paxos.heartbeat import NEVER
+from paxos.log.messages import Decisions
 from paxos.messages import Envelope, Identity
 from paxos.runtime import protocol
 from paxos.runtime._net import log_protocol as wire
@@ -39,24 +40,6 @@ MAX_ADDRESSES = 3
 
 DISK_DELAY = 0.1
 """Seconds to wait before reporting a sync to peers, so that one report covers many syncs."""
-
-SMALL_BYTES = 4 << 10
-"""Frames up to this size (heartbeats, votes, reads) overtake larger ones."""
-
-PIECE_BYTES = 256 << 10
-"""The byte budget for large frames in one write, which takes 13 ms to send at 20 MB/s."""
-
-MAX_QUEUED_FRAMES = 1024
-"""The limit on queued small frames per peer, enough for a minute of heartbeats."""
-
-MAX_QUEUED_BYTES = 8 << 20
-"""The limit on queued large frames per peer, in bytes: twice what a leader has in flight.
-
-Older frames are cheaper to resend than to keep.
-"""
-
-MAX_BULK_FRAMES = 2
-"""The limit on bulk frames that wait for an idle link. Dropped ones are requested again."""
 
 FIRST_RETRY = 0.02
 LAST_RETRY = 1.0
@@ -175,35 +158,28 @@ class Peers:
             self._unlink(node_id)
 
     def send(self, envelopes: Sequence[AnyEnvelope]) -> None:
-        """Send envelopes, in one write to each peer. Those for nodes without a link are dropped.
-
-        A `ChosenBelow` never overtakes the entries that it covers, or the member would request them
-        and receive them twice.
-        """
-        frames: dict[str, list[bytes]] = {}
-        in_turn: dict[str, bytes] = {}
+        """Send envelopes, in one write to each peer. Those for unconnected nodes are dropped."""
+        now = asyncio.get_running_loop().time()
+        used: dict[Link, None] = {}
         for envelope in envelopes:
-            recipient = envelope.recipient
-            if recipient in self._links:
-                sent = frames.setdefault(recipient, [])
-                if type(envelope.message) is ChosenBelow:
-                    in_turn[recipient] = self._hooks.frame(envelope)
-                else:
-                    sent.append(self._hooks.frame(envelope))
-        for recipient, sent in frames.items():
-            self._links[recipient].send(*sent, in_turn=in_turn.get(recipient, b""))
+            link = self._links.get(envelope.recipient)
+            if link is not None and link.queue is not None:
+                link.queue.put(envelope.message, partial(self._hooks.encode, envelope), now)
+                used[link] = None
+        for link in used:
+            link.flush()
 
     def send_catch_up(self, recipient: str, message: CatchUpMessage) -> None:
-        """Send a catch-up message to a lagging peer. Large messages wait for an idle link."""
+        """Send a catch-up message to a lagging peer."""
         link = self._links.get(recipient)
-        if link is None:
+        if link is None or link.queue is None:
             return
         if isinstance(message, Decisions):
-            link.send_bulk(self._hooks.frame(Envelope(self._own, recipient, message)))
-        elif isinstance(message, rpc.Want):
-            link.send(wire.encode_part(message))
+            encode = partial(self._hooks.encode, Envelope(self._own, recipient, message))
         else:
-            link.send_bulk(wire.encode_part(message))
+            encode = partial(wire.part_body, message)
+        link.queue.put_catch_up(message, encode, asyncio.get_running_loop().time())
+        link.flush()
 
     def report_disk_soon(self) -> None:
         """Schedule a rollback detection report to all peers.
@@ -222,7 +198,7 @@ class Peers:
         self._report_timer = None
         for node_id, link in self._links.items():
             if report := self._hooks.disk_report(node_id):
-                link.send(report)
+                link.send_control(*report)
 
     def stop(self) -> None:
         """Close all links."""
@@ -256,8 +232,10 @@ class Peers:
         addresses = self._addresses[node_id]
         if node_id not in self._links:
             handshake = self._hooks.handshake_to(node_id)
-            link = Link(node_id, addresses[0], handshake, self._jitter, self._tls)
-            link.first_frame = partial(self._hooks.disk_report, node_id)
+            new_queue = self._hooks.new_send_queue
+            link = Link(node_id, addresses[0], handshake, self._jitter, new_queue, self._tls)
+            link.report = self._hooks.on_link_event
+            link.first_messages = partial(self._hooks.disk_report, node_id)
             link.refused = partial(self._hooks.refused, node_id)
             self._links[node_id] = link
             self._running[node_id] = self._tasks.create_task(link.run())
@@ -270,68 +248,12 @@ class Peers:
             del self._links[node_id]
 
 
-class FrameQueue:
-    """The send queue of a link: urgent frames go first, then large ones, then bulk.
-
-    Paxos tolerates reordered and lost messages. So frames may overtake each other, and a full queue
-    drops its oldest frames of the same priority.
-    """
-
-    def __init__(
-        self, max_frames: int = MAX_QUEUED_FRAMES, max_bytes: int = MAX_QUEUED_BYTES
-    ) -> None:
-        """Start empty, with limits on the number of small frames and the bytes of larger ones."""
-        self._urgent: deque[bytes] = deque(maxlen=max_frames)
-        self._large: deque[bytes] = deque()
-        self._large_bytes = 0
-        self._max_bytes = max_bytes
-        self._bulk: deque[bytes] = deque()
-
-    @property
-    def is_empty(self) -> bool:
-        """Whether no frames are queued."""
-        return not (self._urgent or self._large or self._bulk)
-
-    def put(self, frame: bytes) -> None:
-        """Add a frame. A small one overtakes all larger ones."""
-        if len(frame) <= SMALL_BYTES:
-            self._urgent.append(frame)
-        else:
-            self.put_in_turn(frame)
-
-    def put_in_turn(self, frame: bytes) -> None:
-        """Queue a frame behind the large ones, unless it is already queued."""
-        if frame in self._large:
-            return  # a retransmission of a frame that has not been sent yet
-        self._large.append(frame)
-        self._large_bytes += len(frame)
-        while self._large_bytes > self._max_bytes:
-            self._large_bytes -= len(self._large.popleft())
-
-    def put_bulk(self, frame: bytes) -> bool:
-        """Queue a frame until the link is idle. Return False if the queue is full."""
-        if len(self._bulk) >= MAX_BULK_FRAMES:
-            return False
-        self._bulk.append(frame)
-        return True
-
-    def take(self) -> bytes:
-        """Dequeue the next write: all urgent frames and some large ones, or one bulk frame."""
-        taken = [*self._urgent]
-        self._urgent.clear()
-        budget = PIECE_BYTES
-        while self._large and (budget == PIECE_BYTES or len(self._large[0]) <= budget):
-            frame = self._large.popleft()
-            self._large_bytes -= len(frame)
-            budget -= len(frame)
-            taken.append(frame)
-        if not taken and self._bulk:
-            return self._bulk.popleft()
-        return b"".join(taken)
-
-
 class Link:
-    """The link to one peer."""
+    """The link to one peer. Each of its connections has a `SendQueue`, which decides what is sent.
+
+    Nothing is queued for an unreachable peer. It would be outdated on arrival, and the protocol
+    resends whatever still matters.
+    """
 
     def __init__(
         self,
@@ -339,24 +261,36 @@ class Link:
         address: Address,
         handshake: bytes,
         jitter: Callable[[], float],
+        new_queue: Callable[[float], SendQueue],
         tls: ssl.SSLContext | None = None,
     ) -> None:
         """Create a link, which `run` connects.
 
-        `jitter` returns a number from 0 to 1, to spread out retries.
+        `jitter` returns a number from 0 to 1, to spread out retries. `new_queue` is called with the
+        time at which a connection starts.
         """
-        self._outbox: FrameQueue | None = None
+        self.queue: SendQueue | None = None
+        """The queue of the current connection. Call `flush` after adding to it."""
+
+        self._new_queue = new_queue
+        self._loop = asyncio.get_running_loop()
         self._transport: asyncio.WriteTransport | None = None
+        self._timer: asyncio.TimerHandle | None = None
         self._awake = asyncio.Event()
-        self._filled = asyncio.Event()
+        self._blocked = asyncio.Event()
+        """Set when the queue must wait for the transport's buffer to drain."""
+
         self._peer = peer
         self._addresses = deque([address])
         self._handshake = handshake
-        self.first_frame: Callable[[], bytes] = bytes
-        """Returns the frame that follows the handshake on each connection."""
+        self.first_messages: Callable[[], Sequence[bytes]] = tuple
+        """Returns the messages that follow the handshake on each connection."""
 
         self.refused: Callable[[str], object] = str
         """Called with the reason when the peer refuses the connection."""
+
+        self.report: Callable[[LinkEvent], object] = str
+        """Called with what the link has found out about the peer."""
 
         self._jitter = jitter
         self._tls = tls
@@ -367,39 +301,39 @@ class Link:
         """Return the peer's address, and why there is no connection."""
         return f"{self._peer} at {self.address}: {self._problem}"
 
-    def send(self, *frames: bytes, in_turn: bytes = b"") -> None:
-        """Send frames if connected. The `in_turn` frame does not overtake larger ones.
+    def send_control(self, *bodies: bytes) -> None:
+        """Send messages that overtake all entries, if connected."""
+        if self.queue is not None:
+            for body in bodies:
+                self.queue.put_control(body)
+            self.flush()
 
-        Nothing is queued for an unreachable peer. It would be outdated on arrival, and the protocol
-        resends whatever still matters.
-        """
-        outbox, transport = self._outbox, self._transport
-        if outbox is None or transport is None or transport.is_closing():
+    def flush(self) -> None:
+        """Write what the queue releases, as long as the transport does not have to buffer it."""
+        queue = self.queue
+        transport = self._transport
+        if queue is None or transport is None:
             return
-        is_idle = not transport.get_write_buffer_size()
-        if is_idle and len(frames) == 1 and not in_turn and outbox.is_empty:
-            transport.write(frames[0])
-            return
-        for frame in frames:
-            outbox.put(frame)
-        if in_turn:
-            outbox.put_in_turn(in_turn)
-        if is_idle:
-            transport.write(outbox.take())  # nothing is ahead of it
-        if not outbox.is_empty:
-            self._filled.set()
+        while not transport.is_closing():
+            if transport.get_write_buffer_size():
+                self._blocked.set()
+                return
+            bodies = queue.take(self._loop.time())
+            if bodies:
+                transport.write(b"".join([protocol.frame(body) for body in bodies]))
+            if not bodies or queue.is_empty:
+                break
+        if self._timer is None and not transport.is_closing() and queue.deadline < NEVER:
+            self._timer = self._loop.call_at(queue.deadline, self._on_timer)
 
-    def send_bulk(self, frame: bytes) -> bool:
-        """Send a frame when the link is idle. Return False if it was dropped."""
-        if self._outbox is None or not self._outbox.put_bulk(frame):
-            return False
-        self._filled.set()
-        return True
+    def _on_timer(self) -> None:
+        self._timer = None
+        self.flush()
 
     @property
     def is_connected(self) -> bool:
         """Whether the link is currently connected."""
-        return self._outbox is not None
+        return self.queue is not None
 
     @property
     def address(self) -> Address:
@@ -414,7 +348,9 @@ class Link:
         )
 
     def wake(self) -> None:
-        """Skip the retry delay, because the peer is known to be up."""
+        """Skip all retry delays, because the peer has just become able to reply."""
+        if self.queue is not None:
+            self.queue.allow_repeats()
         self._awake.set()
 
     async def run(self) -> None:
@@ -445,37 +381,45 @@ class Link:
                 await self._awake.wait()
 
     async def _use(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Send until the connection breaks. The peer never writes, except to refuse us."""
+        """Send until the connection breaks. The peer only acknowledges probes, or refuses us."""
         # TCP backs off for minutes, which is too slow once the network recovers. Frames should also
         # queue here, where they are prioritized, rather than in megabytes of kernel buffer.
         set_tcp_options(
             writer.get_extra_info("socket"),
             TCP_USER_TIMEOUT=int(CONNECT_TIMEOUT * 1000),
-            TCP_NOTSENT_LOWAT=PIECE_BYTES,
+            TCP_NOTSENT_LOWAT=MAX_WRITE_BYTES,
         )
         writer.transport.set_write_buffer_limits(high=0)
-        writer.write(self._handshake + self.first_frame())
-        outbox = self._outbox = FrameQueue()
+        first_frames = [protocol.frame(body) for body in self.first_messages()]
+        writer.write(b"".join([self._handshake, *first_frames]))
+        queue = self.queue = self._new_queue(self._loop.time())
         self._transport = writer.transport
-        reading = asyncio.create_task(self._listen(reader))
+        reading = asyncio.create_task(self._listen(reader, queue))
         try:
             while not reading.done():
-                await self._filled.wait()
+                self._blocked.clear()
+                self.flush()
+                await self._blocked.wait()
                 await writer.drain()
-                writer.write(outbox.take())
-                if outbox.is_empty:
-                    self._filled.clear()
         except OSError as error:
             log.debug("the link to %s broke: %s", self._peer, error)
         finally:
-            self._outbox = self._transport = None
+            self.queue = self._transport = None
+            if self._timer is not None:
+                self._timer.cancel()
+                self._timer = None
             reading.cancel()
             await close(writer)
 
-    async def _listen(self, reader: asyncio.StreamReader) -> None:
-        """Wait until the peer closes or refuses the connection."""
+    async def _listen(self, reader: asyncio.StreamReader, queue: SendQueue) -> None:
+        """Handle acknowledgments, until the peer closes or refuses the connection."""
         try:
-            body = await protocol.read_frame(reader, ENVELOPE_OVERHEAD)
+            while (body := await protocol.read_frame(reader, ENVELOPE_OVERHEAD)) == ACKNOWLEDGMENT:
+                sent_at = queue.acknowledged(self._loop.time())
+                if queue.is_sending_promise:
+                    self.report(PromiseInTransit())
+                self.flush()
+                self.report(ProbeAcknowledged(self._peer, sent_at))
             match protocol.decode_reply(body):
                 case protocol.Refused(reason):
                     self._problem = f"the peer rejected this node: {reason}"
@@ -487,7 +431,7 @@ class Link:
                     self._warn(str(self))
         except FaultError as fault:
             log.debug("the link to %s ended: %s", self._peer, fault)
-        asyncio.get_running_loop().call_soon(self._filled.set)  # so that `_use` notices
+        self._loop.call_soon(self._blocked.set)  # so that `_use` notices
 
 
 async def report_lost(node_id: str, links: Mapping[str, Link]) -> None:

@@ -1,0 +1,183 @@
+"""Admission by delay: the leader proposes what it can commit soon, and refuses the excess.
+
+A proposed command cannot be withdrawn, and everything behind it waits. So a `DelayWindow` limits
+the commands that are proposed but not applied, whether a link, a disk or the CPU is the bottleneck.
+The others wait in a `FairQueue`, from which they can still be refused with "not applied":
+
+- on arrival, if their client already has a standing queue;
+- when they have waited for `MAX_QUEUE_DELAY`, or for one commit if that takes longer;
+- at their turn, if their caller would time out before the reply.
+
+Urgent commands, such as lease renewals, skip the queue.
+"""
+
+from collections import deque
+from collections.abc import Callable, Iterator
+from typing import Final, NamedTuple
+
+from paxos.engine.delay_window import REQUEST_COST, DelayWindow
+from paxos.engine.events import Client
+from paxos.engine.fair_queue import MAX_QUEUE_DELAY, FairQueue
+from paxos.engine.requests import REQUEST_BYTES, Batcher, PendingRequests
+from paxos.engine.rpc import LogReply, Submit, TimedSubmit
+from paxos.heartbeat import NEVER
+
+TARGET_DELAY: Final = 0.25
+"""The queueing delay, in seconds, that proposed commands may cause. Urgent ones wait this long."""
+
+MIN_WINDOW: Final = 1 << 10
+INITIAL_WINDOW: Final = 64 << 10
+"""The bytes of commands in flight. One command is always allowed, whatever its size."""
+
+MAX_SLOW_QUEUE_DELAY: Final = 3.0
+"""Seconds after which a queued command is refused, however long commits take."""
+
+LATENCY_MARGIN: Final = 1.25
+"""A queued command is proposed only if its caller will wait this many times the recent latency."""
+
+
+class QueuedCommand(NamedTuple):
+    """A command that waits for room in the window."""
+
+    request: bytes
+    deadline: float
+    """When its caller stops waiting, by this node's clock."""
+
+
+class Batch(NamedTuple):
+    """Commands that were proposed together, and are not applied yet."""
+
+    last_request: bytes
+    proposed_at: float
+    load: int
+    """The cost of all commands in flight, including these."""
+
+
+class Admission:
+    """Decides when each command is proposed, and which ones are refused."""
+
+    def __init__(
+        self,
+        requests: PendingRequests,
+        refusal: Callable[[int], LogReply],
+        *,
+        batch_size: int,
+        max_pending: int,
+    ) -> None:
+        """`refusal` returns the reply to a refused call, given its number."""
+        self.batcher = Batcher[bytes](batch_size)
+        """The admitted commands that wait for an entry."""
+
+        self._requests = requests
+        self._refusal = refusal
+        self._max_pending = max_pending
+        self._queue = FairQueue[QueuedCommand]()
+        self._window = DelayWindow(target=TARGET_DELAY, minimum=MIN_WINDOW, initial=INITIAL_WINDOW)
+        self._batches: deque[Batch] = deque()
+        self._last_dequeued = b""
+
+    @property
+    def has_commands(self) -> bool:
+        """Whether any command has not been proposed yet."""
+        return bool(self.batcher.waiting or self._queue.cost)
+
+    @property
+    def expires_at(self) -> float:
+        """When `expire` must be called."""
+        if not self._queue.cost:
+            return NEVER
+        return self._queue.oldest + self._max_queue_delay
+
+    @property
+    def _max_queue_delay(self) -> float:
+        """If a single command takes longer than the limit, the next one must outwait it."""
+        return max(MAX_QUEUE_DELAY, min(self._window.latency, MAX_SLOW_QUEUE_DELAY))
+
+    def queue_delay(self, now: float) -> float:
+        """Return how long the oldest queued command has waited, in seconds."""
+        return max(0.0, now - self._queue.oldest)
+
+    def offer(self, client: Client, call: Submit, now: float) -> bool:
+        """Admit or queue a command. Return False if it must be refused."""
+        request = call.request
+        is_urgent = isinstance(call, TimedSubmit) and call.is_urgent
+        if self._is_full(request, is_urgent=is_urgent):
+            return False
+        has_room = not self._queue.cost and self._load < self._window.size(now)
+        if is_urgent or has_room:
+            if self._requests.wait_for(request, client, call.number):
+                self.batcher.waiting.append(request)
+            return True
+        if self._queue.has_standing_queue(client, now):
+            return False
+        if self._requests.wait_for(request, client, call.number):
+            deadline = now + call.time_left if isinstance(call, TimedSubmit) else NEVER
+            cost = len(request) + REQUEST_COST
+            self._queue.add(client, QueuedCommand(request, deadline), cost, now)
+        return True
+
+    def batches(self, now: float, *, in_flight: bool) -> Iterator[list[bytes]]:
+        """Yield the batches to propose now. `in_flight` says whether an entry is still open."""
+        if batch := self.batcher.next_batch(now, in_flight=in_flight):
+            yield self._track(batch, now)
+        # A client's admitted commands are older than its queued ones, so they go first.
+        while self._queue.cost and not self.batcher.waiting and (batch := self._dequeue(now)):
+            yield self._track(batch, now)
+
+    def applied(self, clients: int, now: float) -> None:
+        """Record that this many clients were answered, and measure the finished batches."""
+        self.batcher.answered(clients, now)
+        while self._batches and not self._requests.is_pending(self._batches[0].last_request):
+            batch = self._batches.popleft()
+            self._window.observe(batch.load, now - batch.proposed_at, now)
+
+    def interrupted(self) -> None:
+        """Forget the batches in flight, because they may never be applied."""
+        self._batches.clear()
+
+    def expire(self, now: float) -> None:
+        """Refuse the commands that have waited too long."""
+        if now >= self.expires_at:
+            arrived_by = max(self._queue.oldest, now - self._max_queue_delay)
+            expired = [command.request for command in self._queue.expire(arrived_by)]
+            self._requests.give_up(expired, self._refusal)
+
+    def open_queue(self) -> None:
+        """Admit all queued commands. A node that does not lead then redirects their clients."""
+        self.batcher.waiting += [command.request for command in self._queue.expire(NEVER)]
+
+    @property
+    def _load(self) -> int:
+        """The cost of the commands that are admitted, but not applied yet."""
+        return self._requests.command_cost - self._queue.cost
+
+    def _is_full(self, request: bytes, *, is_urgent: bool) -> bool:
+        """Whether memory forbids another command. Large ones cannot crowd out small ones."""
+        if is_urgent:
+            return self._requests.waiting >= 3 * self._max_pending
+        if len(request) < REQUEST_BYTES:
+            return self._requests.count >= self._max_pending
+        return self._requests.waiting >= self._max_pending
+
+    def _dequeue(self, now: float) -> list[bytes]:
+        """Take the next batch from the queue, if the window has room."""
+        size = self._window.size(now)
+        room = min(size - self._load, size / 2)  # two batches in flight keep all stages busy
+        if room <= 0 and self._requests.is_pending(self._last_dequeued):
+            return []  # without the second condition, urgent commands could starve all others
+        answered_at = now + LATENCY_MARGIN * self._window.latency
+        batch: list[bytes] = []
+        while self._queue.cost and (not batch or self._queue.peek().cost <= room):
+            waiting = self._queue.pop()
+            request, deadline = waiting.item
+            if deadline < answered_at:
+                self._requests.give_up([request], self._refusal)
+            else:
+                batch.append(request)
+                room -= waiting.cost
+                self._last_dequeued = request
+        return batch
+
+    def _track(self, batch: list[bytes], now: float) -> list[bytes]:
+        self._batches.append(Batch(batch[-1], now, self._load))
+        return batch

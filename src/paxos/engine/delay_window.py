@@ -1,0 +1,80 @@
+"""Flow control by delay: how much work may be in flight, so that no long queue builds up.
+
+Whatever is in flight waits in some buffer: of a link, a disk, or the next node. Nothing can
+overtake it there, or withdraw it. So each sender keeps just enough in flight to keep the
+bottleneck busy, and holds the rest in a queue of its own, where urgent work goes first and late
+work is dropped. Links, the leader and clients all size their share with a `DelayWindow`.
+
+The rule resembles those of TCP Vegas and LEDBAT. If a load of F took r seconds, the bottleneck
+handles at least F / r per second. The window is what it handles within the allowed latency.
+"""
+
+from typing import Final
+
+from paxos.heartbeat import NEVER
+
+REVIEW_INTERVAL: Final = 2.0
+"""Seconds after which a window that is not used shrinks, because its measurements are outdated."""
+
+LATENCY_DECAY: Final = 0.8
+"""The factor by which `DelayWindow.latency` may fall with each measurement."""
+
+REQUEST_COST: Final = 128
+"""The fixed cost of a request, in bytes. It makes a window limit the number of small requests."""
+
+
+class DelayWindow:
+    """Adapts a limit on the load in flight, in bytes, to the measured latency."""
+
+    def __init__(self, *, target: float, minimum: int, initial: int) -> None:
+        """Aim at a queueing delay of `target` seconds. The size starts at `initial`."""
+        self.latency = 0.0
+        """The highest recent latency, in seconds."""
+
+        self._size: float = initial
+        self._target = target
+        self._minimum = minimum
+        self._initial = initial
+        self._base = NEVER
+        """The latency without queueing, in seconds."""
+
+        self._peak_load = 0
+        """The highest load since the last review."""
+
+        self._measured_at = -NEVER
+        self._review_at = -NEVER
+
+    def size(self, now: float) -> float:
+        """Return the load at which the sender must wait."""
+        if now >= self._review_at:
+            self._review(now)
+        return self._size
+
+    def observe(self, load: int, latency: float, now: float) -> None:
+        """Record that work took `latency` seconds, with `load` in flight once it was sent."""
+        self._measured_at = now
+        self._peak_load = max(self._peak_load, load)
+        self.latency = max(latency, LATENCY_DECAY * self.latency)
+        # The smallest load builds no queue. So it also reveals that the path has become longer.
+        if load <= self._minimum or latency < self._base:
+            self._base = latency
+        # The second base keeps a long path busy although work is acknowledged in large pieces.
+        allowed = 2 * self._base + self._target
+        if latency > allowed:
+            fitting = load * allowed / latency
+            self._size = max(self._minimum, min(self._size, fitting))
+        elif 2 * latency > allowed:
+            self._size = max(self._size, load * allowed / latency)
+        else:
+            self._size = max(self._size, 2 * load)  # a short burst may overstate the rate
+
+    def halve(self, load: int) -> None:
+        """Record that work was refused, with `load` in flight once it was sent."""
+        self._size = max(self._minimum, min(self._size, load / 2))
+
+    def _review(self, now: float) -> None:
+        is_recent = now < self._measured_at + REVIEW_INTERVAL
+        proven = 2 * self._peak_load if is_recent else 0
+        self._size = min(self._size, max(proven, self._initial))
+        self._peak_load = 0
+        self._review_at = now + REVIEW_INTERVAL

@@ -1,0 +1,391 @@
+"""What a node sends on its connection to a peer, and when. No I/O.
+
+A connection is a FIFO pipe. Once an entry is in it, a heartbeat must wait until that entry has been
+transmitted, which on a slow link takes longer than the election timeout. So entries wait here
+instead. They are cut into fragments, and a `DelayWindow` limits how many bytes are in the pipe. All
+other messages overtake them.
+
+To measure the pipe, the sender adds *probes*, and the receiver acknowledges each one on the same
+connection. The first probe is a message that earlier releases ignore. A peer that does not
+acknowledge it gets whole messages, without a limit.
+
+Paxos tolerates lost and reordered messages, so a full queue drops its oldest ones.
+"""
+
+from collections import OrderedDict, deque
+from collections.abc import Callable, Hashable, Iterable, Iterator
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from msgspec.msgpack import encode
+
+from paxos.codec.decision import MalformedError
+from paxos.engine.delay_window import DelayWindow
+from paxos.engine.rpc import Offer, Piece
+from paxos.heartbeat import NEVER, Timing
+from paxos.log.messages import AcceptIn, ChosenBelow, Decisions, PromiseFrom
+from paxos.messages import Accept, Accepted, Chosen, Promise, Request
+
+ENVELOPE: Final = b"\0"
+PART: Final = b"\1"
+FRAGMENT: Final = b"\2"
+LAST_FRAGMENT: Final = b"\3"
+PROBE: Final = b"\4"
+PROMISE_FRAGMENT: Final = b"\5"
+"""The first byte of each frame between the nodes of a log. Earlier releases know the first two."""
+
+FIRST_PROBE: Final = PART + encode(Offer(0, 1, b""))
+"""An offer of an empty snapshot, which earlier releases ignore."""
+
+ACKNOWLEDGMENT: Final = b"\4"
+"""The reply to a probe."""
+
+MIN_WINDOW: Final = 4 << 10
+INITIAL_WINDOW: Final = 8 << 10
+"""The bytes of entries that a link may have in flight. At 1 Mbit/s, 8 KiB take 66 ms."""
+
+TARGET_DELAY_WINDOWS: Final = 1 / 6
+"""How long a heartbeat may wait behind entries, in election timeouts."""
+
+MIN_RATE: Final = 125_000
+"""The bytes per second that a link is assumed to carry before it has been measured."""
+
+PROBES_PER_WINDOW: Final = 2
+"""A probe follows each such share of the window, so that the pipe is refilled before it is empty.
+"""
+
+PROBE_INTERVAL: Final = 1.0
+"""Seconds between the probes of an idle link."""
+
+FIRST_PROBE_TIMEOUT: Final = 1.0
+"""Seconds for which a large entry waits to learn whether the peer accepts fragments."""
+
+MAX_WRITE_BYTES: Final = 256 << 10
+"""The bytes of entries in one write. A single entry for an earlier release may be larger."""
+
+MAX_CONTROL_MESSAGES: Final = 1024
+"""The limit on queued messages without entries, enough for a minute of heartbeats."""
+
+MAX_QUEUED_BYTES: Final = 8 << 20
+"""The limit on queued entries, in bytes: twice what a leader may have in flight."""
+
+MAX_CATCH_UP_MESSAGES: Final = 2
+"""The limit on catch-up messages that wait for an idle link. Dropped ones are requested again."""
+
+MAX_REMEMBERED: Final = 1024
+"""How many sent messages are remembered, to recognize their retransmissions."""
+
+MAX_REPEAT_DOUBLINGS: Final = 3
+"""The delay between retransmissions grows from one election timeout to eight."""
+
+
+Key: TypeAlias = tuple[Hashable, ...]
+"""The class of a message, followed by what distinguishes it from others of that class."""
+
+
+def entry_key(message: Any) -> Key | None:
+    """Identify a message that carries entries or values. Return None for any other message.
+
+    A retransmission has the same key. A page of decisions may have grown, but it starts alike.
+    """
+    kind: type = message.__class__
+    if kind is AcceptIn:
+        return kind, message.slot, message.proposal.id
+    if kind is Decisions:
+        return kind, message.slot
+    if kind is PromiseFrom:
+        return kind, message.slot, message.id
+    if kind is Piece:
+        return kind, message.chosen_below, message.offset
+    if kind in (Accept, Accepted, Chosen, Promise, Request):
+        return kind, hash(message)
+    return None
+
+
+class Queued(NamedTuple):
+    """An encoded message that waits for its turn."""
+
+    body: bytes
+    key: Key | None
+
+    @property
+    def is_promise(self) -> bool:
+        """Whether an election is waiting for this message."""
+        return self.key is not None and self.key[0] is PromiseFrom
+
+
+class Sent(NamedTuple):
+    """When a message may be sent again, and how often it has been sent."""
+
+    again_at: float
+    times: int
+
+
+class Probe(NamedTuple):
+    """A probe that has not been acknowledged yet."""
+
+    sent_at: float
+    load: int
+    """The bytes of entries that were in flight, up to this probe."""
+
+    covers: int
+    """The bytes of entries between the previous probe and this one."""
+
+
+class SendQueue:
+    """The sending side of one connection: control messages first, then entries, then catch-up.
+
+    It deals in the bodies of frames. Call `take` whenever the connection can accept more data and
+    something has changed, and at `deadline`.
+    """
+
+    def __init__(self, timing: Timing, now: float, *, probes: bool = True) -> None:
+        """Start a connection at `now`. `probes` is false for a protocol that has none."""
+        self.round_trip = 0.0
+        """The round-trip time of the latest probe, in seconds."""
+
+        self._timing = timing
+        self._control: deque[bytes] = deque(maxlen=MAX_CONTROL_MESSAGES)
+        self._entries: deque[Queued] = deque()
+        self._entry_bytes = 0
+        self._catch_up: deque[Queued] = deque()
+        self._current: Queued | None = None
+        """The message that is being sent in fragments."""
+
+        self._offset = 0
+        self._queued_keys: set[Key] = set()
+        self._sent: OrderedDict[Key, Sent] = OrderedDict()
+
+        self._window: DelayWindow | None = None
+        """None until the peer has acknowledged a probe."""
+
+        self._in_flight = 0
+        self._since_probe = 0
+        self._probes: deque[Probe] = deque()
+        self._probe_at = NEVER
+        self._undecided_until = -NEVER
+        """Until then, the peer may still turn out to accept fragments."""
+
+        if probes:
+            self._control.append(FIRST_PROBE)
+            self._probes.append(Probe(now, load=0, covers=0))
+            self._undecided_until = now + FIRST_PROBE_TIMEOUT
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether no message is queued."""
+        return not (self._control or self._entries or self._catch_up or self._current)
+
+    @property
+    def is_sending_promise(self) -> bool:
+        """Whether a promise is being sent in fragments."""
+        return self._current is not None and self._current.is_promise
+
+    @property
+    def deadline(self) -> float:
+        """When `take` must be called, even if nothing else has changed."""
+        if self._undecided_until > -NEVER:
+            return self._undecided_until
+        return self._probe_at
+
+    def put(self, message: object, encode: Callable[[], bytes], now: float) -> None:
+        """Queue a message of the algorithm, unless it is a needless retransmission."""
+        key = entry_key(message)
+        if key is not None:
+            if not self._is_repeat(key, now):
+                self._queued_keys.add(key)
+                self._put_in_order(Queued(encode(), key))
+        elif isinstance(message, ChosenBelow):
+            # If it overtook the entries that it covers, the peer would request them again.
+            if self._entries and self._entries[-1].key is None:  # an outdated report
+                self._entry_bytes -= len(self._entries.pop().body)
+            self._put_in_order(Queued(encode(), None))
+        else:
+            self._control.append(encode())
+
+    def put_control(self, body: bytes) -> None:
+        """Queue a message that overtakes all entries. Such messages stay in order."""
+        self._control.append(body)
+
+    def put_catch_up(self, message: object, encode: Callable[[], bytes], now: float) -> None:
+        """Queue a catch-up message until no entries wait, or drop it if there are too many."""
+        key = entry_key(message)
+        if key is None:  # an offer or a request
+            self._control.append(encode())
+        elif len(self._catch_up) < MAX_CATCH_UP_MESSAGES and not self._is_repeat(key, now):
+            self._queued_keys.add(key)
+            self._catch_up.append(Queued(encode(), key))
+
+    def allow_repeats(self) -> None:
+        """Let the next retransmissions through, because the peer's replies may have been lost."""
+        self._sent.clear()
+
+    def take(self, now: float) -> list[bytes]:
+        """Return the bodies of the next write. Call it again until it returns none."""
+        bodies = [*self._control]
+        self._control.clear()
+        if now >= self._undecided_until:
+            self._undecided_until = -NEVER
+        if self._window is None:
+            self._take_whole(bodies, now)
+        else:
+            self._take_within(self._window.size(now), bodies, now)
+        if now >= self._probe_at:
+            bodies.append(self._probe(now))
+        return bodies
+
+    def acknowledged(self, now: float) -> float:
+        """Handle the reply to the oldest probe, and return when that probe was sent.
+
+        Raises:
+            MalformedError: No probe is outstanding.
+        """
+        if not self._probes:
+            raise MalformedError("the peer acknowledged a probe that was never sent")
+        probe = self._probes.popleft()
+        self.round_trip = now - probe.sent_at
+        self._in_flight -= probe.covers
+        if self._window is None:
+            initial = INITIAL_WINDOW + int(MIN_RATE * min(self.round_trip, FIRST_PROBE_TIMEOUT))
+            target = TARGET_DELAY_WINDOWS * self._timing.window
+            self._window = DelayWindow(target=target, minimum=MIN_WINDOW, initial=initial)
+            self._undecided_until = -NEVER
+        self._window.observe(probe.load, self.round_trip, now)
+        if not self._probes:
+            self._probe_at = now + PROBE_INTERVAL
+        return probe.sent_at
+
+    def _is_repeat(self, key: Key, now: float) -> bool:
+        """Whether this message is still queued, or was sent so recently that it need not be again.
+
+        The algorithm retransmits at every interval, because other networks lose messages. TCP does
+        not, but the peer may have ignored a message, so retransmissions only slow down.
+        """
+        if key in self._queued_keys:
+            return True
+        sent = self._sent.get(key)
+        return sent is not None and now < sent.again_at
+
+    def _put_in_order(self, message: Queued) -> None:
+        self._entries.append(message)
+        self._entry_bytes += len(message.body)
+        while self._entry_bytes > MAX_QUEUED_BYTES:
+            dropped = self._entries.popleft()
+            self._entry_bytes -= len(dropped.body)
+            if dropped.key is not None:
+                self._queued_keys.remove(dropped.key)
+
+    def _take_whole(self, bodies: list[bytes], now: float) -> None:
+        """Take messages for a peer that is not known to accept fragments."""
+        written = 0
+        while written < MAX_WRITE_BYTES and (message := self._next_message()):
+            if len(message.body) > INITIAL_WINDOW and now < self._undecided_until:
+                return
+            bodies.append(message.body)
+            written += len(message.body)
+            self._finish(message, now)
+
+    def _take_within(self, window: float, bodies: list[bytes], now: float) -> None:
+        """Take messages and fragments while the window has room."""
+        share = min(int(window) // PROBES_PER_WINDOW, MAX_WRITE_BYTES)
+        written = 0
+        while self._in_flight < window and written < MAX_WRITE_BYTES:
+            message = self._next_message()
+            if message is None:
+                break
+            body = self._cut(message, share, now)
+            bodies.append(body)
+            written += len(body)
+            self._in_flight += len(body)
+            self._since_probe += len(body)
+            if self._since_probe >= share:
+                bodies.append(self._probe(now))
+        if self._since_probe >= share:  # the window has shrunk
+            bodies.append(self._probe(now))
+
+    def _next_message(self) -> Queued | None:
+        if self._current is None:
+            if self._entries:
+                self._current = self._entries.popleft()
+                self._entry_bytes -= len(self._current.body)
+            elif self._catch_up:
+                self._current = self._catch_up.popleft()
+        return self._current
+
+    def _cut(self, message: Queued, max_bytes: int, now: float) -> bytes:
+        """Return the whole message if it is small enough, or else its next fragment."""
+        start = self._offset
+        end = start + max_bytes
+        if end < len(message.body):
+            self._offset = end
+            kind = PROMISE_FRAGMENT if message.is_promise else FRAGMENT
+            return kind + message.body[start:end]
+        self._finish(message, now)
+        if start == 0:
+            return message.body
+        return LAST_FRAGMENT + message.body[start:]
+
+    def _finish(self, message: Queued, now: float) -> None:
+        """Record that the last byte of the current message is being sent."""
+        self._current = None
+        self._offset = 0
+        if message.key is None:
+            return
+        self._queued_keys.discard(message.key)
+        earlier = self._sent.pop(message.key, None)
+        times = 0 if earlier is None else earlier.times
+        backoff = self._timing.window * 2 ** min(times, MAX_REPEAT_DOUBLINGS)
+        self._sent[message.key] = Sent(now + 2 * self.round_trip + backoff, times + 1)
+        if len(self._sent) > MAX_REMEMBERED:
+            self._sent.popitem(last=False)
+
+    def _probe(self, now: float) -> bytes:
+        self._probes.append(Probe(now, self._in_flight, self._since_probe))
+        self._since_probe = 0
+        self._probe_at = NEVER
+        return PROBE
+
+
+class Reassembler:
+    """The receiving side of one connection: it joins fragments, and counts probes."""
+
+    def __init__(self, max_bytes: int) -> None:
+        """Accept messages of at most `max_bytes`."""
+        self.is_receiving_promise = False
+        """Whether the incomplete message is a promise."""
+
+        self._max_bytes = max_bytes
+        self._fragments = bytearray()
+        self._probes = 0
+
+    def messages(self, bodies: Iterable[bytes]) -> Iterator[bytes]:
+        """Yield the complete messages in these frames.
+
+        Raises:
+            MalformedError: The fragments of a message exceed the limit.
+        """
+        for body in bodies:
+            kind = body[:1]
+            if kind in (FRAGMENT, PROMISE_FRAGMENT, LAST_FRAGMENT):
+                self.is_receiving_promise = kind == PROMISE_FRAGMENT
+                self._add_fragment(body)
+                if kind == LAST_FRAGMENT:
+                    yield bytes(self._fragments)
+                    self._fragments.clear()
+            elif body in (PROBE, FIRST_PROBE):
+                self._probes += 1
+            else:
+                yield body
+
+    def take_acknowledgments(self) -> list[bytes]:
+        """Return the bodies to send back, one for each probe since the last call."""
+        count = self._probes
+        self._probes = 0
+        return [ACKNOWLEDGMENT] * count
+
+    def _add_fragment(self, body: bytes) -> None:
+        size = len(self._fragments) + len(body) - 1
+        if size > self._max_bytes:
+            raise MalformedError(
+                f"a fragmented message has {size} bytes or more, but the limit is {self._max_bytes}"
+            )
+        self._fragments += memoryview(body)[1:]
