@@ -25,6 +25,7 @@ MAX_MODULE_LINES = 600
 LONG_MODULES: dict[str, str] = {
     "src/paxos/engine/log_service.py": "one class, which routes each input to its component",
     "src/paxos/heartbeat.py": "leader election, to be read in one sitting",
+    "src/paxos/objects/locks.py": "the asyncio driver of a lease, and the locks that it offers",
     "src/paxos/runtime/log_client.py": "one public class, half of which is its documentation",
     "src/paxos/state_machine/replica.py": "one class, whose methods share all its state",
 }

@@ -116,7 +116,7 @@ def test_a_cluster_without_an_origin_derives_its_id_from_its_name():
 
 @in_event_loop
 async def test_a_peer_of_an_earlier_release_prevents_the_origin(three, monkeypatch):
-    monkeypatch.setattr(log_server, "KNOWS_ORIGINS", Offer(0, 1, b""))  # also ignored
+    monkeypatch.setattr(log_server, "KNOWS_ORIGINS", Offer(0, 2, b""))  # also ignored
     async with three.serving("AB") as servers, three.client() as client:
         await client.call(ADD)
         assert [server.replica.origin for server in servers.values()] == [None, None]

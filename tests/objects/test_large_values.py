@@ -190,7 +190,7 @@ async def test_large_values_are_refused_until_the_last_member_is_upgraded(
 async def test_a_large_call_is_not_sent_to_a_node_of_an_earlier_release(
     one: LogLoopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(log_server, "NodeInfo", lambda *_: NodeInfo())
+    monkeypatch.setattr(log_server, "NodeInfo", lambda *_, **__: NodeInfo())
     async with joined(one, "A"), connect(one.cluster, timeout=60) as client:
         pages = client.dict[bytes, bytes]("pages")
         for call in pages.set(b"", LARGE), pages.get(LARGE):

@@ -32,6 +32,9 @@ INITIAL_WINDOW: Final = 64 << 10
 MAX_SLOW_QUEUE_DELAY: Final = 3.0
 """Seconds after which a queued command is refused, however long commits take."""
 
+SMALL_SHARE: Final = 1 / 8
+"""Small commands may follow a large one that fills the window, up to this share of its size."""
+
 LATENCY_MARGIN: Final = 1.25
 """A queued command is proposed only if its caller will wait this many times the recent latency."""
 
@@ -51,6 +54,9 @@ class Batch(NamedTuple):
     proposed_at: float
     load: int
     """The cost of all commands in flight, including these."""
+
+    largest: int
+    """The cost of the largest of these commands."""
 
 
 class Admission:
@@ -164,7 +170,10 @@ class Admission:
         size = self._window.size(now)
         room = min(size - self._load, size / 2)  # two batches in flight keep all stages busy
         if room <= 0 and self._requests.is_pending(self._last_dequeued):
-            return []  # without the second condition, urgent commands could starve all others
+            # Without the second condition, urgent commands could starve all others.
+            room = self._room_behind_largest()
+            if self._queue.peek().cost > room:
+                return []
         answered_at = now + LATENCY_MARGIN * self._window.latency
         batch: list[bytes] = []
         while self._queue.cost and (not batch or self._queue.peek().cost <= room):
@@ -178,6 +187,15 @@ class Admission:
                 self._last_dequeued = request
         return batch
 
+    def _room_behind_largest(self) -> float:
+        """Return the room that remains if single commands are larger than the window.
+
+        Such a command may take longer than `MAX_QUEUE_DELAY`, and small ones would never get a turn.
+        """
+        largest = max((batch.largest for batch in self._batches), default=0)
+        return (self._window.min_requests + SMALL_SHARE) * largest - self._load
+
     def _track(self, batch: list[bytes], now: float) -> list[bytes]:
-        self._batches.append(Batch(batch[-1], now, self._load))
+        largest = max(map(len, batch)) + REQUEST_COST
+        self._batches.append(Batch(batch[-1], now, self._load, largest))
         return batch

@@ -127,7 +127,7 @@ class Caller:
         self._commands = Lane()
         self._queries = Lane()
         self._renewals = Lane(is_limited=False)
-        self._releases = Lane(is_limited=False)
+        self._releases = Lane()
         self._others = Lane(is_limited=False)
         """Long polls, which a node holds on purpose, and administrative requests."""
 
@@ -231,6 +231,8 @@ class Caller:
         was_connected, self._is_connected, self._is_connecting = self._is_connected, False, False
         if not was_connected:
             self._unreachable[self.target] = f": {reason}" if reason else ""
+        for lane in self._lanes:
+            lane.interrupted()
         self._take_back_all(is_unclear=True)
         if was_connected and reason:
             self._fail_attempts(f"{self.target} closed the connection: {reason}")

@@ -19,6 +19,9 @@ REVIEW_INTERVAL: Final = 2.0
 LATENCY_DECAY: Final = 0.8
 """The factor by which `DelayWindow.latency` may fall with each measurement."""
 
+MAX_PIPELINED_LATENCY: Final = 2.0
+"""The latency, in seconds, up to which a second request may follow one that fills the window."""
+
 REQUEST_COST: Final = 128
 """The fixed cost of a request, in bytes. It makes a window limit the number of small requests."""
 
@@ -43,6 +46,11 @@ class DelayWindow:
 
         self._measured_at = -NEVER
         self._review_at = -NEVER
+
+    @property
+    def min_requests(self) -> int:
+        """How many requests may be in flight, however large. One alone keeps only one stage busy."""
+        return 2 if self.latency < MAX_PIPELINED_LATENCY else 1
 
     def size(self, now: float) -> float:
         """Return the load at which the sender must wait."""
@@ -69,7 +77,7 @@ class DelayWindow:
             self._size = max(self._size, 2 * load)  # a short burst may overstate the rate
 
     def halve(self, load: int) -> None:
-        """Record that work was refused, with `load` in flight once it was sent."""
+        """Record that work was refused or lost, with `load` in flight once it was sent."""
         self._size = max(self._minimum, min(self._size, load / 2))
 
     def _review(self, now: float) -> None:

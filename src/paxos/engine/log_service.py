@@ -432,7 +432,8 @@ class LogService(Generic[M]):
             self._on_event(event)
         snapshot, applied_below = self._snapshot, self._requests.replica.applied_below
         is_due = applied_below >= snapshot.due_at or self._store.log_bytes >= snapshot.due_at_bytes
-        if is_due and not self.is_stopping:
+        # A snapshot cannot say that the cluster's origin is still to come.
+        if is_due and not self.is_stopping and not self.replica.is_blank:
             self._catch_up.begin_snapshot(self.node.node_id, self._now)
         if self._now >= snapshot.resume_at:
             snapshot.resume()

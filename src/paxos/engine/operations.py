@@ -176,7 +176,9 @@ class Lane:
 
     def has_room(self, now: float) -> bool:
         """Whether another request may be sent."""
-        return not self.is_limited or self._load < self._window.size(now)
+        if not self.is_limited or len(self.in_flight) < self._window.min_requests:
+            return True
+        return self._load < self._window.size(now)
 
     def is_too_late(self, operation: PendingOperation, now: float) -> bool:
         """Whether an operation would probably time out in flight, and so only waste capacity."""
@@ -214,6 +216,11 @@ class Lane:
         margin = max(self._margin, MIN_REFUSAL_MARGIN)
         if operation.deadline - burst.sent_at < 2 * margin:
             self._refusal_margin = min(2 * margin, MAX_REFUSAL_MARGIN)
+
+    def interrupted(self) -> None:
+        """Record that the connection broke. If a burst caused that, a smaller one may pass."""
+        if self.in_flight:
+            self._window.halve(self._load)
 
     def landed(self, operation: PendingOperation) -> Burst:
         """Record that a request is no longer in flight, and return its burst."""

@@ -97,6 +97,9 @@ class LockRequest:
     is_refundable: bool = False
     """Whether releasing the item refunds its attempt."""
 
+    is_finishing: bool = False
+    """Whether the item's acknowledgment was sent. Only its result says if the item was lost."""
+
     @property
     def is_there(self) -> bool:
         """Whether the request was granted, even if the lock has been lost since."""
@@ -331,6 +334,9 @@ class Holder:
                 return
             self._extend(now)
             for (number, before), token in zip(known.items(), tokens, strict=True):
+                request = self._requests.get(number)
+                if request is not None and request.is_finishing:
+                    continue
                 if before not in {0, token}:  # it was force-released
                     self._lose(number)
                     if token is not None:  # a repeated claim has arrived since

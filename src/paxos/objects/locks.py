@@ -178,6 +178,7 @@ class Locks:
                 raise self._unavailable(f"{ITEM} {queue!r}") from None
             try:
                 yield item, attempt  # any exception skips the acknowledgment
+                request.is_finishing = True
                 if not await self._call_until_answered(Objects.finish.call(*claim)):
                     raise self._report_loss(request)
             except BaseException as error:
@@ -192,10 +193,11 @@ class Locks:
         The client resends the command under the same sequence number, and so gets the first result.
         A separate command could not detect that the first one had removed the item.
         """
-        marked = self._cluster.marked(call)
+        payload = self._cluster.marked(call).payload
+        submit = self._cluster.client.submit
         while True:
             try:
-                return await self._cluster.client.call(marked, timeout=NEVER)
+                return call.decode(await submit(payload, NEVER, priority_of(call)))
             except FaultError as error:
                 log.warning("no answer to %s, retrying: %s", call.name, error)
                 await asyncio.sleep(RETRY_DELAY)

@@ -1,4 +1,4 @@
-"""Early warnings about slow disks, stalls and low disk space, each logged once with a remedy.
+"""Early warnings about slow disks, stalls, failing elections and low disk space, with a remedy each.
 
 Certificate warnings come from `tls.watch_certificates`, and slow commands are reported by the
 replica.
@@ -8,12 +8,14 @@ import asyncio
 import logging
 import shutil
 from collections import deque
+from collections.abc import Mapping
 from contextlib import suppress
 from math import ceil
 from pathlib import Path
 from time import thread_time
 from typing import Never
 
+from paxos.heartbeat import NEVER, Heartbeats
 from paxos.runtime._driver.disk_thread import DiskThread
 
 TIMES = 3
@@ -27,6 +29,12 @@ MIN_FREE_BYTES = 100 << 20
 
 CHECK_INTERVAL = 60.0
 """Seconds between checks of the free disk space."""
+
+ELECTION_PATIENCE = 10.0
+"""Seconds without a leader after which a node warns, if it is connected to a quorum."""
+
+LOSS_SPAN = 60.0
+"""The period in which the losses of a connected leader are counted, in seconds."""
 
 log = logging.getLogger("paxos.runtime")
 
@@ -116,6 +124,74 @@ class EarlyWarnings:
                     )
                 is_low = free < (1.2 * wanted if is_low else wanted)
             await asyncio.sleep(CHECK_INTERVAL)
+
+
+class ElectionWarnings:
+    """Warns if a node is connected to a quorum, but finds no leader or keeps losing it.
+
+    A node that is not connected to a quorum gets a warning from its links instead.
+    """
+
+    def __init__(self) -> None:
+        self._leader = ""
+        self._leaderless_since = NEVER
+        self._losses = deque[float](maxlen=TIMES)
+        self._quiet_until = -NEVER
+
+    def check(
+        self,
+        heartbeats: Heartbeats,
+        is_connected: Mapping[str, bool],
+        round_trips: Mapping[str, float],
+        now: float,
+    ) -> None:
+        """Call this after each tick, with the state of each link and its round trip."""
+        previous = self._leader
+        self._leader = heartbeats.follows(now).node_id
+        own = heartbeats.node_id
+        reachable = [own, *(peer for peer, is_up in is_connected.items() if is_up)]
+        quorums = heartbeats.quorums
+        may_elect = quorums.has_phase1(reachable) and quorums.has_phase2(reachable)
+        if self._leader or not may_elect or not quorums.is_member(own):
+            self._leaderless_since = NEVER
+            return
+        self._leaderless_since = min(self._leaderless_since, now)
+        if previous in reachable:
+            self._losses.append(now)
+        if now < self._quiet_until:
+            return
+        if now >= self._leaderless_since + max(ELECTION_PATIENCE, 5 * heartbeats.timeout):
+            symptom = f"it has had none for {now - self._leaderless_since:.0f} s"
+        elif len(self._losses) == TIMES and now < self._losses[0] + LOSS_SPAN:
+            symptom = f"it has lost {TIMES} within {LOSS_SPAN:.0f} s"
+        else:
+            return
+        self._quiet_until = now + SPAN
+        cause = _why_elections_fail(heartbeats, round_trips, now)
+        log.warning("%s cannot keep a leader: %s, because %s", own, symptom, cause)
+
+
+def _why_elections_fail(
+    heartbeats: Heartbeats, round_trips: Mapping[str, float], now: float
+) -> str:
+    """Return the most likely cause, and its remedy."""
+    timeout = heartbeats.timeout
+    where = "under [timing] in all cluster files and restart all nodes"
+    if now >= heartbeats.persist_due or heartbeats.disk_lag:
+        return "its disk is slow or hangs. Check the disk, or move the data directory to another"
+    slowest = max(round_trips, key=round_trips.__getitem__, default=None)
+    if slowest is not None and round_trips[slowest] > timeout / 2:
+        seconds = round_trips[slowest]
+        return (
+            f"the round trip to {slowest} takes {seconds:.1f} s, and the election timeout is "
+            f"{timeout:.1f} s. Move the nodes closer, or set window = {longer_window(seconds):g} "
+            f"{where}"
+        )
+    return (
+        f"heartbeats or their replies are lost, or more than {timeout:.1f} s late. Look for packet "
+        "loss, and for stalls or slow disks in the other nodes' logs, or set window = "
+        f"{longer_window(timeout):g} {where}"
+    )
 
 
 def space_of(data_dir: Path) -> tuple[int, int]:

@@ -15,13 +15,14 @@ from typing import Any, Generic, Protocol, TypeVar
 from paxos.durable.errors import NoHandleError
 from paxos.engine.decision_service import Reply
 from paxos.engine.events import AnyJob, CatchUpMessage, JobDone, Note, Restore, Stop
+from paxos.engine.round_trips import RoundTrips
 from paxos.engine.rpc import LogReply
 from paxos.errors import FaultError, MisuseError
 from paxos.heartbeat import NEVER, Heartbeats
 from paxos.log.events import CommandsRefused, EntriesWanted, EntryChosen, ReadFailed, ReadReady
 from paxos.machine import Tick
 from paxos.messages import Identity, Stopped
-from paxos.runtime._driver.alarms import EarlyWarnings
+from paxos.runtime._driver.alarms import EarlyWarnings, ElectionWarnings
 from paxos.runtime._driver.disk_thread import DiskThread
 from paxos.runtime._net.dial import is_trusted
 from paxos.runtime._net.hooks import AnyEnvelope, D, E, ServerHooks
@@ -67,6 +68,11 @@ class Served(Service[Any, D], Protocol[D]):
     @property
     def node(self) -> Follower:
         """The node's current state."""
+        ...
+
+    @property
+    def round_trips(self) -> RoundTrips:
+        """The measured round trips to the node's peers."""
         ...
 
     @property
@@ -123,6 +129,7 @@ class AsyncioWorld(World[D], Generic[D, E]):
         self._watching: list[asyncio.Task[None]] = []
         self._may_stop = asyncio.Event()
         self._alarms = EarlyWarnings(own, cluster.timing.window)
+        self._election_warnings = ElectionWarnings()
         self._info = log_once(log.info)
         self._warn = log_once(log.warning)
 
@@ -285,6 +292,10 @@ class AsyncioWorld(World[D], Generic[D, E]):
         finally:  # the application's log handler may raise
             self.feed(Tick())
         self.peers.set_members(self._hooks.members())  # no event marks a member's final exit
+        if not self.is_closed:
+            heartbeats = self._service.node.heartbeats
+            round_trips = self._service.round_trips.latest
+            self._election_warnings.check(heartbeats, self.peers.connected, round_trips, now)
 
     # Effects.
 

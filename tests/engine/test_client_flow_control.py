@@ -1,0 +1,158 @@
+"""What a `Caller` sends when the cluster is busy or slow, and what it holds back."""
+
+import pytest
+from msgspec.structs import replace
+
+from engine.test_client import answer_to, caller, in_session, members_are, query, sent_by
+from paxos.engine.client import PendingOperation, Priority, Problem
+from paxos.engine.operations import INITIAL_WINDOW
+from paxos.engine.rpc import AskLogStatus, Overloaded, Submit, TimedSubmit
+from paxos.state_machine.sessions import decode_request
+
+BACKLOGS = {"large": (INITIAL_WINDOW, 10), "small": (1, 500)}
+
+
+def write(command=b"write", **options):
+    return PendingOperation(Submit(0, b""), command, **options)
+
+
+def backlog(kind):
+    size, length = BACKLOGS[kind]
+    return [write(bytes(size)) for _ in range(length)]
+
+
+def commands_in(calls):
+    return [decode_request(call.request).command for call in calls]
+
+
+@pytest.mark.parametrize("kind", BACKLOGS)
+def test_a_renewal_overtakes_its_clients_backlog(kind):
+    client = caller()
+    in_session(client, *backlog(kind))
+    client.begin(write(b"renew", priority=Priority.RENEWAL))
+    assert commands_in(sent_by(client, 0.0)) == [b"renew"]
+
+
+@pytest.mark.parametrize("kind", BACKLOGS)
+def test_a_query_does_not_wait_for_its_clients_writes(kind):
+    client = caller()
+    in_session(client, *backlog(kind))
+    client.begin(query())
+    assert len(sent_by(client, 0.0)) == 1
+
+
+@pytest.mark.parametrize("fate", ["in flight", "refused", "given up", "connection lost"])
+def test_a_release_waits_until_its_clients_earlier_write_is_answered(fate):
+    client = caller()
+    earlier = write()
+    (sent,) = in_session(client, earlier, write(b"release", priority=Priority.RELEASE))
+    if fate == "refused":
+        client.heard(Overloaded(sent.number), 0.0)
+    elif fate == "given up":
+        client.give_up(earlier)
+    elif fate == "connection lost":
+        client.lost(0.0)
+        client.ready(0.5)
+        client.connected()
+    assert b"release" not in commands_in(sent_by(client, 1.0))
+    client.heard(answer_to(sent), 1.0)
+    assert commands_in(sent_by(client, 1.0)) == [b"release"]
+
+
+def test_a_release_does_not_wait_for_later_writes():
+    sent = in_session(caller(), write(b"release", priority=Priority.RELEASE), write())
+    assert commands_in(sent) == [b"release", b"write"]
+
+
+def test_giving_up_does_not_free_the_window():
+    client = caller()
+    writes = backlog("large")
+    sent = in_session(client, *writes)
+    for operation in writes[: len(sent)]:
+        client.give_up(operation)
+    assert sent_by(client, 0.1) == []
+
+
+def test_a_write_that_times_out_before_it_is_sent_was_not_applied():
+    client = caller()
+    writes = backlog("large")
+    in_session(client, *writes)
+    client.give_up(writes[-1])
+    assert writes[-1].problem is Problem.OVERLOADED
+
+
+def test_a_write_that_would_time_out_in_flight_is_not_sent():
+    client = caller()
+    late = write(b"late", deadline=1.5, timeout=1.5)
+    first, second = in_session(client, *backlog("large")[:2], late, write(b"in time"))
+    client.heard(answer_to(first), 1.0)
+    client.heard(answer_to(second), 1.0)
+    assert commands_in(sent_by(client, 1.0)) == [b"in time"]
+    assert (late.has_ended, late.problem) == (True, Problem.OVERLOADED)
+
+
+def test_a_new_write_is_sent_however_slow_the_earlier_ones_were():
+    client = caller()
+    (slow,) = in_session(client, write())
+    client.heard(answer_to(slow), 2.0)
+    client.begin(write(deadline=2.5, timeout=0.5))
+    assert len(sent_by(client, 2.0)) == 1
+
+
+def test_the_delay_after_a_refusal_doubles_up_to_a_limit():
+    client = caller()
+    (sent,) = in_session(client, write())
+    now = 0.0
+    delays = []
+    for _ in range(9):
+        client.heard(Overloaded(sent.number), now)
+        delays.append(client.deadline - now)
+        now = client.deadline
+        assert sent_by(client, now) == [sent]
+    assert delays == pytest.approx([0.01, 0.02, 0.04, 0.08, 0.16, 0.32, 0.5, 0.5, 0.5])
+
+
+def test_later_writes_wait_for_a_refused_one():
+    client = caller()
+    (sent,) = in_session(client, write(b"first"))
+    client.heard(Overloaded(sent.number), 0.0)
+    client.begin(write(b"second"))
+    assert sent_by(client, 0.0) == []
+    assert commands_in(sent_by(client, client.deadline)) == [b"first", b"second"]
+
+
+def test_only_a_node_that_is_known_to_accept_them_gets_timed_submits():
+    client = caller()
+    in_session(client, write())
+    client.sends_timed_submits = True
+    client.begin(write(priority=Priority.RENEWAL, deadline=10.0))
+    (timed,) = sent_by(client, 1.0)
+    assert timed == TimedSubmit(timed.number, timed.request, time_left=9.0, is_urgent=True)
+    client.lost(1.0)
+    client.ready(2.0)
+    client.connected()
+    assert {type(call) for call in sent_by(client, 2.0)} == {Submit}
+
+
+def time_until_hang_up(client, status):
+    """Answer each probe with this status, and nothing else."""
+    client.heard(status, 0.0)
+    while not (ready := client.ready(now := client.deadline)).hang_up:
+        if AskLogStatus(0) in ready.send:
+            client.heard(status, now)
+    return now
+
+
+@pytest.mark.parametrize(("leads", "seconds"), [(True, 24.0), (False, 3.0)])
+def test_a_client_waits_longer_for_a_leader_that_answers_probes(leads, seconds):
+    client = caller()
+    in_session(client, write())
+    assert time_until_hang_up(client, replace(members_are(), leads=leads)) == seconds
+
+
+def test_a_part_of_a_reply_shows_that_the_node_is_alive():
+    client = caller()
+    client.begin(query())
+    client.ready(0.0)
+    client.receiving(2.0)
+    assert client.deadline == 5.0

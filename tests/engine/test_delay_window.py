@@ -1,0 +1,66 @@
+"""`DelayWindow`, in front of a bottleneck with a fixed rate and round trip."""
+
+import pytest
+
+from paxos.engine.delay_window import REVIEW_INTERVAL, DelayWindow
+
+TARGET = 0.1
+MINIMUM = 1000
+INITIAL = 8000
+
+
+def new_window():
+    return DelayWindow(target=TARGET, minimum=MINIMUM, initial=INITIAL)
+
+
+def saturate(window, rate, round_trip, now=0.0):
+    """Fill the window 40 times. Return the time, and the latency of the last round."""
+    for _ in range(40):
+        load = int(window.size(now))
+        latency = round_trip + load / rate
+        now += latency
+        window.observe(load, latency, now)
+    return now, latency
+
+
+@pytest.mark.parametrize("rate", [1e5, 1e6, 1e9])
+@pytest.mark.parametrize("round_trip", [0.001, 0.05, 0.4])
+def test_a_full_window_takes_the_allowed_latency(rate, round_trip):
+    window = new_window()
+    window.observe(0, round_trip, 0.0)
+    _, latency = saturate(window, rate, round_trip)
+    assert latency == pytest.approx(2 * round_trip + TARGET, rel=0.05)
+
+
+def test_a_window_at_most_doubles_with_each_measurement():
+    window = new_window()
+    window.observe(INITIAL, 1e-6, 0.0)
+    assert window.size(0.0) == 2 * INITIAL
+
+
+def test_a_window_that_is_not_filled_does_not_grow():
+    window = new_window()
+    for now in range(100):
+        window.observe(100, 0.001, now / 100)
+    assert window.size(1.0) == INITIAL
+
+
+def test_an_idle_window_returns_to_its_initial_size():
+    window = new_window()
+    window.observe(0, 0.001, 0.0)
+    now, _ = saturate(window, 1e9, 0.001)
+    assert window.size(now + 2 * REVIEW_INTERVAL) == INITIAL
+
+
+def test_a_window_recovers_after_the_path_has_become_longer():
+    window = new_window()
+    window.observe(0, 0.001, 0.0)
+    now, _ = saturate(window, 1e6, 0.4)
+    assert window.size(now) > 0.4 * 1e6
+
+
+def test_refusals_of_one_burst_halve_the_window_once():
+    window = new_window()
+    window.halve(INITIAL)
+    window.halve(INITIAL)
+    assert window.size(0.0) == INITIAL / 2

@@ -1,0 +1,53 @@
+"""`RoundTrips`: the election timeout follows the peers that a node waits for."""
+
+import pytest
+from msgspec.structs import replace
+
+from paxos import ProposalID, Quorums, Timing
+from paxos.engine.round_trips import RoundTrips
+from paxos.heartbeat import Heartbeats, Leader, Stance
+
+WINDOW = Timing().window
+STARTED = Heartbeats.begin("A", Quorums.majority("ABC"), Timing(), 0.0)
+LEADER = replace(STARTED, stance=Stance.LEADING)
+FOLLOWER_OF_B = replace(STARTED, followed=Leader(ProposalID(1, "B"), since=0.0, until=100.0))
+
+
+def timeout_after(heartbeats, *phases):
+    """Each phase lasts three seconds, and gives the round trip to each peer that answers."""
+    round_trips = RoundTrips()
+    for tick in range(60 * len(phases)):
+        now = 10 + tick / 20
+        for peer, seconds in phases[tick // 60].items():
+            change = round_trips.observe(heartbeats, peer, now - seconds, now)
+            if change is not None:
+                heartbeats = replace(heartbeats, link_lag=change.seconds)
+    return heartbeats.timeout
+
+
+@pytest.mark.parametrize(
+    ("round_trip", "timeout"), [(0.001, WINDOW), (0.09, WINDOW), (0.4, 1.2), (5.0, 10 * WINDOW)]
+)
+@pytest.mark.parametrize("node", [STARTED, LEADER, FOLLOWER_OF_B], ids=["new", "leads", "follows"])
+def test_the_timeout_is_three_round_trips_within_its_bounds(node, round_trip, timeout):
+    assert timeout_after(node, {"B": round_trip, "C": round_trip}) == pytest.approx(timeout)
+
+
+@pytest.mark.parametrize("node", [LEADER, FOLLOWER_OF_B], ids=["leads", "follows"])
+def test_a_distant_minority_does_not_extend_the_timeout(node):
+    assert timeout_after(node, {"B": 0.001, "C": 0.4}) == WINDOW
+
+
+def test_a_distant_peer_counts_once_the_near_one_is_silent():
+    assert timeout_after(LEADER, {"B": 0.001, "C": 0.4}, {"C": 0.4}) == pytest.approx(1.2)
+
+
+def test_the_timeout_returns_to_the_window_after_a_slow_period():
+    assert timeout_after(LEADER, {"B": 5.0}, {"B": 0.001}) == WINDOW
+
+
+@pytest.mark.parametrize(("peer", "sent_at"), [("A", 0.0), ("stranger", 0.0), ("B", 9.0)])
+def test_only_a_members_reply_to_this_run_is_measured(peer, sent_at):
+    round_trips = RoundTrips()
+    assert round_trips.observe(LEADER, peer, sent_at, 1.0) is None
+    assert round_trips.latest == {}

@@ -1,0 +1,225 @@
+"""Whole clusters on slow, distant and overloaded links, in virtual time and with default settings."""
+
+import asyncio
+import logging
+from collections import Counter, defaultdict
+from contextlib import AsyncExitStack
+
+import pytest
+
+from paxos import FaultError
+from paxos.testing import AsyncLocalCluster, run_in_virtual_time
+from paxos.testing.virtual_network import Pipe
+
+MBIT = 125_000
+LARGEST = bytes(256 << 10)
+SEGMENT = 8 << 10
+NODES = set("ABCDE")
+
+
+class Links:
+    """Gives all connections from one host to another one rate, and one unbounded FIFO buffer."""
+
+    def __init__(self):
+        self.rate = self.client_rate = float("inf")
+        self.round_trip = 0.0
+        self.carried = 0
+        self._free_at = defaultdict(float)
+
+    def deliver(self, pipe, call, *arguments):
+        way = pipe.host.name, pipe.other.host.name
+        if not arguments:  # the end of the connection
+            self._send(pipe, way, 0, call)
+            return
+        (data,) = arguments
+        for start in range(0, len(data), SEGMENT):
+            segment = data[start : start + SEGMENT]
+            self._send(pipe, way, len(segment), call, segment)
+
+    def _send(self, pipe, way, size, call, *arguments):
+        loop = asyncio.get_running_loop()
+        is_between_nodes = NODES.issuperset(way)
+        rate = self.rate if is_between_nodes else self.client_rate
+        delay = self.round_trip / 2 if is_between_nodes else 0.0
+        self.carried += size if is_between_nodes else 0
+        self._free_at[way] = max(self._free_at[way], loop.time()) + size / rate + 1e-6
+        pipe._free_at = max(pipe._free_at + 1e-6, self._free_at[way] + delay + 1e-4)
+        loop.call_at(pipe._free_at, call, *arguments, context=pipe.other._context)
+
+
+@pytest.fixture
+def links(monkeypatch):
+    made = Links()
+    monkeypatch.setattr(Pipe, "_deliver_later", lambda *arguments: made.deliver(*arguments))
+    return made
+
+
+def run(scenario, nodes="ABC"):
+    """Run a scenario with a cluster, and a client that has no node of its own."""
+
+    async def main():
+        async with AsyncLocalCluster(nodes=nodes, seed=1) as cluster:
+            async with cluster.connect("client") as client:
+                await scenario(cluster, client)
+
+    run_in_virtual_time(main())
+
+
+def elections(cluster):
+    return sum(cluster.program(node).server.stats.leaders for node in cluster.running)
+
+
+@pytest.mark.parametrize("nodes", ["ABC", pytest.param("ABCDE", marks=pytest.mark.long)])
+def test_the_largest_value_crosses_slow_links_once_and_deposes_no_leader(links, nodes):
+    async def scenario(cluster, client):
+        files = client.dict[str, bytes]("files")
+        await files.set("small", b"")
+        before = elections(cluster)
+        links.carried = 0
+        await files.set("large", LARGEST)
+        await asyncio.sleep(3)
+        assert elections(cluster) == before
+        assert links.carried < 1.2 * (len(nodes) - 1) * len(LARGEST)
+
+    links.rate = MBIT
+    run(scenario, nodes)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("nodes", ["ABC", "ABCDE"])
+@pytest.mark.parametrize("after", [1.0, 2.0, 2.15, 2.2, 2.25, 2.3, 2.4])
+def test_a_leader_may_crash_at_any_point_of_a_slow_transfer(links, nodes, after):
+    """The new leader may need a promise that takes longer than any election timeout."""
+
+    async def scenario(cluster, client):
+        files = client.dict[str, bytes]("files")
+        await files.set("small", b"")
+        leader = await cluster.leader()
+        writing = asyncio.create_task(files.set("large", LARGEST))
+        await asyncio.sleep(after)
+        await cluster.crash(leader)
+        await files.set("small", b"after")
+        await asyncio.gather(writing, return_exceptions=True)
+
+    links.rate = MBIT
+    run(scenario, nodes)
+
+
+@pytest.mark.parametrize(
+    "round_trip", [0.4, *(pytest.param(it, marks=pytest.mark.long) for it in (0.26, 0.31, 0.9))]
+)
+def test_distant_nodes_elect_a_leader_and_keep_it(links, round_trip):
+    async def scenario(cluster, client):
+        hits = client.counter("hits")
+        await cluster.program("A").counter("hits").add()
+        await asyncio.sleep(2)
+        before = elections(cluster)
+        for _ in range(5):
+            await hits.add()
+            await hits.get()
+            await asyncio.sleep(1)
+        assert elections(cluster) == before
+
+    links.round_trip = round_trip
+    run(scenario)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("how", ["stop", "crash"])
+def test_distant_nodes_replace_their_leader(links, how):
+    async def scenario(cluster, client):
+        await cluster.program("A").counter("hits").add()
+        async with client.lock("job") as held:
+            await getattr(cluster, how)(await cluster.leader())
+            await client.counter("hits").add(holding=held)
+
+    links.round_trip = 0.4
+    run(scenario)
+
+
+@pytest.mark.long
+def test_nodes_that_are_too_distant_log_the_cause_and_the_remedy(links, caplog):
+    async def scenario(cluster, client):
+        await client.counter("hits").add()
+        links.round_trip = 4.0
+        await asyncio.sleep(25)
+        links.round_trip = 0.0
+
+    with caplog.at_level(logging.WARNING):
+        run(scenario)
+    (warning,) = [line for line in caplog.messages if line.startswith("A cannot keep a leader")]
+    assert "takes 4.0 s" in warning
+    assert "set window = " in warning
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("rate", [MBIT, MBIT / 3])
+def test_the_largest_value_crosses_a_slow_client_link_in_both_directions(links, rate):
+    async def scenario(cluster, client):
+        files = client.dict[str, bytes]("files")
+        await files.set("small", b"")
+        links.client_rate = rate
+        await files.set("large", LARGEST)
+        assert await files.get("large") == LARGEST
+
+    run(scenario)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("factor", [2, 10])
+@pytest.mark.parametrize(("clients", "size"), [(1, 10_000), (10, 10_000), (10, 100_000)])
+def test_overload_keeps_goodput_and_locks_and_says_what_was_not_applied(
+    links, factor, clients, size
+):
+    links.rate = 4 * MBIT if size > 10_000 else MBIT
+    capacity = links.rate / size
+    outcomes = Counter()
+    acknowledged = set()
+
+    async def write(cluster, client, key, counted_from):
+        try:
+            await client.dict[int, bytes]("files").set(key, bytes(size))
+        except FaultError as error:
+            outcomes[type(error).__name__] += 1
+        else:
+            acknowledged.add(key)
+            outcomes["late in the run"] += counted_from <= cluster.now < counted_from + 10
+
+    async def scenario(cluster, quiet):
+        async with AsyncExitStack() as stack:
+            names = [f"busy {number}" for number in range(clients)]
+            busy = [await stack.enter_async_context(cluster.connect(name)) for name in names]
+            await stack.enter_async_context(busy[0].lock("import"))
+            counted_from = cluster.now + 12
+            async with asyncio.TaskGroup() as tasks:
+                for key in range(int(22 * factor * capacity)):
+                    tasks.create_task(write(cluster, busy[key % clients], key, counted_from))
+                    if key % int(factor * capacity) == 0:
+                        tasks.create_task(quiet.counter("hits").add())
+                    await asyncio.sleep(1 / (factor * capacity))
+            await cluster.crash(await cluster.leader())
+            assert await quiet.dict[int, bytes]("files").size() == len(acknowledged)
+
+    run(scenario)
+    assert outcomes.pop("late in the run") >= 0.8 * 10 * capacity
+    assert [*outcomes] == ["OverloadedError"]
+
+
+@pytest.mark.long
+def test_a_lock_is_kept_during_its_clients_writes_and_released_after_them(links):
+    async def scenario(cluster, client):
+        stock = client.dict[int, bytes]("stock")
+
+        async def count_under_lock():
+            async with cluster.lock("import"):
+                return await cluster.dict[int, bytes]("stock").size()
+
+        async with client.lock("import"):
+            counting = asyncio.create_task(count_under_lock())
+            writes = [asyncio.create_task(stock.set(key, bytes(150))) for key in range(5000)]
+            await asyncio.sleep(2)
+        await asyncio.gather(*writes)
+        assert await counting == 5000
+
+    links.rate = 1.5 * MBIT
+    run(scenario)
