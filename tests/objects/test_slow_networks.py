@@ -1,9 +1,10 @@
-"""Whole clusters on slow, distant and overloaded links, in virtual time and with default settings."""
+"""Clusters with default settings on slow, distant and overloaded links, in virtual time."""
 
 import asyncio
 import logging
 from collections import Counter, defaultdict
 from contextlib import AsyncExitStack
+from functools import partialmethod
 
 import pytest
 
@@ -50,7 +51,7 @@ class Links:
 @pytest.fixture
 def links(monkeypatch):
     made = Links()
-    monkeypatch.setattr(Pipe, "_deliver_later", lambda *arguments: made.deliver(*arguments))
+    monkeypatch.setattr(Pipe, "_deliver_later", partialmethod(made.deliver))
     return made
 
 
@@ -58,9 +59,9 @@ def run(scenario, nodes="ABC"):
     """Run a scenario with a cluster, and a client that has no node of its own."""
 
     async def main():
-        async with AsyncLocalCluster(nodes=nodes, seed=1) as cluster:
-            async with cluster.connect("client") as client:
-                await scenario(cluster, client)
+        cluster = AsyncLocalCluster(nodes=nodes, seed=1)
+        async with cluster, cluster.connect("client") as client:
+            await scenario(cluster, client)
 
     run_in_virtual_time(main())
 
@@ -139,7 +140,7 @@ def test_distant_nodes_replace_their_leader(links, how):
 
 @pytest.mark.long
 def test_nodes_that_are_too_distant_log_the_cause_and_the_remedy(links, caplog):
-    async def scenario(cluster, client):
+    async def scenario(_, client):
         await client.counter("hits").add()
         links.round_trip = 4.0
         await asyncio.sleep(25)
@@ -155,7 +156,7 @@ def test_nodes_that_are_too_distant_log_the_cause_and_the_remedy(links, caplog):
 @pytest.mark.long
 @pytest.mark.parametrize("rate", [MBIT, MBIT / 3])
 def test_the_largest_value_crosses_a_slow_client_link_in_both_directions(links, rate):
-    async def scenario(cluster, client):
+    async def scenario(_, client):
         files = client.dict[str, bytes]("files")
         await files.set("small", b"")
         links.client_rate = rate

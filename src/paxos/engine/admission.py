@@ -190,7 +190,7 @@ class Admission:
     def _room_behind_largest(self) -> float:
         """Return the room that remains if single commands are larger than the window.
 
-        Such a command may take longer than `MAX_QUEUE_DELAY`, and small ones would never get a turn.
+        Such a command may take longer than `MAX_QUEUE_DELAY`, so small ones would always expire.
         """
         largest = max((batch.largest for batch in self._batches), default=0)
         return (self._window.min_requests + SMALL_SHARE) * largest - self._load

@@ -49,7 +49,7 @@ class DelayWindow:
 
     @property
     def min_requests(self) -> int:
-        """How many requests may be in flight, however large. One alone keeps only one stage busy."""
+        """How many requests may be in flight, however large. One keeps only one stage busy."""
         return 2 if self.latency < MAX_PIPELINED_LATENCY else 1
 
     def size(self, now: float) -> float:

@@ -1,4 +1,4 @@
-"""Early warnings about slow disks, stalls, failing elections and low disk space, with a remedy each.
+"""Early warnings about slow disks, stalls, failing elections and low disk space, with remedies.
 
 Certificate warnings come from `tls.watch_certificates`, and slow commands are reported by the
 replica.
