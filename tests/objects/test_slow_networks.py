@@ -4,7 +4,6 @@ import asyncio
 import logging
 from collections import Counter, defaultdict
 from contextlib import AsyncExitStack
-from functools import partialmethod
 
 import pytest
 
@@ -51,7 +50,11 @@ class Links:
 @pytest.fixture
 def links(monkeypatch):
     made = Links()
-    monkeypatch.setattr(Pipe, "_deliver_later", partialmethod(made.deliver))
+
+    def deliver_later(pipe, call, *arguments):
+        made.deliver(pipe, call, *arguments)
+
+    monkeypatch.setattr(Pipe, "_deliver_later", deliver_later)
     return made
 
 
