@@ -133,7 +133,7 @@ def test_a_restored_state_is_equal_and_in_the_same_order(count: int) -> None:
 
 def test_a_value_that_has_no_parts_comes_once() -> None:
     (*_, moved) = Inventory().snapshot()
-    with pytest.raises(TypeError, match="int cannot be split into parts"):
+    with pytest.raises(TypeError, match="only dicts, lists and structs can be split"):
         Inventory().restore([moved, moved])
 
 
@@ -155,14 +155,16 @@ def test_an_attribute_that_is_not_annotated_is_noticed_at_the_first_command() ->
         Forgetful().apply(Forgetful.run.call().payload)
 
 
-def test_an_attribute_of_another_type_is_noticed_when_the_snapshot_is_taken() -> None:
+def test_a_snapshot_holds_an_attribute_as_its_declared_type() -> None:
     class Balance(TypedStateMachine):
         euros: float = 0.0
 
     balance = Balance()
-    balance.euros = 1  # it would be restored as 1.0, which answers otherwise
-    with pytest.raises(MisuseError, match="euros holds types that differ"):
-        list(balance.snapshot())
+    balance.euros = 1  # outside of a command, so it is not normalized
+    restored = Balance()
+    restored.restore(balance.snapshot())
+    assert repr(restored.euros) == "1.0"
+    assert list(restored.snapshot()) == list(balance.snapshot())
 
 
 def test_a_subclass_has_the_commands_and_attributes_of_its_base() -> None:

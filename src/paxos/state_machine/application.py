@@ -15,8 +15,9 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
-from functools import wraps
+from functools import partial, wraps
 from inspect import iscoroutinefunction, signature
+from itertools import groupby
 from types import SimpleNamespace
 from typing import (
     TYPE_CHECKING,
@@ -33,12 +34,15 @@ from typing import (
 )
 
 import msgspec
+import msgspec.inspect
 from msgspec import Struct
 from msgspec.structs import astuple
 
 from paxos.codec.decision import MAX_NAME_LENGTH, UNREADABLE, MalformedError
 from paxos.errors import MisuseError
-from paxos.state_machine._typed.chunking import encode_lazily, join_parts
+from paxos.state_machine._typed.chunking import encode_lazily
+from paxos.state_machine._typed.heaps import normalize_heaps, uses_heapq
+from paxos.state_machine._typed.joining import decode_parts, join_parts
 from paxos.state_machine._typed.lint import check_class_attributes
 from paxos.state_machine._typed.schemas import arguments_of, attributes_of, decoder_of
 from paxos.state_machine._typed.shapes import Shape
@@ -217,6 +221,7 @@ class MachineMethod(Generic[S, P, R]):
         self.name = function.__name__
         self.encoded_name = _encode(self.name)
         self.__doc__ = function.__doc__
+        self._uses_heapq: dict[type, bool] = {}
 
     @overload
     def __get__(self, machine: None, owner: type) -> Self: ...
@@ -233,7 +238,8 @@ class MachineMethod(Generic[S, P, R]):
         @wraps(method)
         def run(*args: P.args, **kwargs: P.kwargs) -> R:
             """Run the method atomically, as a node does."""
-            answer: R = changes.run(vars(machine), method, *args, **kwargs)
+            function = self._function_of(machine)
+            answer: R = changes.run(vars(machine), function, machine, *args, **kwargs)
             return answer
 
         return run
@@ -275,9 +281,20 @@ class MachineMethod(Generic[S, P, R]):
             raise
 
     def _answer(self, machine: TypedStateMachine, arguments: Struct, journal: Journal) -> bytes:
-        function: Callable[..., R] = self.function
-        answer = function(machine, *astuple(arguments))
+        answer = self._function_of(machine)(machine, *astuple(arguments))
         return journal.encode(self._answers, answer, machine.active_version)
+
+    def _function_of(self, machine: object) -> Callable[..., R]:
+        cls = type(machine)
+        if cls not in self._uses_heapq:  # not earlier: its helpers may be defined below the class
+            self._uses_heapq[cls] = self.kind == "command" and uses_heapq(cls, self.function)
+        return self._run_with_heaps if self._uses_heapq[cls] else self.function
+
+    def _run_with_heaps(self, machine: Any, /, *args: Any, **kwargs: Any) -> R:
+        """Call a method that uses `heapq`, and have its lists normalized when it is settled."""
+        journal = _changes_of(machine).journal
+        journal.after_settling = partial(normalize_heaps, vars(machine), journal)
+        return self.function(machine, *args, **kwargs)
 
     if not TYPE_CHECKING:  # let type checkers report this error at the call site
 
@@ -422,22 +439,18 @@ class TypedStateMachine(StateMachine):
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Load the attributes from a snapshot. Missing attributes keep their initial values."""
-        values: State = {}
-        for shape, part, _ in self._parts(chunks):
-            if shape.name in values:
-                join_parts(values[shape.name], part)
-            else:
-                values[shape.name] = part
+        values = {shape.name: decode_parts(shape, parts) for shape, parts in self._parts(chunks)}
         changes = _changes_of(self)
         for name, value in values.items():
             setattr(self, name, self._attributes[name].hold(value, changes.journal))
         changes.accept(vars(self))
 
     def has_converted(self, chunks: Iterable[bytes]) -> bool:
-        """Check that a snapshot has no attributes or fields that this code would drop."""
-        for shape, part, data in self._parts(chunks):
-            again = shape.codec.encode(part, self.active_version)
-            if again != data and loses(*map(msgspec.msgpack.decode, (data, again))):
+        """Check that a snapshot has nothing that the restored state lacks."""
+        for shape, parts in self._parts(chunks):
+            stored = join_parts(msgspec.inspect.type_info(shape.codec.annotation), parts)
+            restored = shape.codec.encode(getattr(self, shape.name), self.active_version)
+            if restored != stored and loses(*map(msgspec.msgpack.decode, (stored, restored))):
                 raise MisuseError(
                     f"{shape.name} has fields that this code does not know: install newer code"
                 )
@@ -451,23 +464,25 @@ class TypedStateMachine(StateMachine):
         """Call `run` atomically, as if it were a command."""
         _changes_of(self).run(vars(self), run)
 
-    def _parts(self, chunks: Iterable[bytes]) -> Iterator[tuple[Shape, Any, bytes]]:
-        """Yield the shape, value and bytes of each part.
+    def _parts(self, chunks: Iterable[bytes]) -> Iterator[tuple[Shape, list[bytes]]]:
+        """Yield the shape and the encoded parts of each attribute.
 
         Unknown attributes are skipped if they are empty, and raise `MisuseError` otherwise.
         """
-        heads = {shape.head: shape for shape in self._attributes.values()}
-        for chunk in chunks:
-            head = next(filter(chunk.startswith, heads), None)
+        shapes = {shape.head: shape for shape in self._attributes.values()}
+
+        def head_of(chunk: bytes) -> bytes | None:
+            return next(filter(chunk.startswith, shapes), None)
+
+        for head, group in groupby(chunks, head_of):
             if head is not None:
-                data = chunk[len(head) :]
-                yield heads[head], heads[head].codec.decode(data), data
+                yield shapes[head], [chunk[len(head) :] for chunk in group]
                 continue
-            name, value = msgspec.msgpack.decode(chunk)
-            if value:
-                raise MisuseError(
-                    f"this code does not know the attribute {name}: install newer code"
-                )
+            for name, value in map(msgspec.msgpack.decode, group):
+                if value:
+                    raise MisuseError(
+                        f"this code does not know the attribute {name}: install newer code"
+                    )
 
 
 def _changes_of(machine: TypedStateMachine) -> Changes:

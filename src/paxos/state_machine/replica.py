@@ -21,11 +21,11 @@ from traceback import clear_frames
 from typing import Any, Final, Generic, NoReturn, Protocol, TypeAlias, TypeVar, runtime_checkable
 
 import msgspec
+from msgspec.structs import replace
 
 from paxos.codec.decision import MAX_VALUE_BYTES, UNREADABLE, MalformedError
 from paxos.errors import FaultError, MisuseError
 from paxos.log.entries import NO_CONFIGURATIONS, Change, Commands, Configurations, Entry
-from paxos.state_machine._typed.chunking import NESTED_ITEMS_PER_PART
 from paxos.state_machine._typed.versions import BOOTSTRAP, joined, knows, parts_of, version_text
 from paxos.state_machine.application import CommandError, MachineError, StateMachine
 from paxos.state_machine.errors import (
@@ -68,6 +68,7 @@ from paxos.state_machine.snapshots import (
     SnapshotError,
     SnapshotStream,
     chunks_of,
+    digest_key,
     digest_of,
     machine_parts,
     parts_in,
@@ -202,8 +203,8 @@ class Replica(Generic[M]):
         self._sessions = Sessions(limits)
         self._failure: FaultError | None = None
         self._snapshot: SnapshotStream | None = None
-        self._newest: tuple[int, int, bytes] | None = None
-        """The slot, size and digest of the newest snapshot, as this code would write it."""
+        self._newest: Description | None = None
+        """The newest snapshot, as this code would write it."""
 
         self._savepoint = None if self.machine.undoes_failures else Savepoint(make)
 
@@ -355,15 +356,20 @@ class Replica(Generic[M]):
     def _state_digests(self) -> dict[int, bytes]:
         """Return the digests of the newest snapshot and, if it is small, the current state.
 
-        The keys are slots. Releases before 0.4 split large states into different parts, so their
-        digests differ. Negating the slot keeps the two kinds from being compared.
+        The keys are those of `digest_key`.
         """
-        found = [] if self._newest is None else [self._newest]
+        found: dict[int, bytes] = {}
+        known = self.machine.version
+        newest = self._newest
+        if newest is not None:
+            key = digest_key(newest.chosen_below, newest.size, newest.active_version, known)
+            found[key] = newest.state_digest
         is_at_rest = self._snapshot is None and self._finish_entry is None
-        if is_at_rest and all(size <= MAX_COMPARED for _, size, _ in found):
+        if is_at_rest and (newest is None or newest.size <= MAX_COMPARED):
             digest = digest_of(self._stream())
-            found.append((self.applied_below, digest.size, digest.value()))
-        return {slot if size <= NESTED_ITEMS_PER_PART else -slot: it for slot, size, it in found}
+            key = digest_key(self.applied_below, digest.size, self.machine.active_version, known)
+            found[key] = digest.value()
+        return found
 
     def restore(self, description: Description, chunks: Iterable[bytes]) -> None:
         """Replace the state with that of a snapshot.
@@ -412,7 +418,8 @@ class Replica(Generic[M]):
         self.configurations = description.configurations
         self.applied_below = description.chosen_below
         self.digest = description.log_digest
-        self._newest = self.applied_below, restored.digest.size, restored.digest.value()
+        digest = restored.digest
+        self._newest = replace(description, size=digest.size, state_digest=digest.value())
         is_first = RESTORED_FROM <= self.applied_below == self.configurations.start
         self.is_blank = is_first and not self._sessions and self.origin is None
 
@@ -617,7 +624,7 @@ class Replica(Generic[M]):
         """Handle a finished or abandoned snapshot. A finished one becomes the new savepoint."""
         self._snapshot = None
         if description is not None:
-            self._newest = description.chosen_below, description.size, description.state_digest
+            self._newest = description
             if before is not None and before is self._savepoint:
                 version, later = description.active_version, before.steps[count:]
                 self._savepoint = Savepoint(self._make, version, chunks, later)

@@ -20,6 +20,7 @@ from paxos.codec.decision import UNREADABLE, MalformedError, Number
 from paxos.errors import FaultError, MisuseError
 from paxos.immutable import Immutable
 from paxos.log.entries import Configuration, Configurations
+from paxos.state_machine._typed.chunking import NESTED_ITEMS_PER_PART
 from paxos.state_machine.application import Call, CommandError, MachineError, StateMachine
 from paxos.state_machine.errors import is_from_signal, words
 from paxos.state_machine.sessions import SessionLimits
@@ -302,8 +303,21 @@ STATE_DIGESTS: Final[Call[dict[int, bytes]]] = Call(
 )
 """A built-in query for the digests of the whole state, by slot. It reveals divergence that has not
 affected a result yet. Send it to each node with `stale=True`. Older nodes do not support it. The
-slot is negated unless the state is small: see `Replica._state_digests`.
+slots of large states are modified: see `digest_key`.
 """
+
+
+def digest_key(slot: int, size: int, active_version: int, known_version: int) -> int:
+    """Return a key for the digest of a state that only comparable digests share.
+
+    Releases before 0.4 split all large states into other parts than this one. Release 0.4.0 does
+    that if the code has fields whose version is not active yet.
+    """
+    if size <= NESTED_ITEMS_PER_PART:
+        return slot
+    if active_version == known_version:
+        return -slot
+    return -slot - (1 << 62)
 
 
 APPLIED_BELOW: Final[Call[int]] = Call("applied below", "query", b"\0applied below", Decoder(int))

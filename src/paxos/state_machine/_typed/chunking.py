@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from copy import copy
-from dataclasses import fields, is_dataclass
+from dataclasses import dataclass, fields, is_dataclass
 from functools import cache
+from itertools import compress
 from math import inf
 from operator import length_hint
 from typing import Any, Final
@@ -18,6 +19,7 @@ from paxos.errors import MisuseError
 from paxos.state_machine._typed.annotations import kind_of
 from paxos.state_machine._typed.shapes import CollectionShape, RecordShape, Shape, View
 from paxos.state_machine._typed.undo import Journal
+from paxos.state_machine._typed.versions import since_in
 
 ITEMS_PER_PART: Final = 512
 """How many items of a dict or list are encoded at a time. With small items, a part has about ten
@@ -41,6 +43,7 @@ def encode_lazily(
     If `stays` is true, commands may change the values before the parts are read.
     """
     view: View = {}
+    splitter = _Splitter(view, version)
 
     def close() -> None:
         journal.views = tuple(other for other in journal.views if other is not view)
@@ -48,7 +51,7 @@ def encode_lazily(
     def encode() -> Iterator[bytes]:
         for shape, value in attributes:
             head = shape.head
-            for part in _parts(shape, value, view, is_attribute=True):
+            for part in splitter.parts(shape, value, is_attribute=True):
                 yield head + _readable(shape, part, version)
         closed()
 
@@ -62,142 +65,156 @@ def encode_lazily(
 
 
 def _readable(shape: Shape, part: Any, version: int) -> bytes:
-    """Encode a part and check that it round-trips, before the log is trimmed.
+    """Encode a part as it will be restored, and check that, before the log is trimmed.
 
-    For example, an int in a float field would be read back as a float.
+    For example, an int that `heapq` has put into a list of floats is encoded as a float.
     """
-    data = shape.codec.encode(part, version)
-    if shape.codec.encode(shape.codec.decode(data), version) != data:
+    codec = shape.codec
+    data = codec.encode(part, version)
+    restored = codec.encode(codec.decode(data), version)
+    if restored != data and codec.encode(codec.decode(restored), version) != restored:
         raise MisuseError(
-            f"{shape.name} holds types that differ from its annotation, or an object whose "
-            "`__post_init__` changes its fields each time it is restored"
+            f"{shape.name} holds an object whose `__post_init__` changes its fields each time it "
+            "is restored"
         )
-    return data
+    return restored
 
 
-def _parts(shape: Shape, value: Any, view: View, *, is_attribute: bool = False) -> Iterator[Any]:
-    """Yield copies of a large dict, list or struct in parts, and of anything else as a whole.
+@dataclass(frozen=True, slots=True)
+class _Splitter:
+    """Splits the values of one snapshot into parts.
 
-    Each part of a nested value repeats the key or struct around it, without its other dicts and
-    lists. A part must be valid by itself, so a nested value with a minimum length or a
-    `__post_init__` stays whole.
+    Fields that are newer than `version` play no role, so old and new code yield the same parts.
     """
-    shape = shape.of(value)
-    if isinstance(shape, CollectionShape) and (is_attribute or not _has_minimum(shape)):
-        keys, values = shape.contents(value, view)
-        for start in range(0, len(values) or 1, ITEMS_PER_PART):
-            some = slice(start, start + ITEMS_PER_PART)
-            yield from _split(shape, keys[some], values[some], view)
-    elif isinstance(shape, RecordShape) and (growing := _fields_to_split(shape, value, view)):
-        contents, rest = shape.contents(value, view), copy(value)
+
+    view: View
+    version: int
+
+    def parts(self, shape: Shape, value: Any, *, is_attribute: bool = False) -> Iterator[Any]:
+        """Yield copies of a large dict, list or struct in parts, and of anything else as a whole.
+
+        Each part of a nested value repeats the key or struct around it, without its other dicts and
+        lists. A part must be valid by itself, so a nested value with a minimum length or a
+        `__post_init__` stays whole.
+        """
+        shape = shape.of(value)
+        if isinstance(shape, CollectionShape) and (is_attribute or not shape.has_minimum):
+            keys, values = shape.contents(value, self.view)
+            for start in range(0, len(values) or 1, ITEMS_PER_PART):
+                some = slice(start, start + ITEMS_PER_PART)
+                yield from self._split_items(shape, keys[some], values[some])
+        elif isinstance(shape, RecordShape) and self._needs_split(shape, value):
+            yield from self._split_struct(shape, value)
+        else:
+            yield shape.copy(value, self.view)
+
+    def _split_items(
+        self, shape: CollectionShape, keys: list[Any], values: list[Any]
+    ) -> Iterator[Any]:
+        """Yield these items of a dict or list as one part, or as several if they are too large."""
+        inside = shape.inside
+        if self._weight(inside, values) <= NESTED_ITEMS_PER_PART:
+            part = shape.build(keys, values, self.view)
+            if self._size([part]) <= PART_BYTES:
+                yield part
+                return
+            if half := len(values) // 2:
+                yield from self._split_items(shape, keys[:half], values[:half])
+                yield from self._split_items(shape, keys[half:], values[half:])
+                return
+        for place, value in enumerate(values):
+            if shape.is_dict and inside is not None:
+                yield from ({keys[place]: part} for part in self.parts(inside, value))
+            else:
+                yield shape.build(keys[place : place + 1], [value], self.view)
+
+    def _split_struct(self, shape: RecordShape, value: Any) -> Iterator[Any]:
+        growing = self._growing(shape)
+        contents = shape.contents(value, self.view)
+        rest = copy(value)
         for name, field in shape.fields.items():
             if name in growing:
-                force_setattr(rest, name, growing[name].build([], [], view))
+                force_setattr(rest, name, growing[name].build([], [], self.view))
             else:
-                force_setattr(rest, name, field.copy(contents[name], view))
+                force_setattr(rest, name, field.copy(contents[name], self.view))
         for name, field in growing.items():
-            for part in _parts(field, contents[name], view):
+            for part in self.parts(field, contents[name]):
                 piece = copy(rest)
                 force_setattr(piece, name, part)
                 yield piece
-    else:
-        yield shape.copy(value, view)
 
+    def _growing(self, shape: RecordShape) -> dict[str, CollectionShape]:
+        """Return the dict and list fields of a struct, or nothing for any other value."""
+        if not shape.is_struct:
+            return {}
+        return {
+            name: field
+            for name, field in shape.mutable.items()
+            if isinstance(field, CollectionShape) and field.since <= self.version
+        }
 
-def _split(shape: CollectionShape, keys: list[Any], values: list[Any], view: View) -> Iterator[Any]:
-    """Yield these items of a dict or list as one part, or as several if they are too large."""
-    inside, half = shape.inside, len(values) // 2
-    if _weight(inside, values, view) <= NESTED_ITEMS_PER_PART:
-        part = shape.build(keys, values, view)
-        if _size([part]) <= PART_BYTES:
-            yield part
-            return
-        if half:
-            yield from _split(shape, keys[:half], values[:half], view)
-            yield from _split(shape, keys[half:], values[half:], view)
-            return
-    for place, value in enumerate(values):
-        if shape.is_dict and inside is not None:
-            yield from ({keys[place]: part} for part in _parts(inside, value, view))
-        else:
-            yield shape.build(keys[place : place + 1], [value], view)
+    def _needs_split(self, shape: RecordShape, value: Any) -> bool:
+        """Whether a struct is too large for one part, and can be split."""
+        growing = self._growing(shape)
+        if not growing or shape.post_init is not None:
+            return False
+        if any(field.has_minimum for field in growing.values()):
+            return False
+        if not _collections_of(value.__class__, self.version) <= growing.keys():
+            return False  # earlier releases would also join a field that may be unset
+        if self._weight(shape, [value]) > NESTED_ITEMS_PER_PART + 1:
+            return True
+        contents = shape.contents(value, self.view)
+        copies = [field.copy(contents[name], self.view) for name, field in growing.items()]
+        return self._size(copies) > PART_BYTES
 
+    def _weight(self, shape: Shape | None, values: list[Any]) -> int:
+        """Count these values and their nested items. Stop counting once the limit is exceeded."""
+        weight = len(values)
+        if shape is None:
+            return weight
+        for value in values:
+            if weight > NESTED_ITEMS_PER_PART + 1:
+                break
+            own = shape.of(value)
+            if isinstance(own, CollectionShape):
+                contents = own.contents(value, self.view)
+                if len(contents[1]) > NESTED_ITEMS_PER_PART:  # copy it only once
+                    self.view.setdefault(id(value), (value, contents))
+                weight += self._weight(own.inside, contents[1])
+            elif isinstance(own, RecordShape):
+                for name, field in self._growing(own).items():
+                    weight += self._weight(field, [own.contents(value, self.view)[name]])
+        return weight
 
-def join_parts(whole: dict[Any, Any] | list[Any] | Struct | None, part: Any) -> None:
-    """Add the next part to a value. Raises `TypeError` if the value cannot have parts."""
-    if isinstance(whole, list):
-        whole.extend(part)
-    elif isinstance(whole, dict):
-        for key in whole.keys() & part.keys():
-            join_parts(whole[key], part.pop(key))
-        whole.update(part)
-    elif isinstance(whole, Struct):
-        for name in _collections_of(type(whole)):
-            join_parts(getattr(whole, name), getattr(part, name))
-    else:
-        raise TypeError(f"{whole.__class__.__name__} cannot be split into parts")
+    def _size(self, values: Any) -> int:
+        """Return the total length of the strings and bytes in these plain values."""
+        if _SCALARS.issuperset(map(type, values)):
+            return sum(map(length_hint, values))
+        size = 0
+        for value in values:
+            if type(value) in _SCALARS:
+                size += length_hint(value)
+            elif isinstance(value, dict):
+                size += self._size(value.keys()) + self._size(value.values())
+            elif isinstance(value, list | tuple):
+                size += self._size(value)
+            elif isinstance(value, Struct):
+                is_active = _active_fields(type(value), self.version)
+                size += self._size([*compress(astuple(value), is_active)])
+            elif is_dataclass(value):
+                size += self._size([getattr(value, field.name) for field in fields(value)])
+        return size
 
 
 @cache
-def _collections_of(struct: type[Struct]) -> list[str]:
-    return [field.name for field in structs.fields(struct) if kind_of(field.type)]
+def _collections_of(struct: type[Struct], version: int) -> set[str]:
+    """Return the fields of a struct in this version that are dicts or lists, or else unset."""
+    active = compress(structs.fields(struct), _active_fields(struct, version))
+    return {field.name for field in active if kind_of(field.type)}
 
 
-def _has_minimum(shape: CollectionShape) -> bool:
-    return shape.lengths is not None and shape.lengths[0] > 0
-
-
-def _growing(shape: RecordShape) -> dict[str, CollectionShape]:
-    """Return the dict and list fields of a struct, or nothing for any other value."""
-    found = shape.mutable.items() if shape.is_struct else ()
-    return {name: field for name, field in found if isinstance(field, CollectionShape)}
-
-
-def _fields_to_split(shape: RecordShape, value: Any, view: View) -> dict[str, CollectionShape]:
-    """Return the dicts and lists of a struct that is too large for one part, if it can be split."""
-    growing, contents = _growing(shape), shape.contents(value, view)
-    if not growing or shape.post_init is not None or any(map(_has_minimum, growing.values())):
-        return {}
-    if [*growing] != _collections_of(
-        value.__class__
-    ):  # `join_parts` would join an optional one too
-        return {}
-    is_large = _weight(shape, [value], view) > NESTED_ITEMS_PER_PART + 1 or (
-        _size([field.copy(contents[name], view) for name, field in growing.items()]) > PART_BYTES
-    )
-    return growing if is_large else {}
-
-
-def _weight(shape: Shape | None, values: list[Any], view: View) -> int:
-    """Count these values and their nested items. Stop counting once the limit is exceeded."""
-    weight = len(values)
-    for value in values if shape else ():
-        if weight > NESTED_ITEMS_PER_PART + 1:
-            break
-        own = shape and shape.of(value)
-        if isinstance(own, CollectionShape):
-            contents = own.contents(value, view)
-            if len(contents[1]) > NESTED_ITEMS_PER_PART:  # copy it only once
-                view.setdefault(id(value), (value, contents))
-            weight += _weight(own.inside, contents[1], view)
-        elif isinstance(own, RecordShape):
-            for name, field in _growing(own).items():
-                weight += _weight(field, [own.contents(value, view)[name]], view)
-    return weight
-
-
-def _size(values: Any) -> int:
-    """Return the total length of the strings and bytes in these plain values."""
-    if _SCALARS.issuperset(map(type, values)):
-        return sum(map(length_hint, values))
-    size = 0
-    for value in values:
-        if type(value) in _SCALARS:
-            size += length_hint(value)
-        elif isinstance(value, dict):
-            size += _size(value.keys()) + _size(value.values())
-        elif isinstance(value, list | tuple | Struct):
-            size += _size(astuple(value) if isinstance(value, Struct) else value)
-        elif is_dataclass(value):
-            size += _size([getattr(value, field.name) for field in fields(value)])
-    return size
+@cache
+def _active_fields(struct: type[Struct], version: int) -> list[bool]:
+    """Return for each field of a struct whether this version has it."""
+    return [since_in(field.type) <= version for field in structs.fields(struct)]

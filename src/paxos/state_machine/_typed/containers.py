@@ -6,11 +6,14 @@ change is logged before it is made, so that a `RecursionError` cannot leave one 
 
 from __future__ import annotations
 
-from collections.abc import Callable, ItemsView, Iterable, Iterator, ValuesView
+from collections.abc import Callable, ItemsView, Iterable, Iterator, Sequence, ValuesView
 from functools import partial
 from itertools import count
 from typing import TYPE_CHECKING, Any, Final, SupportsIndex, TypeAlias, TypeVar
 
+from msgspec.msgpack import encode
+
+from paxos.errors import MisuseError
 from paxos.state_machine._typed.undo import MISSING, Journal
 
 if TYPE_CHECKING:
@@ -241,6 +244,21 @@ class StateList(_Logged, list[V]):
                     (copy,) = self._shape.check([value], self._journal)
                     self._splice(slice(place, place + 1), [inside.hold(copy, self._journal)])
                     return
+
+    def normalize(self, places: Sequence[int]) -> None:
+        """Replace the items at these indexes that a snapshot would restore with other types."""
+        shape, journal = self._shape, self._journal
+        items = [*map(super().__getitem__, places)]
+        try:
+            copies = shape.check(items, journal)
+        except MisuseError:
+            return  # failing the command would not undo what `heapq` has done
+        if encode(copies) == encode(items):
+            return
+        for place, item, copy in zip(places, items, copies, strict=True):
+            if encode(copy) != encode(item):
+                held = copy if shape.inside is None else shape.inside.hold(copy, journal)
+                self._splice(slice(place, place + 1), [held])
 
     def _swap(self, place: int, copy: V) -> None:
         self[place] = copy

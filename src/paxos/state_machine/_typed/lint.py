@@ -10,6 +10,7 @@ from types import FunctionType
 from typing import Any, Final
 
 from paxos.errors import MisuseError
+from paxos.state_machine._typed.heaps import HEAP_FUNCTIONS
 
 CHANGING: Final = {
     *("add", "append", "appendleft", "clear", "difference_update", "discard", "extend"),
@@ -20,8 +21,6 @@ CHANGING: Final = {
 """The methods that change dicts, lists, sets and similar types."""
 
 MUTABLE: Final = abc.MutableMapping, abc.MutableSequence, abc.MutableSet
-
-HEAPS: Final = frozenset({"heappush", "heappop", "heapify", "heapreplace", "heappushpop"})
 
 
 def check_class_attributes(
@@ -72,7 +71,7 @@ def warnings_of(machine: Any) -> Iterator[str]:
                 f"{function.__qualname__} needs the module {name}, which is missing here: install "
                 "the same modules on all nodes, or their replicas will diverge"
             )
-        if HEAPS.intersection(function.__code__.co_names):
+        if HEAP_FUNCTIONS.intersection(function.__code__.co_names):
             yield (
                 f"{function.__qualname__} uses heapq, whose changes cannot be undone if the "
                 "command fails: use bisect.insort"

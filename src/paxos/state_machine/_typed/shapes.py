@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence, Sized
 from copy import copy as shallow_copy
 from copy import deepcopy
 from dataclasses import dataclass
 from itertools import compress, repeat
 from operator import is_not
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias, get_args
 
-from msgspec.msgpack import encode
+from msgspec.msgpack import decode, encode
 from msgspec.structs import astuple
 
 from paxos.codec.decision import UNREADABLE
@@ -176,7 +176,17 @@ class CollectionShape(Shape):
     def is_tracked(self) -> bool:
         return self.inside is not None or self.lengths is not None
 
-    def check_length(self, value: Sequence[Any]) -> None:
+    @property
+    def has_minimum(self) -> bool:
+        """Whether an empty dict or list is invalid."""
+        return self.lengths is not None and self.lengths[0] > 0
+
+    def decode_key(self, data: bytes) -> Any:
+        """Decode one key of a dict."""
+        key_type = get_args(self.codec.annotation)[0]
+        return decode(data, type=key_type)
+
+    def check_length(self, value: Sized) -> None:
         """Raise `MisuseError` for too many or too few items."""
         if self.lengths and not self.lengths[0] <= len(value) <= self.lengths[1]:
             least, most = self.lengths
@@ -245,6 +255,13 @@ class RecordShape(Shape):
 
     set: Callable[[Any, str, Any], None]
     """Sets a field as decoding does: without the class's `__setattr__`, even if it is frozen."""
+
+    @property
+    def may_be_split(self) -> bool:
+        """Whether this is a struct that stays valid if its dicts and lists are emptied."""
+        collections = [it for it in self.fields.values() if isinstance(it, CollectionShape)]
+        has_minimum = any(collection.has_minimum for collection in collections)
+        return self.is_struct and self.post_init is None and not has_minimum
 
     def hold(self, value: Any, journal: Journal) -> Any:
         own: Any = value.__copy__() if self.is_struct else shallow_copy(value)

@@ -78,6 +78,9 @@ class Journal:
         self.views: tuple[View, ...] = ()
         """The snapshots that are being encoded."""
 
+        self.after_settling: Callable[[], None] | None = None
+        """Normalizes the changes of the running command that were not logged."""
+
     def encode(self, codec: VersionedCodec[Any], value: object, version: int) -> bytes:
         """Encode a value that may contain dicts of the state, with their keys in order."""
         data = codec.encode(value, version)
@@ -113,6 +116,7 @@ class Journal:
         self.is_open, self.version = False, NEWEST
         self.undo, self.records, self.seen = [], [], {}
         self.reduced.clear()
+        self.after_settling = None
 
 
 class Changes:
@@ -226,6 +230,9 @@ class Changes:
         if state != settled or not all(map(is_, state.values(), settled.values())):
             self._settle_attributes(state)
             self.accept(state)
+        if journal.after_settling is not None:
+            journal.after_settling()
+            journal.unsettled.clear()  # it changes no length
 
     def _settle_attributes(self, state: State) -> None:
         if state.keys() != self._names:

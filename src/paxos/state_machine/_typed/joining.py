@@ -1,0 +1,160 @@
+"""Joins the parts into which `chunking` has split a large value.
+
+Code with other types may have written them. So the parts decide which fields of a struct were
+split, and defaults, length limits and `__post_init__` apply only to the joined value.
+"""
+
+from collections.abc import Iterator
+from itertools import groupby
+from typing import Any
+
+from msgspec import inspect
+
+from paxos.errors import MisuseError
+from paxos.state_machine._typed import encoded
+from paxos.state_machine._typed.encoded import Record, Slot
+from paxos.state_machine._typed.shapes import CollectionShape, RecordShape, Shape
+
+
+def decode_parts(shape: Shape, parts: list[bytes]) -> Any:
+    """Return the value that these parts encode.
+
+    Where the type allows it, this decodes one part at a time, so that other threads can run.
+    """
+    if isinstance(shape, CollectionShape):
+        value = _decode_dict(shape, parts) if shape.is_dict else _decode_list(shape, parts)
+        shape.check_length(value)
+        return value
+    if len(parts) == 1:
+        return shape.codec.decode(parts[0])
+    declared = inspect.type_info(shape.codec.annotation)
+    record = encoded.type_of(parts[0], declared)
+    if isinstance(shape, RecordShape) and isinstance(record, Record) and shape.may_be_split:
+        return _decode_struct(shape, record, parts)
+    return shape.codec.decode(join_parts(declared, parts))
+
+
+def join_parts(declared: inspect.Type | None, parts: list[bytes]) -> bytes:
+    """Return the encoding of the whole value. `declared` is None for an unknown field."""
+    if len(parts) == 1:
+        return parts[0]
+    own = encoded.type_of(parts[0], declared)
+    if isinstance(own, Record):
+        slots, split = _take_apart(own, parts)
+        types = {slot: field.type for slot, field in encoded.fields_by_slot(own).items()}
+        for slot, pieces in split.items():
+            slots[slot] = join_parts(types.get(slot), pieces)
+        return encoded.record_of(slots)
+    if all(map(encoded.is_array, parts)):
+        return encoded.array_of([item for part in parts for item in encoded.items_of(part)])
+    if not all(map(encoded.is_map, parts)):
+        raise TypeError("only dicts, lists and structs can be split into parts")
+    inside = own.value_type if isinstance(own, inspect.DictType) else None
+    values: dict[bytes, list[bytes]] = {}
+    for part in parts:
+        for key, value in encoded.entries_of(part):
+            values.setdefault(key, []).append(value)
+    return encoded.map_of((key, join_parts(inside, pieces)) for key, pieces in values.items())
+
+
+def _decode_list(shape: CollectionShape, parts: list[bytes]) -> list[Any]:
+    items: list[Any] = []
+    for part in parts:
+        items.extend(shape.codec.decode(part))
+    return items
+
+
+def _decode_dict(shape: CollectionShape, parts: list[bytes]) -> dict[Any, Any]:
+    entries: dict[Any, Any] = {}
+    for run in _runs(parts):
+        if len(run) == 1:
+            entries.update(shape.codec.decode(run[0]))
+        elif shape.inside is None:
+            whole = join_parts(inspect.type_info(shape.codec.annotation), run)
+            entries.update(shape.codec.decode(whole))
+        else:
+            pairs = [encoded.entries_of(part)[0] for part in run]
+            key = shape.decode_key(pairs[0][0])
+            entries[key] = decode_parts(shape.inside, [value for _, value in pairs])
+    return entries
+
+
+def _runs(parts: list[bytes]) -> Iterator[list[bytes]]:
+    """Group the parts of a dict. Those of one large value each have only its key."""
+    for key, run in groupby(parts, _only_key):
+        if key is None:
+            yield from ([part] for part in run)
+        else:
+            yield list(run)
+
+
+def _only_key(part: bytes) -> bytes | None:
+    if encoded.is_map(part) and encoded.length_of(part) == 1:
+        return encoded.entries_of(part)[0][0]
+    return None
+
+
+def _decode_struct(shape: RecordShape, record: Record, parts: list[bytes]) -> Any:
+    """Decode a struct with its dicts and lists left empty, and then fill them."""
+    slots, split = _take_apart(record, parts)
+    fields = encoded.fields_by_slot(record)
+    collections: dict[str, Any] = {}
+    for slot, pieces in split.items():
+        field = fields.get(slot)
+        if field is not None and isinstance(shape.fields[field.name], CollectionShape):
+            collections[field.name] = decode_parts(shape.fields[field.name], pieces)
+            slots[slot] = encoded.map_of([]) if encoded.is_map(pieces[0]) else encoded.array_of([])
+        else:
+            slots[slot] = join_parts(None if field is None else field.type, pieces)
+    value = shape.codec.decode(encoded.record_of(slots))
+    for name, collection in collections.items():
+        shape.set(value, name, collection)
+    return value
+
+
+def _take_apart(
+    record: Record, parts: list[bytes]
+) -> tuple[dict[Slot, bytes], dict[Slot, list[bytes]]]:
+    """Return one value of each field of a struct, and all pieces of the fields that were split.
+
+    Each part has a piece of one dict or list. The others are empty or omitted in that part, and
+    all other fields are repeated.
+    """
+    pieces: dict[Slot, list[bytes]] = {}
+    for part in parts:
+        for slot, data in encoded.slots_of(part).items():
+            pieces.setdefault(slot, []).append(data)
+    slots = {slot: found[0] for slot, found in pieces.items()}
+    split = {slot: found for slot, found in pieces.items() if found != found[:1] * len(parts)}
+    if not split:  # the pieces are equal too, as in a long list of zeros
+        slot = _only_collection(record, slots)
+        split[slot] = pieces[slot]
+    return slots, split
+
+
+def _only_collection(record: Record, slots: dict[Slot, bytes]) -> Slot:
+    """Return the field that must have been split, if only one can have been."""
+    fields = encoded.fields_by_slot(record)
+    candidates: list[Slot] = []
+    declared: list[Slot] = []
+    for slot in fields.keys() & slots.keys():
+        own = encoded.type_of(slots[slot], fields[slot].type)
+        if isinstance(own, inspect.CollectionType | inspect.DictType):
+            candidates.append(slot)
+        if isinstance(own, inspect.ListType | inspect.DictType) and not _is_union(
+            fields[slot].type
+        ):
+            declared.append(slot)
+    found = declared or candidates
+    if len(found) != 1:
+        raise MisuseError(
+            f"the dicts and lists of {record.cls.__name__} differ from those in the snapshot: "
+            "restore their earlier types"
+        )
+    return found[0]
+
+
+def _is_union(declared: inspect.Type) -> bool:
+    if isinstance(declared, inspect.Metadata):
+        return _is_union(declared.type)
+    return isinstance(declared, inspect.UnionType)

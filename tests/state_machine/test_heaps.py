@@ -1,0 +1,101 @@
+"""A list that `heapq` changes is the same with or without a restart."""
+
+import heapq
+from heapq import heappush as push
+
+import pytest
+from msgspec import Struct
+
+from paxos.state_machine import CommandError, TypedStateMachine, command
+from paxos.state_machine._typed import heaps
+
+
+class Job(Struct, order=True):
+    due: float
+
+
+class Shelf(Struct):
+    times: list[float] = []
+
+    def put(self, time):
+        push(self.times, time)
+
+
+class Scheduler(TypedStateMachine):
+    jobs: list[Job]
+    pairs: list[tuple[float, str]]
+    named: dict[str, list[Job]]
+    shelf: Shelf = Shelf()
+
+    @command
+    def fill(self, count: int) -> None:
+        self.jobs = [Job(float(due)) for due in range(count)]
+        self.named["a"] = self.jobs
+
+    @command
+    def again(self) -> None:
+        job = heapq.heappop(self.jobs)
+        job.due = 5
+        heapq.heappush(self.jobs, job)
+
+    @command
+    def again_in_a_dict(self) -> None:
+        reschedule(self.named["a"])
+
+    @command
+    def again_and_reject(self) -> None:
+        self.again()
+        raise CommandError("the change is kept")
+
+    @command
+    def push_a_tuple(self) -> None:
+        self._push((5, "a"))
+
+    @command
+    def push_in_a_record(self) -> None:
+        self.shelf.put(5)
+
+    def _push(self, pair):
+        push(self.pairs, pair)
+
+
+def reschedule(jobs):
+    job = heapq.heappop(jobs)
+    job.due = 5
+    heapq.heappush(jobs, job)
+
+
+def restored(machine):
+    copy = Scheduler()
+    copy.restore(machine.snapshot())
+    return copy
+
+
+def state_of(machine):
+    return repr([machine.jobs, machine.pairs, machine.named, machine.shelf])
+
+
+@pytest.mark.parametrize("count", [1, 20, heaps.SMALL_HEAP + 1])
+@pytest.mark.parametrize(
+    "name", ["again", "again_in_a_dict", "again_and_reject", "push_a_tuple", "push_in_a_record"]
+)
+def test_what_heapq_stores_is_normalized_after_the_command(name, count):
+    machine = Scheduler()
+    machine.fill(count)
+    before = state_of(machine)
+    try:
+        machine.apply(getattr(Scheduler, name).call().payload)
+    except CommandError:
+        assert name == "again_and_reject"
+    assert before != state_of(machine) == state_of(restored(machine))
+
+
+def test_a_change_that_was_not_normalized_does_not_prevent_a_snapshot():
+    machine = Scheduler()
+    machine.fill(1)
+    machine.run_kept(lambda: reschedule(machine.jobs))
+    assert repr(restored(machine).jobs) == "[Job(due=5.0)]"
+
+
+def test_a_command_without_heapq_is_not_checked():
+    assert not heaps.uses_heapq(Scheduler, Scheduler.fill.function)
