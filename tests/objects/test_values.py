@@ -123,8 +123,7 @@ SCALARS = [
     (Literal["a", 1], ["a", 1], ["b"]),
     (int | float | bool, [1, 1.0, True, 0, -0.0, False, 1.5], []),
     (int | Decimal, [2, Decimal("2.0"), Decimal("2.5"), Decimal("2.50")], []),
-    (Any, [1, 1.0, True, "1", NOON], [(1, 2), Decimal(1), UUID(int=7), date.max, Color.RED]),
-    (Any, [b"1"], [Mail("Ada"), frozenset({1}), NOON.replace(tzinfo=None)]),
+    (Any, [1, 1.0, True, "1", NOON, b"1"], []),
     (Mail, [Mail("Ada")], [CopiedMail("Ada", "Grace"), UrgentMail("Ada")]),
     (Job, [Job("wash")], [TimedJob("wash", 0)]),
     (Price, [Price(Decimal("1.0"), True, 1), Price(Decimal(1), True, True)], []),
@@ -137,6 +136,11 @@ SCALARS = [
         ],
         [],
     ),
+]
+# As values, these come back in a plain form. As keys, they are refused.
+ONLY_VALUES = [
+    (Any, [], [(1, 2), Decimal(1), UUID(int=7), date.max, Color.RED]),
+    (Any, [], [Mail("Ada"), frozenset({1}), NOON.replace(tzinfo=None)]),
 ]
 UNHASHABLE = [
     (Options, [{"size": 1}], [{"size": 1, "color": "red"}]),
@@ -155,6 +159,7 @@ def nested(rows: list[Any], declare: Any, wrap: Any) -> list[Any]:
 KEYS = SCALARS + nested(SCALARS, lambda kind: tuple[str, kind], lambda it: ("a", it))
 VALUES = KEYS + UNHASHABLE
 VALUES += nested(SCALARS + UNHASHABLE, lambda kind: dict[int, list[kind]], lambda it: {1: [it]})
+KEYS += ONLY_VALUES + nested(ONLY_VALUES, lambda kind: tuple[str, kind], lambda it: ("a", it))
 
 
 async def check_values(

@@ -5,9 +5,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterator, Mapping
+from collections.abc import Callable, Coroutine, Generator, Iterator, Mapping
 from contextlib import closing
 from datetime import timedelta
+from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, Unpack, overload
 
 from paxos._compat import compatible
@@ -18,6 +19,7 @@ from paxos.objects import cluster as async_cluster
 from paxos.objects import containers
 from paxos.objects.containers import Changed
 from paxos.objects.contexts import timed
+from paxos.objects.decoding import DecodeError, OnError, report, report_skipped
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.queues import QueueOptions
 from paxos.objects.records import QueueStats
@@ -63,11 +65,27 @@ class Shared(Named):
         """Return the number of items."""
         return self._wait(self._inner.size(stale=stale))
 
-    def _watch(self, prefix: str | bytes | None, timeout: Timeout) -> Generator[Any, None, None]:
+    def _watch(
+        self, prefix: str | bytes | None, timeout: Timeout, on_error: OnError = None
+    ) -> Generator[Any, None, None]:
         """Yield the changes. Each batch takes one round trip to the event loop's thread."""
         with closing(self._iterate(timed(self._inner._batches(prefix), timeout))) as batches:
             for batch in batches:
-                yield from self._while_open(batch)
+                for change in self._while_open(batch):
+                    if isinstance(change, DecodeError):
+                        report_skipped(change, on_error)
+                    else:
+                        yield change
+
+    def _copy(self, copy: Callable[..., Coroutine[Any, Any, D]], on_error: OnError) -> D:
+        """Run `copy`. `on_error` runs in the calling thread, so it can use the cluster."""
+        if on_error is None:
+            return self._wait(copy())
+        errors: list[DecodeError] = []
+        contents = self._wait(copy(on_error=errors.append))
+        for error in errors:
+            report(error, on_error)
+        return contents
 
 
 class Counter(Shared):
@@ -145,11 +163,18 @@ class Dict(Shared, Generic[K, V]):
         ttl: float | timedelta | None = None,
         holding: HeldLock | None = None,
         ephemeral: bool = False,
+        keep_unknown: bool = True,
     ) -> bool:
         """Atomically change a key if its value equals `old`."""
         return self._wait(
             self._inner.compare_and_set(
-                key, old, new, ttl=ttl, holding=holding, ephemeral=ephemeral
+                key,
+                old,
+                new,
+                ttl=ttl,
+                holding=holding,
+                ephemeral=ephemeral,
+                keep_unknown=keep_unknown,
             )
         )
 
@@ -169,18 +194,24 @@ class Dict(Shared, Generic[K, V]):
         """Remove a key, and return its value."""
         return self._wait(self._inner.pop(key, default, holding=holding))
 
-    def copy(self, *, prefix: str | bytes | None = None, stale: bool = False) -> dict[K, V]:
+    def copy(
+        self, *, prefix: str | bytes | None = None, stale: bool = False, on_error: OnError = None
+    ) -> dict[K, V]:
         """Return the contents at one point in time, as a Python dict in insertion order."""
-        return self._wait(self._inner.copy(prefix=prefix, stale=stale))
+        return self._copy(partial(self._inner.copy, prefix=prefix, stale=stale), on_error)
 
     def __iter__(self) -> Iterator[K]:
-        yield from self._while_open(self.copy())
+        yield from self._while_open(self._wait(self._inner._keys()))
 
     def watch(
-        self, *, prefix: str | bytes | None = None, timeout: Timeout = None
+        self,
+        *,
+        prefix: str | bytes | None = None,
+        timeout: Timeout = None,
+        on_error: OnError = None,
     ) -> Generator[Changed[K, V], None, None]:
         """Yield every current entry, and then every change, in order."""
-        return self._watch(prefix, timeout)
+        return self._watch(prefix, timeout, on_error)
 
 
 class SetMaker(BlockingMaker):
@@ -217,18 +248,24 @@ class Set(Shared, Generic[V]):
         """Return whether an item is in the set."""
         return self._wait(self._inner.contains(item, stale=stale))
 
-    def copy(self, *, prefix: str | bytes | None = None, stale: bool = False) -> set[V]:
+    def copy(
+        self, *, prefix: str | bytes | None = None, stale: bool = False, on_error: OnError = None
+    ) -> set[V]:
         """Return the contents at one point in time, as a Python set."""
-        return self._wait(self._inner.copy(prefix=prefix, stale=stale))
+        return self._copy(partial(self._inner.copy, prefix=prefix, stale=stale), on_error)
 
     def __iter__(self) -> Iterator[V]:
         yield from self._while_open(self.copy())
 
     def watch(
-        self, *, prefix: str | bytes | None = None, timeout: Timeout = None
+        self,
+        *,
+        prefix: str | bytes | None = None,
+        timeout: Timeout = None,
+        on_error: OnError = None,
     ) -> Generator[Changed[V, bool], None, None]:
         """Yield every current item, and then every change, in order."""
-        return self._watch(prefix, timeout)
+        return self._watch(prefix, timeout, on_error)
 
 
 class QueueMaker(BlockingMaker):
@@ -274,6 +311,6 @@ class Queue(Shared, Generic[V]):
         """Return how many items are ready, delayed and in progress."""
         return self._wait(self._inner.stats(stale=stale))
 
-    def copy(self, *, stale: bool = False) -> list[V]:
+    def copy(self, *, stale: bool = False, on_error: OnError = None) -> list[V]:
         """Return a snapshot of the ready items, in order. Delayed and taken items are omitted."""
-        return self._wait(self._inner.copy(stale=stale))
+        return self._copy(partial(self._inner.copy, stale=stale), on_error)

@@ -12,6 +12,7 @@ from paxos.objects.draft import UNSUPPORTED, Draft
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.machine import Objects
 from paxos.objects.serializers import Timeout, check_seconds
+from paxos.objects.unknown_fields import UnknownFields
 from paxos.runtime.log_client import UnknownOutcomeError
 from paxos.state_machine.application import Call, CommandError
 
@@ -34,6 +35,7 @@ class Attempt:
         self._cluster, self._holding = cluster, holding
         self._deadline, self._backoff = deadline, backoff
         self._draft = Draft()
+        self.unknown_fields = UnknownFields()
         self._overwritten: list[Place] = []
         self._has_read = self._has_ended = False
 
@@ -52,7 +54,15 @@ class Attempt:
 
         Raises:
             TimeoutError: There was a conflict, and no time is left.
+            MisuseError: The writes would lose fields that this code does not know.
         """
+        if error is None:
+            try:
+                self.unknown_fields.check()
+            except MisuseError as refusal:
+                if await self.end(refusal):
+                    raise
+                return False
         cluster, draft, self._has_ended = self._timed(), self._draft, True
         if error is None and (draft.writes or self._holding is not None):
             is_valid = await cluster.overwrite(
@@ -117,3 +127,8 @@ class Attempt:
 
     def __getattr__(self, name: str) -> NoReturn:
         raise (AttributeError(name) if name.startswith("_") else MisuseError(UNSUPPORTED))
+
+
+def unknown_fields_of(cluster: object) -> UnknownFields | None:
+    """Return the unknown fields that a transaction has read, or None outside of one."""
+    return cluster.unknown_fields if isinstance(cluster, Attempt) else None

@@ -12,12 +12,15 @@ from paxos._compat import compatible
 from paxos.errors import MisuseError
 from paxos.objects._machine.expiry import THERE
 from paxos.objects._machine.store import LARGEST, ONLY, digest_of, fingerprint
+from paxos.objects.attempts import unknown_fields_of
 from paxos.objects.base import Shared, paced
+from paxos.objects.decoding import DecodeError, OnError, decode_key, decode_value, readable, report
 from paxos.objects.equality import are_equal
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.machine import Objects
 from paxos.objects.queues import Queue as Queue  # noqa: PLC0414 - 0.3.0 had it here
 from paxos.objects.serializers import Coder, Timeout, milliseconds
+from paxos.objects.unknown_fields import UnknownFields
 from paxos.state_machine.application import Call
 
 K = TypeVar("K")
@@ -43,7 +46,7 @@ class Dict(Shared, Generic[K, V]):
     """A replicated dict. Get one with `cluster.dict[str, int]("stock")`.
 
     Keys and values can have any type that msgspec supports. Each call changes one key atomically.
-    To change several together, use `ObjectCluster.transact`. Iterating yields the keys of a `copy`.
+    To change several together, use `ObjectCluster.transact`. Iterating yields the current keys.
     """
 
     word: ClassVar[str] = "dict"
@@ -59,9 +62,18 @@ class Dict(Shared, Generic[K, V]):
             key: The key to look up.
             default: What to return if the key is missing.
             stale: Allow a result that misses recent writes. This needs no quorum.
+
+        Raises:
+            DecodeError: This client cannot decode the value.
         """
-        found = await self._get(await self._stored_key(key, stale=stale), stale=stale)
-        return default if found is None else self._value.decode(found)
+        stored_key = await self._stored_key(key, stale=stale)
+        found = await self._get(stored_key, stale=stale)
+        if found is None:
+            return default
+        value = decode_value(self.name, key, self._value, found)
+        if unknown := unknown_fields_of(self._cluster):
+            unknown.read(self.name, stored_key, self._value, found, value)
+        return value
 
     async def set(
         self,
@@ -73,6 +85,9 @@ class Dict(Shared, Generic[K, V]):
         ephemeral: bool = False,
     ) -> None:
         """Set a key to a value.
+
+        This replaces the whole value. Only in a transaction that has read the key does it keep the
+        fields that this code does not know.
 
         Args:
             key: The key to set.
@@ -87,7 +102,10 @@ class Dict(Shared, Generic[K, V]):
             MisuseError: The key or the value is too large, or would not be read back intact.
         """
         lifetime = _lifetime(ttl, holding, ephemeral=ephemeral)
-        data, stored_key = self._value.encode(value), await self._stored_key(key, to_store=True)
+        data = self._value.encode(value)
+        stored_key = await self._stored_key(key, to_store=True)
+        if unknown := unknown_fields_of(self._cluster):
+            data = unknown.write(self.name, stored_key, self._value, data, value)
         entry = self.name, self.kind, stored_key, data
         if lifetime is None:
             await self._keep(stored_key, data)
@@ -119,6 +137,7 @@ class Dict(Shared, Generic[K, V]):
         ttl: float | timedelta | None = None,
         holding: HeldLock | None = None,
         ephemeral: bool = False,
+        keep_unknown: bool = True,
     ) -> bool:
         """Atomically change a key if its value equals `old`.
 
@@ -129,9 +148,15 @@ class Dict(Shared, Generic[K, V]):
             ttl: If the key is changed, remove it after this many seconds, as in `set`.
             holding: Write only if this lock is still held.
             ephemeral: If the key is changed, make it ephemeral, as in `set`.
+            keep_unknown: Keep the fields of the stored value that this code does not know, such as
+                those that a newer release has added. With False, they are dropped.
 
         Returns:
             Whether the key had the expected value, and so was changed.
+
+        Raises:
+            MisuseError: A record with unknown fields cannot be matched with a record in `new`,
+                as when an item of a list is replaced. The key was not changed.
         """
         lifetime = _lifetime(ttl, holding, ephemeral=ephemeral)
         if new is None and lifetime != 0:
@@ -139,13 +164,28 @@ class Dict(Shared, Generic[K, V]):
         before = None if old is None else self._value.encode(old, to_store=False)
         after = None if new is None else self._value.encode(new)
         stored_key = await self._stored_key(key, to_store=new is not None)
-        while not await self._replace(stored_key, before, after, holding, lifetime):
+        if unknown := unknown_fields_of(self._cluster):
+            found = await self._get(stored_key)
+            if not self._matches(found, before, old):
+                found = before  # the write fails, but its options are still checked
+            elif keep_unknown:
+                after = unknown.swap(self.name, stored_key, self._value, found, after, new)
+            else:
+                unknown.forget(self.name, stored_key)
+            return await self._replace(stored_key, found, after, holding, lifetime)
+
+        expected, written = before, after
+        while not await self._replace(stored_key, expected, written, holding, lifetime):
             if before is None or self._value.is_exact:
                 return False
-            found = await self._get(stored_key)  # an equal value may have a different encoding
-            if found is None or not self._equals(found, old):
+            expected = await self._get(stored_key)  # an equal value may have a different encoding
+            if expected is None or not self._matches(expected, before, old):
                 return False
-            before = found
+            if keep_unknown and after is not None:
+                unknown = UnknownFields()
+                unknown.read(self.name, stored_key, self._value, expected, old)
+                written = unknown.write(self.name, stored_key, self._value, after, new)
+                unknown.check()
         return True
 
     async def ttl(self, key: K) -> float | None:
@@ -155,9 +195,16 @@ class Dict(Shared, Generic[K, V]):
         """
         return await self._time_left(await self._stored_key(key))
 
-    def _equals(self, data: bytes, value: V | None) -> bool:
+    def _matches(self, found: bytes | None, expected: bytes | None, value: V | None) -> bool:
+        """Whether what is stored equals a value, which is encoded as `expected`."""
+        if found is None or expected is None or found == expected:
+            return found == expected
         try:
-            return are_equal(self._value.decode(data), value)
+            stored = self._value.decode(found)
+            # The encodings also match for NaN, and for a class without `__eq__`.
+            return (
+                are_equal(stored, value) or self._value.encode(stored, to_store=False) == expected
+            )
         except MisuseError:
             return False
 
@@ -200,42 +247,67 @@ class Dict(Shared, Generic[K, V]):
             holding: Write only if this lock is still held.
 
         Raises:
-            MisuseError: This client cannot decode the value. The entry stays in the dict.
+            DecodeError: This client cannot decode the value. The entry stays in the dict.
         """
         stored_key = await self._stored_key(key)
         if not self._value.is_exact and (found := await self._get(stored_key)):
-            self._value.decode(found)  # fail early: putting an entry back loses its TTL or owner
+            # Fail early: putting an entry back loses its TTL or owner.
+            decode_value(self.name, key, self._value, found)
         call = Objects.remove.call(self.name, self.kind, stored_key)
         found = await self._write(call, holding, stored_key, removes=True)
         if found is None:
             return default
         try:
-            return self._value.decode(found)
-        except MisuseError:
+            value = decode_value(self.name, key, self._value, found)
+        except DecodeError:
             restore = Objects.replace.call(self.name, self.kind, stored_key, None, found)
             await self._cluster.change(restore, sized_as=call)
             raise
+        if unknown := unknown_fields_of(self._cluster):
+            unknown.read(self.name, stored_key, self._value, found, value)
+            unknown.remove(self.name, stored_key)
+        return value
 
-    async def copy(self, *, prefix: str | bytes | None = None, stale: bool = False) -> dict[K, V]:
+    async def copy(
+        self, *, prefix: str | bytes | None = None, stale: bool = False, on_error: OnError = None
+    ) -> dict[K, V]:
         """Return the contents at one point in time, as a Python dict in insertion order.
 
         Args:
             prefix: Only keys that start with this, which must be `str` or `bytes`. The node
                 filters them, so no others are sent.
             stale: Allow a result that misses recent writes. This needs no quorum.
+            on_error: Omit entries that cannot be decoded, and call this with each `DecodeError`.
+                By default, the first one is raised.
         """
         entries = await self._read(prefix, stale=stale)
-        return {
-            self._key.decode_key(key): self._value.decode(value)
-            async for key, value in paced(entries.items())
-        }
+        contents: dict[K, V] = {}
+        async for stored_key, data in paced(entries.items()):
+            try:
+                key = decode_key(self.name, self._key, stored_key, is_hashed=True)
+                contents[key] = decode_value(self.name, key, self._value, data)
+            except DecodeError as error:
+                report(error, on_error)
+        return contents
 
     async def __aiter__(self) -> AsyncIterator[K]:
-        async for key in paced(await self.copy()):
+        async for key in paced(await self._keys()):
             yield key
 
+    async def _keys(self) -> dict[K, None]:
+        """Return the keys at one point in time, without decoding any value."""
+        entries = await self._read()
+        return {
+            decode_key(self.name, self._key, key, is_hashed=True): None
+            async for key in paced(entries)
+        }
+
     def watch(
-        self, *, prefix: str | bytes | None = None, timeout: Timeout = None
+        self,
+        *,
+        prefix: str | bytes | None = None,
+        timeout: Timeout = None,
+        on_error: OnError = None,
     ) -> AsyncGenerator[Changed[K, V]]:
         """Yield every current entry, and then every change, in order.
 
@@ -247,11 +319,19 @@ class Dict(Shared, Generic[K, V]):
                 filters them, so no others are sent.
             timeout: Raise `TimeoutError` after this many seconds without a change, even in an
                 outage. That ends the watch. By default, there is no limit.
+            on_error: Called with the `DecodeError` of each change that cannot be decoded. The watch
+                skips that change, unless this raises. By default, a warning is logged.
         """
-        return self._updates(prefix, timeout)
+        return readable(self._updates(prefix, timeout), on_error)
 
-    def _change(self, key: bytes, value: bytes | None) -> Changed[K, V]:
-        return Changed(self._key.decode(key), None if value is None else self._value.decode(value))
+    def _change(self, key: bytes, value: bytes | None) -> Changed[K, V] | DecodeError:
+        try:
+            own_key = decode_key(self.name, self._key, key)
+            if value is None:
+                return Changed(own_key, None)
+            return Changed(own_key, decode_value(self.name, own_key, self._value, value))
+        except DecodeError as error:
+            return error
 
     @cached_property
     def _key(self) -> Coder[K]:
@@ -320,23 +400,37 @@ class Set(Shared, Generic[V]):
         """
         return await self._get(await self._stored_key(item, stale=stale), stale=stale) is not None
 
-    async def copy(self, *, prefix: str | bytes | None = None, stale: bool = False) -> set[V]:
+    async def copy(
+        self, *, prefix: str | bytes | None = None, stale: bool = False, on_error: OnError = None
+    ) -> set[V]:
         """Return the contents at one point in time, as a Python set.
 
         Args:
             prefix: Only items that start with this, which must be `str` or `bytes`. The node
                 filters them, so no others are sent.
             stale: Allow a result that misses recent writes. This needs no quorum.
+            on_error: Omit items that cannot be decoded, and call this with each `DecodeError`.
+                By default, the first one is raised.
         """
         entries = await self._read(prefix, stale=stale)
-        return {self._item.decode_key(key) async for key in paced(entries)}
+        items = set[V]()
+        async for key in paced(entries):
+            try:
+                items.add(decode_key(self.name, self._item, key, is_hashed=True))
+            except DecodeError as error:
+                report(error, on_error)
+        return items
 
     async def __aiter__(self) -> AsyncIterator[V]:
         async for item in paced(await self.copy()):
             yield item
 
     def watch(
-        self, *, prefix: str | bytes | None = None, timeout: Timeout = None
+        self,
+        *,
+        prefix: str | bytes | None = None,
+        timeout: Timeout = None,
+        on_error: OnError = None,
     ) -> AsyncGenerator[Changed[V, bool]]:
         """Yield every current item, and then every change, in order.
 
@@ -348,11 +442,16 @@ class Set(Shared, Generic[V]):
                 filters them, so no others are sent.
             timeout: Raise `TimeoutError` after this many seconds without a change, even in an
                 outage. That ends the watch. By default, there is no limit.
+            on_error: Called with the `DecodeError` of each change that cannot be decoded. The watch
+                skips that change, unless this raises. By default, a warning is logged.
         """
-        return self._updates(prefix, timeout)
+        return readable(self._updates(prefix, timeout), on_error)
 
-    def _change(self, key: bytes, value: bytes | None) -> Changed[V, bool]:
-        return Changed(self._item.decode(key), None if value is None else True)
+    def _change(self, key: bytes, value: bytes | None) -> Changed[V, bool] | DecodeError:
+        try:
+            return Changed(decode_key(self.name, self._item, key), None if value is None else True)
+        except DecodeError as error:
+            return error
 
     @cached_property
     def _item(self) -> Coder[V]:

@@ -28,6 +28,8 @@ def is_preserved(given: Any, decoded: Any, *, converts: bool) -> bool:
     before, after = fields_of(given), fields_of(decoded)
     if before is not None and after is not None:
         is_subclass = kind is not dict and kind in given.__class__.__mro__[1:]
+        if converts and kind is dict and isinstance(given, Struct):  # it may rename or omit fields
+            before = msgpack.decode(msgpack.encode(given))
         if converts and kind is dict and before.keys() != after.keys():  # keys were converted
             return _starts_with(_sorted(before.items()), _sorted(after.items()), converts=True)
         return not is_subclass and all(

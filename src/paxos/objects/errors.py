@@ -2,6 +2,7 @@
 
 from paxos.errors import FaultError, MisuseError, PaxosError
 from paxos.objects.client import OlderNodeError
+from paxos.objects.decoding import DecodeError
 from paxos.objects.lock_handle import LockLostError, UnavailableError
 from paxos.runtime._data_dir.errors import StorageError
 from paxos.runtime._driver.disk_thread import SyncHungError
@@ -15,6 +16,7 @@ __all__ = [
     "AddressTakenError",
     "ClusterMismatchError",
     "CommandError",
+    "DecodeError",
     "FaultError",
     "LockLostError",
     "MachineError",

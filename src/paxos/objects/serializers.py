@@ -6,7 +6,7 @@ from copy import copy
 from datetime import timedelta
 from functools import cached_property
 from math import ceil
-from typing import Any, Final, Generic, TypeAlias, TypeVar
+from typing import Any, Final, Generic, TypeAlias, TypeVar, get_origin
 
 import msgspec
 from msgspec import inspect
@@ -14,6 +14,7 @@ from msgspec import inspect
 from paxos.codec.decision import UNREADABLE
 from paxos.errors import MisuseError
 from paxos.objects.equality import are_equal, canonical, fields_of, is_preserved
+from paxos.state_machine._typed.encoded import Record
 from paxos.state_machine.errors import shown
 
 T = TypeVar("T")
@@ -48,16 +49,24 @@ class Coder(Generic[T]):
         self.is_exact = all(isinstance(inner, _EXACT) for inner in self._types)
         """Whether equal values always have equal bytes."""
 
-    def encode(self, value: T, *, to_store: bool = True) -> bytes:
+        self.info = info
+        self.has_records = any(isinstance(inner, Record) for inner in self._types)
+        """Whether a stored value can have fields that this type lacks."""
+
+    def encode(self, value: T, *, to_store: bool = True, is_key: bool = False) -> bytes:
         """Encode a value.
+
+        Where the type is `Any`, a value may come back in a simpler form: a tuple as a list, or a
+        UUID as a string. A key may not, because different keys would become one.
 
         Raises:
             MisuseError: The value has the wrong type, or it is `to_store` and would not be read
                 back intact.
         """
+        converts = not (is_key and self._has_any)
         try:
             decoded = self._decoder.decode(_encode(value))  # 1 may become 1.0
-            if not to_store or is_preserved(value, decoded, converts=self._converts):
+            if not to_store or is_preserved(value, decoded, converts=converts):
                 return _encode(decoded)
         except RecursionError:
             raise MisuseError(
@@ -69,6 +78,12 @@ class Coder(Generic[T]):
             f"{shown(value)} would be read back as {shown(decoded)}, because the declared type is "
             f"{self.kind}: convert the value first, or declare its exact type"
         )
+
+    def is_encoding_of(self, data: bytes, value: T) -> bool:
+        """Whether `data` is exactly what this code would store for a decoded value."""
+        with suppress(TypeError, OverflowError):  # a `__post_init__` may set any value
+            return _encode(value) == data
+        return False
 
     def canonical(self, data: bytes) -> bytes:
         """Return the encoding that this encoded key shares with all equal keys."""
@@ -104,9 +119,8 @@ class Coder(Generic[T]):
         return key
 
     @cached_property
-    def _converts(self) -> bool:
-        """Whether values may be converted to the declared type. Not if that contains `Any`."""
-        return not any(isinstance(inner, inspect.AnyType) for inner in self._types)
+    def _has_any(self) -> bool:
+        return any(isinstance(inner, inspect.AnyType) for inner in self._types)
 
     @cached_property
     def _nests_sets(self) -> bool:
@@ -218,9 +232,19 @@ def _describe(info: Any) -> str:
         case _:
             pass
     if hasattr(info, "cls"):
-        return str(info.cls.__name__)
+        return _name_of(info.cls)
     name = type(info).__name__.removesuffix("Type").lower()
     return f"{name}[{_describe(info.item_type)}]" if hasattr(info, "item_type") else name
+
+
+def _name_of(annotation: Any) -> str:
+    """Return the name by which objects know a class. A subclass does not inherit it."""
+    origin: Any = get_origin(annotation)
+    cls = annotation if origin is None else origin
+    name: object = vars(cls).get("__paxos_name__", cls.__name__)
+    if not isinstance(name, str):
+        raise TypeError(f"set {cls.__name__}.__paxos_name__ to a string, not {shown(name)}")
+    return name
 
 
 def _union(names: set[str]) -> str:

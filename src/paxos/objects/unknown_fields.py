@@ -1,0 +1,221 @@
+"""Keeps the fields that this code does not know when it reads a value and writes it back.
+
+During a rolling deploy, old code reads values to which new code has added fields. Each record that
+it writes gets the unknown fields of the record that it came from, which is the first of these:
+
+1. The same Python object, if it was read.
+2. The record of the same class that was in its place: under the same key, or in the same field.
+3. In a list or set, where places mean nothing, an equal item.
+
+Any other record is new. If a new record appears while one of its class disappears with unknown
+fields, it may be a changed copy. That is refused, because the fields would be lost.
+"""
+
+from collections import Counter, deque
+from collections.abc import Hashable
+from typing import Any, TypeAlias
+
+from msgspec import inspect, msgpack
+
+from paxos.errors import MisuseError
+from paxos.objects.serializers import Coder
+from paxos.objects.value_tree import ValueNode, parse
+from paxos.state_machine._typed import encoded
+from paxos.state_machine._typed.encoded import Slot
+
+_Fields: TypeAlias = tuple[object, tuple[tuple[Slot, bytes], ...]]
+"""The class of a record, and its unknown fields."""
+
+
+class UnknownFields:
+    """The unknown fields in the reads and writes of one transaction or compare-and-set."""
+
+    def __init__(self) -> None:
+        self._stored: dict[tuple[str, bytes], tuple[Coder[Any], bytes]] = {}
+        """The current value of each key that was read, by object and key."""
+
+        self._removed: dict[bytes, tuple[Coder[Any], bytes]] = {}
+        """The last value of each key that was removed. It may reappear in another dict."""
+
+        self._has_unknown = False
+        self._unparsed: list[tuple[Coder[Any], bytes, object]] = []
+        """Reads without unknown fields. They cost nothing more, unless another read has some."""
+
+        self._origins: dict[int, list[ValueNode]] = {}
+        """The records and collections that were read, by the ID of their Python object."""
+
+        self._lost = Counter[_Fields]()
+        """How many records with these fields were replaced, minus how many were written."""
+
+        self._found_in: dict[_Fields, str] = {}
+        self._new_classes = set[object]()
+
+    def read(self, name: str, key: bytes, coder: Coder[Any], data: bytes, value: object) -> None:
+        """Record that the caller has `value`, which is stored as `data`."""
+        if coder.has_records:
+            self._stored[name, key] = coder, data
+            self._unparsed.append((coder, data, value))
+            self._has_unknown = self._has_unknown or _has_unknown(coder, data, value)
+            self._parse_reads()
+
+    def swap(
+        self,
+        name: str,
+        key: bytes,
+        coder: Coder[Any],
+        found: bytes | None,
+        data: bytes | None,
+        value: object,
+    ) -> bytes | None:
+        """Like `write`, for a key that the caller has not read. None means that it is missing."""
+        if found is not None:
+            self.read(name, key, coder, found, coder.decode(found))
+        if data is None:
+            self.remove(name, key)
+            return None
+        return self.write(name, key, coder, data, value)
+
+    def forget(self, name: str, key: bytes) -> None:
+        """Let the unknown fields of a key be dropped."""
+        self._stored.pop((name, key), None)
+
+    def remove(self, name: str, key: bytes) -> None:
+        """Record that a key is removed."""
+        stored = self._stored.pop((name, key), None)
+        if stored is not None:
+            self._removed[key] = stored
+            self._replace(name, stored)
+
+    def write(
+        self, name: str, key: bytes | None, coder: Coder[Any], data: bytes, value: object
+    ) -> bytes:
+        """Return `data`, which encodes `value`, with its unknown fields. A queue has no key."""
+        if not coder.has_records:
+            return data
+        if self._has_unknown:
+            old = None
+            if key is not None and (name, key) in self._stored:
+                old = self._replace(name, self._stored[name, key])
+            elif key is not None and key in self._removed:
+                old = _tree_of(*self._removed[key])
+            data = self._merge(parse(coder.info, data, value), old)
+        if key is not None:
+            self._stored[name, key] = coder, data
+        return data
+
+    def check(self) -> None:
+        """Raise `MisuseError` if the writes so far may have lost unknown fields."""
+        for fields, count in self._lost.items():
+            cls: Any = fields[0]
+            if count > 0 and cls in self._new_classes:
+                names = ", ".join(_describe(slot) for slot, _ in fields[1])
+                raise MisuseError(
+                    f"{self._found_in[fields]!r} has a {cls.__name__} with fields that this code "
+                    f"does not know ({names}). This write replaces it with one that cannot be "
+                    "matched to it, and would lose them. Upgrade this client, change the record in "
+                    "place in a transaction, or drop the fields with `compare_and_set(..., "
+                    "keep_unknown=False)`"
+                )
+
+    def _parse_reads(self) -> None:
+        while self._has_unknown and self._unparsed:
+            coder, data, value = self._unparsed.pop()
+            for node in parse(coder.info, data, value).walk():
+                if node.value is not None:
+                    self._origins.setdefault(id(node.value), []).append(node)
+
+    def _replace(self, name: str, stored: tuple[Coder[Any], bytes]) -> ValueNode | None:
+        """Count the unknown fields of a value as lost, until they are written again."""
+        if not self._has_unknown:
+            return None
+        tree = _tree_of(*stored)
+        for node in tree.walk():
+            if node.unknown:
+                self._lost[_fields_of(node)] += 1
+                self._found_in[_fields_of(node)] = name
+        return tree
+
+    def _origin(self, new: ValueNode) -> ValueNode | None:
+        """Return the node that was read as the same object, unless there are several."""
+        found = self._origins.get(id(new.value), [])
+        return found[0] if len(found) == 1 else None
+
+    def _merge(self, new: ValueNode, old: ValueNode | None) -> bytes:
+        """Encode `new` with the unknown fields of its origin, which by default is `old`."""
+        if new.type is None:
+            return new.data
+        old = self._origin(new) or old
+        if old is None or not _is_alike(old, new):
+            old = ValueNode(b"")
+            self._new_classes.add(new.cls)
+        if isinstance(new.type, inspect.CollectionType):
+            pairs = zip(new.children.values(), self._match_items(new, old), strict=True)
+            return encoded.array_of([self._merge(item, origin) for item, origin in pairs])
+        children: dict[Any, bytes] = {}
+        for place, child in new.children.items():
+            children[place] = self._merge(child, old.children.get(place))
+        if isinstance(new.type, inspect.DictType):
+            keys = [self._merge(key, old.keys.get(place)) for place, key in new.keys.items()]
+            return encoded.map_of(zip(keys, children.values(), strict=True))
+        if old.unknown:
+            self._lost[_fields_of(old)] -= 1
+        return _encode_record(new, children, old)
+
+    def _match_items(self, new: ValueNode, old: ValueNode) -> list[ValueNode | None]:
+        """Return for each item of a list or set the old item that it equals, or None."""
+        moved = Counter(it.data for it in map(self._origin, new.children.values()) if it)
+        unmatched: dict[Hashable, deque[ValueNode]] = {}
+        for item in old.children.values():
+            if moved[item.data]:
+                moved[item.data] -= 1
+            else:
+                unmatched.setdefault(item.known, deque()).append(item)
+
+        matches: list[ValueNode | None] = []
+        for item in new.children.values():
+            equal = None if self._origin(item) else unmatched.get(item.known)
+            matches.append(equal.popleft() if equal else None)
+
+        # If only some of several equal items remain, nothing says which.
+        for item, match in zip(new.children.values(), matches, strict=True):
+            if match and any(other.data != match.data for other in unmatched[item.known]):
+                self._new_classes.update(node.cls for node in item.walk())
+        return matches
+
+
+def _encode_record(new: ValueNode, slots: dict[Any, bytes], old: ValueNode) -> bytes:
+    """Encode a record or tuple from its merged fields, and the unknown fields of its origin."""
+    is_unchanged = all(slots[slot] == child.data for slot, child in new.children.items())
+    if is_unchanged and not old.unknown:
+        return new.data
+    if encoded.is_array(new.data):  # an item of a set has no `value` to supply omitted defaults
+        slots = {slot: child.data for slot, child in old.children.items()} | slots
+    else:
+        omitted = [slot for slot in new.omitted if slots[slot] == new.children[slot].data]
+        slots = {slot: data for slot, data in slots.items() if slot not in omitted}
+    return encoded.record_of(slots | old.unknown)
+
+
+def _has_unknown(coder: Coder[Any], data: bytes, value: object) -> bool:
+    if coder.is_encoding_of(data, value):  # much faster
+        return False
+    return any(node.unknown for node in parse(coder.info, data).walk())
+
+
+def _tree_of(coder: Coder[Any], data: bytes) -> ValueNode:
+    return parse(coder.info, data, coder.decode(data))
+
+
+def _is_alike(old: ValueNode, new: ValueNode) -> bool:
+    """Whether both are records of one class, or collections of one sort."""
+    if old.type is None or encoded.is_map(old.data) != encoded.is_map(new.data):
+        return False
+    return old.cls == new.cls
+
+
+def _fields_of(record: ValueNode) -> _Fields:
+    return record.cls, tuple(record.unknown.items())
+
+
+def _describe(slot: Slot) -> str:
+    return f"index {slot}" if isinstance(slot, int) else str(msgpack.decode(slot))

@@ -1,0 +1,112 @@
+"""An encoded value as a tree, in which the fields that its type lacks are set apart."""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Iterator
+from dataclasses import dataclass, field
+from functools import cached_property
+from itertools import chain, repeat
+from typing import Any
+
+from msgspec import UNSET, inspect, msgpack
+
+from paxos.objects.equality import fields_of
+from paxos.state_machine._typed import encoded
+from paxos.state_machine._typed.encoded import Record, Slot
+
+
+@dataclass(eq=False)
+class ValueNode:
+    """A record, a collection or a scalar within an encoded value."""
+
+    data: bytes
+    type: inspect.Type | None = None
+    """None for a scalar, and for anything that is declared as `Any`."""
+
+    value: object = None
+    """The Python object that `data` encodes, if it is known."""
+
+    children: dict[Hashable, ValueNode] = field(default_factory=dict[Hashable, "ValueNode"])
+    """The known fields of a record by slot, the values of a dict by the `known` of their keys, or
+    the items of any other collection by index.
+    """
+
+    keys: dict[Hashable, ValueNode] = field(default_factory=dict[Hashable, "ValueNode"])
+    """The keys of a dict."""
+
+    unknown: dict[Slot, bytes] = field(default_factory=dict[Slot, bytes])
+    """The fields of a record that its type lacks."""
+
+    omitted: list[Slot] = field(default_factory=list[Slot])
+    """The fields of a record that `data` lacks. `children` has their defaults."""
+
+    @cached_property
+    def cls(self) -> object:
+        """The class of a record, or None."""
+        return self.type.cls if isinstance(self.type, Record) else None
+
+    @cached_property
+    def known(self) -> Hashable:
+        """Equal for nodes that differ only in unknown fields."""
+        if self.type is None:
+            return self.data
+        if isinstance(self.type, inspect.SetType | inspect.FrozenSetType):
+            return frozenset(child.known for child in self.children.values())
+        return self.cls, frozenset((place, child.known) for place, child in self.children.items())
+
+    def walk(self) -> Iterator[ValueNode]:
+        """Yield this node and all records and collections in it."""
+        nodes: list[ValueNode] = [self]
+        for node in nodes:  # grows during the loop
+            if node.type is not None:
+                yield node
+                nodes += node.children.values()
+                nodes += node.keys.values()
+
+
+def parse(declared: inspect.Type, data: bytes, value: object = None) -> ValueNode:
+    """Return the tree of a valid encoded value, and link its nodes to the objects in `value`."""
+    own = encoded.type_of(data, declared)
+    node = ValueNode(data, own, value)
+    if isinstance(own, Record):
+        _parse_record(node, own)
+    elif isinstance(own, inspect.DictType):
+        _parse_dict(node, own)
+    elif isinstance(own, inspect.TupleType):
+        _parse_items(node, iter(own.item_types))
+    elif isinstance(own, inspect.CollectionType):
+        _parse_items(node, repeat(own.item_type))
+    return node
+
+
+def _parse_record(node: ValueNode, record: Record) -> None:
+    slots = encoded.slots_of(node.data)
+    value: Any = node.value
+    values = value._asdict() if hasattr(value, "_asdict") else fields_of(value) or {}
+    tag = encoded.tag_slot(record)
+    if tag is not None and tag in slots:
+        node.children[tag] = ValueNode(slots.pop(tag))
+    for slot, declared in encoded.fields_by_slot(record).items():
+        inside = values.get(declared.name, UNSET)
+        if slot in slots:
+            node.children[slot] = parse(declared.type, slots.pop(slot), inside)
+        elif inside is not UNSET:  # a default, which was omitted or is newer than the data
+            node.children[slot] = parse(declared.type, msgpack.encode(inside))
+            node.omitted.append(slot)
+    node.unknown = slots
+
+
+def _parse_dict(node: ValueNode, declared: inspect.DictType) -> None:
+    given = fields_of(node.value) or {}
+    values = {msgpack.encode(key): value for key, value in given.items()}
+    for key_data, data in encoded.entries_of(node.data):
+        key = parse(declared.key_type, key_data)
+        node.keys[key.known] = key
+        node.children[key.known] = parse(declared.value_type, data, values.get(key_data))
+
+
+def _parse_items(node: ValueNode, types: Iterator[inspect.Type]) -> None:
+    given: Any = node.value
+    values = chain(given if isinstance(node.value, list | tuple) else (), repeat(None))
+    for index, data in enumerate(encoded.items_of(node.data)):
+        node.children[index] = parse(next(types), data, next(values))
