@@ -88,7 +88,7 @@ def test_the_timeout_counts_only_while_the_watcher_waits(cluster: LocalCluster) 
     assert cluster.now - started == pytest.approx(1)
 
 
-def test_a_value_that_cannot_be_decoded_fails_only_when_it_is_reached(
+def test_a_value_that_cannot_be_decoded_is_reported_only_when_it_is_reached(
     cluster: LocalCluster,
 ) -> None:
     refused = set[int]()
@@ -105,7 +105,11 @@ def test_a_value_that_cannot_be_decoded_fails_only_when_it_is_reached(
     parts.set("bolt", Part(1))
     parts.set("nut", Part(2))
     refused.add(2)
-    changes = parts.watch()
+
+    def fail(error: MisuseError) -> None:
+        raise error
+
+    changes = parts.watch(on_error=fail)
     assert next(changes) == Changed("bolt", Part(1))
     with pytest.raises(MisuseError, match="no longer supported"):
         next(changes)

@@ -456,6 +456,13 @@ async def check_queue(local, old, new, good, bad):
 
 @on_local_nodes
 async def test_an_undecodable_value_is_named_and_blocks_no_other(local):
+    old, new, good, bad = BREAKING["literal"]
+    await check_dict(local, old, new, new(*good), new(*bad))
+
+
+@pytest.mark.long
+@on_local_nodes
+async def test_each_breaking_change_is_reported_by_each_read_of_each_object(local):
     for old, new, good, bad in BREAKING.values():
         for check in (check_dict, check_set, check_queue):
             await check(local, old, new, new(*good), new(*bad))

@@ -6,7 +6,7 @@ from copy import copy
 from datetime import timedelta
 from functools import cached_property
 from math import ceil
-from typing import Any, Final, Generic, TypeAlias, TypeVar, get_origin
+from typing import Any, Final, Generic, TypeAlias, TypeVar
 
 import msgspec
 from msgspec import inspect
@@ -14,6 +14,7 @@ from msgspec import inspect
 from paxos.codec.decision import UNREADABLE
 from paxos.errors import MisuseError
 from paxos.objects.equality import are_equal, canonical, fields_of, is_preserved
+from paxos.state_machine._typed.annotations import origin_of
 from paxos.state_machine._typed.encoded import Record
 from paxos.state_machine.errors import shown
 
@@ -239,9 +240,8 @@ def _describe(info: Any) -> str:
 
 def _name_of(annotation: Any) -> str:
     """Return the name by which objects know a class. A subclass does not inherit it."""
-    origin: Any = get_origin(annotation)
-    cls = annotation if origin is None else origin
-    name: object = vars(cls).get("__paxos_name__", cls.__name__)
+    cls: Any = origin_of(annotation)
+    name: object = cls.__dict__.get("__paxos_name__", cls.__name__)
     if not isinstance(name, str):
         raise TypeError(f"set {cls.__name__}.__paxos_name__ to a string, not {shown(name)}")
     return name
