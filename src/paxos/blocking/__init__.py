@@ -64,6 +64,7 @@ __all__ = [
     "CommandError",
     "Contender",
     "Counter",
+    "DecodeError",
     "Dict",
     "DictMaker",
     "Election",

@@ -19,6 +19,7 @@ Besides the errors that a method lists, any call on an object can raise these:
   longer held. The call had no effect.
 - `MisuseError`: a key or value is too large or does not match the declared type, or the cluster is
   closed.
+- `DecodeError`, a `MisuseError`: a stored value was written with another definition of its type.
 """
 
 # ruff: noqa: F403, F405 - `paxos.objects.errors` lists the errors for both APIs
@@ -47,6 +48,7 @@ __all__ = [
     "CommandError",
     "Contender",
     "Counter",
+    "DecodeError",
     "Dict",
     "Election",
     "FaultError",

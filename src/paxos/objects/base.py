@@ -98,7 +98,7 @@ class Shared:
 
         Releases before 0.4.0 stored a key in the form it was given. Such an entry is not moved.
         """
-        given = self._coders[0].encode(key, to_store=to_store)
+        given = self._coders[0].encode(key, to_store=to_store, is_key=True)
         canonical = self._coders[0].canonical(given)
         if given != canonical and await self._get(given, stale=stale) is not None:
             return given

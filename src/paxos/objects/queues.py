@@ -12,9 +12,11 @@ from paxos._compat import compatible
 from paxos.errors import MisuseError
 from paxos.heartbeat import NEVER
 from paxos.objects._machine.store import LARGEST
+from paxos.objects.attempts import unknown_fields_of
 from paxos.objects.base import Shared, paced
 from paxos.objects.client import Calling
 from paxos.objects.contexts import ReusableContext
+from paxos.objects.decoding import DecodeError, OnError, decode_item, report
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.machine import Objects
 from paxos.objects.records import QueueStats, Retry
@@ -97,6 +99,8 @@ class Queue(Shared, Generic[V]):
         """
         data = self._item.encode(item)
         wait = 0 if delay is None else milliseconds("delay", delay, may_be_zero=True)
+        if unknown := unknown_fields_of(self._cluster):
+            data = unknown.write(self.name, None, self._item, data, item)
         call = Objects.append.call(self.name, self.kind, data)
         later = Objects.append_later.call(self.name, self.kind, data, wait) if wait else call
         await self._cluster.change(later, holding, sized_as=call)
@@ -111,13 +115,13 @@ class Queue(Shared, Generic[V]):
             holding: Write only if this lock is still held.
 
         Raises:
-            MisuseError: This client cannot decode the item. It is moved to the end of the queue.
+            DecodeError: This client cannot decode the item. It is moved to the end of the queue.
         """
         found = await self._cluster.change(Objects.pop_first.call(self.name, self.kind), holding)
         if found is None:
             return None
         try:
-            return self._item.decode(found)
+            return decode_item(self.name, self._item, found)
         except MisuseError as error:
             await self._requeue(found, error)
             raise
@@ -204,14 +208,22 @@ class Queue(Shared, Generic[V]):
             log.warning("%r: moving the item %.200r to the end: %s", self, data, error)
         await self._cluster.change(Objects.append.call(self.name, self.kind, data))
 
-    async def copy(self, *, stale: bool = False) -> list[V]:
+    async def copy(self, *, stale: bool = False, on_error: OnError = None) -> list[V]:
         """Return a snapshot of the ready items, in order. Delayed and taken items are omitted.
 
         Args:
             stale: Allow a result that misses recent writes. This needs no quorum.
+            on_error: Omit items that cannot be decoded, and call this with each `DecodeError`. By
+                default, the first one is raised.
         """
         entries = await self._read(stale=stale)
-        return [self._item.decode(entries[key]) async for key in paced(sorted(entries))]
+        items: list[V] = []
+        async for key in paced(sorted(entries)):
+            try:
+                items.append(decode_item(self.name, self._item, entries[key]))
+            except DecodeError as error:
+                report(error, on_error)
+        return items
 
     async def stats(self, *, stale: bool = False) -> QueueStats:
         """Return how many items are ready, delayed and in progress.
