@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import threading
+from collections import deque
 from collections.abc import Callable, Generator
 from contextlib import ExitStack, contextmanager, suppress
 from unittest.mock import Mock
@@ -13,9 +14,19 @@ import pytest
 import uvloop
 
 from paxos.runtime import Address
-from paxos.runtime._net.dial import READ_BYTES, connect, limit_reads, look_up, open_streams
+from paxos.runtime._net import dial
+from paxos.runtime._net.dial import (
+    READ_BYTES,
+    AddressRotation,
+    close,
+    connect,
+    limit_reads,
+    look_up,
+    open_streams,
+)
 from paxos.runtime._net.listen import listen
 from runtime.event_loop import TOO_LONG, in_event_loop, no_files_left_open, turns, until
+from runtime.log_loopback import Ledger, LogLoopback
 from runtime.loopback import HOST, Loopback
 
 NAME = Address("two", 7000)
@@ -180,3 +191,68 @@ async def test_a_limited_transport_reads_less_than_asyncio_would():
         await until(lambda: sum(sizes) > READ_BYTES)
         transport.abort()
     assert sizes == [READ_BYTES, 1]
+
+
+@pytest.mark.parametrize("resolver_rotates", [False, True])
+@in_event_loop
+async def test_each_client_tries_all_addresses_of_a_name_in_turn(
+    monkeypatch: pytest.MonkeyPatch, resolver_rotates: bool
+) -> None:
+    with ExitStack() as stack:
+        frozen = [stack.enter_context(socket.create_server((HOST, 0))) for _ in range(3)]
+        records = deque(server.getsockname() for server in frozen)
+        names(monkeypatch, lambda _: found(*records))
+        reached = {AddressRotation(): [] for _ in range(3)}
+        for _ in range(6):
+            for rotation, addresses in reached.items():
+                transport, _ = await connect(asyncio.Protocol, NAME, None, rotation)
+                addresses.append(transport.get_extra_info("peername"))
+                transport.close()
+                if resolver_rotates:
+                    records.rotate()
+        await turns(3)
+    for addresses in reached.values():
+        assert sorted(addresses[:3]) == sorted(records)
+        assert addresses[3:] == addresses[:3]
+
+
+@pytest.mark.long
+@in_event_loop
+async def test_a_client_gets_past_a_frozen_node_behind_a_shared_name(
+    log_of_one: LogLoopback, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with log_of_one.serving("A"):
+        with socket.create_server((HOST, 0)) as frozen:
+            healthy = log_of_one.cluster.addresses["A"]
+            names(monkeypatch, lambda _: found(frozen.getsockname(), (HOST, healthy.port)))
+            async with log_of_one.with_cluster(addresses={"A": NAME}).client() as client:
+                assert await client.call(Ledger.add.call("tea"), timeout=TOO_LONG) == 1
+
+
+@pytest.mark.parametrize("run", [asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
+@pytest.mark.parametrize("remote_end", ["reads", "resets", "hangs"])
+def test_a_connection_with_unsent_data_closes_without_an_error(
+    run: Callable[..., None], remote_end: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(dial, "CLOSE_TIMEOUT", 0.01 if remote_end == "hangs" else TOO_LONG)
+
+    async def main() -> None:
+        loop = asyncio.get_running_loop()
+        _, writer = await open_streams(Address(*listener.getsockname()), None)
+        sock = writer.get_extra_info("socket")
+        with listener.accept()[0] as remote:
+            remote.setblocking(False)
+            while not writer.transport.get_write_buffer_size():
+                writer.write(bytes(1 << 20))
+            closing = asyncio.create_task(close(writer))
+            await asyncio.sleep(0)
+            if remote_end == "resets":
+                remote.close()
+            while remote_end == "reads" and await loop.sock_recv(remote, 1 << 20):
+                pass
+            await closing
+        await turns(3)
+        assert sock.fileno() == -1
+
+    with socket.create_server((HOST, 0)) as listener:
+        run(main())

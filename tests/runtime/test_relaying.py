@@ -25,10 +25,10 @@ def outside(log_of_three: LogLoopback, monkeypatch: pytest.MonkeyPatch) -> Calla
     """Make clients that reach A alone."""
     a = log_of_three.cluster.addresses["A"]
 
-    async def connect_to_a(make: Any, address: Address, tls: Any) -> Any:
+    async def connect_to_a(make: Any, address: Address, *options: Any) -> Any:
         if address != a:
             raise ConnectionRefusedError
-        return await connect(make, address, tls)
+        return await connect(make, address, *options)
 
     monkeypatch.setattr(log_client, "connect", connect_to_a)
     return lambda: LogClient(replace(log_of_three.cluster, addresses={"A": a}))

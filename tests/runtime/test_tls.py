@@ -5,10 +5,8 @@ from __future__ import annotations
 import asyncio
 import gc
 import logging
-import socket
 import ssl
-import sys
-from contextlib import ExitStack, aclosing, suppress
+from contextlib import aclosing, suppress
 from dataclasses import dataclass
 from ipaddress import ip_address
 from pathlib import Path
@@ -172,20 +170,6 @@ async def test_a_connection_that_never_starts_tls_is_closed_soon_after_a_stop(
         writer.transport.abort()
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="elsewhere, 127.0.0.2 must be set up first")
-def test_only_connections_to_the_own_listener_count() -> None:
-    with ExitStack() as opened:
-        own, other = (opened.enter_context(socket.socket()) for _ in "AB")
-        own.bind((HOST, 0))
-        port = own.getsockname()[1]
-        other.bind(("127.0.0.2", port))
-        for server in (own, other):
-            server.listen()
-            opened.enter_context(socket.create_connection(server.getsockname()))
-            opened.enter_context(server.accept()[0])
-        assert listening.count_connections({HOST}, port) == 1
-
-
 @in_event_loop
 async def test_failed_handshakes_leave_room_before_the_garbage_collector_runs(
     alone: Loopback, tls: TLS, monkeypatch: pytest.MonkeyPatch
@@ -221,11 +205,15 @@ async def test_a_connection_that_never_starts_tls_counts_toward_the_limit(
     alone: Loopback, tls: TLS, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(listening, "MAX_OVERFLOW", 0)
-    async with alone.with_cluster(connections=3).serve("A", tls=tls):
+    async with alone.with_cluster(connections=3).serve("A", tls=tls) as (a,):
         strangers = [await asyncio.open_connection(*alone.where("A")) for _ in range(5)]
         try:
-            async with asyncio.timeout(TOO_LONG):
-                assert await strangers[-1][0].read() == b""
+            acceptor = a.world._connections._acceptor
+            await until(lambda: acceptor._is_paused)
+            assert len(acceptor._opening) == 3
+            for _, writer in strangers[:3]:
+                writer.close()
+            await client.status(alone.cluster, "A", tls=tls.connecting)
         finally:
             for _, writer in strangers:
                 writer.transport.abort()

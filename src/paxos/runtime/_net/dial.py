@@ -68,13 +68,41 @@ if sys.platform != "win32":
     os.register_at_fork(after_in_child=_lookups.clear)  # their threads do not survive
 
 
+class AddressRotation:
+    """Makes one client's connections to a DNS name take turns among the name's addresses.
+
+    One name may stand for all nodes. The kernel of a frozen node still accepts connections, so a
+    client that always started with the first address would never reach another node.
+    """
+
+    def __init__(self) -> None:
+        self._used: dict[Address, list[SocketAddress]] = {}
+        """The addresses of each name that were connected to, the most recent last."""
+
+    def ordered(self, name: Address, found: Sequence[AddressInfo]) -> list[AddressInfo]:
+        """Return the unused addresses in the resolver's order, then the least recently used."""
+        by_address = {info[4]: info for info in found}
+        used = [address for address in self._used.get(name, []) if address in by_address]
+        self._used[name] = used
+        unused = [info for info in found if info[4] not in used]
+        return unused + [by_address[address] for address in used]
+
+    def connected(self, name: Address, address: SocketAddress) -> None:
+        """Move an address to the end of the order."""
+        others = [other for other in self._used[name] if other != address]
+        self._used[name] = [*others, address]
+
+
 async def connect(
-    make: Callable[[], P], address: Address, tls: ssl.SSLContext | None
+    make: Callable[[], P],
+    address: Address,
+    tls: ssl.SSLContext | None,
+    rotation: AddressRotation | None = None,
 ) -> tuple[asyncio.Transport, P]:
     """Connect a protocol. Raises `OSError`, also after `CONNECT_TIMEOUT`."""
     loop, name = asyncio.get_running_loop(), host_in_certificate(address.host) if tls else None
     async with asyncio.timeout(CONNECT_TIMEOUT):
-        sock = await _connected_socket(address)
+        sock = await _connected_socket(address, rotation or AddressRotation())
         return await loop.create_connection(make, sock=sock, ssl=tls, server_hostname=name)
 
 
@@ -113,7 +141,14 @@ async def close(writer: asyncio.StreamWriter) -> None:
             async with asyncio.timeout(CLOSE_TIMEOUT):
                 await writer.wait_closed()
     finally:
-        writer.transport.abort()
+        abort(writer.transport)
+
+
+def abort(transport: asyncio.WriteTransport) -> None:
+    """Close a transport immediately, whatever its state."""
+    # asyncio raises this if `close` had to wait for buffered data, and has finished since.
+    with suppress(AttributeError):
+        transport.abort()
 
 
 def set_tcp_options(sock: socket.socket, **options: int) -> None:
@@ -147,14 +182,17 @@ def _new_socket(info: tuple[int, int, int, str, object]) -> socket.socket:
     return sock
 
 
-async def _connected_socket(address: Address) -> socket.socket:
-    found = await look_up(address)
+async def _connected_socket(address: Address, rotation: AddressRotation) -> socket.socket:
+    found = rotation.ordered(address, await look_up(address))
     try:
-        return await start_connection(
+        sock = await start_connection(
             found, happy_eyeballs_delay=NEXT_ADDRESS_DELAY, socket_factory=_new_socket
         )
     except RuntimeError as error:  # uvloop raises it for some addresses
         raise OSError(str(error)) from error
+    with suppress(OSError):  # it was reset already, which its protocol will find out
+        rotation.connected(address, sock.getpeername())
+    return sock
 
 
 async def look_up(address: Address) -> Sequence[AddressInfo]:
@@ -201,6 +239,11 @@ class Relay(asyncio.Protocol):
         self._early = [handshake]
         client.pause_reading()
 
+    @property
+    def is_connected(self) -> bool:
+        """Whether frames are forwarded to the leader, instead of being buffered."""
+        return self._leader is not None
+
     async def reach(self, leader: Address, tls: ssl.SSLContext | None) -> None:
         """Connect to the leader. If that fails, close the client's connection."""
         try:
@@ -241,4 +284,4 @@ class Relay(asyncio.Protocol):
 def _forward(data: bytes, to: asyncio.Transport) -> None:
     to.write(data)
     if to.get_write_buffer_size() > MAX_UNREAD_BYTES:
-        to.abort()
+        abort(to)

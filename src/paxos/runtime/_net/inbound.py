@@ -1,7 +1,8 @@
 """Incoming connections: a handshake, followed by peer messages or client requests.
 
 They use asyncio protocols rather than streams, so that a frame is handled in the event loop
-iteration in which it arrives.
+iteration in which it arrives. That always holds for peers. Clients share a time budget, and
+continue in a later iteration when it is used up.
 """
 
 from __future__ import annotations
@@ -11,34 +12,38 @@ import logging
 import socket
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
+from functools import partial
+from itertools import chain
 from typing import Any, cast
-from weakref import WeakSet
 
 from paxos.codec.decision import MalformedError
 from paxos.engine import decision_service, rpc
 from paxos.engine.events import PromiseInTransit
+from paxos.engine.identity import IDENTIFY
 from paxos.engine.link import Reassembler
 from paxos.errors import FaultError, MisuseError
 from paxos.runtime import protocol
 from paxos.runtime._net import listen
 from paxos.runtime._net import log_protocol as wire
-from paxos.runtime._net.dial import Relay, limit_reads
+from paxos.runtime._net.accept import Acceptor
+from paxos.runtime._net.client_slots import ClientSlots, Need, need_of
+from paxos.runtime._net.dial import CLOSE_TIMEOUT, Relay, limit_reads, reason_of
 from paxos.runtime._net.hooks import AnyEnvelope, Handshake, PeerHandshake, ServerHooks
 from paxos.runtime._net.http import refusal
-from paxos.runtime._net.listen import (
-    TOO_MANY,
-    Refusals,
-    advice_for,
-    count_connections,
-    stop_listening,
-    warn_if_open,
-)
+from paxos.runtime._net.listen import TOO_MANY, Refusals, advice_for, warn_if_open
 from paxos.runtime._net.outbound import Peers
+from paxos.runtime._net.turns import Turns
 from paxos.runtime.cluster_file import Address, Cluster
 from paxos.runtime.tls import TLS
 
 MAX_PIPELINED = 1024
 """The maximum number of pending requests per client. Reading pauses at this limit."""
+
+CALLS_PER_TURN = 64
+"""How many pipelined requests of one client are handled in a row while other clients wait."""
+
+FIRST_CALL_TIMEOUT = 1.0
+"""Seconds that a full node waits for a new client to say what it wants."""
 
 FLUSH_BYTES = 64 << 10
 """Buffered replies are flushed at this size, so that a slow reader is detected early."""
@@ -74,38 +79,48 @@ class Connections:
         self._tls = tls
         self._leader = leader
         self._listener: asyncio.Server | None = None
-        self._hosts: set[str] = set()
-        self.handshaking: WeakSet[Connection] = WeakSet()
-        """Connections whose TLS handshake is in progress.
-
-        A connection whose handshake failed stays here until it is garbage-collected.
-        """
-
+        self._acceptor = Acceptor(
+            lambda: Connection(self),
+            tls.listening if tls else None,
+            self._room,
+            self._cannot_accept,
+        )
         self._open: dict[Connection, None] = {}
-        """Open connections, the oldest first."""
+        """All connections that have a transport, including those that are closing."""
+
+        self._from_peer: dict[str, Connection] = {}
+        """The latest connection from each peer."""
+
+        self.slots = ClientSlots[Connection]()
+        self.turns = Turns()
+        self._announcement = b""
+        self._uninformed: list[Connection] = []
+        """The connections that have yet to get `_announcement`."""
 
         self._relay_tasks: set[asyncio.Task[None]] = set()
         self._refusals = Refusals(cluster, name)
 
     async def listen(self) -> None:
         """Start accepting connections. Raises the errors of `listen`."""
-        context = None
         if self._tls is not None:
-            context = self._tls.listening
-            self._refusals.log_failures(context, lambda: self._is_full)
+            self._refusals.log_failures(self._tls.listening)
         self._listener = await listen.listen(
-            self._cluster, self.name, lambda: Connection(self), context
+            self._cluster, self.name, lambda: Connection(self), start=self._acceptor.start
         )
-        self._hosts = {sock.getsockname()[0] for sock in self._listener.sockets}
         warn_if_open(self._cluster, self.name, self._tls)
 
     async def stop_listening(self) -> None:
         """Stop accepting connections."""
-        if self._listener is not None:
-            await stop_listening(self._listener)
+        try:
+            await self._acceptor.close()
+        finally:
+            if self._listener is not None:
+                await listen.stop_listening(self._listener)
 
     def finish(self) -> None:
         """Flush pending replies and close all connections."""
+        while self._uninformed:
+            self._uninformed.pop().announce(self._announcement)
         for connection in tuple(self._open):
             connection.finish()
         for task in self._relay_tasks:
@@ -124,12 +139,12 @@ class Connections:
             self.name,
         )
 
-    @property
-    def _is_full(self) -> bool:
-        limit = listen.connection_limit(self._cluster) + listen.MAX_OVERFLOW
-        if len(self._open) + len(self.handshaking) <= limit:
-            return False
-        return count_connections(self._hosts, self._cluster.bind(self.name).port) > limit
+    def _room(self) -> int:
+        """Return how many more connections may be open."""
+        return listen.connection_limit(self._cluster) + listen.MAX_OVERFLOW - len(self._open)
+
+    def _cannot_accept(self, error: OSError) -> None:
+        self._refusals.log("a connection", reason_of(error))
 
     # Callbacks from a connection.
 
@@ -139,57 +154,57 @@ class Connections:
         Connections are still accepted during a leadership transfer, because the next leader needs
         to connect.
         """
-        self.handshaking.discard(connection)
-        if self.is_closed or self._is_full:
+        if self.is_closed or self._room() <= 0:
             return False
         self._open[connection] = None
         return True
 
-    def refused(self, connection: Connection, who: str, reason: str) -> None:
-        """Log why a connection is being closed, and stop counting it."""
+    def refused(self, who: str, reason: str) -> None:
+        """Log why a connection is being closed."""
         self._refusals.log(who, reason)
-        self._open.pop(connection, None)
 
     def closed(self, connection: Connection) -> None:
         """Forget a connection."""
         self._open.pop(connection, None)
+        self._acceptor.resume()
         peer = connection.peer
-        if peer is not None and self._from_peer(peer.node_id):
-            return
         if peer is not None:
+            if self._from_peer.get(peer.node_id) is not connection:
+                return  # a newer one has replaced it
+            del self._from_peer[peer.node_id]
             self._peers.left(peer.node_id)
         self.hooks.lost(connection)
 
     def admit(self, connection: Connection, handshake: Handshake) -> int:
-        """Admit a peer or client after its handshake, and return its maximum frame size."""
+        """Check the handshake of a peer or client, and return its maximum frame size."""
         if handshake.cluster != self._cluster.name:
             raise MalformedError(f"this is cluster {self._cluster.name}, not {handshake.cluster}")
         if not isinstance(handshake, PeerHandshake):
-            # Reserve connections for members, so that clients cannot lock them out.
-            limit = listen.connection_limit(self._cluster) - 2 * self._peers.count
-            if len(self._open) > limit:
-                self._evict_idle_client()
             return self.hooks.call_bytes
         if self._tls is not None and connection.transport is not None:
             self._tls.check(handshake.node_id, connection.transport)
         self.hooks.admit(handshake)
-        for older in self._from_peer(handshake.node_id):
+        older = self._from_peer.get(handshake.node_id)
+        self._from_peer[handshake.node_id] = connection
+        if older is not None:
             older.abort()  # a new connection means that the old one is dead
         return self.hooks.peer_bytes
+
+    def make_room(self, need: Need) -> bool:
+        """Return whether another client fits, if necessary after disconnecting one."""
+        # Reserve connections for members, so that clients cannot lock them out.
+        limit = listen.connection_limit(self._cluster) - 2 * self._peers.count
+        if len(self.slots) < limit:
+            return True
+        displaced = self.slots.displaced_by(need, asyncio.get_running_loop().time())
+        if displaced is None:
+            return False
+        displaced.refuse(TOO_MANY)
+        return True
 
     def advice_for(self, protocol: str) -> str:
         """Return the error message for a client that speaks the wrong protocol."""
         return advice_for(protocol, self._cluster, self.name)
-
-    def _evict_idle_client(self) -> None:
-        """Disconnect the oldest idle client. If there is none, refuse the new one."""
-        idle = next((client for client in self._open if client.is_idle), None)
-        if idle is None:
-            raise MalformedError(TOO_MANY)
-        idle.refuse(TOO_MANY)
-
-    def _from_peer(self, node_id: str) -> list[Connection]:
-        return [it for it in self._open if it.peer and it.peer.node_id == node_id]
 
     def encode(self, reply: rpc.LogReply | decision_service.Reply) -> bytes:
         """Encode a reply as a frame. Add the address if it names another node."""
@@ -199,11 +214,16 @@ class Connections:
         return protocol.encode(reply)
 
     def broadcast(self, reply: rpc.LogReply) -> None:
-        """Send an unsolicited reply to all clients."""
-        frame = self.encode(reply)
-        for connection in self._open:
-            if connection.is_client and connection.transport is not None:
-                connection.transport.write(frame)
+        """Send an unsolicited reply to all clients. It replaces any that is still being sent."""
+        self._announcement = self.encode(reply)
+        self._uninformed = list(self._open)
+        self._announce()
+
+    def _announce(self) -> None:
+        while self._uninformed and self.turns.has_time():
+            self._uninformed.pop().announce(self._announcement)
+        if self._uninformed:
+            self.turns.defer(self._announce)
 
     def relay_for(self, client: asyncio.Transport) -> Relay | None:
         """Relay a client to the leader. Return None if this node is the leader or knows of none."""
@@ -224,17 +244,26 @@ class Connection(asyncio.Protocol):
 
     def __init__(self, connections: Connections) -> None:
         self._connections = connections
-        connections.handshaking.add(self)
+        self._turns = connections.turns
         self._frames = wire.Frames(wire.HANDSHAKE_BYTES)
         self._reassembler = Reassembler(connections.hooks.peer_bytes)
         self._loop = asyncio.get_running_loop()
         self.transport: asyncio.Transport | None = None
-        self._handshake_timer: asyncio.TimerHandle | None = None
+        self._timer: asyncio.TimerHandle | None = None
+        """Closes a connection that takes too long to be admitted, or to close."""
+
         self._replies = bytearray()
         self._backlog: Iterator[bytes] = iter(())
-        """Received frames that are held back until this client has fewer pending requests."""
+        """Received frames that are held back until this client is unsaturated and has its turn."""
 
         self._waiting = 0
+        self._polls: set[int] = set()
+        """The numbers of the pending requests that are long polls."""
+
+        self._has_slot = False
+        self._is_turned_away = False
+        """Whether the node had no slot for a request of this client."""
+
         self._is_slow = False
         self._paused = False
         self.has_sent_one = False
@@ -257,12 +286,12 @@ class Connection(asyncio.Protocol):
         if not self._connections.opened(self):
             self.transport.abort()
             return
-        self._handshake_timer = self._loop.call_later(listen.HANDSHAKE_TIMEOUT, self.abort)
+        self._set_timer(listen.HANDSHAKE_TIMEOUT, self.abort)
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Forget the connection."""
-        if self._handshake_timer is not None:
-            self._handshake_timer.cancel()
+        self._cancel_timer()
+        self._free_slot()
         self.transport = None
         self._backlog = iter(())
         if self._relay is not None:
@@ -278,17 +307,7 @@ class Connection(asyncio.Protocol):
             if self.peer is not None:
                 self._on_peer_frames(self.peer, self._frames.cut(data))
                 return
-            only = self._frames.only(data)
-            self.has_sent_one = only is not None
-            if only is not None:
-                self._on_frame(only)
-                return
-            if data:
-                self._backlog = self._frames.cut(data)
-            for body in self._backlog:
-                self._on_frame(body)
-                if self._is_saturated:
-                    return
+            self._receive(data)
         except protocol.OtherProtocolError as fault:
             advice = self._connections.advice_for(fault.name)
             self.refuse(advice, refusal(advice) if fault.name == "HTTP" else b"")
@@ -314,19 +333,38 @@ class Connection(asyncio.Protocol):
         return self._on_frame == self._on_call
 
     @property
-    def is_idle(self) -> bool:
-        """Whether this is a client with no pending requests."""
-        is_waiting = self.is_watching or self._waiting or self._replies
-        return self.is_client and not is_waiting
-
-    @property
     def is_open(self) -> bool:
         """Whether data can still be sent here."""
         return self.transport is not None and not self.transport.is_closing()
 
+    def admit_call(self, call: rpc.LogCall) -> bool:
+        """Return whether to serve a log client's request. If not, it has been answered.
+
+        At a full node, a new client's requests decide whether it gets a slot. If none of those that
+        arrive together does, the connection is closed.
+        """
+        need = need_of(call)
+        if not self._has_slot and not _is_identify(call) and not self._take_slot(need):
+            self._is_turned_away = True
+            if call.number:
+                self.reply(rpc.Overloaded(call.number))
+                return False
+        if need is Need.WAIT:
+            self._polls.add(call.number)
+        return True
+
+    def announce(self, frame: bytes) -> None:
+        """Send an unsolicited reply, if this is a client."""
+        if self.is_client and self.transport is not None and not self.transport.is_closing():
+            self.transport.write(frame)
+
     def reply(self, reply: rpc.LogReply | decision_service.Reply) -> None:
         """Send a reply. While other requests are pending, buffer it to batch the writes."""
         self._waiting -= 1
+        if self._polls and isinstance(reply, rpc.LogReply):
+            self._polls.discard(reply.number)
+        if self._waiting <= len(self._polls):
+            self._report_activity()
         if self._is_slow and self._is_buffer_full:
             if isinstance(reply, decision_service.Happened):
                 return
@@ -340,10 +378,14 @@ class Connection(asyncio.Protocol):
 
     def refuse(self, reason: str, answer: bytes = b"") -> None:
         """Send the reason (or `answer`, if given) and close the connection."""
-        self._connections.refused(self, self._who, reason)
-        if self.transport is not None:
+        self._connections.refused(self._who, reason)
+        self._free_slot()
+        self._backlog = iter(())
+        if self.transport is not None and not self.transport.is_closing():
+            self.flush()
             self.transport.write(answer or protocol.encode(protocol.Refused(reason[:1000])))
             self.transport.close()
+            self._set_timer(CLOSE_TIMEOUT, self.abort)
 
     def abort(self) -> None:
         """Close the connection immediately."""
@@ -360,10 +402,30 @@ class Connection(asyncio.Protocol):
         """Send the buffered replies."""
         if self._replies:
             replies, self._replies = self._replies, bytearray()
-            if self.transport is not None:
+            if self.transport is not None and not self.transport.is_closing():
                 self.transport.write(replies)
         if self._paused:
             self._update_flow_control()
+
+    def _receive(self, data: bytes) -> None:
+        """Handle data from a client, or from a connection that has yet to send its handshake."""
+        if data and self._paused:  # a relay has resumed reading
+            self._backlog = chain(self._backlog, self._frames.cut(data))
+            self._pause()
+            return
+        only = self._frames.only(data)
+        self.has_sent_one = only is not None
+        if only is not None and self._may_continue(0):
+            self._on_frame(only)
+        else:
+            if data:
+                self._backlog = self._frames.cut(data)
+            if not self._handle_backlog():
+                return
+        if self._is_turned_away and not self._has_slot:
+            self.refuse(TOO_MANY)
+        elif self._paused and not self._is_saturated:
+            self._unpause()
 
     def _on_handshake(self, body: bytes) -> None:
         hooks = self._connections.hooks
@@ -373,15 +435,20 @@ class Connection(asyncio.Protocol):
             raise MalformedError(f"{fault}; {hooks.hint}") from fault
         self._who = getattr(handshake, "node_id", "a client")
         self._frames.max_bytes = self._connections.admit(self, handshake)
-        if self._handshake_timer is not None:
-            self._handshake_timer.cancel()
         if isinstance(handshake, PeerHandshake):
+            self._cancel_timer()
             self.peer = handshake
             self._on_frame = self._on_early_frame
             return
+        if isinstance(handshake, wire.LogClientHandshake):
+            if not self._take_slot(Need.WAIT):  # `admit_call` decides
+                self._set_timer(FIRST_CALL_TIMEOUT, partial(self.refuse, TOO_MANY))
+        elif not self._take_slot(Need.WORK):
+            raise MalformedError(TOO_MANY)
         if isinstance(handshake, wire.LogGuestHandshake) and self.transport is not None:
             self._relay = self._connections.relay_for(self.transport)
         self._on_frame = self._relay.forward if self._relay else self._on_call
+        self._report_activity()
 
     def _on_early_frame(self, body: bytes) -> None:
         """Handle peer frames that arrive in the same read as the handshake."""
@@ -403,8 +470,68 @@ class Connection(asyncio.Protocol):
     def _on_call(self, body: bytes) -> None:
         self._waiting += 1
         self._connections.hooks.on_call(self, body)
+        if self._waiting <= len(self._polls) + 1:  # otherwise, it was already working
+            self._report_activity()
         if self._waiting >= MAX_PIPELINED and not self._paused:
             self._update_flow_control()
+
+    def _set_timer(self, seconds: float, callback: Callable[[], None]) -> None:
+        self._cancel_timer()
+        self._timer = self._loop.call_later(seconds, callback)
+
+    def _cancel_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    # The connection limit.
+
+    def _take_slot(self, need: Need) -> bool:
+        self._has_slot = self._connections.make_room(need)
+        if self._has_slot:
+            self._cancel_timer()
+        return self._has_slot
+
+    def _free_slot(self) -> None:
+        self._has_slot = False
+        self._connections.slots.remove(self)
+
+    def _report_activity(self) -> None:
+        """Tell the slots what this client is doing. A relayed one always counts as waiting."""
+        if not self._has_slot:
+            return
+        slots = self._connections.slots
+        if self.is_watching or self._waiting > len(self._polls):
+            slots.mark_working(self)
+        elif self._polls or self._relay is not None:
+            slots.mark_waiting(self)
+        else:
+            slots.mark_idle(self, self._loop.time())
+
+    # Flow control.
+
+    def _handle_backlog(self) -> bool:
+        """Handle received frames while this client may. Return whether none is left."""
+        handled = 0
+        while self._may_continue(handled):
+            body = next(self._backlog, None)
+            if body is None:
+                return True
+            self._on_frame(body)
+            handled += 1
+            if self._is_saturated:
+                return False
+        self._pause()
+        self._turns.defer(self._resume)
+        return False
+
+    def _may_continue(self, handled: int) -> bool:
+        """Whether to handle another frame now. One from a peer, or possibly so, never waits."""
+        if self.peer is not None or self._on_frame == self._on_handshake:
+            return True
+        if handled >= CALLS_PER_TURN and self._turns.is_contended:
+            return False
+        return self._turns.has_time()
 
     @property
     def _is_saturated(self) -> bool:
@@ -423,18 +550,30 @@ class Connection(asyncio.Protocol):
         if transport is None or transport.is_closing() or self._paused == self._is_saturated:
             return
         if self._paused:
-            self._loop.call_soon(self._resume)
+            self._turns.defer(self._resume)
         else:
-            self._paused = True
-            transport.pause_reading()
+            self._pause()
+
+    def _pause(self) -> None:
+        self._paused = True
+        if self.transport is not None and not self.transport.is_closing():
+            self.transport.pause_reading()
+
+    def _unpause(self) -> None:
+        self._paused = False
+        is_connecting = self._relay is not None and not self._relay.is_connected
+        if self.transport is not None and not self.transport.is_closing() and not is_connecting:
+            self.transport.resume_reading()
 
     def _resume(self) -> None:
         """Process the backlog, then resume reading unless the client is saturated again."""
-        if self.is_open:
+        if self.is_open and not self._is_saturated:
             self.data_received(b"")
-        if self.transport is not None and self._paused and not self._is_saturated:
-            self._paused = False
-            self.transport.resume_reading()
+
+
+def _is_identify(call: rpc.LogCall) -> bool:
+    """Whether this is the check of the cluster ID that a client sends ahead of its requests."""
+    return isinstance(call, rpc.Ask) and not call.number and call.query.startswith(IDENTIFY)
 
 
 def require_own(peer: PeerHandshake, envelope: AnyEnvelope) -> None:

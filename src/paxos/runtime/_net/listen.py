@@ -9,10 +9,11 @@ import os
 import socket
 import ssl
 import time
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Awaitable, Callable, Collection, Iterator
 from contextlib import ExitStack, suppress
 from functools import partial
 from ipaddress import IPv6Address
+from typing import TypeAlias
 from weakref import WeakKeyDictionary
 
 from paxos.durable.forks import keep_from_children
@@ -59,18 +60,8 @@ def _sockets(ports: Collection[int]) -> Iterator[socket.socket]:
 keep_from_children(lambda: [sock.fileno() for sock in _sockets({*_ports.values()})])
 
 
-def count_connections(hosts: Collection[str], port: int) -> int:
-    """Count the accepted connections on these local hosts and this port."""
-    is_anywhere = not {"0.0.0.0", "::"}.isdisjoint(hosts)  # noqa: S104 - nothing listens here
-    return sum(
-        is_anywhere or sock.getsockname()[0] in hosts
-        for sock in _sockets({port})
-        if not sock.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN)
-    )
-
-
 MAX_OVERFLOW = 64
-"""How many connections beyond the limit are accepted, only to send them `TOO_MANY`."""
+"""How many connections beyond the limit are accepted, to find out who they are."""
 
 TOO_MANY = (
     "too many connections (see `connections` in cluster.toml, and `ulimit -n`): try another "
@@ -124,20 +115,13 @@ class Refusals:
         self._quiet_until = 0.0
         self._suppressed = 0
 
-    def log_failures(self, context: ssl.SSLContext, is_full: Callable[[], bool]) -> None:
-        """Log failed TLS handshakes, which asyncio does not report.
-
-        The connection limit is also enforced here, because asyncio reports a connection only after
-        its TLS handshake.
-        """
+    def log_failures(self, context: ssl.SSLContext) -> None:
+        """Log failed TLS handshakes, which asyncio does not report."""
         refused = partial(self.log, "a connection")
         cluster, node_id = self._cluster, self._node_id
 
         class Handshake(ssl.SSLObject):
             def do_handshake(self) -> None:
-                if is_full():
-                    refused(TOO_MANY)
-                    raise ssl.SSLError(TOO_MANY)
                 try:
                     super().do_handshake()
                 except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
@@ -164,11 +148,20 @@ class Refusals:
         log.warning("%s refuses %s: %s%s", self._node_id, who, reason, more)
 
 
+Start: TypeAlias = Callable[[asyncio.Server], Awaitable[None]]
+"""Starts accepting connections on the sockets of a server."""
+
+
+async def _start_serving(server: asyncio.Server) -> None:
+    await server.start_serving()
+
+
 async def listen(
     cluster: Cluster,
     node_id: str,
     connected: Callable[[], asyncio.BaseProtocol],
     tls: ssl.SSLContext | None = None,
+    start: Start = _start_serving,
 ) -> asyncio.Server:
     """Listen at this node's address.
 
@@ -176,7 +169,7 @@ async def listen(
     """
     bind = cluster.bind(node_id)
     try:
-        return await listen_at(bind, connected, tls)
+        return await listen_at(bind, connected, tls, start)
     except OSError as error:
         if error.errno == errno.EADDRINUSE:
             raise AddressTakenError(
@@ -191,7 +184,10 @@ async def listen(
 
 
 async def listen_at(
-    bind: Address, connected: Callable[[], asyncio.BaseProtocol], tls: ssl.SSLContext | None = None
+    bind: Address,
+    connected: Callable[[], asyncio.BaseProtocol],
+    tls: ssl.SSLContext | None = None,
+    start: Start = _start_serving,
 ) -> asyncio.Server:
     """Listen on an address. Forked children do not inherit the socket. Raises `OSError`."""
     timeout = None if tls is None else HANDSHAKE_TIMEOUT
@@ -207,7 +203,7 @@ async def listen_at(
     try:
         for sock in listener.sockets:
             _enable_keepalive(sock)
-        await listener.start_serving()
+        await start(listener)
     except BaseException:  # including cancellation: the caller has no reference to close
         listener.close()
         raise

@@ -1,0 +1,193 @@
+"""Which clients a full node serves. Waiters keep out neither holders nor writers."""
+
+import asyncio
+from contextlib import AsyncExitStack, asynccontextmanager
+from itertools import product
+
+import pytest
+
+from paxos.engine import rpc
+from paxos.engine.identity import identify
+from paxos.engine.long_poll import when_changed
+from paxos.runtime import protocol
+from paxos.runtime._net import listen
+from paxos.runtime._net import log_protocol as wire
+from paxos.runtime._net.client_slots import ACTIVE_PERIOD, ClientSlots, Need
+from paxos.testing import AsyncLocalCluster, run_in_virtual_time
+from runtime.event_loop import in_event_loop
+from runtime.log_loopback import Ledger
+
+SEED = 1
+LIMIT = 10
+WAITERS = 24
+"""More than all three nodes have room for."""
+
+MAKES_ROOM_FOR = {
+    "long idle": {Need.WAIT, Need.WORK, Need.URGENT},
+    "waiting": {Need.WORK, Need.URGENT},
+    "recently idle": {Need.WORK, Need.URGENT},
+    "working": {Need.URGENT},
+}
+
+
+@pytest.mark.parametrize("need", Need)
+def test_a_newcomer_displaces_the_first_kind_of_client_that_it_may(need):
+    for is_there in product([False, True], repeat=len(MAKES_ROOM_FOR)):
+        present = [kind for kind, there in zip(MAKES_ROOM_FOR, is_there, strict=True) if there]
+        slots = ClientSlots()
+        slots.mark_idle("long idle", 0)
+        slots.mark_waiting("waiting")
+        slots.mark_idle("recently idle", 1)
+        slots.mark_working("working")
+        for absent in MAKES_ROOM_FOR.keys() - present:
+            slots.remove(absent)
+        expected = next((kind for kind in present if need in MAKES_ROOM_FOR[kind]), None)
+        assert slots.displaced_by(need, ACTIVE_PERIOD) == expected
+
+
+@in_event_loop
+async def test_a_full_node_refuses_a_long_poll_and_keeps_an_active_client(log_of_one):
+    handshake = wire.encode(wire.LogClientHandshake("shop"))
+    status = wire.encode(rpc.AskLogStatus(1))
+    poll = wire.encode(rpc.Ask(1, when_changed(Ledger.count.call("tea").payload, None), False))
+    async with (
+        log_of_one.with_cluster(connections=1).serving("A"),
+        log_of_one.speaking("A", handshake, status) as active,
+    ):
+        await active.hear()
+        async with log_of_one.speaking("A", handshake, wire.encode(identify("")), poll) as waiter:
+            assert isinstance(await waiter.hear(), rpc.Answered)
+            assert await waiter.hear() == rpc.Overloaded(1)
+            assert await waiter.hear() == protocol.Refused(listen.TOO_MANY)
+        active.writer.write(status)
+        assert isinstance(await active.hear(), rpc.LogStatus)
+
+
+@pytest.fixture
+def few_connections(monkeypatch):
+    monkeypatch.setattr(listen, "connection_limit", lambda _: LIMIT)
+
+
+@asynccontextmanager
+async def crowd(cluster, work):
+    """Run `work` in many clients, for the duration of the block. Yield their tasks."""
+    async with AsyncExitStack() as stack:
+        tasks = []
+        for number in range(WAITERS):
+            client = await stack.enter_async_context(cluster.connect(f"waiter {number}"))
+            tasks.append(asyncio.create_task(work(client)))
+        try:
+            yield tasks
+        finally:
+            for task in tasks:
+                task.cancel()
+            await asyncio.wait(tasks)
+
+
+async def wait_for_lock(client):
+    async with client.lock("busy"):
+        await asyncio.Event().wait()
+
+
+async def watch(client):
+    async for _ in client.counter("quiet").watch():
+        pass
+
+
+@asynccontextmanager
+async def hold_lock(client):
+    async with client.lock("held"):
+        yield
+
+
+@asynccontextmanager
+async def hold_lock_and_watch(client):
+    watching = asyncio.create_task(watch(client))
+    async with client.lock("held"):
+        yield
+    watching.cancel()
+
+
+@asynccontextmanager
+async def hold_job(client):
+    jobs = client.queue[str]("jobs")
+    await jobs.put("job")
+    async with jobs.take():
+        yield
+
+
+@asynccontextmanager
+async def hold_ephemeral_key(client):
+    services = client.dict[str, str]("services")
+    await services.set("web", "here", ephemeral=True)
+    lease = client.locks._holder.lease
+    yield
+    assert client.locks._holder.lease == lease  # under a new one, the key would be set again
+    assert await services.get("web") == "here"
+
+
+@pytest.mark.long
+@pytest.mark.usefixtures("few_connections")
+@pytest.mark.parametrize(
+    ("hold", "wait", "has_failover"),
+    [
+        (hold_lock, wait_for_lock, False),
+        (hold_lock, wait_for_lock, True),
+        (hold_lock, watch, True),
+        (hold_lock_and_watch, wait_for_lock, True),
+        (hold_job, wait_for_lock, True),
+        (hold_ephemeral_key, watch, True),
+    ],
+)
+def test_a_holder_keeps_its_lease_however_many_clients_wait(hold, wait, has_failover):
+    async def main():
+        async with AsyncLocalCluster(seed=SEED) as cluster, AsyncExitStack() as stack:
+            holder = await stack.enter_async_context(cluster.connect("holder"))
+            async with hold(holder), crowd(cluster, wait):
+                await asyncio.sleep(4)
+                if has_failover:
+                    cluster.cut("holder")  # so that the waiters fill the new leader first
+                    await cluster.crash(await cluster.leader())
+                    await asyncio.sleep(2)
+                    cluster.heal()
+                await asyncio.sleep(13)
+
+    run_in_virtual_time(main())  # a block that loses its lock or job raises an error
+
+
+@pytest.mark.long
+@pytest.mark.usefixtures("few_connections")
+@pytest.mark.parametrize("nodes", ["A", "ABC"])
+def test_a_producer_reaches_more_workers_than_there_are_connections(nodes):
+    async def work(client):
+        async with client.queue[int]("jobs").take() as job:
+            return job
+
+    async def main():
+        async with (
+            AsyncLocalCluster(nodes=nodes, seed=SEED) as cluster,
+            crowd(cluster, work) as workers,
+        ):
+            await asyncio.sleep(15)
+            for job in range(WAITERS):
+                await cluster.queue[int]("jobs").put(job)
+            async with asyncio.timeout(10):
+                return await asyncio.gather(*workers)
+
+    assert sorted(run_in_virtual_time(main())) == list(range(WAITERS))
+
+
+@pytest.mark.long
+@pytest.mark.usefixtures("few_connections")
+def test_more_holders_than_connections_keep_their_locks():
+    names = iter(range(WAITERS))
+
+    async def hold(client):
+        async with client.lock(f"lock {next(names)}"):
+            await asyncio.sleep(25)
+
+    async def main():
+        async with AsyncLocalCluster(seed=SEED) as cluster, crowd(cluster, hold) as holders:
+            await asyncio.gather(*holders)
+
+    run_in_virtual_time(main())
