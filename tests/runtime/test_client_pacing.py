@@ -16,7 +16,7 @@ from paxos.runtime import WorkBudget, client
 from paxos.runtime._net import accept, inbound, turns
 from paxos.runtime._net import log_protocol as wire
 from runtime.event_loop import TOO_LONG, in_event_loop, until
-from runtime.test_tls import ours, tls  # noqa: F401 - fixtures
+from runtime.test_tls import ours, tls  # noqa: F401 - pytest finds the fixtures here
 from runtime.test_work_budget import Iterations
 
 HANDSHAKE = wire.encode(wire.LogClientHandshake("shop"))
@@ -137,7 +137,7 @@ async def test_tls_handshakes_that_arrive_together_start_over_several_iterations
             socks = [
                 stack.enter_context(socket.create_connection(alone.where("A"))) for _ in range(30)
             ]
-            await until(lambda: len(server.world._connections._acceptor._opening) == 30)
+            await until(lambda: len(server.world._connections._accept_loop._opening) == 30)
             for sock in socks:
                 sock.send(b"\x16")  # the first byte of a TLS handshake
             await until(lambda: counts.total() == 30)

@@ -7,14 +7,16 @@ from itertools import product
 import pytest
 
 from paxos.engine import rpc
+from paxos.engine.client import Priority
 from paxos.engine.identity import identify
 from paxos.engine.long_poll import when_changed
+from paxos.errors import FaultError
 from paxos.runtime import protocol
 from paxos.runtime._net import listen
 from paxos.runtime._net import log_protocol as wire
 from paxos.runtime._net.client_slots import ACTIVE_PERIOD, ClientSlots, Need
 from paxos.testing import AsyncLocalCluster, run_in_virtual_time
-from runtime.event_loop import in_event_loop
+from runtime.event_loop import TOO_LONG, in_event_loop
 from runtime.log_loopback import Ledger
 
 SEED = 1
@@ -61,6 +63,25 @@ async def test_a_full_node_refuses_a_long_poll_and_keeps_an_active_client(log_of
             assert await waiter.hear() == protocol.Refused(listen.TOO_MANY)
         active.writer.write(status)
         assert isinstance(await active.hear(), rpc.LogStatus)
+
+
+@pytest.mark.long
+@in_event_loop
+async def test_a_renewal_gets_into_a_node_whose_clients_are_all_working(log_of_one):
+    async with log_of_one.with_cluster(connections=1).serving("A") as servers:
+        slots = servers["A"].world._connections.slots
+        async with log_of_one.client() as holder:
+            await holder.call(Ledger.add.call("tea"))
+            handshake = wire.encode(wire.LogClientHandshake("shop"))
+            status = wire.encode(rpc.AskLogStatus(1))
+            async with log_of_one.speaking("A", handshake, status) as other:
+                await other.hear()
+                (connection,) = slots._idle
+                slots.mark_working(connection)
+                with pytest.raises(FaultError):
+                    await holder.call(Ledger.add.call("coffee"), timeout=0.3)
+                await holder.submit(Ledger.add.call("tea").payload, TOO_LONG, Priority.RENEWAL)
+                assert await other.hear() == protocol.Refused(listen.TOO_MANY)
 
 
 @pytest.fixture

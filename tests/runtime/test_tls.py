@@ -208,9 +208,9 @@ async def test_a_connection_that_never_starts_tls_counts_toward_the_limit(
     async with alone.with_cluster(connections=3).serve("A", tls=tls) as (a,):
         strangers = [await asyncio.open_connection(*alone.where("A")) for _ in range(5)]
         try:
-            acceptor = a.world._connections._acceptor
-            await until(lambda: acceptor._is_paused)
-            assert len(acceptor._opening) == 3
+            accept_loop = a.world._connections._accept_loop
+            await until(lambda: accept_loop._is_paused)
+            assert len(accept_loop._opening) == 3
             for _, writer in strangers[:3]:
                 writer.close()
             await client.status(alone.cluster, "A", tls=tls.connecting)

@@ -27,7 +27,7 @@ RETRY_DELAY = 0.1
 """Seconds without accepting after an error, such as a lack of file descriptors."""
 
 
-class Acceptor:
+class AcceptLoop:
     """Accepts connections while there is room, and gives each one a protocol."""
 
     def __init__(

@@ -42,7 +42,9 @@ def need_of(call: rpc.LogCall) -> Need:
         return Need.WAIT
     if not call.number:
         return Need.WAIT
-    return Need.URGENT if getattr(call, "is_urgent", False) else Need.WORK
+    if isinstance(call, rpc.TimedSubmit) and call.is_urgent:
+        return Need.URGENT
+    return Need.WORK
 
 
 class ClientSlots(Generic[C]):

@@ -25,7 +25,7 @@ from paxos.errors import FaultError, MisuseError
 from paxos.runtime import protocol
 from paxos.runtime._net import listen
 from paxos.runtime._net import log_protocol as wire
-from paxos.runtime._net.accept import Acceptor
+from paxos.runtime._net.accept import AcceptLoop
 from paxos.runtime._net.client_slots import ClientSlots, Need, need_of
 from paxos.runtime._net.dial import CLOSE_TIMEOUT, Relay, limit_reads, reason_of
 from paxos.runtime._net.hooks import AnyEnvelope, Handshake, PeerHandshake, ServerHooks
@@ -79,7 +79,7 @@ class Connections:
         self._tls = tls
         self._leader = leader
         self._listener: asyncio.Server | None = None
-        self._acceptor = Acceptor(
+        self._accept_loop = AcceptLoop(
             lambda: Connection(self),
             tls.listening if tls else None,
             self._room,
@@ -105,14 +105,14 @@ class Connections:
         if self._tls is not None:
             self._refusals.log_failures(self._tls.listening)
         self._listener = await listen.listen(
-            self._cluster, self.name, lambda: Connection(self), start=self._acceptor.start
+            self._cluster, self.name, lambda: Connection(self), start=self._accept_loop.start
         )
         warn_if_open(self._cluster, self.name, self._tls)
 
     async def stop_listening(self) -> None:
         """Stop accepting connections."""
         try:
-            await self._acceptor.close()
+            await self._accept_loop.close()
         finally:
             if self._listener is not None:
                 await listen.stop_listening(self._listener)
@@ -166,7 +166,7 @@ class Connections:
     def closed(self, connection: Connection) -> None:
         """Forget a connection."""
         self._open.pop(connection, None)
-        self._acceptor.resume()
+        self._accept_loop.resume()
         peer = connection.peer
         if peer is not None:
             if self._from_peer.get(peer.node_id) is not connection:
@@ -264,6 +264,9 @@ class Connection(asyncio.Protocol):
         self._is_turned_away = False
         """Whether the node had no slot for a request of this client."""
 
+        self._awaits_retry = False
+        """Whether a refused command may be urgent. Only its retry can be a `TimedSubmit`."""
+
         self._is_slow = False
         self._paused = False
         self.has_sent_one = False
@@ -346,6 +349,8 @@ class Connection(asyncio.Protocol):
         need = need_of(call)
         if not self._has_slot and not _is_identify(call) and not self._take_slot(need):
             self._is_turned_away = True
+            if isinstance(call, rpc.Submit):
+                self._awaits_retry = not isinstance(call, rpc.TimedSubmit)
             if call.number:
                 self.reply(rpc.Overloaded(call.number))
                 return False
@@ -422,7 +427,7 @@ class Connection(asyncio.Protocol):
                 self._backlog = self._frames.cut(data)
             if not self._handle_backlog():
                 return
-        if self._is_turned_away and not self._has_slot:
+        if self._is_turned_away and not (self._has_slot or self._awaits_retry):
             self.refuse(TOO_MANY)
         elif self._paused and not self._is_saturated:
             self._unpause()
