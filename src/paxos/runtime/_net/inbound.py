@@ -42,6 +42,8 @@ MAX_PIPELINED = 1024
 CALLS_PER_TURN = 64
 """How many pipelined requests of one client are handled in a row while other clients wait."""
 
+FEW_CONNECTIONS = 16
+
 FIRST_CALL_TIMEOUT = 1.0
 """Seconds that a full node waits for a new client to say what it wants."""
 
@@ -138,6 +140,11 @@ class Connections:
             "%s: a hung disk sync is blocking this node, so its clients were disconnected",
             self.name,
         )
+
+    @property
+    def are_few(self) -> bool:
+        """Whether single requests may skip the budget, which costs an extra loop iteration."""
+        return len(self._open) <= FEW_CONNECTIONS
 
     def _room(self) -> int:
         """Return how many more connections may be open."""
@@ -420,7 +427,7 @@ class Connection(asyncio.Protocol):
             return
         only = self._frames.only(data)
         self.has_sent_one = only is not None
-        if only is not None and self._may_continue(0):
+        if only is not None and (self._connections.are_few or self._may_continue(0)):
             self._on_frame(only)
         else:
             if data:
