@@ -4,6 +4,7 @@ import asyncio
 import errno
 import os
 import socket
+import sys
 from collections import Counter
 from contextlib import AsyncExitStack, ExitStack
 from dataclasses import replace
@@ -123,6 +124,18 @@ async def test_a_burst_of_connections_is_accepted_over_several_iterations(alone,
                 stack.enter_context(socket.create_connection(alone.where("A")))
             await until(lambda: counts.total() == 100)
     assert max(counts.values()) == accept.ACCEPTS_PER_ITERATION
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has POLLRDHUP")
+@in_event_loop
+async def test_clients_that_left_a_long_backlog_are_not_served(alone, opened):
+    async with alone.serve("A"):
+        counts = opened()
+        for _ in range(100):
+            with socket.create_connection(alone.where("A")) as sock:
+                sock.send(b"\0")
+        await client.status(alone.cluster, "A")
+    assert counts.total() <= accept.ACCEPTS_PER_ITERATION + 1
 
 
 @in_event_loop

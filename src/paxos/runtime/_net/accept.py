@@ -9,6 +9,7 @@ The pace is a count, not a time, because most of the work happens in later itera
 
 import asyncio
 import os
+import select
 import socket
 import ssl
 from collections.abc import Callable
@@ -45,6 +46,9 @@ class AcceptLoop:
         self._loop = asyncio.get_running_loop()
         self._listeners: list[socket.socket] = []
         self._is_paused = True
+        self._is_behind = False
+        """Whether the last attempt to accept may have left connections in the backlog."""
+
         self._tls_turns = asyncio.Semaphore(TLS_HANDSHAKES_PER_ITERATION)
         self._opening: dict[asyncio.Task[None], socket.socket] = {}
         """Accepted sockets whose protocols are not connected yet, by the task that opens them."""
@@ -98,19 +102,27 @@ class AcceptLoop:
             self._listeners.pop().close()
 
     def _accept(self, listener: socket.socket) -> None:
+        was_behind = self._is_behind
+        self._is_behind = True
         for _ in range(ACCEPTS_PER_ITERATION):
             if not self._has_room:
                 self._pause()
                 return
             try:
                 sock, _address = listener.accept()
-            except (BlockingIOError, ConnectionAbortedError):
+            except BlockingIOError:
+                self._is_behind = False
                 return
+            except ConnectionAbortedError:
+                continue
             except OSError as error:
                 self._pause()
                 self._loop.call_later(RETRY_DELAY, self.resume)
                 self._on_error(error)
                 return
+            if was_behind and _has_hung_up(sock):
+                sock.close()
+                continue
             task = self._loop.create_task(self._open(sock))
             self._opening[task] = sock
             task.add_done_callback(self._forget)
@@ -122,6 +134,8 @@ class AcceptLoop:
             async with asyncio.timeout(listen.HANDSHAKE_TIMEOUT):
                 if self._tls is not None:
                     await self._wait_for_tls_turn(sock)
+                    if _has_hung_up(sock):
+                        return
                 self._handed_over.add(sock)
                 await self._loop.connect_accepted_socket(self._make_protocol, sock, ssl=self._tls)
 
@@ -143,3 +157,14 @@ class AcceptLoop:
         else:
             sock.close()
         self.resume()
+
+
+def _has_hung_up(sock: socket.socket) -> bool:
+    """Whether the client has left, even if its data is still unread. Only Linux reports that.
+
+    Clients time out in a long queue, and join it again. If the node served their old connections,
+    the queue would never get shorter.
+    """
+    poll = select.poll()
+    poll.register(sock, getattr(select, "POLLRDHUP", 0))
+    return bool(poll.poll(0))

@@ -282,6 +282,8 @@ class Relay(asyncio.Protocol):
 
 
 def _forward(data: bytes, to: asyncio.Transport) -> None:
+    if to.is_closing():  # uvloop would raise an error
+        return
     to.write(data)
     if to.get_write_buffer_size() > MAX_UNREAD_BYTES:
         abort(to)
