@@ -76,7 +76,7 @@ def names_in(heading: str) -> set[str]:
 
 
 def test_every_method_of_a_log_client_is_listed() -> None:
-    called_by_the_library = {"check_loop", "heard", "lost", "submit"}
+    called_by_the_library = {"check_loop", "heard", "lost", "receiving", "submit"}
     assert public(LogClient) - called_by_the_library <= names_in("`LogClient`")
 
 
@@ -84,6 +84,7 @@ def test_every_member_of_a_log_server_is_listed() -> None:
     assert public(LogServer) - {"world"} == names_in("`LogServer`") - {
         "cluster",
         "identity",
+        "work_budget",
     }
 
 

@@ -40,7 +40,13 @@ from paxos.heartbeat import NEVER
 from paxos.log.entries import Member
 from paxos.runtime import protocol
 from paxos.runtime._net import log_protocol as wire
-from paxos.runtime._net.dial import CONNECT_TIMEOUT, connect, limit_reads, reason_of
+from paxos.runtime._net.dial import (
+    CONNECT_TIMEOUT,
+    AddressRotation,
+    connect,
+    limit_reads,
+    reason_of,
+)
 from paxos.runtime.client import RefusedError, UnreachableError
 from paxos.runtime.cluster_file import Address, Cluster
 from paxos.runtime.tls import client_certificate_hint
@@ -182,6 +188,7 @@ class LogClient:
         self._answers: dict[PendingOperation, asyncio.Future[None]] = {}
         self._connecting: asyncio.Task[None] | None = None
         self._connection: NodeConnection | None = None
+        self._rotation = AddressRotation()
         self._timer: asyncio.TimerHandle | None = None
         self._will_perform, self._timer_at = False, NEVER
         self._context = Context()
@@ -565,7 +572,7 @@ class LogClient:
 
     async def _dial(self, address: Address) -> NodeConnection:
         make = partial(NodeConnection, self, has_tls=self._tls is not None)
-        return (await connect(make, address, self._tls))[1]
+        return (await connect(make, address, self._tls, self._rotation))[1]
 
     async def _connect(self, target: str) -> None:
         try:
@@ -574,7 +581,7 @@ class LogClient:
             self._needs_relay = target not in map(str, self._cluster.addresses.values())
             self.lost(None, reason_of(error) if isinstance(error, OSError) else str(error))
             return
-        if connection.transport is None:  # it was lost before this task continued
+        if connection.transport is None or connection.transport.is_closing():  # lost already
             self.lost(None)
             return
         self._connection = connection
@@ -592,6 +599,8 @@ class LogClient:
     def _write(self, sent: list[rpc.LogCall]) -> None:
         connection = self._connection
         if sent and connection is not None and connection.transport is not None:
+            if connection.transport.is_closing():  # uvloop would raise an error
+                return
             if not self.cluster_id and connection.may_identify:
                 sent = [identify(""), *sent]
             connection.transport.write(b"".join([wire.encode(call) for call in sent]))

@@ -482,6 +482,8 @@ class LogServer:
 
     def _on_call(self, client: Connection, body: bytes) -> None:
         call = wire.decode_call(body)
+        if not client.admit_call(call):
+            return
         if isinstance(call, rpc.Ask) and call.query == NODE_METRICS.payload:
             _answer_locally(client, call, self._figures())
         elif isinstance(call, rpc.Ask) and call.query.startswith(IDENTIFY):

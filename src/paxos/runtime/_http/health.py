@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from paxos.errors import MisuseError
+from paxos.runtime._net.dial import abort
 from paxos.runtime._net.http import TEXT, Page, encode_page
 from paxos.runtime._net.listen import AddressTakenError, listen_at, stop_listening
 from paxos.runtime.cluster_file import Address, Cluster
@@ -162,7 +163,7 @@ class _Pages:
     async def close(self) -> None:
         """Close all connections, and wait for their tasks."""
         for writer in tuple(self._open):
-            writer.transport.abort()
+            abort(writer.transport)
         if self._tasks:
             await asyncio.wait(self._tasks)
 
@@ -174,7 +175,7 @@ class _Pages:
         if len(self._open) > MAX_OPEN:
             oldest = next(iter(self._open))
             del self._open[oldest]  # now, because many more may arrive before its task ends
-            oldest.transport.abort()
+            abort(oldest.transport)
         try:
             with suppress(OSError, asyncio.IncompleteReadError):  # such as `TimeoutError`
                 async with asyncio.timeout(TIMEOUT):
@@ -182,7 +183,7 @@ class _Pages:
                     writer.close()
                     await writer.wait_closed()
         finally:
-            writer.transport.abort()
+            abort(writer.transport)
             self._open.pop(writer, None)
 
     async def _answer(self, reader: asyncio.StreamReader) -> bytes:
