@@ -13,7 +13,7 @@ from paxos.engine import rpc
 from paxos.log.messages import Learn
 from paxos.messages import Envelope, Identity
 from paxos.runtime import RefusedError, client, protocol, serve_log
-from paxos.runtime._net import inbound as connections
+from paxos.runtime._net import connection as connections
 from paxos.runtime._net import listen
 from paxos.runtime._net import log_protocol as wire
 from paxos.state_machine import TypedStateMachine, query

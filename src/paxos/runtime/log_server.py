@@ -66,8 +66,9 @@ from paxos.runtime._driver.loop import AsyncioWorld, StoppedError, running
 from paxos.runtime._http.health import serve_health
 from paxos.runtime._in_process import AppliedCallbacks, InProcessClient
 from paxos.runtime._net import log_protocol as wire
+from paxos.runtime._net.connection import Connection
 from paxos.runtime._net.hooks import PeerHandshake, ServerHooks
-from paxos.runtime._net.inbound import Connection, require_own
+from paxos.runtime._net.inbound import require_own
 from paxos.runtime._net.outbound import JITTER
 from paxos.runtime.cluster_file import LARGEST_COMMAND_BYTES, Address, Cluster, read_cluster_file
 from paxos.runtime.log_client import DEFAULT_TIMEOUT, LogClient

@@ -35,8 +35,9 @@ from paxos.runtime._driver import loop
 from paxos.runtime._driver.disk_thread import DiskThread, off_the_loop
 from paxos.runtime._driver.loop import AsyncioWorld, running
 from paxos.runtime._net import listen
+from paxos.runtime._net.connection import Connection
 from paxos.runtime._net.hooks import PeerHandshake, ServerHooks
-from paxos.runtime._net.inbound import Connection, require_own
+from paxos.runtime._net.inbound import require_own
 from paxos.runtime._net.outbound import JITTER
 from paxos.runtime.cluster_file import Cluster
 from paxos.runtime.tls import TLS

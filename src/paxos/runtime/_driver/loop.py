@@ -24,9 +24,10 @@ from paxos.machine import Tick
 from paxos.messages import Identity, Stopped
 from paxos.runtime._driver.alarms import EarlyWarnings, ElectionWarnings
 from paxos.runtime._driver.disk_thread import DiskThread
+from paxos.runtime._net.connection import Connection
 from paxos.runtime._net.dial import is_trusted
 from paxos.runtime._net.hooks import AnyEnvelope, D, E, ServerHooks
-from paxos.runtime._net.inbound import Connection, Connections
+from paxos.runtime._net.inbound import Connections
 from paxos.runtime._net.log_once import log_once
 from paxos.runtime._net.outbound import Peers
 from paxos.runtime.cluster_file import Address, Cluster

@@ -14,7 +14,7 @@ from paxos.runtime._net import log_protocol as wire
 from paxos.store.jobs import Job
 
 if TYPE_CHECKING:  # avoids an import cycle
-    from paxos.runtime._net.inbound import Connection
+    from paxos.runtime._net.connection import Connection
 
 PeerHandshake: TypeAlias = protocol.PeerHandshake | wire.LogPeerHandshake
 Handshake: TypeAlias = protocol.Handshake | wire.LogHandshake

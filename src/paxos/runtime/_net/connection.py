@@ -1,0 +1,392 @@
+"""One incoming connection: a handshake, followed by peer messages or client requests.
+
+It is an asyncio protocol rather than a stream, so that a frame is handled in the event loop
+iteration in which it arrives. That always holds for peers. Clients share a time budget, and
+continue in a later iteration when it is used up.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from itertools import chain
+from typing import TYPE_CHECKING, cast
+
+from paxos.codec.decision import MalformedError
+from paxos.engine import decision_service, rpc
+from paxos.engine.events import PromiseInTransit
+from paxos.engine.identity import IDENTIFY
+from paxos.engine.link import Reassembler
+from paxos.errors import FaultError, MisuseError
+from paxos.runtime import protocol
+from paxos.runtime._net import listen
+from paxos.runtime._net import log_protocol as wire
+from paxos.runtime._net.client_slots import Need, need_of
+from paxos.runtime._net.dial import CLOSE_TIMEOUT, Relay, limit_reads
+from paxos.runtime._net.hooks import PeerHandshake
+from paxos.runtime._net.http import refusal
+from paxos.runtime._net.listen import TOO_MANY
+
+if TYPE_CHECKING:  # avoids an import cycle
+    from paxos.runtime._net.inbound import Connections
+
+MAX_PIPELINED = 1024
+"""The maximum number of pending requests per client. Reading pauses at this limit."""
+
+CALLS_PER_TURN = 64
+"""How many pipelined requests of one client are handled in a row while other clients wait."""
+
+FIRST_CALL_TIMEOUT = 1.0
+"""Seconds that a full node waits for a new client to say what it wants."""
+
+FLUSH_BYTES = 64 << 10
+"""Buffered replies are flushed at this size, so that a slow reader is detected early."""
+
+MAX_UNREAD_BYTES = 8 << 20
+"""The limit on unread replies per client, in bytes. Beyond it, the client must retry requests."""
+
+log = logging.getLogger("paxos.runtime")
+
+
+class Connection(asyncio.Protocol):
+    """One incoming connection."""
+
+    def __init__(self, connections: Connections) -> None:
+        self._connections = connections
+        self._turns = connections.turns
+        self._frames = wire.Frames(wire.HANDSHAKE_BYTES)
+        self._reassembler = Reassembler(connections.hooks.peer_bytes)
+        self._loop = asyncio.get_running_loop()
+        self.transport: asyncio.Transport | None = None
+        self._timer: asyncio.TimerHandle | None = None
+        """Closes a connection that takes too long to be admitted, or to close."""
+
+        self._replies = bytearray()
+        self._backlog: Iterator[bytes] = iter(())
+        """Received frames that are held back until this client is unsaturated and has its turn."""
+
+        self._waiting = 0
+        self._polls: set[int] = set()
+        """The numbers of the pending requests that are long polls."""
+
+        self._has_slot = False
+        self._is_turned_away = False
+        """Whether the node had no slot for a request of this client."""
+
+        self._awaits_retry = False
+        """Whether a refused command may be urgent. Only its retry can be a `TimedSubmit`."""
+
+        self._is_slow = False
+        self._paused = False
+        self.has_sent_one = False
+        """Whether the last read contained exactly one frame."""
+
+        self.is_watching = False
+        """Whether this client has subscribed to events."""
+
+        self._who = "a connection"
+        self._relay: Relay | None = None
+        self.peer: PeerHandshake | None = None
+        """The remote handshake, if the other side is a node."""
+
+        self._on_frame: Callable[[bytes], None] = self._on_handshake
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Wait for the handshake, unless the server rejects the connection."""
+        self.transport = cast("asyncio.Transport", transport)
+        limit_reads(transport)
+        if not self._connections.opened(self):
+            self.transport.abort()
+            return
+        self._set_timer(listen.HANDSHAKE_TIMEOUT, self.abort)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """Forget the connection."""
+        self._cancel_timer()
+        self._free_slot()
+        self.transport = None
+        self._backlog = iter(())
+        if self._relay is not None:
+            self._relay.close()
+        self._connections.closed(self)
+
+    def data_received(self, data: bytes) -> None:
+        """Handle received data. A protocol error closes only this connection.
+
+        If `data` is empty, continue with the backlog.
+        """
+        try:
+            if self.peer is not None:
+                self._on_peer_frames(self.peer, self._frames.cut(data))
+                return
+            self._receive(data)
+        except protocol.OtherProtocolError as fault:
+            advice = self._connections.advice_for(fault.name)
+            self.refuse(advice, refusal(advice) if fault.name == "HTTP" else b"")
+        except (MalformedError, MisuseError) as fault:
+            self.refuse(str(fault))
+        except FaultError as fault:
+            log.debug("%s: %s", self._connections.name, fault)
+            self.abort()
+
+    def pause_writing(self) -> None:
+        """Stop reading requests, because the client is not reading its replies."""
+        self._is_slow = True
+        self._update_flow_control()
+
+    def resume_writing(self) -> None:
+        """Resume reading requests."""
+        self._is_slow = False
+        self._update_flow_control()
+
+    @property
+    def is_client(self) -> bool:
+        """Whether the handshake identified the other side as a client."""
+        return self._on_frame == self._on_call
+
+    @property
+    def is_open(self) -> bool:
+        """Whether data can still be sent here."""
+        return self.transport is not None and not self.transport.is_closing()
+
+    def admit_call(self, call: rpc.LogCall) -> bool:
+        """Return whether to serve a log client's request. If not, it has been answered.
+
+        At a full node, a new client's requests decide whether it gets a slot. If none of those that
+        arrive together does, the connection is closed.
+        """
+        need = need_of(call)
+        if not self._has_slot and not _is_identify(call) and not self._take_slot(need):
+            self._is_turned_away = True
+            if isinstance(call, rpc.Submit):
+                self._awaits_retry = not isinstance(call, rpc.TimedSubmit)
+            if call.number:
+                self.reply(rpc.Overloaded(call.number))
+                return False
+        if need is Need.WAIT:
+            self._polls.add(call.number)
+        return True
+
+    def announce(self, frame: bytes) -> None:
+        """Send an unsolicited reply, if this is a client."""
+        if self.is_client and self.transport is not None and not self.transport.is_closing():
+            self.transport.write(frame)
+
+    def reply(self, reply: rpc.LogReply | decision_service.Reply) -> None:
+        """Send a reply. While other requests are pending, buffer it to batch the writes."""
+        self._waiting -= 1
+        if self._polls and isinstance(reply, rpc.LogReply):
+            self._polls.discard(reply.number)
+        if self._waiting <= len(self._polls):
+            self._report_activity()
+        if self._is_slow and self._is_buffer_full:
+            if isinstance(reply, decision_service.Happened):
+                return
+            if isinstance(reply, rpc.Answered):
+                reply = rpc.Unclear(reply.number)
+        if self._waiting and not self._replies:
+            self._loop.call_soon(self.flush)
+        self._replies += self._connections.encode(reply)
+        if not self._waiting or len(self._replies) >= FLUSH_BYTES:
+            self.flush()
+
+    def refuse(self, reason: str, answer: bytes = b"") -> None:
+        """Send the reason (or `answer`, if given) and close the connection."""
+        self._connections.refused(self._who, reason)
+        self._free_slot()
+        self._backlog = iter(())
+        if self.transport is not None and not self.transport.is_closing():
+            self.flush()
+            self.transport.write(answer or protocol.encode(protocol.Refused(reason[:1000])))
+            self.transport.close()
+            self._set_timer(CLOSE_TIMEOUT, self.abort)
+
+    def abort(self) -> None:
+        """Close the connection immediately."""
+        if self.transport is not None:
+            self.transport.abort()
+
+    def finish(self) -> None:
+        """Flush pending replies and close the connection."""
+        self.flush()
+        if self.transport is not None:
+            self.transport.close()
+
+    def flush(self) -> None:
+        """Send the buffered replies."""
+        if self._replies:
+            replies, self._replies = self._replies, bytearray()
+            if self.transport is not None and not self.transport.is_closing():
+                self.transport.write(replies)
+        if self._paused:
+            self._update_flow_control()
+
+    def _receive(self, data: bytes) -> None:
+        """Handle data from a client, or from a connection that has yet to send its handshake."""
+        if data and self._paused:  # a relay has resumed reading
+            self._backlog = chain(self._backlog, self._frames.cut(data))
+            self._pause()
+            return
+        only = self._frames.only(data)
+        self.has_sent_one = only is not None
+        if only is not None and (self._connections.are_few or self._may_continue(0)):
+            self._on_frame(only)
+        else:
+            if data:
+                self._backlog = self._frames.cut(data)
+            if not self._handle_backlog():
+                return
+        if self._is_turned_away and not (self._has_slot or self._awaits_retry):
+            self.refuse(TOO_MANY)
+        elif self._paused and not self._is_saturated:
+            self._unpause()
+
+    def _on_handshake(self, body: bytes) -> None:
+        hooks = self._connections.hooks
+        try:
+            handshake = hooks.decode_handshake(body)
+        except MalformedError as fault:
+            raise MalformedError(f"{fault}; {hooks.hint}") from fault
+        self._who = getattr(handshake, "node_id", "a client")
+        self._frames.max_bytes = self._connections.admit(self, handshake)
+        if isinstance(handshake, PeerHandshake):
+            self._cancel_timer()
+            self.peer = handshake
+            self._on_frame = self._on_early_frame
+            return
+        if isinstance(handshake, wire.LogClientHandshake):
+            if not self._take_slot(Need.WAIT):  # `admit_call` decides
+                self._set_timer(FIRST_CALL_TIMEOUT, partial(self.refuse, TOO_MANY))
+        elif not self._take_slot(Need.WORK):
+            raise MalformedError(TOO_MANY)
+        if isinstance(handshake, wire.LogGuestHandshake) and self.transport is not None:
+            self._relay = self._connections.relay_for(self.transport)
+        self._on_frame = self._relay.forward if self._relay else self._on_call
+        self._report_activity()
+
+    def _on_early_frame(self, body: bytes) -> None:
+        """Handle peer frames that arrive in the same read as the handshake."""
+        if self.peer is not None:
+            self._on_peer_frames(self.peer, [body])
+
+    def _on_peer_frames(self, peer: PeerHandshake, bodies: Iterable[bytes]) -> None:
+        """Pass on a peer's complete messages, and acknowledge its probes."""
+        hooks = self._connections.hooks
+        hooks.on_frames(peer, self._reassembler.messages(bodies))
+        if self._reassembler.is_receiving_promise:
+            hooks.on_link_event(PromiseInTransit())
+        acknowledgments = self._reassembler.take_acknowledgments()
+        if acknowledgments and self.transport is not None and not self.transport.is_closing():
+            if self._is_buffer_full:
+                raise MalformedError(f"{peer.node_id} does not read the replies to its probes")
+            self.transport.write(b"".join([protocol.frame(body) for body in acknowledgments]))
+
+    def _on_call(self, body: bytes) -> None:
+        self._waiting += 1
+        self._connections.hooks.on_call(self, body)
+        if self._waiting <= len(self._polls) + 1:  # otherwise, it was already working
+            self._report_activity()
+        if self._waiting >= MAX_PIPELINED and not self._paused:
+            self._update_flow_control()
+
+    def _set_timer(self, seconds: float, callback: Callable[[], None]) -> None:
+        self._cancel_timer()
+        self._timer = self._loop.call_later(seconds, callback)
+
+    def _cancel_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    # The connection limit.
+
+    def _take_slot(self, need: Need) -> bool:
+        self._has_slot = self._connections.make_room(need)
+        if self._has_slot:
+            self._cancel_timer()
+        return self._has_slot
+
+    def _free_slot(self) -> None:
+        self._has_slot = False
+        self._connections.slots.remove(self)
+
+    def _report_activity(self) -> None:
+        """Tell the slots what this client is doing. A relayed one always counts as waiting."""
+        if not self._has_slot:
+            return
+        slots = self._connections.slots
+        if self.is_watching or self._waiting > len(self._polls):
+            slots.mark_working(self)
+        elif self._polls or self._relay is not None:
+            slots.mark_waiting(self)
+        else:
+            slots.mark_idle(self, self._loop.time())
+
+    # Flow control.
+
+    def _handle_backlog(self) -> bool:
+        """Handle received frames while this client may. Return whether none is left."""
+        handled = 0
+        while self._may_continue(handled):
+            body = next(self._backlog, None)
+            if body is None:
+                return True
+            self._on_frame(body)
+            handled += 1
+            if self._is_saturated:
+                return False
+        self._pause()
+        self._turns.defer(self._resume)
+        return False
+
+    def _may_continue(self, handled: int) -> bool:
+        """Whether to handle another frame now. One from a peer, or possibly so, never waits."""
+        if self.peer is not None or self._on_frame == self._on_handshake:
+            return True
+        if handled >= CALLS_PER_TURN and self._turns.is_contended:
+            return False
+        return self._turns.has_time()
+
+    @property
+    def _is_saturated(self) -> bool:
+        """Whether the client reads too slowly or has too many pending requests."""
+        return self._is_slow or self._waiting >= MAX_PIPELINED
+
+    @property
+    def _is_buffer_full(self) -> bool:
+        """Whether the write buffer has reached its limit."""
+        transport = self.transport
+        return transport is not None and transport.get_write_buffer_size() >= MAX_UNREAD_BYTES
+
+    def _update_flow_control(self) -> None:
+        """Apply backpressure: read from a client only while it is not saturated."""
+        transport = self.transport
+        if transport is None or transport.is_closing() or self._paused == self._is_saturated:
+            return
+        if self._paused:
+            self._turns.defer(self._resume)
+        else:
+            self._pause()
+
+    def _pause(self) -> None:
+        self._paused = True
+        if self.transport is not None and not self.transport.is_closing():
+            self.transport.pause_reading()
+
+    def _unpause(self) -> None:
+        self._paused = False
+        is_connecting = self._relay is not None and not self._relay.is_connected
+        if self.transport is not None and not self.transport.is_closing() and not is_connecting:
+            self.transport.resume_reading()
+
+    def _resume(self) -> None:
+        """Process the backlog, then resume reading unless the client is saturated again."""
+        if self.is_open and not self._is_saturated:
+            self.data_received(b"")
+
+
+def _is_identify(call: rpc.LogCall) -> bool:
+    """Whether this is the check of the cluster ID that a client sends ahead of its requests."""
+    return isinstance(call, rpc.Ask) and not call.number and call.query.startswith(IDENTIFY)
