@@ -152,7 +152,8 @@ async def test_answers_that_a_client_does_not_read_do_not_pile_up(
             assert transport.get_write_buffer_size() < connections.MAX_UNREAD_BYTES + 100_000
             replies = [await speaker.hear() for _ in asked]
     assert sorted(reply.number for reply in replies) == list(range(1000))
-    assert any(isinstance(reply, rpc.Unclear) for reply in replies) is not stale
+    # Stale queries run as they are read, unless that exceeds their time budget.
+    assert stale or any(isinstance(reply, rpc.Unclear) for reply in replies)
 
 
 @pytest.mark.parametrize("asked", [rpc.AskLogStatus(1), rpc.Submit(1, b"")])

@@ -20,6 +20,7 @@ from paxos.engine.events import PromiseInTransit
 from paxos.engine.identity import IDENTIFY
 from paxos.engine.link import Reassembler
 from paxos.errors import FaultError, MisuseError
+from paxos.heartbeat import NEVER
 from paxos.runtime import protocol
 from paxos.runtime._net import listen
 from paxos.runtime._net import log_protocol as wire
@@ -40,6 +41,12 @@ CALLS_PER_TURN = 64
 
 FIRST_CALL_TIMEOUT = 1.0
 """Seconds that a full node waits for a new client to say what it wants."""
+
+UPLOAD_REPORT_INTERVAL = 0.25
+"""Seconds between the signs of life that a client gets while its request arrives slowly."""
+
+SIGN_OF_LIFE = protocol.encode(rpc.Done(-1))
+"""A reply to no request. Clients of all releases ignore it, but see that the node is not silent."""
 
 FLUSH_BYTES = 64 << 10
 """Buffered replies are flushed at this size, so that a slow reader is detected early."""
@@ -78,6 +85,8 @@ class Connection(asyncio.Protocol):
         self._awaits_retry = False
         """Whether a refused command may be urgent. Only its retry can be a `TimedSubmit`."""
 
+        self._is_log_client = False
+        self._report_upload_at = NEVER
         self._is_slow = False
         self._paused = False
         self.has_sent_one = False
@@ -122,6 +131,8 @@ class Connection(asyncio.Protocol):
                 self._on_peer_frames(self.peer, self._frames.cut(data))
                 return
             self._receive(data)
+            if self._is_log_client:
+                self._report_slow_upload()
         except protocol.OtherProtocolError as fault:
             advice = self._connections.advice_for(fault.name)
             self.refuse(advice, refusal(advice) if fault.name == "HTTP" else b"")
@@ -243,6 +254,18 @@ class Connection(asyncio.Protocol):
         elif self._paused and not self._is_saturated:
             self._unpause()
 
+    def _report_slow_upload(self) -> None:
+        """Keep a client from leaving while its large request arrives. Its probes wait behind it."""
+        if not self._frames.is_incomplete:
+            self._report_upload_at = NEVER
+            return
+        now = self._loop.time()
+        is_due = now >= self._report_upload_at
+        if is_due:
+            self.announce(SIGN_OF_LIFE)
+        if is_due or self._report_upload_at == NEVER:
+            self._report_upload_at = now + UPLOAD_REPORT_INTERVAL
+
     def _on_handshake(self, body: bytes) -> None:
         hooks = self._connections.hooks
         try:
@@ -257,6 +280,7 @@ class Connection(asyncio.Protocol):
             self._on_frame = self._on_early_frame
             return
         if isinstance(handshake, wire.LogClientHandshake):
+            self._is_log_client = True
             if not self._take_slot(Need.WAIT):  # `admit_call` decides
                 self._set_timer(FIRST_CALL_TIMEOUT, partial(self.refuse, TOO_MANY))
         elif not self._take_slot(Need.WORK):
