@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from paxos.objects._machine.store import ITEM_BYTES, LARGEST, MAX_SEARCHED
+from paxos.objects._machine.store import ITEM_BYTES, LARGEST
 from paxos.objects.machine import Objects
 from paxos.objects.reader import applied
 from paxos.objects.records import RawChange, Watched
@@ -188,13 +188,3 @@ def test_an_answer_about_many_objects_has_a_limit(monkeypatch: pytest.MonkeyPatc
     for name in names:
         objects.add(*name, 1)
     assert objects.news([Watched(*name, 0) for name in names]).keys() == {0}
-
-
-def test_a_watcher_of_a_missing_object_advances_with_the_log() -> None:
-    """Otherwise, every poll would search all changes."""
-    objects = Objects()
-    for _ in range(MAX_SEARCHED + 1):
-        objects.add(*HITS, 1)
-    nothing = objects.news([Watched(*STOCK, 0)])
-    assert nothing == {0: [RawChange(objects.last, "stock", None, None)]}
-    assert objects.news([Watched(*STOCK, 9)]) == {}

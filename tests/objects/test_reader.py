@@ -6,7 +6,7 @@ import asyncio
 import random
 from itertools import count
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, ClassVar
 
 import pytest
 
@@ -44,6 +44,12 @@ class Direct(ObjectCluster):
         return None if answer == known else answer
 
     async def meanwhile(self) -> None: ...
+
+
+class LargePages(Objects):
+    """One result has room for all changes of a test."""
+
+    page_bytes: ClassVar[int] = 500_000
 
 
 @pytest.fixture(params=[True, False], ids=["with views", "an older node"])
@@ -212,6 +218,7 @@ async def test_a_watcher_of_an_empty_object_receives_each_change(cluster: Direct
 
 @in_event_loop
 async def test_all_watchers_of_a_client_share_a_few_polls(cluster: Direct) -> None:
+    cluster.state = LargePages()
     asked, has_news = list[int](), asyncio.Event()
     real = cluster.read_when_changed
 

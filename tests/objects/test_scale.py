@@ -205,6 +205,7 @@ def test_every_command_touches_a_topic_of_each_answer_that_it_changes(seed: int)
     objects = newest()
     for call in islice(random_calls(objects, random.Random(seed)), 300):
         queries = [*map(Objects.tokens.call, LEASES), *map(Objects.line.call, LOCKS)]
+        queries += map(Objects.first_in_line.call, LOCKS)
         queries += [Objects.news.call([Watched(*it, objects.last)]) for it in NAMES.items()]
         before = [(it, objects.topics_of(it.payload), objects.query(it.payload)) for it in queries]
         objects.take_touched()

@@ -581,7 +581,7 @@ class Election(_NamedLock):
 
     async def leader(self) -> str | None:
         """Return the note of the current leader, or None if there is no leader."""
-        line = await self._cluster.read(Objects.line.call(self.name))
+        line = await self._cluster.read_first_in_line(self.name)
         return line[0].note if line else None
 
     def watch(self, *, timeout: Timeout = None) -> AsyncGenerator[str | None]:
@@ -597,9 +597,9 @@ class Election(_NamedLock):
         return timed(self._leaders(), timeout)
 
     async def _leaders(self) -> AsyncGenerator[str | None]:
-        call = Objects.line.call(self.name)
+        call = Objects.first_in_line.call(self.name)
         leader: Claim | None = Claim(0, 0, "", 0)  # differs from every real result
-        ask = partial(self._cluster.read_when_changed, call)
+        ask = partial(self._cluster.poll_first_in_line, self.name)
         async with aclosing(answers(ask, f"election {self.name!r}")) as lines:
             async for line in lines:
                 before, leader = leader, next(iter(call.decode(line)), None)

@@ -26,11 +26,16 @@ class Objects(JobStore, ExpiryStore, ProcessStore, TransactionStore, Topics):
     def topics_of(self, query: bytes) -> list[Topic] | None:
         """Return the lease or the names on which a long poll depends."""
         call: list[Any] = decode(query)
-        if call[0] in {"tokens", "line"}:
+        if call[0] in {"tokens", "line", "first_in_line"}:
             return call[1:]
-        names: list[Topic] = [watched[0] for watched in call[1]] if call[0] == "news" else []
-        # A watcher of a missing object advances with the changes of all other objects.
-        return names if names and all(name in self.objects for name in names) else None
+        if call[0] == "news":
+            return [watched[0] for watched in call[1]]
+        return None
+
+    def is_urgent(self, query: bytes) -> bool:
+        """Whether a long poll belongs to the client that gets a lock or a queue item next."""
+        call: list[Any] = decode(query)
+        return call[0] == "tokens" and self._is_next_in_line(call[1])
 
     def take_touched(self) -> list[Topic] | None:
         """Return the leases and names that commands have changed since the previous call."""

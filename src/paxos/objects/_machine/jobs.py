@@ -67,8 +67,8 @@ class JobStore(TimerStore):
     def stats(self, name: str, kind: str) -> QueueStats:
         """Count the items of a queue. The cost does not depend on how many are waiting."""
         queue = self._lookup(name, kind) or Stored(kind)
-        taken = (it.queue == name for lease in self.leases.values() for it in lease.taken.values())
-        return QueueStats(len(queue.entries), len(queue.delayed), sum(taken))
+        in_progress = self._takers.count(name, self.leases)
+        return QueueStats(len(queue.entries), len(queue.delayed), in_progress)
 
     def _drop(self, claims: dict[int, list[int]]) -> None:
         held = [(self.leases[lease].taken, it) for lease, its in claims.items() for it in its]

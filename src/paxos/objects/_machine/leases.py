@@ -236,6 +236,12 @@ class LeaseStore(ObjectStore):
         return self._page((size_of(it.note, None, None), it) for it in claims)
 
     @query
+    def first_in_line(self, lock: str) -> list[Claim]:
+        """Return only the first claim of `line`, at a cost that does not depend on the others."""
+        first = islice(self.locks.get(lock, []), 1)
+        return [Claim(it.lease, it.number, it.note, it.token) for it in first]
+
+    @query
     def item(self, lease: int, number: int) -> bytes | None:
         """Return the item that a claim has taken from a queue, or None if it has none."""
         taken = self._taken_by(lease).get(number)
@@ -246,6 +252,18 @@ class LeaseStore(ObjectStore):
     def _taken_by(self, lease: int) -> dict[int, Taken]:
         """Return the queue items of a lease by claim number. An ended lease has none."""
         return self.leases[lease].taken if lease in self.leases else {}
+
+    def _is_next_in_line(self, lease: int) -> bool:
+        """Whether a claim of this lease is the first waiter of a lock or queue."""
+        found = self.leases.get(lease)
+        if found is None:
+            return False
+        for lock in dict.fromkeys(found.claims.values()):
+            line = self.locks.get(lock, [])
+            place = _holders_below(line, LARGEST)
+            if place < len(line) and line[place].lease == lease:
+                return True
+        return False
 
     def _prolong(self, lease: int) -> None:
         """Restart the countdown of a lease at the next tick."""
@@ -286,8 +304,10 @@ class LeaseStore(ObjectStore):
         super()._delete(stored, name)
         if stored.end or line_of(name) in self.locks:
             self._forget_queue(name)
-        for objects in self.owned.values() if stored.leased else ():
-            objects.pop(name, None)
+        owners = stored.leased.values() if len(stored.leased) < len(self.owned) else self.owned
+        for lease in owners:
+            if lease in self.owned:
+                self.owned[lease].pop(name, None)
 
     def _disown(self, stored: Stored, name: str, key: bytes) -> None:
         objects = self.owned.get(stored.leased[key], {})
@@ -345,11 +365,11 @@ class LeaseStore(ObjectStore):
             self._deliver(lock.removeprefix(QUEUE), line)
             return
         for place in range(_holders_below(line, LARGEST), len(line)):
+            self._touched.add(line[place].lease)  # it gets the lock, or is next in line
             if not self._has_room(line, place):
                 break
             self.token += 1
             line[place] = replace(line[place], token=self.token)
-            self._touched.add(line[place].lease)
 
     def _deliver(self, name: str, line: list[QueuedClaim]) -> None:
         """Give the first items of a queue to its waiters."""
@@ -358,8 +378,11 @@ class LeaseStore(ObjectStore):
             claim, self.token = line.pop(0), self.token + 1
             taken = Taken(self.token, name, *self._pop(queue, name))
             self.leases[claim.lease].taken[claim.number] = taken
+            self._takers.add(name, claim.lease)
             self._touched.add(claim.lease)
-        if not line:
+        if line:
+            self._touched.add(line[0].lease)  # it is next in line
+        else:
             del self.locks[line_of(name)]
 
     def _pop(self, queue: Stored, name: str) -> tuple[bytes, int]:

@@ -8,6 +8,8 @@ from typing import TYPE_CHECKING, Annotated, ClassVar, Concatenate, Final, Param
 from msgspec.msgpack import decode, encode
 
 from paxos.engine.long_poll import Touched
+from paxos.objects._machine.change_index import ChangeIndex
+from paxos.objects._machine.takers import Takers
 from paxos.objects._machine.views import Views
 from paxos.objects.records import ObjectInfo, Page, RawChange, Stored, Watched
 from paxos.state_machine import application
@@ -48,8 +50,11 @@ def new_query(function: Callable[Concatenate[S, P], T]) -> application.MachineMe
 class ObjectStore(TypedStateMachine):
     """Dicts, sets and counters, by name. An object is created by its first write."""
 
-    __slots__ = ("_touched", "_views", "uncounted")  # not in `vars`, so they are not replicated
+    # These are not in `vars`, so they are not replicated.
+    __slots__ = ("_index", "_takers", "_touched", "_views", "uncounted")
     if TYPE_CHECKING:
+        _index: ChangeIndex
+        _takers: Takers
         _touched: Touched
         """The names and leases whose waiting queries may have a new result."""
 
@@ -78,7 +83,11 @@ class ObjectStore(TypedStateMachine):
     def __new__(cls) -> Self:
         """Add the state that is local to this node."""
         store = super().__new__(cls)
-        store._touched, store._views, store.uncounted = Touched(), Views(), {}
+        store._index = ChangeIndex()
+        store._takers = Takers()
+        store._touched = Touched()
+        store._views = Views()
+        store.uncounted = {}
         return store
 
     # Dicts and sets.
@@ -215,19 +224,25 @@ class ObjectStore(TypedStateMachine):
         dict or set has.
         """
         found = self._lookup(name, kind)
-        dropped = self._dropped if found is None else found.dropped
-        if not dropped <= number <= self.last:
+        if number > self.last:
             return None
-        if found is not None and found.changed <= number:
+        if found is not None and max(found.changed, found.dropped) <= number:
             return []
-        first = max(number, self._dropped) + 1
-        later = (self.changes[at] for at in range(first, self.last + 1))
-        wanted = (it for it in later if it.name == name and has_prefix(it.key, prefix))
+        index = self._current_index()
+        searched = index.searched(name, prefix, number)
+        dropped = self._dropped if found is None else found.dropped
+        if searched < dropped and searched < index.dropped(name):
+            return None
+        later = (self.changes[at] for at in index.numbers_after(name, searched))
+        wanted = (change for change in later if has_prefix(change.key, prefix))
         changes = self._page((_change_size(change), change) for change in wanted)
+        if changes or not prefix:
+            return changes
+        index.note_searched(name, prefix, number)
         lag = min(MAX_SEARCHED, len(self.changes) // 2)
-        if prefix and not changes and number < self.last - lag:
+        if found is not None and number < self.last - lag:
             return [RawChange(self.last, name, b"", None)]
-        return changes
+        return []
 
     @query
     def news(self, watched: list[Watched]) -> dict[int, list[RawChange] | None]:
@@ -258,7 +273,7 @@ class ObjectStore(TypedStateMachine):
         if found is not None:
             return self.since(name, kind, number, watched.prefix) if found.kind == kind else None
         changes = self.since(name, kind, number, watched.prefix)
-        if changes == [] and number < self.last - MAX_SEARCHED:
+        if changes == [] and self._index.may_forget(number):
             return [RawChange(self.last, name, None, None)]  # the object is still missing
         return changes
 
@@ -291,6 +306,13 @@ class ObjectStore(TypedStateMachine):
         """The number of the latest change that has been dropped from the history."""
         return self.last - len(self.changes)
 
+    def _current_index(self) -> ChangeIndex:
+        """Return the index of the history. Rebuild it after a restore, or after an undo."""
+        if self._index.last != self.last or self._index.count != len(self.changes):
+            numbers = range(self._dropped + 1, self.last + 1)
+            self._index.rebuild([self.changes[number] for number in numbers], self.last)
+        return self._index
+
     def _lookup(self, name: str, kind: str) -> Stored | None:
         """Return an object, or None. Raises `CommandError` if it has a different type."""
         found = self.objects.get(name)
@@ -318,6 +340,7 @@ class ObjectStore(TypedStateMachine):
 
     def _delete(self, stored: Stored, name: str) -> None:
         self._record_change(name, None, None)
+        self._index.note_deleted(name, stored.dropped)
         del self.objects[name]
 
     def _disown(self, stored: Stored, name: str, key: bytes) -> None:
@@ -325,7 +348,9 @@ class ObjectStore(TypedStateMachine):
         del stored.leased[key]
 
     def _record_change(self, name: str, key: bytes | None, value: bytes | None) -> int:
+        index = self._current_index()
         self.last += 1
+        index.add(name)
         self._touched.add(name)
         if not self.last % VIEW_CHANGES:
             self._views.drop_idle()
@@ -335,6 +360,7 @@ class ObjectStore(TypedStateMachine):
         while len(self.changes) > self.max_changes or self.change_bytes > max_bytes:
             gone = self.changes.pop(self._dropped + 1)
             self.change_bytes -= _change_size(gone)
+            index.drop(gone)
             if gone.name in self.objects:
                 self.objects[gone.name].dropped = gone.number
         return self.last

@@ -1,0 +1,112 @@
+"""An index of the change history by object, so that a watcher pays only for its own object.
+
+The index is local to a node, and is not replicated. Only queries depend on it. What it has
+forgotten, or never knew because the node loaded a snapshot, makes a watcher reread its object.
+"""
+
+from bisect import bisect
+from collections import OrderedDict
+from typing import Final
+
+from paxos.objects.records import RawChange
+
+MAX_NAMES: Final = 16_384
+"""For how many objects the index remembers the latest change that has left the history."""
+
+MAX_SEARCHES: Final = 16_384
+"""For how many prefixes the index remembers how far they have been searched."""
+
+MAX_PREFIX_BYTES: Final = 1024
+"""Searches for longer prefixes are not remembered, which bounds memory."""
+
+
+class ChangeIndex:
+    """The numbers of the changes in the history, and of the latest dropped ones, by object."""
+
+    def __init__(self) -> None:
+        self.last = 0
+        """The number of the latest change."""
+
+        self.count = 0
+        """The number of changes in the history."""
+
+        self._numbers: dict[str, list[int]] = {}
+        self._dropped: OrderedDict[str, int] = OrderedDict()
+        """For each object, a number above which none of its changes has been dropped."""
+
+        self._horizon = 0
+        """The same number for all objects that are not in `_dropped`."""
+
+        self._searches: OrderedDict[tuple[str, bytes], tuple[int, int]] = OrderedDict()
+        """For an object and a prefix: no change matches after one number, and up to another."""
+
+    def add(self, name: str) -> None:
+        """Record the next change."""
+        self.last += 1
+        self.count += 1
+        self._numbers.setdefault(name, []).append(self.last)
+
+    def drop(self, change: RawChange) -> None:
+        """Record that the oldest change has left the history."""
+        self.count -= 1
+        numbers = self._numbers[change.name]
+        del numbers[0]
+        if not numbers:
+            del self._numbers[change.name]
+        self._set_dropped(change.name, change.number)
+
+    def rebuild(self, history: list[RawChange], last: int) -> None:
+        """Index a history that has changed without `add` and `drop`."""
+        dropped = last - len(history)
+        if dropped > self.last - self.count:  # the index has not seen all the dropped changes
+            self._dropped.clear()
+            self._horizon = dropped
+        self.last = last
+        self.count = len(history)
+        self._numbers = {}
+        for change in history:
+            self._numbers.setdefault(change.name, []).append(change.number)
+
+    def numbers_after(self, name: str, number: int) -> list[int]:
+        """Return the numbers of an object's changes in the history that come after this one."""
+        numbers = self._numbers.get(name, [])
+        return numbers[bisect(numbers, number) :]
+
+    # Dropped changes. The replicated state knows them only since an object was last created.
+
+    def dropped(self, name: str) -> int:
+        """Return a number above which no change under this name has been dropped."""
+        return self._dropped.get(name, self._horizon)
+
+    def note_deleted(self, name: str, dropped: int) -> None:
+        """Keep the `Stored.dropped` of a deleted object, unless the index knows better."""
+        self._set_dropped(name, min(dropped, self.dropped(name)))
+
+    def _set_dropped(self, name: str, number: int) -> None:
+        self._dropped[name] = number
+        self._dropped.move_to_end(name)
+        if len(self._dropped) > MAX_NAMES:
+            _, forgotten = self._dropped.popitem(last=False)
+            self._horizon = max(self._horizon, forgotten)
+
+    def may_forget(self, number: int) -> bool:
+        """Whether the watcher of a missing object should advance, to stay above the horizon."""
+        return len(self._dropped) > MAX_NAMES // 2 and number < self.last - MAX_NAMES // 2
+
+    # Searches for a prefix.
+
+    def searched(self, name: str, prefix: bytes, number: int) -> int:
+        """Return how far the changes after `number` are known not to match the prefix."""
+        start, end = self._searches.get((name, prefix), (number, number))
+        return end if start <= number <= end else number
+
+    def note_searched(self, name: str, prefix: bytes, number: int) -> None:
+        """Record that no change after `number` matches the prefix."""
+        if len(name) + len(prefix) > MAX_PREFIX_BYTES:
+            return
+        start, end = self._searches.pop((name, prefix), (number, number))
+        if not start <= number <= end:
+            start = number
+        self._searches[name, prefix] = start, self.last
+        if len(self._searches) > MAX_SEARCHES:
+            self._searches.popitem(last=False)

@@ -1,0 +1,176 @@
+"""The indexes that are local to a node: they save work, and never hide a change."""
+
+import random
+from contextlib import suppress
+from itertools import islice
+
+import pytest
+
+from objects.commands import random_calls
+from objects.test_scale import counting, newest
+from paxos.objects._machine import change_index
+from paxos.objects._machine.store import has_prefix
+from paxos.objects.machine import Objects
+from paxos.objects.records import RawChange, Watched
+
+KEYS = [b"\xa2a1", b"\xa2a2", b"\xa2b1"]
+
+
+def restored(objects):
+    copy = newest()
+    copy.restore(list(objects.snapshot()))
+    return copy
+
+
+def write_others(objects, count, names=1):
+    for number in range(count):
+        objects.put(f"other {number % names}", "dict", b"k", b"v")
+
+
+def fail_after(objects, call):
+    """Apply a command as a part of one that fails, so that it is undone."""
+
+    def run():
+        objects.apply(call.payload)
+        raise ZeroDivisionError
+
+    with suppress(ZeroDivisionError):
+        objects.run_kept(run)
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_since_returns_every_change_or_reports_a_gap(seed, monkeypatch):
+    monkeypatch.setattr(Objects, "max_changes", 8)
+    monkeypatch.setattr(change_index, "MAX_NAMES", 2 + seed)
+    monkeypatch.setattr(change_index, "MAX_SEARCHES", 2 + seed)
+    rng, objects, history = random.Random(seed), newest(), {}
+    for _ in range(400):
+        name = rng.choice("aaaabbcdef")
+        put = Objects.put.call(name, "dict", rng.choice(KEYS), b"v")
+        call = Objects.delete.call(name, "dict") if rng.random() < 0.3 else put
+        if rng.random() < 0.1:
+            fail_after(objects, call)
+        else:
+            objects.apply(call.payload)
+        if rng.random() < 0.02:
+            objects = restored(objects)
+        history.update(objects.changes)
+        for _ in range(rng.randrange(4)):
+            name, prefix = rng.choice("abcdef"), rng.choice([b"", b"a", b"b", b"c"])
+            number = max(0, objects.last - rng.randrange(20))
+            later = [history[at] for at in range(number + 1, objects.last + 1)]
+            expected = [it for it in later if it.name == name and has_prefix(it.key, prefix)]
+            found = objects.since(name, "dict", number, prefix)
+            if found is None:
+                assert len(later) > 8
+            else:
+                assert [it for it in found if it.key != b""] == expected
+                assert not (expected and found[-1].key == b"")
+
+
+@pytest.mark.parametrize("is_restored", [False, True])
+@pytest.mark.parametrize("times", [1, 2])
+def test_replacing_a_quiet_object_leaves_no_gap(times, is_restored, monkeypatch):
+    monkeypatch.setattr(Objects, "max_changes", 8)
+    objects = newest()
+    objects.put("job", "dict", b"k", b"running")
+    write_others(objects, 20)
+    objects = restored(objects) if is_restored else objects
+    for _ in range(times):
+        objects.delete("job", "dict")
+        objects.put("job", "dict", b"k", b"queued")
+    assert [it.value for it in objects.since("job", "dict", 1)] == [None, b"queued"] * times
+
+
+def test_other_objects_do_not_wake_the_watcher_of_a_missing_object(monkeypatch):
+    monkeypatch.setattr(Objects, "max_changes", 8)
+    objects, news = newest(), Objects.news.call([Watched("job", "dict", 0)])
+    objects.take_touched()
+    write_others(objects, 300)
+    assert {*objects.take_touched()}.isdisjoint(objects.topics_of(news.payload))
+    assert news.decode(objects.query(news.payload)) == {}
+
+
+def test_the_watcher_of_a_missing_object_advances_before_the_index_forgets(monkeypatch):
+    monkeypatch.setattr(Objects, "max_changes", 8)
+    monkeypatch.setattr(change_index, "MAX_NAMES", 20)
+    objects = newest()
+    write_others(objects, 25, names=25)
+    assert objects.news([Watched("job", "dict", 0)]) == {0: [RawChange(25, "job", None, None)]}
+
+
+def test_a_prefix_watcher_has_no_gap_when_only_other_keys_were_dropped(monkeypatch):
+    monkeypatch.setattr(Objects, "max_changes", 8)
+    objects = newest()
+    objects.put("inbox", "dict", KEYS[0], b"v")
+    objects.since("inbox", "dict", 0, b"b")
+    write_others(objects, 20)
+    objects.put("inbox", "dict", KEYS[2], b"v")
+    assert [it.key for it in objects.since("inbox", "dict", 0, b"b")] == [KEYS[2]]
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_stats_counts_every_item_in_progress(seed):
+    rng, objects = random.Random(seed), newest()
+    for call in islice(random_calls(objects, rng), 400):
+        if rng.random() < 0.1:
+            fail_after(objects, call)
+        objects.apply(call.payload)
+        taken = [it.queue for lease in objects.leases.values() for it in lease.taken.values()]
+        queue = rng.choice(["jobs", "mail"])
+        assert objects.stats(queue, "queue").in_progress == taken.count(queue)
+
+
+# Costs, in lines of Python.
+
+CALLS = {
+    "since": Objects.since.call("flags", "dict", 0),
+    "since, with a prefix": Objects.since.call("inbox", "dict", 0, b"b"),
+    "since, of a missing object": Objects.since.call("missing", "dict", 0),
+    "news": Objects.news.call([Watched(it, "dict", 0) for it in ("flags", "missing")]),
+    "first_in_line": Objects.first_in_line.call("leader"),
+    "tokens": Objects.tokens.call(0),
+    "token_of": Objects.token_of.call(0, 1),
+    "stats": Objects.stats.call("jobs", "queue"),
+    "put": Objects.put.call("flags", "dict", KEYS[0], b"v"),
+    "append": Objects.append.call("jobs", "queue", b"job"),
+    "claim": Objects.claim.call("leader", 0, 9, ""),
+    "renew": Objects.renew.call(0, 3, [1, 2]),
+    "release": Objects.release.call(0, 1),
+    "end_lease": Objects.end_lease.call(0),
+    "delete": Objects.delete.call("mine", "dict"),
+}
+
+
+def crowded(clients):
+    """Each client waits for a lock and an item, owns a key, and has written to two dicts."""
+    objects = newest()
+    objects.put("flags", "dict", KEYS[0], b"v")
+    for lease in range(clients):
+        objects.open_lease(lease, 1000)
+        objects.claim("leader", lease, 1, "")
+        objects.take("jobs", "queue", lease, 2)
+        objects.put_under("online" if lease else "mine", "dict", b"%d" % lease, b"", lease, [])
+        objects.put("inbox", "dict", KEYS[0], b"v")
+    return objects
+
+
+def lines_of_calls(clients):
+    objects, lines = crowded(clients), {}
+    for name, call in CALLS.items():
+        if call.kind == "query":
+            objects.query(call.payload)  # a watcher has asked before
+            objects.put("inbox", "dict", KEYS[0], b"v")
+        with counting() as steps:
+            if call.kind == "query":
+                objects.query(call.payload)
+            else:
+                objects.run_undone(lambda call=call: objects.apply(call.payload))
+        objects.put("inbox", "dict", KEYS[0], b"v")  # rebuilds the index after the undo
+        lines[name] = sum(steps)
+    return lines
+
+
+def test_no_call_costs_more_because_of_other_clients_or_objects():
+    few, many = lines_of_calls(10), lines_of_calls(300)
+    assert {it: (few[it], many[it]) for it in CALLS if many[it] > 1.3 * few[it]} == {}
