@@ -3,24 +3,29 @@
 A watching client sends its query with a digest of the last result that it saw. The node replies as
 soon as the result differs. After a short timeout it replies "unchanged", and the client polls
 again. Each poll starts as a linearizable read, which needs the leader, so a partitioned node cannot
-keep reporting "unchanged".
+keep reporting "unchanged". A node with many polls lets them last longer: see `poll_holds`.
 
 A machine that implements `Topics` declares what each query depends on, and the query is rerun only
-when one of those topics changes. Other queries are rerun after every entry.
+when one of those topics changes. Other queries are rerun after every entry. Polls with the same
+query share its result, and one step of the event loop handles only a limited number of polls.
 
 A poll is encoded as the query of an `Ask`. A node of an earlier release would close the connection
 on an unknown request type, but it answers an unknown query with an error.
 """
 
 from abc import ABC, abstractmethod
-from collections import OrderedDict
+from collections import Counter, OrderedDict
 from collections.abc import Callable
+from dataclasses import dataclass
 from hashlib import blake2b
+from heapq import heappop, heappush
 from typing import Final, NamedTuple, TypeAlias
 
 from msgspec.structs import replace
 
+from paxos.engine.budget import Clock, TimeBudget, stopped_clock
 from paxos.engine.events import Client, Outbox
+from paxos.engine.poll_holds import HOLD_BYTES, SharedRead, decode_hold, encode_hold, hold_to_offer
 from paxos.engine.rpc import Answered, LogReply, Overloaded, numbers_from
 from paxos.heartbeat import NEVER
 from paxos.state_machine.sessions import Outcome, Verdict
@@ -31,12 +36,15 @@ MARK: Final = b"\0when changed"
 DIGEST_BYTES: Final = 16
 NOTHING_KNOWN: Final = bytes(DIGEST_BYTES)
 
+HELD: Final = MARK + b"\xff" * DIGEST_BYTES
+"""The prefix of a poll that asks for a hold. The hold, the digest and the query follow."""
+
 CHANGED: Final = 1
 UNCHANGED: Final = 2
 """Values for the `sequence` of a poll's outcome. Older nodes leave it at 0."""
 
 LONG_POLL_WINDOWS: Final = 1.5
-"""The duration of a poll, in election timeouts. Clients give up on nodes that stay silent."""
+"""The duration of a short poll, in election timeouts. Clients give up on nodes that stay silent."""
 
 DELAY: Final = 0.0005
 """The minimum delay before a topic's queries are rerun, in seconds per query.
@@ -46,6 +54,15 @@ This bounds the time spent on watchers, regardless of their number and the write
 
 MAX_WAITING: Final = 8192
 MAX_TOUCHED: Final = 4096
+
+MAX_HELD_PER_CLIENT: Final = 256
+"""Further polls of a client are short, so that they do not fill its connection's request limit."""
+
+MAX_REPLIES: Final = 128
+"""How many polls one step answers. The time budget does not see the cost of sending replies."""
+
+MAX_SHARED_BYTES: Final = 4 << 20
+"""The total size of the queries and results that are kept for other polls."""
 
 Topic: TypeAlias = str | int | None
 """A name or number. None is the topic of queries that any entry may change."""
@@ -61,6 +78,13 @@ class Topics(ABC):
     @abstractmethod
     def take_touched(self) -> list[Topic] | None:
         """Return the topics that have changed since the previous call, or None if unknown."""
+
+    def is_urgent(self, query: bytes) -> bool:
+        """Whether others wait for the client of this valid query, as for a lock's next holder.
+
+        Urgent polls are counted separately, so they stay short beside any number of other polls.
+        """
+        return False
 
 
 class Touched:
@@ -90,13 +114,17 @@ class Query(NamedTuple):
     payload: bytes
 
 
-class Waiting(NamedTuple):
+@dataclass(slots=True)
+class Waiting:
     """A query that waits for its result to change."""
 
     query: Query
     known: bytes
+    hold: float
+    """The seconds that the poll may last, or 0 for a short poll."""
+
     topics: tuple[Topic, ...] = ()
-    until: float = NEVER
+    is_urgent: bool = False
 
 
 def when_changed(query: bytes, known: bytes | None) -> bytes:
@@ -105,121 +133,323 @@ def when_changed(query: bytes, known: bytes | None) -> bytes:
     return b"".join([MARK, digest, query])
 
 
+def with_hold(poll: bytes, hold: float) -> bytes:
+    """Make an encoded poll ask for a hold that its node has offered, in seconds."""
+    return b"".join([HELD, encode_hold(hold), poll.removeprefix(MARK)])
+
+
+def offered_hold(reply: LogReply) -> float:
+    """Return the hold that the reply to a poll offers, in seconds, or 0."""
+    if isinstance(reply, Answered) and reply.outcome.sequence == UNCHANGED:
+        return decode_hold(reply.outcome.answer)
+    return 0.0
+
+
+def _decode_poll(poll: Query) -> Waiting:
+    if poll.payload.startswith(HELD):
+        hold = decode_hold(poll.payload[len(HELD) : len(HELD) + HOLD_BYTES])
+        start = len(HELD) + HOLD_BYTES
+    else:
+        hold = 0.0
+        start = len(MARK)
+    known = poll.payload[start : start + DIGEST_BYTES]
+    query = poll._replace(payload=poll.payload[start + DIGEST_BYTES :])
+    return Waiting(query, known, hold)
+
+
+class SharedResults:
+    """Runs each distinct query once per state."""
+
+    def __init__(self, ask: Callable[[Query], LogReply]) -> None:
+        self._ask = ask
+        self._applied_below = 0
+        self._bytes = 0
+        self._results: dict[bytes, tuple[Outcome, bytes | None]] = {}
+        """The outcome of each query, and the digest of its result unless it is an error."""
+
+    def reply_if_changed(self, waiting: Waiting, applied_below: int) -> LogReply | None:
+        """Return the reply to a poll, or None if its client knows the current result."""
+        if applied_below != self._applied_below or self._bytes > MAX_SHARED_BYTES:
+            self._applied_below = applied_below
+            self._bytes = 0
+            self._results.clear()
+        query = waiting.query
+        if query.payload not in self._results:
+            reply = self._ask(query)
+            if not isinstance(reply, Answered):
+                return reply
+            self._add(query.payload, reply.outcome)
+        outcome, digest = self._results[query.payload]
+        return None if digest == waiting.known else Answered(query.number, outcome)
+
+    def _add(self, query: bytes, outcome: Outcome) -> None:
+        digest = _digest(outcome.answer) if outcome.verdict is Verdict.ANSWERED else None
+        self._results[query] = replace(outcome, sequence=CHANGED), digest
+        self._bytes += len(query) + len(outcome.answer) + 256  # roughly the overhead of an entry
+
+
+class Subscriptions:
+    """The polls of each topic, and which of them must be rerun."""
+
+    def __init__(self) -> None:
+        self._tickets: dict[Topic, dict[int, None]] = {}
+        self._dirty: OrderedDict[Topic, None] = OrderedDict()
+        """The topics that have changed since their queries last ran, and are not throttled."""
+
+        self._throttled: dict[Topic, bool] = {}
+        """The topics whose queries ran recently, and whether each has changed since."""
+
+        self._deferred = 0
+        """How many throttled topics have changed."""
+
+        self._throttle_ends: list[tuple[float, int, Topic]] = []
+        self._order = numbers_from(0)
+        self._stale: OrderedDict[int, None] = OrderedDict()
+        """The tickets of the polls to rerun next."""
+
+    @property
+    def due(self) -> float:
+        """When `next_stale` may have a result. A time in the past is `-NEVER`."""
+        if self._stale or self._dirty:
+            return -NEVER
+        return self._throttle_ends[0][0] if self._deferred else NEVER
+
+    def add(self, ticket: int, topics: tuple[Topic, ...]) -> None:
+        """Subscribe a poll to its topics."""
+        for topic in topics:
+            self._tickets.setdefault(topic, {})[ticket] = None
+
+    def remove(self, ticket: int, topics: tuple[Topic, ...]) -> None:
+        """Unsubscribe a poll."""
+        self._stale.pop(ticket, None)
+        for topic in topics:
+            del self._tickets[topic][ticket]
+            if not self._tickets[topic]:
+                del self._tickets[topic]
+
+    def touch(self, topics: list[Topic] | None) -> None:
+        """Record that entries have changed these topics. None means all of them."""
+        for topic in self._tickets if topics is None else [None, *topics]:
+            if topic not in self._tickets:
+                continue
+            if topic not in self._throttled:
+                self._dirty[topic] = None
+            elif not self._throttled[topic]:
+                self._throttled[topic] = True
+                self._deferred += 1
+
+    def end_throttles(self, now: float) -> None:
+        """Let the queries of the topics whose delay is over run again."""
+        while self._throttle_ends and self._throttle_ends[0][0] <= now:
+            _, _, topic = heappop(self._throttle_ends)
+            if self._throttled.pop(topic):
+                self._deferred -= 1
+                self._dirty[topic] = None
+
+    def next_stale(self, now: float) -> int | None:
+        """Return the ticket of the next poll to rerun, or None if there is none for now."""
+        while self._dirty and not self._stale:
+            topic, _ = self._dirty.popitem(last=False)
+            if tickets := self._tickets.get(topic):
+                self._stale.update(tickets)
+                self._throttled[topic] = False
+                until = now + DELAY * len(tickets)
+                heappush(self._throttle_ends, (until, next(self._order), topic))
+        if not self._stale:
+            return None
+        ticket, _ = self._stale.popitem(last=False)
+        return ticket
+
+
 class LongPolls:
     """The pending long polls of one node."""
 
     def __init__(
-        self, ask: Callable[[Query], LogReply], out: Outbox, machine: Callable[[], object] = object
+        self,
+        ask: Callable[[Query], LogReply],
+        out: Outbox,
+        machine: Callable[[], object] = object,
+        clock: Clock = stopped_clock,
     ) -> None:
         """`ask` runs a query against the current state. `machine` returns the state machine."""
-        self._ask = ask
+        self.budget = TimeBudget(clock)
+        """Limits the time for rerunning queries. The service renews it with each tick."""
+
+        self.shared_read = SharedRead()
+        """The service calls `start_shared_read` when it is due, and reports its `slot`."""
+
+        self._results = SharedResults(ask)
+        self._subscriptions = Subscriptions()
         self._out = out
         self._machine = machine
         self._tickets = numbers_from(0)
-        self._waiting: OrderedDict[int, Waiting] = OrderedDict()
+        self._waiting: dict[int, Waiting] = {}
         """The pending polls by ticket number, oldest first."""
+
+        self._urgent = 0
+        """How many of them are urgent."""
+
+        self._held = Counter[Client]()
+        """How many of them have a hold, by client."""
 
         self._new: list[int] = []
         """The tickets of the polls that have no deadline yet."""
 
-        self._by_topic: dict[Topic, dict[int, None]] = {}
-        self._dirty: dict[Topic, None] = {}
-        """The topics that have changed since their queries last ran."""
+        self._deadlines: list[tuple[float, int]] = []
+        """A heap of deadlines with tickets. Polls that have ended stay until they reach the top."""
 
-        self._throttled: dict[Topic, float] = {}
-        """When the queries of a topic may run again."""
+        self._seen_below = 0
+        """The subscriptions include the changes from all slots below this one."""
 
-        self._seen_below: int = 0
-        """`_dirty` includes the changes from all slots below this one."""
-
-        self._wake_at = NEVER
+        self._now = -NEVER
+        self._may_query = True
 
     @property
     def due(self) -> float:
-        """The time by which `poll` must be called."""
+        """The time by which `poll` or `start_shared_read` must be called."""
         if not self._waiting:
             return NEVER
-        return min(next(iter(self._waiting.values())).until, self._wake_at)
+        due = self.shared_read.due
+        if self._deadlines:
+            due = min(due, self._deadlines[0][0])
+        if self._may_query:
+            due = min(due, self._subscriptions.due)
+        return max(due, self._now)
 
-    def begin(self, query: Query) -> None:
+    def begin(self, query: Query, applied_below: int) -> None:
         """Start a poll, or reply immediately if the result has already changed."""
         if len(self._waiting) >= MAX_WAITING:
             self._out.replies.append((query.client, Overloaded(query.number)))
             return
-        start = len(MARK) + DIGEST_BYTES
-        known, payload = query.payload[len(MARK) : start], query.payload[start:]
-        waiting = Waiting(query._replace(payload=payload), known)
-        if self._has_answered(waiting):
+        waiting = _decode_poll(query)
+        reply = self._results.reply_if_changed(waiting, applied_below)
+        if reply is not None:
+            self._out.replies.append((query.client, reply))
             return
-        machine, ticket = self._machine(), next(self._tickets)
-        named = machine.topics_of(payload) if isinstance(machine, Topics) else None
-        topics = tuple(dict.fromkeys(named or [None]))
-        self._waiting[ticket] = waiting._replace(topics=topics)
+        machine = self._machine()
+        topics = machine.topics_of(waiting.query.payload) if isinstance(machine, Topics) else None
+        waiting.topics = tuple(dict.fromkeys(topics or [None]))
+        waiting.is_urgent = self._is_urgent(waiting)
+        self._urgent += waiting.is_urgent
+        if waiting.hold and self._held[query.client] < MAX_HELD_PER_CLIENT:
+            self._held[query.client] += 1
+        else:
+            waiting.hold = 0.0
+        ticket = next(self._tickets)
+        self._waiting[ticket] = waiting
         self._new.append(ticket)
-        for topic in topics:
-            self._by_topic.setdefault(topic, {})[ticket] = None
+        self._subscriptions.add(ticket, waiting.topics)
 
-    def poll(self, applied_below: int, window: float, now: float) -> None:
+    def poll(
+        self, applied_below: int, window: float, now: float, *, may_query: bool = True
+    ) -> None:
         """Reply to the polls whose result has changed or whose time is up.
 
-        `window` is the election timeout in seconds.
+        `window` is the election timeout in seconds. If work is left over, `due` is `now`.
         """
         if not self._waiting:
             return
-        for ticket in self._new:
-            until = now + LONG_POLL_WINDOWS * window
-            self._waiting[ticket] = self._waiting[ticket]._replace(until=until)
-        self._new.clear()
-        if applied_below != self._seen_below:
-            self._seen_below, machine = applied_below, self._machine()
-            touched = machine.take_touched() if isinstance(machine, Topics) else None
-            topics = self._by_topic if touched is None else [None, *touched]
-            self._dirty |= {topic: None for topic in topics if topic in self._by_topic}
-            self._wake_at = now if self._dirty else NEVER
-        if now >= self._wake_at:
-            self._wake(now)
-        while self._waiting and now >= self._waiting[oldest := next(iter(self._waiting))].until:
-            query = self._remove(oldest)
-            unchanged = Outcome(None, UNCHANGED, Verdict.ANSWERED)
-            self._out.replies.append((query.client, Answered(query.number, unchanged)))
+        self._now = now
+        self._may_query = may_query
+        short_poll = LONG_POLL_WINDOWS * window
+        if self._new:
+            self._set_deadlines(short_poll, now)
+        if may_query:
+            self._rerun_stale(applied_below, now)
+        self._expire(short_poll, now)
+
+    def start_shared_read(self, number: int, applied_below: int, window: float, now: float) -> None:
+        """Record that the next shared read starts. If the previous one failed, end all holds."""
+        if self.shared_read.has_failed(applied_below):
+            self._deadlines = [(now, ticket) for ticket in self._waiting]  # sorted, so a heap
+        self.shared_read.start(number, now + LONG_POLL_WINDOWS * window)
 
     def withdraw(self) -> list[Query]:
         """Remove and return all pending polls."""
+        return [self._remove(ticket).query for ticket in [*self._waiting]]
+
+    def _set_deadlines(self, short_poll: float, now: float) -> None:
+        for ticket in self._new:
+            hold = self._waiting[ticket].hold
+            # Holds end in groups, so that the clients' next polls share their reads.
+            end_of_hold = (now + hold) // short_poll * short_poll
+            heappush(self._deadlines, (max(end_of_hold, now + short_poll), ticket))
         self._new.clear()
-        return [*map(self._remove, [*self._waiting])]
+        if self._held and self.shared_read.due == NEVER:
+            self.shared_read.due = now + short_poll
 
-    def _wake(self, now: float) -> None:
-        """Rerun the queries of changed topics that are not throttled."""
-        self._throttled = {topic: until for topic, until in self._throttled.items() if until > now}
-        tickets: dict[int, None] = {}
-        for topic in [topic for topic in self._dirty if topic not in self._throttled]:
-            del self._dirty[topic]
-            group = self._by_topic.get(topic, {})
-            self._throttled[topic] = now + DELAY * len(group)
-            tickets |= group
-        self._wake_at = min((self._throttled[topic] for topic in self._dirty), default=NEVER)
-        for ticket in tickets:
-            if self._has_answered(self._waiting[ticket]):
-                self._remove(ticket)
+    def _rerun_stale(self, applied_below: int, now: float) -> None:
+        """Rerun the queries of changed topics, as many as this step allows."""
+        subscriptions = self._subscriptions
+        subscriptions.end_throttles(now)
+        if applied_below != self._seen_below:
+            self._seen_below = applied_below
+            machine = self._machine()
+            subscriptions.touch(machine.take_touched() if isinstance(machine, Topics) else None)
+        answered = 0
+        with self.budget:
+            while answered < MAX_REPLIES and not self.budget.is_spent:
+                ticket = subscriptions.next_stale(now)
+                if ticket is None:
+                    return
+                reply = self._rerun(self._waiting[ticket], applied_below)
+                if reply is not None:
+                    self._answer(ticket, reply)
+                    answered += 1
 
-    def _remove(self, ticket: int) -> Query:
+    def _rerun(self, waiting: Waiting, applied_below: int) -> LogReply | None:
+        """Return the reply to a poll whose topic has changed, or None if it goes on waiting."""
+        reply = self._results.reply_if_changed(waiting, applied_below)
+        if reply is None and waiting.hold and not waiting.is_urgent and self._is_urgent(waiting):
+            return _unchanged(waiting.query, 0.0)  # its hold is too long for an urgent poll
+        return reply
+
+    def _expire(self, short_poll: float, now: float) -> None:
+        """Reply "unchanged" to the polls whose time is up, as many as this step allows."""
+        answered = 0
+        while self._deadlines and answered < MAX_REPLIES:
+            until, ticket = self._deadlines[0]
+            waiting = self._waiting.get(ticket)
+            if waiting is not None and now < until:
+                return
+            heappop(self._deadlines)
+            if waiting is None:
+                continue
+            peers = self._urgent if waiting.is_urgent else len(self._waiting) - self._urgent
+            self._answer(ticket, _unchanged(waiting.query, hold_to_offer(peers, short_poll)))
+            answered += 1
+
+    def _is_urgent(self, waiting: Waiting) -> bool:
+        machine = self._machine()
+        return isinstance(machine, Topics) and machine.is_urgent(waiting.query.payload)
+
+    def _answer(self, ticket: int, reply: LogReply) -> None:
+        waiting = self._remove(ticket)
+        self._out.replies.append((waiting.query.client, reply))
+
+    def _remove(self, ticket: int) -> Waiting:
         waiting = self._waiting.pop(ticket)
-        for topic in waiting.topics:
-            del self._by_topic[topic][ticket]
-            if not self._by_topic[topic]:
-                del self._by_topic[topic]
-        return waiting.query
+        self._subscriptions.remove(ticket, waiting.topics)
+        self._urgent -= waiting.is_urgent
+        if waiting.hold:
+            self._forget_hold(waiting.query.client)
+        if not self._waiting:
+            self._new.clear()
+            self._deadlines.clear()
+        return waiting
 
-    def _has_answered(self, waiting: Waiting) -> bool:
-        query, known = waiting.query, waiting.known
-        reply = self._ask(query)
-        if isinstance(reply, Answered):
-            outcome = reply.outcome
-            if outcome.verdict is Verdict.ANSWERED and _digest(outcome.answer) == known:
-                return False
-            reply = Answered(query.number, replace(outcome, sequence=CHANGED))
-        self._out.replies.append((query.client, reply))
-        return True
+    def _forget_hold(self, client: Client) -> None:
+        self._held[client] -= 1
+        if not self._held[client]:
+            del self._held[client]
+        if not self._held:
+            self.shared_read.stop()
+
+
+def _unchanged(query: Query, hold: float) -> Answered:
+    """Return the reply "unchanged", with the offer of a hold unless that is 0."""
+    offer = encode_hold(hold) if hold else b""
+    return Answered(query.number, Outcome(None, UNCHANGED, Verdict.ANSWERED, offer))
 
 
 def _digest(answer: bytes) -> bytes:

@@ -59,7 +59,7 @@ class Thrifty:
         Accepts go to all members during a membership change, and if one vote is a quorum.
         """
         message, slots = envelope.message, before.log.slots
-        if type(message) is AskToRead:  # a watch repeats this with each long poll
+        if type(message) is AskToRead:  # repeated by each short poll, or for all held polls
             lasts = 2 * LONG_POLL_WINDOWS * before.heartbeats.timing.window
             self._urgent_until[envelope.sender.node_id] = now + lasts
         elif type(message) is AcceptedIn and after.log.slots.chosen_below > slots.chosen_below:

@@ -1,0 +1,280 @@
+"""Many long polls on one node: holds, shared results, and the work of one step."""
+
+from collections import Counter
+
+import pytest
+
+from engine.test_client import caller, sent_by
+from paxos.engine import long_poll, poll_holds
+from paxos.engine.budget import SLICE
+from paxos.engine.client import PendingOperation
+from paxos.engine.events import Outbox
+from paxos.engine.long_poll import (
+    CHANGED,
+    MAX_HELD_PER_CLIENT,
+    MAX_REPLIES,
+    UNCHANGED,
+    LongPolls,
+    Query,
+    Topics,
+    offered_hold,
+    when_changed,
+    with_hold,
+)
+from paxos.engine.poll_holds import MAX_HOLD, HoldOffers, encode_hold
+from paxos.engine.rpc import Answered, Ask
+from paxos.heartbeat import NEVER
+from paxos.state_machine.sessions import Outcome, Verdict
+
+WINDOW = 0.3
+SHORT = 1.5 * WINDOW
+POLL = when_changed(b"tea", b"0")
+
+
+class Node(Topics):
+    """`LongPolls` on a state in which every query returns the same value, at a given cost."""
+
+    def __init__(self, cost=0.0):
+        self.now = self.work = 0.0
+        self.value = b"0"
+        self.applied_below = 1
+        self.read_point = 1
+        self.urgent = set()
+        self.asked = self.reads = 0
+        self.cost = cost
+        self.out = Outbox()
+        self.polls = LongPolls(self.ask, self.out, lambda: self, lambda: self.work)
+
+    def topics_of(self, query):
+        return ["all"]
+
+    def take_touched(self):
+        return ["all"]
+
+    def is_urgent(self, query):
+        return query in self.urgent
+
+    def ask(self, query):
+        self.asked += 1
+        self.work += self.cost
+        return Answered(query.number, Outcome(None, 0, Verdict.ANSWERED, self.value))
+
+    def begin(self, client, query=b"tea", hold=0.0):
+        poll = when_changed(query, self.value)
+        payload = with_hold(poll, hold) if hold else poll
+        self.polls.begin(Query(client, 1, payload), self.applied_below)
+
+    def write(self, value):
+        self.value = value
+        self.applied_below += 1
+        self.now += long_poll.DELAY
+
+    def step(self):
+        """Tick now, as the service does. Return the replies."""
+        self.polls.budget.renew()
+        if self.now >= self.polls.shared_read.due:
+            self.reads += 1
+            self.polls.start_shared_read(self.reads, self.applied_below, WINDOW, self.now)
+            self.polls.shared_read.slot = self.read_point
+        self.polls.poll(self.applied_below, WINDOW, self.now)
+        replies, self.out.replies = self.out.replies, []
+        return replies
+
+    def next_replies(self):
+        while not (replies := self.step()):
+            assert self.polls.due < NEVER
+            self.now = self.polls.due
+        return replies
+
+    def idle(self, queries, seconds):
+        """Let clients poll again and again, with the holds on offer. Count their polls."""
+        polls, start = Counter(), self.now
+        while self.now < start + seconds:
+            for client, reply in self.next_replies():
+                polls[client] += 1
+                self.begin(client, queries[client], offered_hold(reply))
+        return polls
+
+
+def node_with(queries, hold=0.0, cost=0.0):
+    node = Node(cost)
+    for client, query in enumerate(queries):
+        node.begin(client, query, hold)
+    return node
+
+
+def test_a_node_with_few_polls_offers_no_hold():
+    node = node_with([b"tea"] * 40)
+    assert {offered_hold(reply) for _, reply in node.next_replies()} == {0}
+
+
+@pytest.mark.parametrize("clients", [100, 300, 1000])
+def test_the_rate_of_idle_polls_stays_low(clients):
+    queries = [b"tea"] * clients
+    node = node_with(queries)
+    node.idle(queries, 5)
+    start = node.now
+    rate = node.idle(queries, 14).total() / (node.now - start)
+    assert rate < 1.2 * max(1 / poll_holds.HOLD_PER_POLL, clients / MAX_HOLD) + 10
+
+
+def test_urgent_polls_stay_short_beside_many_others():
+    queries = [b"next holder", *[b"tea"] * 400]
+    node = Node()
+    node.urgent.add(b"next holder")
+    for client, query in enumerate(queries):
+        node.begin(client, query)
+    assert node.idle(queries, 20 * SHORT)[0] >= 19
+
+
+def test_a_hold_ends_when_its_poll_becomes_urgent():
+    node = node_with([b"tea"], hold=MAX_HOLD)
+    node.step()
+    node.urgent.add(b"tea")
+    node.write(node.value)
+    ((_, reply),) = node.step()
+    assert (reply.outcome.sequence, offered_hold(reply)) == (UNCHANGED, 0)
+
+
+@pytest.mark.parametrize("hold", [1.0, 3.3, MAX_HOLD, 60.0])
+def test_a_poll_ends_shortly_before_its_hold_does(hold):
+    node = node_with([b"tea"], hold)
+    node.next_replies()
+    assert min(hold, MAX_HOLD) - SHORT <= node.now <= min(hold, MAX_HOLD)
+
+
+def test_a_held_poll_reports_a_change_immediately():
+    node = node_with([b"tea"], MAX_HOLD)
+    node.step()
+    node.write(b"1")
+    ((_, reply),) = node.step()
+    assert (reply.outcome.sequence, reply.outcome.answer) == (CHANGED, b"1")
+
+
+@pytest.mark.parametrize("read_point", [None, 2], ids=["unconfirmed", "not applied"])
+def test_all_holds_end_when_the_shared_read_fails(read_point):
+    node = node_with([b"tea"] * 100, MAX_HOLD)
+    node.read_point = read_point
+    assert len(node.next_replies()) == 100
+    assert node.now == pytest.approx(2 * SHORT)
+
+
+def test_holds_end_while_the_replica_cannot_be_queried():
+    node = node_with([b"tea"], MAX_HOLD)
+    node.step()
+    node.write(b"1")
+    asked = node.asked
+    node.polls.poll(node.applied_below, WINDOW, MAX_HOLD, may_query=False)
+    assert (len(node.out.replies), node.asked) == (1, asked)
+
+
+def test_a_node_reads_only_while_it_holds_polls():
+    node = node_with([b"tea"], hold=2.0)
+    node.next_replies()
+    reads = node.reads
+    node.begin(0)
+    node.idle([b"tea"], 5)
+    assert node.reads == reads > 0
+
+
+def test_one_client_gets_a_limited_number_of_holds():
+    node = Node()
+    for _ in range(MAX_HELD_PER_CLIENT + 10):
+        node.begin("a client", hold=MAX_HOLD)
+    assert len(node.next_replies()) == 10
+    assert node.now == SHORT
+
+
+def test_identical_polls_share_one_result():
+    node = node_with([b"tea"] * 1000)
+    node.write(b"1")
+    while node.polls.due < NEVER or node.asked == 1:
+        node.step()
+    assert node.asked == 2
+
+
+def test_shared_results_take_limited_memory(monkeypatch):
+    monkeypatch.setattr(long_poll, "MAX_SHARED_BYTES", 1000)
+    node = node_with([b"%d" % number for number in range(10)] * 2)
+    assert node.asked == 20
+
+
+@pytest.mark.parametrize("value", [b"0", b"1"], ids=["expiring", "changed"])
+def test_one_step_answers_a_limited_number_of_polls(value):
+    node = node_with([b"tea"] * 1000)
+    node.step()
+    node.write(value)
+    sizes = [len(node.next_replies())]
+    now = node.now
+    while node.polls.due == now:
+        sizes.append(len(node.step()))
+    assert (max(sizes), sum(sizes)) == (MAX_REPLIES, 1000)
+
+
+@pytest.mark.parametrize("value", [b"0", b"1"], ids=["unchanged", "changed"])
+def test_one_step_reruns_queries_for_a_limited_time(value):
+    node = node_with([b"%d" % number for number in range(100)], cost=SLICE / 4)
+    node.write(value)
+    node.asked = 0
+    while node.asked < 100:
+        before = node.asked
+        node.step()
+        assert 0 < node.asked - before <= 5
+        assert node.asked == 100 or node.polls.due == node.now
+
+
+# The client.
+
+
+def poll_of(client, now, max_hold=MAX_HOLD):
+    client.begin(PendingOperation(Ask(0, POLL, False), changes=False, max_hold=max_hold))
+    (call,) = sent_by(client, now)
+    return call
+
+
+def client_with_offer(offer):
+    client = caller()
+    unchanged = Outcome(None, UNCHANGED, Verdict.ANSWERED, offer)
+    client.heard(Answered(poll_of(client, 0.0).number, unchanged), 0.0)
+    return client
+
+
+def test_a_node_of_an_earlier_release_is_never_asked_for_a_hold():
+    assert poll_of(client_with_offer(b""), 0.0).query == POLL
+
+
+@pytest.mark.parametrize("max_hold", [2.0, MAX_HOLD])
+def test_a_client_asks_for_the_offered_hold_within_its_own_limit(max_hold):
+    client = client_with_offer(encode_hold(5.0))
+    assert poll_of(client, 0.0, max_hold).query == with_hold(POLL, min(max_hold, 5.0))
+
+
+def test_a_client_tolerates_silence_during_a_hold():
+    client = client_with_offer(encode_hold(5.0))
+    poll_of(client, 0.0)
+    assert client.deadline >= 5.0
+
+
+def test_a_hold_does_not_delay_the_timeout_of_another_call():
+    client = client_with_offer(encode_hold(5.0))
+    poll_of(client, 0.0)
+    client.begin(PendingOperation(Ask(0, b"tea", False), changes=False))
+    client.ready(1.0)
+    assert client.deadline <= 4.0
+
+
+def test_a_poll_that_is_retried_on_another_node_is_short():
+    client = client_with_offer(encode_hold(5.0))
+    poll_of(client, 0.0)
+    client.lost(0.0)
+    assert client.ready(1.0).connect == "B"
+    client.connected()
+    assert [call.query for call in sent_by(client, 1.0)] == [POLL]
+
+
+def test_a_client_remembers_a_limited_number_of_offers(monkeypatch):
+    monkeypatch.setattr(poll_holds, "MAX_OFFERS", 2)
+    offers = HoldOffers()
+    for poll in (b"a", b"b", b"c"):
+        offers.add(poll, 1.0)
+    assert [offers.take(poll) for poll in (b"a", b"b", b"c")] == [0, 1, 1]
