@@ -3,8 +3,9 @@
 from collections import Counter
 
 import pytest
+from msgspec.structs import replace
 
-from engine.test_client import caller, sent_by
+from engine.test_client import caller, members_are, sent_by
 from paxos.engine import long_poll, poll_holds
 from paxos.engine.budget import SLICE
 from paxos.engine.client import PendingOperation
@@ -226,8 +227,8 @@ def test_one_step_reruns_queries_for_a_limited_time(value):
 # The client.
 
 
-def poll_of(client, now, max_hold=MAX_HOLD):
-    client.begin(PendingOperation(Ask(0, POLL, False), changes=False, max_hold=max_hold))
+def poll_of(client, now, timeout=10.0):
+    client.begin(PendingOperation(Ask(0, POLL, False), changes=False, timeout=timeout))
     (call,) = sent_by(client, now)
     return call
 
@@ -243,15 +244,23 @@ def test_a_node_of_an_earlier_release_is_never_asked_for_a_hold():
     assert poll_of(client_with_offer(b""), 0.0).query == POLL
 
 
-@pytest.mark.parametrize("max_hold", [2.0, MAX_HOLD])
-def test_a_client_asks_for_the_offered_hold_within_its_own_limit(max_hold):
+@pytest.mark.parametrize(("timeout", "hold"), [(2.0, 1.4), (10.0, 5.0), (NEVER, 5.0)])
+def test_a_client_asks_for_the_offered_hold_within_its_timeout(timeout, hold):
     client = client_with_offer(encode_hold(5.0))
-    assert poll_of(client, 0.0, max_hold).query == with_hold(POLL, min(max_hold, 5.0))
+    assert poll_of(client, 0.0, timeout).query == with_hold(POLL, hold)
 
 
 def test_a_client_tolerates_silence_during_a_hold():
     client = client_with_offer(encode_hold(5.0))
     poll_of(client, 0.0)
+    assert client.deadline >= 5.0
+
+
+def test_a_status_reply_does_not_cut_a_hold_short():
+    client = client_with_offer(encode_hold(5.0))
+    poll_of(client, 0.0)
+    client.receiving(0.1)
+    client.heard(replace(members_are(A="A"), leads=True), 0.1)
     assert client.deadline >= 5.0
 
 
@@ -277,4 +286,4 @@ def test_a_client_remembers_a_limited_number_of_offers(monkeypatch):
     offers = HoldOffers()
     for poll in (b"a", b"b", b"c"):
         offers.add(poll, 1.0)
-    assert [offers.take(poll) for poll in (b"a", b"b", b"c")] == [0, 1, 1]
+    assert [offers.take(poll, NEVER) for poll in (b"a", b"b", b"c")] == [0, 1, 1]

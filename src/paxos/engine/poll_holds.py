@@ -24,6 +24,9 @@ HOLD_PER_POLL: Final = 0.02
 MAX_HOLD: Final = 7.0
 """The longest hold, in seconds. It bounds how late a client notices a frozen node."""
 
+MAX_SHARE_OF_TIMEOUT: Final = 0.7
+"""A client asks for at most this share of its call's timeout. The rest is left for a retry."""
+
 HOLD_BYTES: Final = 2
 
 MAX_OFFERS: Final = 1024
@@ -58,9 +61,9 @@ class HoldOffers:
         if len(self._holds) > MAX_OFFERS:
             del self._holds[next(iter(self._holds))]
 
-    def take(self, poll: bytes) -> float:
-        """Use up the offer for this poll. Return its hold, or 0 if there is none."""
-        return self._holds.pop(poll, 0.0)
+    def take(self, poll: bytes, timeout: float) -> float:
+        """Use up the offer for this poll. Return the hold to ask for, or 0 if there is none."""
+        return min(self._holds.pop(poll, 0.0), MAX_SHARE_OF_TIMEOUT * max(timeout, 0.0))
 
 
 class SharedRead:

@@ -60,7 +60,7 @@ class Thrifty:
         """
         message, slots = envelope.message, before.log.slots
         if type(message) is AskToRead:  # repeated by each short poll, or for all held polls
-            lasts = 2 * LONG_POLL_WINDOWS * before.heartbeats.timing.window
+            lasts = 2 * LONG_POLL_WINDOWS * before.heartbeats.timeout
             self._urgent_until[envelope.sender.node_id] = now + lasts
         elif type(message) is AcceptedIn and after.log.slots.chosen_below > slots.chosen_below:
             earlier = dict(slots.at(message.slot).learner.votes)
