@@ -107,7 +107,8 @@ class Bench:
 
     async def _ballots(self) -> set[str]:
         """Return the ballots that the nodes have promised. Each election adds one."""
-        statuses = [await log_status(self._cluster, name) for name in self._cluster.addresses]
+        cluster = self._cluster
+        statuses = [await log_status(cluster, name, timeout=60) for name in cluster.addresses]
         return {status.promised for status in statuses}
 
     @asynccontextmanager
