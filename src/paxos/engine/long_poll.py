@@ -330,7 +330,8 @@ class LongPolls:
         topics = machine.topics_of(waiting.query.payload) if isinstance(machine, Topics) else None
         waiting.topics = tuple(dict.fromkeys(topics or [None]))
         waiting.is_urgent = self._is_urgent(waiting)
-        self._urgent += waiting.is_urgent
+        if waiting.is_urgent:
+            self._urgent += 1
         if waiting.hold and self._held[query.client] < MAX_HELD_PER_CLIENT:
             self._held[query.client] += 1
         else:
@@ -430,7 +431,8 @@ class LongPolls:
     def _remove(self, ticket: int) -> Waiting:
         waiting = self._waiting.pop(ticket)
         self._subscriptions.remove(ticket, waiting.topics)
-        self._urgent -= waiting.is_urgent
+        if waiting.is_urgent:
+            self._urgent -= 1
         if waiting.hold:
             self._forget_hold(waiting.query.client)
         if not self._waiting:
