@@ -18,8 +18,9 @@ from msgspec.structs import replace
 from paxos._compat import compatible
 from paxos.codec.decision import MAX_NUMBER
 from paxos.engine.liveness import Liveness
-from paxos.engine.long_poll import MARK
+from paxos.engine.long_poll import MARK, offered_hold, with_hold
 from paxos.engine.operations import Lane, PendingOperation, Priority, Problem
+from paxos.engine.poll_holds import HoldOffers
 from paxos.engine.rpc import (
     Answered,
     Ask,
@@ -121,6 +122,7 @@ class Caller:
 
         self._pinned = pinned
         self._liveness = Liveness(silence)
+        self._offers = HoldOffers()
         self._rng = rng
         self._numbers = numbers_from(1)
         self._positions = numbers_from(1)
@@ -208,6 +210,7 @@ class Caller:
         self._unreachable.pop(self.target, None)
         self.sends_timed_submits = False
         self._liveness.connected()
+        self._offers = HoldOffers()
         self._ask_at = NEVER if self._pinned else -NEVER
 
     def abandon(self, reason: str) -> None:
@@ -243,7 +246,7 @@ class Caller:
 
     def receiving(self, now: float) -> None:
         """Report that a part of a reply has arrived. On a slow link, the rest may take long."""
-        self._liveness.progressed(now, owes_more=bool(self._in_flight))
+        self._liveness.progressed(self._reply_owed_from(now), owes_more=bool(self._in_flight))
 
     def heard(self, reply: LogReply, now: float) -> None:
         """Handle a reply from the node."""
@@ -252,7 +255,7 @@ class Caller:
             self._update_members(reply)
             return
         sent = self._in_flight.pop(reply.number, None)
-        self._liveness.progressed(now, owes_more=bool(self._in_flight))
+        self._liveness.progressed(self._reply_owed_from(now), owes_more=bool(self._in_flight))
         if sent is None:
             return
         operation, lane = sent
@@ -314,7 +317,7 @@ class Caller:
             if lane.unsent and not is_blocked:
                 self._send_unsent(lane, calls, now)
         if calls:
-            self._liveness.sent(now)
+            self._liveness.sent(self._reply_owed_from(now))
         if now >= self._status_at:
             self._ask_at = NEVER if self._pinned else now + MEMBERS_INTERVAL
             self._liveness.probed(now)
@@ -375,11 +378,24 @@ class Caller:
         call = operation.call
         lane.sent(operation, now)
         self._in_flight[call.number] = operation, lane
+        if isinstance(call, Ask) and lane is self._others:
+            hold = self._offers.take(call.query, operation.timeout)
+            operation.held_until = now + hold
+            return replace(call, query=with_hold(call.query, hold)) if hold else call
         if not self.sends_timed_submits or not isinstance(call, Submit):
             return call
         time_left = NEVER if operation.is_unclear else max(0.0, operation.deadline - now)
         is_urgent = operation.priority is not Priority.NORMAL
         return TimedSubmit(call.number, call.request, time_left, is_urgent)
+
+    def _reply_owed_from(self, now: float) -> float:
+        """Return when silence starts to count: now, unless the node holds all calls in flight."""
+        earliest = NEVER
+        for operation, _ in reversed(self._in_flight.values()):
+            if operation.held_until <= now:
+                return now
+            earliest = min(earliest, operation.held_until)
+        return earliest
 
     # Outcomes.
 
@@ -413,6 +429,8 @@ class Caller:
                 self._answered(operation, reply)
 
     def _answered(self, operation: PendingOperation, reply: LogReply) -> None:
+        if isinstance(operation.call, Ask) and (hold := offered_hold(reply)):
+            self._offers.add(operation.call.query, hold)
         if operation is self._opening:
             self._opened(operation, reply)
             return

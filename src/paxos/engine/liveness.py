@@ -56,8 +56,8 @@ class Liveness:
         self._silent_since = self._unanswered_since = self._probed_at = NEVER
 
     def sent(self, now: float) -> None:
-        """Record that the node owes a reply."""
-        if self._silent_since == NEVER:
+        """Record that the node owes a reply from this time on, which is later for a held poll."""
+        if now < self._silent_since:
             self.progressed(now, owes_more=True)
 
     def progressed(self, now: float, *, owes_more: bool) -> None:
@@ -79,7 +79,7 @@ class Liveness:
             round_trip = now - self._probed_at
             self._set_timeout(max(self._timeout, ROUND_TRIPS_PER_TIMEOUT * round_trip))
         if leads and self._silent_since < NEVER:
-            self._silent_since = now
+            self._silent_since = max(self._silent_since, now)
         self._probed_at = NEVER
         self._may_probe = leads
 

@@ -626,6 +626,8 @@ class LogService(Generic[M]):
             case EntryChosen(slot, proposal):
                 self.stats.chosen(proposal.value, self._now)
                 self._requests.chosen(slot, proposal.value)
+            case ReadReady(number, slot) if number == self._requests.polls.shared_read.number:
+                self._requests.polls.shared_read.slot = slot
             case ReadReady(number, slot):
                 queries = self._reads.pop(number, [])
                 self._reading.answered(len(queries), self._now)
@@ -686,6 +688,12 @@ class LogService(Generic[M]):
             self._machine.receive(Tick(), now)
             if self.leads:
                 self.stats.reports.record(self.node.log.chosen_below, now)
+        polls = self._requests.polls
+        if self._machine.stopped is None and now >= polls.shared_read.due:
+            number = next(self._read_numbers)
+            timeout = self.node.heartbeats.timeout
+            polls.start_shared_read(number, self.replica.applied_below, timeout, now)
+            self._machine.receive(Read(number), now)
         if now >= self._leader_transfer.due:
             self._leader_transfer.ask_next(now, leads=self.leads)
 

@@ -115,6 +115,9 @@ class PendingOperation:
     position: int = field(default=0, kw_only=True)
     """Its place among its client's operations, in the order in which they began."""
 
+    held_until: float = field(default=-NEVER, kw_only=True)
+    """For a long poll in flight, until when the node may hold it. See `poll_holds`."""
+
     @property
     def size(self) -> int:
         """The bytes of its command or query."""

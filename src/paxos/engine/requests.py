@@ -106,7 +106,7 @@ class PendingRequests:
 
         self._entry_budget = TimeBudget(clock)
         self._query_budget = TimeBudget(clock)
-        self._polls = LongPolls(self._answer_to, out, lambda: self.replica.machine)
+        self.polls = LongPolls(self._answer_to, out, lambda: self.replica.machine, clock)
         self._out = out
         self._commands: dict[bytes, list[tuple[Client, int]]] = {}
         self._bytes = 0
@@ -144,11 +144,9 @@ class PendingRequests:
     @property
     def due(self) -> float:
         """The time by which `tick` and `poll` must be called."""
-        if self._is_held:
-            return NEVER
-        if self._unapplied or self._runnable.cost:
+        if not self._is_held and (self._unapplied or self._runnable.cost):
             return self.now
-        return self._polls.due
+        return self.polls.due
 
     @property
     def queue_delay(self) -> float:
@@ -204,6 +202,7 @@ class PendingRequests:
         """Continue with the entries and queries that had exceeded their budget."""
         self._entry_budget.renew()
         self._query_budget.renew()
+        self.polls.budget.renew()
         if self._unapplied:
             self._apply_entries()
         if self._runnable.cost:
@@ -228,7 +227,7 @@ class PendingRequests:
 
     def withdraw_watched(self) -> list[Query]:
         """Remove and return the pending long polls."""
-        return self._polls.withdraw()
+        return self.polls.withdraw()
 
     def withdraw_queries(self) -> list[Query]:
         """Remove and return the queries that wait for a slot, lowest slot first."""
@@ -251,12 +250,11 @@ class PendingRequests:
 
     def poll(self, window: float, now: float) -> None:
         """Reply to the long polls that are due."""
-        if not self._is_held:
-            self._polls.poll(self.replica.applied_below, window, now)
+        self.polls.poll(self.replica.applied_below, window, now, may_query=not self._is_held)
 
     def _run(self, query: Query) -> None:
         if query.payload.startswith(MARK):
-            self._polls.begin(query)
+            self.polls.begin(query, self.replica.applied_below)
         else:
             self._out.replies.append((query.client, self._answer_to(query)))
 

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncGenerator, Iterable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
 from copy import copy
 from datetime import timedelta
+from functools import partial
 from typing import Any, Final, TypeAlias, TypeVar, cast
 
 from msgspec.msgpack import encode
@@ -19,7 +20,7 @@ from paxos.objects.lease_client import Ephemeral, priority_of
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.locks import LEASE_DURATION, Locks
 from paxos.objects.machine import Objects
-from paxos.objects.records import RawChange, Watched
+from paxos.objects.records import Claim, RawChange, Watched
 from paxos.objects.watch import ChangePoller
 from paxos.runtime.client import RefusedError, UnreachableError
 from paxos.runtime.cluster_file import LARGEST_COMMAND_BYTES, Cluster
@@ -39,6 +40,9 @@ RETRY_DELAY = 0.1
 
 WARN_AFTER: Final = 3.0
 """Seconds after which a client warns that its calls are waiting for the first leader."""
+
+OLDER_NODE_PERIOD: Final = 30.0
+"""Seconds after which a client tries a query again that a node of an earlier release lacked."""
 
 NO_CHANGES: Final = encode({})
 
@@ -80,6 +84,7 @@ class Calling:
         :meta private:
         """
 
+        self._older_node_until = 0.0
         self._session_ttl = session_ttl
         self.locks = Locks(self, session_ttl)
         self.poller = ChangePoller(self._changes_of)
@@ -257,6 +262,32 @@ class Calling:
             return result
         await asyncio.sleep(RETRY_DELAY)
         return None
+
+    async def read_first_in_line(self, lock: str) -> list[Claim]:
+        """Return a list that starts with the first claim on a lock, if there is one.
+
+        :meta private:
+        """
+        return await self._ask_first_in_line(lock, self.read)
+
+    async def poll_first_in_line(self, lock: str, known: bytes | None) -> bytes | None:
+        """Long-poll the encoded result of `read_first_in_line`, as `read_when_changed` does.
+
+        :meta private:
+        """
+        return await self._ask_first_in_line(lock, partial(self.read_when_changed, known=known))
+
+    async def _ask_first_in_line(
+        self, lock: str, ask: Callable[[Call[list[Claim]]], Awaitable[R]]
+    ) -> R:
+        """Ask for the first claim. Nodes of earlier releases can only return the whole line."""
+        now = asyncio.get_running_loop().time
+        if now() >= self._older_node_until:
+            try:
+                return await ask(Objects.first_in_line.call(lock))
+            except OlderNodeError:
+                self._older_node_until = now() + OLDER_NODE_PERIOD
+        return await ask(Objects.line.call(lock))
 
     def marked(self, call: Call[R]) -> Call[R]:
         """Return the call with the prefix of objects. Raises `MisuseError` if it is too large.

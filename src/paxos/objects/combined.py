@@ -103,6 +103,10 @@ class Combined(StateMachine, Topics):
         """Return the topics of an object query, or None: any command may affect your queries."""
         return self.objects.topics_of(query[1:]) if query[:1] == MARK else None
 
+    def is_urgent(self, query: bytes) -> bool:
+        """Whether this is an urgent query of the objects."""
+        return query[:1] == MARK and self.objects.is_urgent(query[1:])
+
     def take_touched(self) -> list[Topic] | None:
         """Return the topics of objects that have changed since the previous call."""
         return self.objects.take_touched()

@@ -321,7 +321,8 @@ class LogClient:
         polled every 0.1 seconds instead.
 
         Returns:
-            The new result, or None if nothing changed for a short time. In that case, call again.
+            The new result, or None if nothing changed for a while. In that case, call again. With
+            many watchers on the node, that can take up to 70% of `timeout`, and at most 7 seconds.
         """
         if len(query) > wire.MEMBERS_BYTES:  # any node accepts shorter queries
             self._cluster.require_value(query)
