@@ -4,24 +4,37 @@ Nothing heavy is imported here, so that `--help` is fast. Each command names the
 implements it, and `paxos.cli.main` imports that function on demand.
 """
 
-# ruff: noqa: PTH110, PTH112 - `Path.exists` and `is_dir` raise for a path that is not accessible
-
 import argparse
 import difflib
 import json
-import math
 import os
 import re
-import sys
-from collections.abc import Callable, Collection
+from collections.abc import Collection
 from importlib import import_module
+from itertools import pairwise
 from pathlib import Path
-from typing import IO, Any, NoReturn
+from typing import Any, NoReturn
 
 import paxos
 from paxos._compat import FLAGS
+from paxos.cli.argument_types import (
+    directory_to_write,
+    duration,
+    file_name,
+    file_to_read,
+    file_to_write,
+    files_on_stdout,
+    node_range,
+    number_list,
+    positive_duration,
+    positive_number,
+    url_or_file,
+    whole_number,
+)
 from paxos.cli.terminal import printable
 from paxos.errors import MisuseError
+
+__all__ = ["Command", "files_on_stdout", "name_in", "positive_number", "program", "whole_number"]
 
 MAX_SUGGESTED = 5
 """The maximum number of names that an error suggests."""
@@ -78,6 +91,8 @@ class Command(argparse.ArgumentParser):
             self.set_defaults(program=given[0][end + 1 :])
             given = given[0][:end], *given[1:]
         self.wants_json = "--json" in (given[0] or ())
+        if self.takes_text:
+            self.set_defaults(dash_is_text=("--", "-") in pairwise(given[0] or ()))
         self.takes_text &= any(
             word.startswith("-") and word.partition("=")[0] not in self._option_string_actions
             for word in given[0] or ()
@@ -115,119 +130,6 @@ def _command(commands: Any, name: str, function: str, text: str, example: str) -
     _add_flag(command, "--json", "print one JSON document instead of text")
     command.set_defaults(function=function)
     return command
-
-
-# Argument types. argparse prints the message of an `ArgumentTypeError`.
-
-
-def whole_number(minimum: int) -> Callable[[str], int]:
-    """Return an argument type for integers of at least `minimum`."""
-
-    def parse(argument: str) -> int:
-        if not re.fullmatch(r"[0-9]{1,18}", argument) or int(argument) < minimum:
-            raise argparse.ArgumentTypeError(f"{argument!r} is not an integer >= {minimum}")
-        return int(argument)
-
-    return parse
-
-
-def positive_number(argument: str) -> float:
-    """Parse a finite, positive number."""
-    try:
-        number = float(argument)
-    except ValueError:
-        number = math.nan
-    if not 0 < number < math.inf:
-        raise argparse.ArgumentTypeError(f"{argument!r} is not a number above 0, such as 0.5 or 60")
-    return number
-
-
-def _duration(minimum: float) -> Callable[[str], float]:
-    """Return an argument type for seconds, which also accepts a unit."""
-
-    def parse(argument: str) -> float:
-        found = re.fullmatch(r"([0-9]{1,8}(?:\.[0-9]+)?)([smhdw]?)", argument)
-        units = {"m": 60, "h": 3600, "d": 86_400, "w": 604_800}
-        if found and (seconds := float(found[1]) * units.get(found[2], 1)) >= minimum:
-            return seconds
-        raise argparse.ArgumentTypeError(f"{argument!r} is not {minimum}s or more, like 30s or 1h")
-
-    return parse
-
-
-def file_name(argument: str) -> Path:
-    """Parse a path. Reject an empty one: an unset shell variable must not mean "."."""
-    if not argument:
-        raise argparse.ArgumentTypeError("the name is empty")
-    if argument == "-":
-        raise argparse.ArgumentTypeError(
-            "- (a standard stream) is not allowed here: name a path, or ./-"
-        )
-    return Path(argument)
-
-
-def _url_or_file(argument: str) -> str | Path:
-    return argument if "://" in argument else file_name(argument)
-
-
-def file_to_read(argument: str) -> Path | IO[bytes]:
-    """Parse the name of an input file that is read once. `-` is standard input."""
-    return _standard_stream("stdin") if argument == "-" else file_name(argument)
-
-
-def file_to_write(argument: str) -> Path | IO[bytes]:
-    """Parse the name of an output file, and check that it is writable. `-` is standard output."""
-    if argument in {"-", "/dev/stdout", "/dev/fd/1", "/proc/self/fd/1"}:
-        return _standard_stream("stdout")
-    path = file_name(argument)
-    if os.path.isdir(path):
-        raise argparse.ArgumentTypeError(f"{path} is a directory: name a file in it")
-    if not os.path.isdir(path.parent):
-        raise argparse.ArgumentTypeError(f"there is no directory {path.parent}: create it first")
-    return _writable(path, path if os.path.exists(path) else path.parent)
-
-
-def _standard_stream(name: str) -> IO[bytes]:
-    if getattr(sys, name) is None:
-        raise argparse.ArgumentTypeError(f"{name} is closed: name a file")
-    stream: IO[bytes] = getattr(sys, name).buffer
-    return stream
-
-
-def files_on_stdout(options: argparse.Namespace) -> int:
-    """Count the output files that are directed to standard output."""
-    stdout = getattr(sys.stdout, "buffer", object())
-    return sum(value is stdout for value in vars(options).values())
-
-
-def directory_to_write(argument: str) -> Path:
-    """Parse the name of an output directory, and check that it is writable or can be created."""
-    path = file_name(argument)
-    existing = next(parent for parent in (path, *path.absolute().parents) if os.path.exists(parent))
-    if not existing.is_dir():
-        raise argparse.ArgumentTypeError(f"{existing} is not a directory: choose another path")
-    return _writable(path, existing)
-
-
-def _writable(path: Path, existing: Path) -> Path:
-    if not os.access(existing, os.W_OK):
-        raise argparse.ArgumentTypeError(f"cannot write to {existing}: choose another path")
-    return path
-
-
-def _node_range(argument: str) -> tuple[int, int]:
-    found = re.fullmatch(r"([0-9]{1,3})(?:\.\.([0-9]{1,3}))?", argument)
-    if found is None:
-        raise argparse.ArgumentTypeError(f"{argument!r} is not a number of nodes: write 3 or 3..5")
-    return int(found[1]), int(found[2] or found[1])
-
-
-def _parts(argument: str) -> tuple[int, ...]:
-    if argument == "none":
-        return ()
-    if re.fullmatch(r"[0-9]{1,6}(,[0-9]{1,6})*", argument) is None:
-        raise argparse.ArgumentTypeError(f"{argument!r} is not a list: write none, or 1,4,9")
-    return tuple(map(int, argument.split(",")))
 
 
 def name_in(known: Collection[str], query: str, noun: str, listing: str) -> str:
@@ -317,7 +219,7 @@ def _add_client_commands(commands: Any) -> None:
     _add_flag(status, "--watch", "refresh every 2 seconds until Ctrl-C (log mode only)")
     text = "propose a value, and print the value that is chosen"
     decide = _command(commands, "decide", "client:decide", text, "tea --node A")
-    _add(decide, "VALUE", "the value to propose")
+    _add(decide, "VALUE", "the value to propose; - is standard input")
     for command in (status, decide):
         _add(command, "--node ID", "contact only this node")
 
@@ -326,7 +228,7 @@ def _add_client_commands(commands: Any) -> None:
     text = "print the value of a key each time it changes (log mode)"
     watch = _command(commands, "watch", "client:watch", text, "tea")
     _add(put, "KEY", "any text")
-    _add(put, "VALUE", "any text")
+    _add(put, "VALUE", "any text; - is standard input")
     _add(get, "KEY", "any text; omit it to list all keys", nargs="?")
     _add(watch, "KEY", "any text")
     _add_flag(get, "--stale", "read from any node, even without a quorum; the value may be old")
@@ -349,7 +251,7 @@ def _add_client_commands(commands: Any) -> None:
         command.takes_text = True
     _add_connection(status, decide, put, get, watch, members, activate)
     for command in (decide, put, get, members, activate):
-        _add(command, "--timeout SECONDS", TIMEOUT_HELP, type=positive_number, default=10.0)
+        _add(command, "--timeout SECONDS", TIMEOUT_HELP, type=positive_duration, default=10.0)
 
 
 def _add_objects(commands: Any) -> None:
@@ -373,12 +275,12 @@ def _add_objects(commands: Any) -> None:
             key = "a key of a dict or an item of a set, as JSON; a string needs no quotes"
             _add(action, "KEY", key, nargs=None if name == "set" else "?", default=None)
     set_key = actions.choices["set"]
-    _add(set_key, "VALUE", "the value, as JSON; a string needs no quotes")
+    _add(set_key, "VALUE", "the value, as JSON; a string needs no quotes; - is standard input")
     _add(set_key, "--type TYPE", "create the dict if needed, with a type such as 'dict[str, int]'")
-    _add(set_key, "--ttl TIME", "remove the key after this time, like 1h", type=_duration(0.1))
+    _add(set_key, "--ttl TIME", "remove the key after this time, like 1h", type=duration(0.1))
     for command in (objects, *actions.choices.values()):
         _add_connection(command)
-        _add(command, "--timeout SECONDS", TIMEOUT_HELP, type=positive_number)
+        _add(command, "--timeout SECONDS", TIMEOUT_HELP, type=positive_duration)
     objects.set_defaults(timeout=10.0, type=None, ttl=None)
 
 
@@ -386,15 +288,18 @@ def _add_lock_commands(commands: Any) -> None:
     text = "list the locks that are held, with the host and PID of each holder and waiter"
     locks = _command(commands, "locks", "locks:locks", text, "--force-release report")
     _add(locks, "--force-release NAME", "take this lock away from its holders")
-    _add(locks, "--timeout SECONDS", TIMEOUT_HELP, type=positive_number, default=10.0)
+    _add(locks, "--timeout SECONDS", TIMEOUT_HELP, type=positive_duration, default=10.0)
     text = "run a command while holding a lock, and exit with its status"
     lock = _command(commands, "lock", "locks:lock", text, "report --once-per 1h -- ./report.sh")
     lock.takes_program, lock.usage = True, "paxos lock NAME [options] -- COMMAND [ARGUMENT ...]"
     _add(lock, "NAME", "the lock. The command gets its token as $PAXOS_FENCING_TOKEN")
     text = "exit with status 75 if the lock stays busy this long; may be 0 (default: wait)"
-    _add(lock, "--timeout SECONDS", text, type=_duration(0))
+    _add(lock, "--timeout SECONDS", text, type=duration(0))
     text = "do nothing if the command has been started in this period, such as 15m, 1h, 1d or 1w"
-    _add(lock, "--once-per PERIOD", text, type=_duration(1))
+    _add(lock, "--once-per PERIOD", text, type=duration(1))
+    _add_flag(lock, "--quiet", "with --once-per: do not report that the command was skipped")
+    text = "how long the lock survives without contact to the cluster, 2s to 1h (default: 10s)"
+    _add(lock, "--session-ttl TIME", text, type=duration(2, 3600))
     _add_connection(locks, lock)
 
 
@@ -409,7 +314,7 @@ def _add_backup_commands(commands: Any) -> None:
     text = "with --data-dir: the class of your state machine, such as shop.py:Inventory"
     _add(backup, "--with FILE.py:CLASS", text, dest="own")
     text = "how long to wait for the node's snapshot (default: 300)"
-    _add(backup, "--timeout SECONDS", text, type=positive_number, default=300.0)
+    _add(backup, "--timeout SECONDS", text, type=positive_duration, default=300.0)
     _add_connection(backup)
     text = "create a data directory from a backup, for a node of a new cluster"
     restore = _command(commands, "restore", "backup:restore_node", text, "shop.backup --node A ./a")
@@ -424,7 +329,7 @@ def _add_connection(*commands: argparse.ArgumentParser) -> None:
     """Add the options with which a client reaches its cluster. `cluster_of` reads them."""
     text = "paxos://HOST:PORT/NAME, or a cluster file (default: $PAXOS_CLUSTER, or cluster.toml)"
     for command in commands:
-        _add(command, "--cluster URL|FILE", text, type=_url_or_file)
+        _add(command, "--cluster URL|FILE", text, type=url_or_file)
         files = command.add_argument_group("TLS options (override [tls] in the cluster file)")
         _add(files, "--cacert FILE", "the CA certificate (alias: --authority)", type=file_name)
         _add(files, "--cert FILE", "the client certificate", type=file_name)
@@ -478,7 +383,7 @@ def _add_sim(commands: Any) -> None:
 
     happens = command.add_argument_group("cluster and faults")
     text = "number of members, chosen for each run (default: 3..5)"
-    _add(happens, "--nodes N|N..M", text, type=_node_range, default=(3, 5))
+    _add(happens, "--nodes N|N..M", text, type=node_range, default=(3, 5))
     text = "all (default), none, or some, such as loss,kill,rot; `--faults help` lists them"
     _add(happens, "--faults LIST", text, default="all")
     happens.add_argument(
@@ -488,7 +393,7 @@ def _add_sim(commands: Any) -> None:
         "(default: node or heartbeat)",
     )
     text = "with --kind log --seed N: keep only these parts of the run: 1,4,9, or none"
-    _add(happens, "--parts LIST", text, type=_parts)
+    _add(happens, "--parts LIST", text, type=number_list)
     _add(happens, "--break RULE", "all nodes ignore this rule", dest="breaks")
     _add_own_code(happens)
 
@@ -515,4 +420,4 @@ def _add_checkers(commands: Any) -> None:
     models = "register", "kv", "counter", "queue"
     check.add_argument("--model", required=True, choices=models, help=text)
     _add_number(check, "--states", 1, "stop the search for a key after N configurations")
-    _add(check, "--seconds S", "stop after S seconds", type=positive_number)
+    _add(check, "--seconds S", "stop after S seconds", type=positive_duration)

@@ -21,6 +21,7 @@ from paxos.cli.output import (
     write_line,
 )
 from paxos.cli.status import cluster_of, newest_of, statuses_of, unreachable, with_node_ids
+from paxos.cli.values import utf8, value_of
 from paxos.errors import FaultError, MisuseError
 from paxos.log.entries import Member
 from paxos.messages import ProposalID
@@ -67,7 +68,7 @@ def decide(options: argparse.Namespace, out: Output) -> Answer:
     if cluster.is_log and cluster.source is not None:  # a URL does not name the mode
         raise MisuseError(f"{cluster.source} describes a log: use `paxos put` and `paxos get`")
     nodes = [options.node] if options.node else sorted(cluster.addresses)
-    value = os.fsencode(options.value)
+    value = os.fsencode(value_of(options))
     outcome = run_request(_decide_at(cluster, nodes, value, options.timeout))
     out.print(f"chosen: {text(outcome.value)}, in ballot {outcome.number}.{outcome.node_id}")
     return OK, {
@@ -107,7 +108,7 @@ async def _decide_at(
 
 def put(options: argparse.Namespace, out: Output) -> Answer:
     """Set the value of a key."""
-    call = KeyValues.put.call(_utf8("KEY", options.key), _utf8("VALUE", options.value))
+    call = KeyValues.put.call(utf8("KEY", options.key), utf8("VALUE", value_of(options)))
     writes = _ask_log(options, lambda client: client.call(call, timeout=options.timeout))
     out.print(f"Stored. This was write number {writes}")
     return OK, {"writes": writes}
@@ -127,7 +128,7 @@ def get(options: argparse.Namespace, out: Output) -> Answer:
         if not lines:
             notes.print(f"There are no keys. {OBJECTS_HINT}")
     else:
-        call = KeyValues.get.call(_utf8("KEY", options.key))
+        call = KeyValues.get.call(utf8("KEY", options.key))
         value = _ask_log(options, lambda client: client.ask(call, **limits))
         if value is None:
             notes.print(OBJECTS_HINT)
@@ -143,7 +144,7 @@ def get(options: argparse.Namespace, out: Output) -> Answer:
 def watch(options: argparse.Namespace, _: Output) -> Answer:
     """Print the value of a key each time it changes, until Ctrl-C."""
     errors = Output(stderr=True)
-    call = KeyValues.get.call(_utf8("KEY", options.key))
+    call = KeyValues.get.call(utf8("KEY", options.key))
 
     async def follow(log_client: LogClient) -> None:
         with suppress(asyncio.CancelledError):  # by Ctrl-C
@@ -156,15 +157,6 @@ def watch(options: argparse.Namespace, _: Output) -> Answer:
 
     _ask_log(options, follow)
     return OK, None
-
-
-def _utf8(name: str, argument: str) -> str:
-    """Return the argument, unless it had invalid UTF-8, which Python decodes to surrogates."""
-    try:
-        argument.encode()
-    except UnicodeEncodeError:
-        raise MisuseError(f"{name} is not UTF-8 text: {os.fsencode(argument)!r}") from None
-    return argument
 
 
 def activate(options: argparse.Namespace, out: Output) -> Answer:
@@ -347,7 +339,7 @@ def wanted_members(
 def _parse_member(argument: str, cluster: Cluster) -> tuple[str, str]:
     node_id, _, address = argument.partition("=")
     if address:
-        return node_id, str(Address.parse(address))
+        return node_id, str(Address.written(address))
     if node_id not in cluster.addresses:
         raise MisuseError(
             f"the cluster file has no address for {node_id}: write {node_id}=HOST:PORT"

@@ -21,6 +21,7 @@ import msgspec
 
 from paxos.cli.client import read_log_cluster, run_request
 from paxos.cli.output import FAILED, OK, Answer, Output, encode_json, write_line
+from paxos.cli.values import parse_json, value_of
 from paxos.errors import MisuseError
 from paxos.objects import CommandError, Dict, ObjectCluster, connect
 from paxos.objects.base import Shared
@@ -34,6 +35,8 @@ TYPES: dict[str, Any] = {it.__name__.lower(): it for it in (*_CLASSES, datetime)
 
 def objects(options: argparse.Namespace, out: Output) -> Answer:
     """List all objects, or run an action on one."""
+    if options.action == "set":
+        options.value = value_of(options)  # before the event loop runs: reading may block
 
     async def run() -> Answer:
         async with connect(read_log_cluster(options), timeout=options.timeout) as cluster:
@@ -102,15 +105,8 @@ def _type_of(node: ast.expr) -> Any:
             return TYPES[ast.unparse(node)]
 
 
-def _parse(coder: Coder[Any], text: str, what: str) -> Any:
-    """Parse JSON of this type. A string needs no quotes, and bytes are in base64."""
-    decode = msgspec.json.Decoder(coder._decoder.type).decode
-    try:
-        with suppress(msgspec.MsgspecError):
-            return decode(text)
-        return decode(msgspec.json.encode(text))
-    except (msgspec.MsgspecError, UnicodeError, RecursionError):
-        raise MisuseError(f"{what} must be JSON of the type {coder.kind}, not {text!r}") from None
+def _parse(coder: Coder[Any], text: str, name: str) -> Any:
+    return parse_json(name, text, coder._decoder.type, coder.kind)
 
 
 def _plain(data: bytes) -> Any:
@@ -172,7 +168,8 @@ async def _set(shared: Untyped, options: argparse.Namespace) -> Answer:
         raise MisuseError(f"{shared.name!r} is a {shared.kind}: `set` changes only dicts")
     typed = Dict[Any, Any](shared._cluster, shared.name)
     typed._coders = keys, values = shared.coder(0), shared.coder(1)
-    key, value = _parse(keys, options.key, "KEY"), _parse(values, options.value, "VALUE")
+    key = _parse(keys, options.key, "KEY")
+    value = _parse(values, options.value, "VALUE")
     await typed.set(key, value, ttl=options.ttl)
     return OK, {}
 

@@ -37,6 +37,7 @@ from paxos.log.entries import MAX_MEMBERS, Configuration, Limits, Member
 from paxos.log.reads import Lease
 from paxos.quorum import Quorums
 from paxos.runtime.tls import CLIENT, TLS, TLSFiles
+from paxos.runtime.typos import typo_in, typo_in_address
 from paxos.state_machine.sessions import REQUEST_OVERHEAD
 
 MAX_FILE_BYTES = 1 << 20
@@ -141,6 +142,7 @@ class Address:
 def _invalid_address(text: str) -> MisuseError:
     return MisuseError(
         f"{text!r} is not an address: write host:port, such as 127.0.0.1:7000 or [::1]:7000"
+        f"{typo_in_address(text)}"
     )
 
 
@@ -396,14 +398,15 @@ def read_cluster_file(path: Path | str) -> Cluster:
     Raises:
         MisuseError: The file is unreadable or invalid. The message says how to correct it.
     """
-    if str(path).startswith("paxos:/"):  # `Path` drops the second slash
+    if str(path).lower().startswith("paxos:/"):  # `Path` drops the second slash
         raise MisuseError("only clients can use a URL: a node needs the path of its cluster.toml")
     try:
         with Path(path).open("rb") as file:
             data = file.read(MAX_FILE_BYTES + 1)
     except OSError as error:
         raise MisuseError(
-            f"cannot read {path}: {error.strerror}. Give the path of your cluster.toml"
+            f"cannot read {path}: {error.strerror}{typo_in(str(path))}. "
+            "Give the path of your cluster.toml"
         ) from error
     if len(data) > MAX_FILE_BYTES:
         raise MisuseError(f"{path} is larger than {MAX_FILE_BYTES} bytes: is it a cluster.toml?")
@@ -491,6 +494,7 @@ def check_name(name: str) -> str:
     if not _NAME.fullmatch(name):
         raise MisuseError(
             f"{name!r} is not a valid name: use 1 to 64 of the characters A-Z a-z 0-9 _ . -"
+            f"{typo_in(name)}"
         )
     return name
 

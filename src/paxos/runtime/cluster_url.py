@@ -15,8 +15,9 @@ from paxos.errors import MisuseError
 from paxos.quorum import Quorums
 from paxos.runtime.cluster_file import Address, Cluster, check_name, read_cluster_file
 from paxos.runtime.tls import TLSFiles
+from paxos.runtime.typos import typo_in_url
 
-_SCHEME = re.compile(r"\s*[\w+-]+://")
+_SCHEME = re.compile(r"\s*([\w+-]+://|paxos:/)", re.IGNORECASE)
 _URL = re.compile(r"paxos://([^/?#]+)/([^/?#]+)/?(?:\?([^#]*))?", re.IGNORECASE)
 """The syntax of a cluster URL. `urlsplit` cannot be used: it rejects lists of IPv6 addresses."""
 
@@ -60,7 +61,10 @@ def find_cluster(cluster: Cluster | Path | str | None = None) -> Cluster:
 def _parse(url: str) -> Cluster:
     found = _URL.fullmatch(url.strip())
     if found is None:
-        raise MisuseError(f"{url!r} is not a cluster URL: write paxos://HOST:PORT,HOST:PORT/NAME")
+        raise MisuseError(
+            f"{url!r} is not a cluster URL: write paxos://HOST:PORT,HOST:PORT/NAME"
+            f"{typo_in_url(url.strip())}"
+        )
     hosts, name, query = found.groups()
     addresses = {str(it): it for it in map(Address.written, unquote(hosts).split(","))}
     pairs = sorted(parameter.partition("=") for parameter in query.split("&")) if query else []
