@@ -123,13 +123,14 @@ def test_a_signal_is_forwarded_and_the_lock_is_held_until_the_exit(url: str, nam
 
 
 @pytest.mark.long
-def test_sigterm_while_waiting_leaves_the_queue(url: str) -> None:
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGUSR1])
+def test_a_signal_while_waiting_leaves_the_queue(url: str, number: int) -> None:
     with blocking.connect(url) as cluster, cluster.lock("x"):
         with started(*PAXOS, "lock", "x", "--", "echo", "ran") as waiter:
             while len(cluster.contenders("x")) < 2:
                 assert waiter.poll() is None
-            waiter.terminate()
-            assert (waiter.communicate(timeout=60)[0], waiter.returncode) == ("", -signal.SIGTERM)
+            waiter.send_signal(number)
+            assert (waiter.communicate(timeout=60)[0], waiter.returncode) == ("", -number)
         assert len(cluster.contenders("x")) == 1
 
 
@@ -187,6 +188,29 @@ def test_a_period_is_claimed_once_with_a_ttl_of_two_periods(url: str) -> None:
     with blocking.connect(url) as cluster:
         runs = cluster.dict[int, str]("runs:x")
         assert [runs.ttl(key) for key in runs] == [pytest.approx(20_000 * 86_400, abs=100)]
+
+
+@pytest.mark.long
+def test_a_skipped_period_is_reported_unless_quiet(url: str) -> None:
+    with blocking.connect(url) as cluster:
+        cluster.dict[int, str]("runs:x").set(1, "web-1:42")
+    words = "lock", "x", "--once-per", "15000d"
+    report = (
+        "paxos: skipped 'x': web-1:42 has already claimed the period that began at "
+        "2011-01-26 00:00:00 UTC\n"
+    )
+    assert run(*words, "--", "false") == (0, "", report)
+    assert run(*words, "--quiet", "--", "false") == (0, "", "")
+
+
+@pytest.mark.long
+def test_the_lock_of_a_killed_holder_lasts_for_its_session_ttl(url: str) -> None:
+    command = *PAXOS, "lock", "x", "--session-ttl", "2s", "--", "sh", "-c", "echo; sleep 100"
+    with started(*command) as holder, blocking.connect(url) as cluster:
+        holder.stdout.readline()
+        holder.kill()
+        with cluster.lock("x", timeout=8) as held:  # the default TTL is longer
+            held.check()
 
 
 def test_locks_shows_each_holder_with_its_process(url: str, capsys) -> None:

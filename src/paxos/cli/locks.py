@@ -6,17 +6,16 @@ import os
 import shutil
 import signal
 import socket
-import sys
 import time
-from collections.abc import Generator
-from contextlib import contextmanager, suppress
-from subprocess import DEVNULL, PIPE, Popen
-from typing import IO, Final, cast
+from contextlib import suppress
+from typing import NoReturn
 
 from paxos.cli.client import read_log_cluster, run_request
-from paxos.cli.output import FAILED, OK, Answer, Output
+from paxos.cli.output import FAILED, OK, Answer, Output, encode_json, write_line
+from paxos.cli.supervisor import Supervisor, caller_environment, fatal_signals
 from paxos.objects.cluster import ObjectCluster, connect
 from paxos.objects.errors import FaultError, LockLostError
+from paxos.objects.locks import LEASE_DURATION
 from paxos.objects.records import Contender, LockInfo
 
 UNAVAILABLE, BUSY, LOST = 69, 75, 76
@@ -25,15 +24,7 @@ UNAVAILABLE, BUSY, LOST = 69, 75, 76
 CANNOT_RUN, NOT_FOUND = 126, 127
 """The exit codes of a shell for a command that does not start."""
 
-FORWARDED: Final = ("SIGHUP", "SIGINT", "SIGQUIT", "SIGTERM", "SIGUSR1", "SIGUSR2")
-
-KILL_AFTER: Final = 1.5
-"""Seconds from SIGTERM to SIGKILL. The next holder gets a lost lock at least 2 seconds later."""
-
-WATCHDOG: Final = f"""import os, signal, sys, time
-for target in map(int, sys.stdin.readlines()):
-    os.kill(target, signal.SIGTERM), time.sleep({KILL_AFTER}), os.kill(target, signal.SIGKILL)"""
-"""Terminates the command when its input ends, which happens even if `paxos lock` gets SIGKILL."""
+STDERR = 2
 
 
 def locks(options: argparse.Namespace, out: Output) -> Answer:
@@ -87,7 +78,7 @@ def lock(options: argparse.Namespace, _: Output) -> Answer:
         code = CANNOT_RUN if os.path.lexists(program) else NOT_FOUND
         return code, {"ran": False, "error": f"cannot run {program!r}: check its path and mode"}
     try:
-        return asyncio.run(_run_locked(options))
+        return asyncio.run(_run_until_signaled(options))
     except LockLostError as error:
         return LOST, {"ran": True, "error": f"{error}. The command was terminated"}
     except FaultError as error:  # including `UnavailableError`, which is also a `TimeoutError`
@@ -98,66 +89,67 @@ def lock(options: argparse.Namespace, _: Output) -> Answer:
         return CANNOT_RUN, {"ran": False, "error": f"cannot run {program!r}: {error.strerror}"}
 
 
+async def _run_until_signaled(options: argparse.Namespace) -> Answer:
+    """Run the command. If a signal arrives before it starts, leave the lock's queue and exit."""
+    running = asyncio.create_task(_run_locked(options))
+    received: list[int] = []
+
+    def cancel(number: int) -> None:
+        if received:
+            _exit_by_signal(number)
+        received.append(number)
+        running.cancel()
+
+    for number in fatal_signals():
+        if number != signal.SIGINT:  # `asyncio.run` handles it
+            asyncio.get_running_loop().add_signal_handler(number, cancel, number)
+    try:
+        return await running
+    finally:
+        if received:
+            _exit_by_signal(received[0])
+
+
 async def _run_locked(options: argparse.Namespace) -> Answer:
-    async with connect(read_log_cluster(options)) as cluster:
+    supervisor = Supervisor()
+    session_ttl = options.session_ttl or LEASE_DURATION
+    async with connect(read_log_cluster(options), session_ttl=session_ttl) as cluster:
         await cluster.contenders(options.name)  # fail during an outage, instead of waiting
-        if options.once_per and not await _claim_period(cluster, options.name, options.once_per):
+        if options.once_per and not await _claim_period(cluster, options):
             return OK, {"ran": False}
         async with cluster.lock(options.name, timeout=options.timeout) as held:
-            with _watchdog() as watchdog:
-                status = await _run(options, held.fencing_token, watchdog)
-    return status, {"ran": True, "status": status, "fencing_token": held.fencing_token}
+            environment = caller_environment() | {"PAXOS_FENCING_TOKEN": str(held.fencing_token)}
+            stdout = STDERR if options.json else None
+            status = await supervisor.run(options.program, environment, stdout)
+    result = {"ran": True, "status": status, "fencing_token": held.fencing_token}
+    if supervisor.was_interrupted:  # a calling script continues unless we die of Ctrl-C too
+        if options.json:
+            write_line(encode_json({"ok": False, **result}))
+        _exit_by_signal(signal.SIGINT)
+    return status, result
 
 
-async def _claim_period(cluster: ObjectCluster, name: str, period: float) -> bool:
-    """Return whether this process is the first to claim the current period."""
-    runs, owner = cluster.dict[int, str](f"runs:{name}"), f"{socket.gethostname()}:{os.getpid()}"
-    return await runs.compare_and_set(int(time.time() // period), None, owner, ttl=2 * period)
+def _exit_by_signal(number: int) -> NoReturn:
+    signal.signal(number, signal.SIG_DFL)
+    signal.raise_signal(number)
+    os._exit(128 + number)  # PID 1 of a container ignores the default action
 
 
-@contextmanager
-def _watchdog() -> Generator[IO[bytes]]:
-    """Run `WATCHDOG` in its own process group. Yield its stdin, which takes the PID to kill."""
-    command = sys.executable, "-ISc", WATCHDOG
-    with Popen(command, bufsize=0, stdin=PIPE, stderr=DEVNULL, process_group=0) as it:  # noqa: S603 - our own script
-        try:
-            yield cast("IO[bytes]", it.stdin)
-        finally:
-            it.kill()
-
-
-async def _run(options: argparse.Namespace, token: int, watchdog: IO[bytes]) -> int:
-    """Run the command, and return its status as a shell would. A cancellation terminates it.
-
-    It gets a process group, so that signals reach its children too. But only the foreground group
-    may read from a terminal, so there it stays in ours, and gets Ctrl-C directly.
-    """
-    has_group, loop = not os.isatty(0), asyncio.get_running_loop()
-
-    def send(number: int) -> None:
-        with suppress(ProcessLookupError, PermissionError):
-            if has_group:
-                os.killpg(child.pid, number)
-            elif number not in {signal.SIGINT, signal.SIGQUIT}:
-                child.send_signal(number)
-
-    for number in (signal.Signals[name] for name in FORWARDED):
-        if signal.getsignal(number) is not signal.SIG_IGN:  # as under nohup
-            loop.add_signal_handler(number, send, number)
-    child = Popen(  # noqa: ASYNC220, S603 - no handler may run before `child` is set
-        options.program,
-        env=os.environ | {"PAXOS_FENCING_TOKEN": str(token)},
-        stdout=sys.stderr if options.json else None,
-        process_group=0 if has_group else None,
-    )
-    with suppress(BrokenPipeError):  # the command must be awaited even if the watchdog is gone
-        watchdog.write(b"%d" % (-child.pid if has_group else child.pid))
-    exited = loop.run_in_executor(None, child.wait)
-    try:
-        status = await asyncio.shield(exited)
-    except asyncio.CancelledError:
-        send(signal.SIGTERM)
-        await asyncio.wait([exited], timeout=KILL_AFTER)
-        send(signal.SIGKILL)
-        raise
-    return status if status >= 0 else 128 - status
+async def _claim_period(cluster: ObjectCluster, options: argparse.Namespace) -> bool:
+    """Return whether this process is the first to claim the current period. Report it if not."""
+    runs = cluster.dict[int, str](f"runs:{options.name}")
+    length: float = options.once_per
+    period = int(time.time() // length)
+    this_process = f"{socket.gethostname()}:{os.getpid()}"
+    if await runs.compare_and_set(period, None, this_process, ttl=2 * length):
+        return True
+    if not options.quiet:
+        owner = None
+        with suppress(FaultError):  # the outcome is known even without it
+            owner = await runs.get(period)
+        start = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(period * length))
+        Output(stderr=True).print(
+            f"paxos: skipped {options.name!r}: {owner or 'another process'} has already claimed "
+            f"the period that began at {start}"
+        )
+    return False
