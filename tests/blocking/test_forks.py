@@ -11,7 +11,6 @@ import pytest
 
 from paxos import blocking
 from paxos.cli import main
-from paxos.objects.base import Shared
 from paxos.runtime import Address
 from paxos.runtime._net import dial
 from runtime.loopback import free_addresses
@@ -81,12 +80,6 @@ def test_a_child_holds_locks_under_its_own_pid_with_the_session_ttl_of_its_paren
 def test_a_child_does_not_wait_for_a_dns_lookup_of_its_parent(monkeypatch):
     monkeypatch.setitem(dial._lookups, Address("localhost", 1), Future())
     assert status_of_child(lambda: not dial._lookups) == 0
-
-
-@pytest.mark.skipif(sys.version_info >= (3, 12), reason="cached_property has no lock")
-def test_a_child_does_not_inherit_the_lock_of_a_cached_property():
-    with Shared.kind.lock:
-        assert status_of_child(lambda: not Shared.kind.lock._is_owned()) == 0
 
 
 @pytest.mark.long

@@ -19,7 +19,6 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Generator
 from datetime import timedelta
-from functools import cached_property
 from inspect import iscoroutine
 from pathlib import Path
 from typing import TypeVar
@@ -42,6 +41,7 @@ from paxos.blocking.portal import ThreadBlock
 from paxos.objects import client, locks
 from paxos.objects import cluster as async_cluster
 from paxos.objects.attempts import Attempt
+from paxos.objects.cached import cached_property
 from paxos.objects.combined import Nothing
 from paxos.objects.containers import Changed
 from paxos.objects.errors import *
@@ -50,6 +50,7 @@ from paxos.objects.lock_handle import HeldLock
 from paxos.objects.locks import OnLost
 from paxos.objects.records import Claim, Contender, LockInfo, ObjectInfo, QueueStats
 from paxos.objects.serializers import Timeout
+from paxos.runtime._driver.forks import expects_unsafe_forks
 from paxos.runtime.cluster_file import Cluster
 from paxos.runtime.log_client import DEFAULT_TIMEOUT
 from paxos.state_machine.application import Call, TypedStateMachine
@@ -282,6 +283,9 @@ def connect(
     Returns:
         The open cluster. Use it in a `with` block, or call its `close` method when you are done.
     """
+    if expects_unsafe_forks():  # start no thread until the first call, which a worker makes
+        unopened = async_cluster.unopened_client(cluster, timeout, session_ttl, rng)
+        return ObjectCluster.opened_on_first_call(unopened)
     return ObjectCluster.opened(
         async_cluster.connect(cluster, timeout=timeout, session_ttl=session_ttl, rng=rng)
     )

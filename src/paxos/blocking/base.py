@@ -12,6 +12,7 @@ from typing import Any, Never, Self, TypeVar, get_args
 from paxos.blocking.loop_thread import CLOSED, ClosedError, LoopThread
 from paxos.blocking.portal import Portal, ThreadBlock
 from paxos.errors import MisuseError
+from paxos.objects.cluster import ObjectCluster
 from paxos.objects.locks import check_on_lost
 
 T = TypeVar("T")
@@ -129,6 +130,16 @@ class Connected(Blocking):
         :meta private:
         """
         return cls.__new__(cls)._open(inner, LoopThread() if beside is None else beside._thread)
+
+    @classmethod
+    def opened_on_first_call(cls, unopened: ObjectCluster) -> Self:
+        """Wrap a client whose thread and connection start when it is first used.
+
+        :meta private:
+        """
+        wrapper = cls.around(unopened, Portal.deferred(unopened))
+        wrapper._is_owner = True
+        return wrapper
 
     def _open(self, inner: AbstractAsyncContextManager[Any], host: LoopThread | Portal) -> Self:
         self._thread, self._is_owner = Portal(inner, host), True

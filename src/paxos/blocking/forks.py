@@ -10,12 +10,8 @@ shared epoll instance, and run the `finally` clauses of the parent's tasks.
 
 from __future__ import annotations
 
-import os
-import sys
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
-from functools import cached_property
-from threading import RLock
 
 from paxos.objects.cluster import ObjectCluster, _closing
 from paxos.runtime.log_client import LogClient
@@ -49,16 +45,3 @@ async def reconnected(cluster: ObjectCluster, keep: list[object]) -> AsyncGenera
             old.__class__, old.__dict__ = type(new), vars(new)
         async with _closing(cluster, cancel_holders=True):
             yield cluster
-
-
-def _unlock_cached_properties() -> None:
-    """Replace Python 3.11's `cached_property` locks, which may have been held at the fork."""
-    modules = [module for name, module in [*sys.modules.items()] if name.startswith("paxos.")]
-    for kind in {it for module in modules for it in vars(module).values() if isinstance(it, type)}:
-        for attribute in vars(kind).values():
-            if isinstance(attribute, cached_property):
-                vars(attribute)["lock"] = RLock()
-
-
-if sys.platform != "win32" and sys.version_info < (3, 12):
-    os.register_at_fork(after_in_child=_unlock_cached_properties)

@@ -12,10 +12,11 @@ from __future__ import annotations
 
 import asyncio
 import atexit
+import logging
 import os
 import threading
 from collections.abc import Callable, Coroutine
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, suppress
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext, suppress
 from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Never, TypeVar
@@ -27,8 +28,11 @@ from paxos.objects.cluster import ObjectCluster
 from paxos.objects.contexts import OpenBlocks
 from paxos.objects.lock_handle import LockLostError
 from paxos.objects.locks import CALLING_THREAD
+from paxos.runtime._driver.forks import UWSGI_HOOKS, expects_unsafe_forks
 
 T = TypeVar("T")
+
+log = logging.getLogger("paxos.objects")
 
 
 class Portal:
@@ -47,8 +51,19 @@ class Portal:
         """The thread that entered each block. Only the loop's thread changes this."""
 
         self._is_closed = False
+        self._is_deferred = False
+        """Whether the first call has yet to start the thread."""
+
         self._reconnecting: dict[int, threading.Lock] = {}
         """A lock for each process. The parent's may be held, or predate gevent's patches."""
+
+    @classmethod
+    def deferred(cls, unopened: ObjectCluster) -> Portal:
+        """Return a portal that connects on its first call, as one in a forked child does."""
+        portal = cls(nullcontext(unopened), LoopThread())
+        portal._cluster = unopened
+        portal._is_deferred = True
+        return portal
 
     def open(self) -> ObjectCluster:
         """Open the cluster. If this raises, call `abort`."""
@@ -61,7 +76,7 @@ class Portal:
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Return the result of a coroutine. Raises `ClosedError` once the cluster is closing."""
-        if self._thread.is_forked:
+        if self._is_deferred or self._thread.is_forked:
             try:
                 with self._reconnecting.setdefault(os.getpid(), threading.Lock()):
                     self._reconnect()
@@ -71,11 +86,18 @@ class Portal:
         return self._thread.run(coroutine, self)
 
     def _reconnect(self) -> None:
-        """Start a new thread and client after a fork, unless another thread has just done so."""
+        """Start this process's thread and client, unless another thread has just done so."""
         inherited, cluster = self._thread, self._cluster
         is_real = type(inherited) is LoopThread  # a test cluster exists only in the parent
-        if self.is_closing or not (is_real and inherited.is_forked) or cluster is None:
+        needs_thread = self._is_deferred or inherited.is_forked
+        if self.is_closing or not (is_real and needs_thread) or cluster is None:
             return
+        if expects_unsafe_forks():
+            log.warning(
+                "the cluster is used before uWSGI forks its workers, which may make them hang: "
+                "start uWSGI with --lazy-apps or --%s",
+                UWSGI_HOOKS,
+            )
         thread, root = LoopThread(), TaskBlock(reconnected(cluster, inherited.kept))
         try:
             thread.start()
@@ -85,7 +107,8 @@ class Portal:
             raise
         self.root, self._blocks = root, {}
         thread.kept += self.root, self._blocks
-        self._thread = thread  # last, because other threads test it without the lock
+        self._thread = thread  # last, because other threads test these two without the lock
+        self._is_deferred = False
         atexit.register(self.abort)  # `multiprocessing` may have dropped the parent's handlers
 
     def soon(self, coroutine: Coroutine[Any, Any, object]) -> None:

@@ -5,15 +5,24 @@ import sys
 from collections.abc import Callable, Iterable
 
 
-def keep_from_children(handles: Callable[[], Iterable[int]]) -> None:
+def keep_from_children(
+    handles: Callable[[], Iterable[int]], forget: Callable[[], None] = lambda: None
+) -> None:
     """Redirect these handles to /dev/null in each forked child.
 
     Otherwise a worker that outlives its node would keep the node's lock and port. The descriptor
     numbers stay in use, so that a child that uses a store cannot write to an unrelated file.
+
+    Args:
+        handles: Returns the descriptors that the library has open in this process.
+        forget: Empties the records that `handles` reads. A child may close what it has inherited,
+            and reuse the numbers for files of its own, which its own children must get unchanged.
     """
 
     def redirect() -> None:
-        for handle in handles():
+        inherited = list(handles())
+        forget()
+        for handle in inherited:
             null = os.open(os.devnull, os.O_RDONLY)
             os.dup2(null, handle, inheritable=False)
             os.close(null)

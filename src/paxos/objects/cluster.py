@@ -5,7 +5,6 @@ import random
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from datetime import timedelta
-from functools import cached_property
 from inspect import isawaitable
 from pathlib import Path
 from typing import Any, Never, Protocol, TypeVar, Unpack, cast
@@ -15,6 +14,7 @@ from paxos.errors import MisuseError
 from paxos.objects._machine.store import LARGEST
 from paxos.objects.attempts import Attempt
 from paxos.objects.base import Shared
+from paxos.objects.cached import cached_property
 from paxos.objects.client import Calling
 from paxos.objects.combined import Nothing, with_objects
 from paxos.objects.containers import Counter, Dict, Queue, Set
@@ -29,6 +29,7 @@ from paxos.objects.signals import cancel_on_sigterm
 from paxos.objects.ticking import Ticker, ticking
 from paxos.runtime._bootstrap.first_start import data_dir_of
 from paxos.runtime._driver.disk_thread import run_to_completion
+from paxos.runtime._driver.forks import UWSGI_HOOKS, expects_unsafe_forks
 from paxos.runtime.cluster_file import Cluster, read_cluster_file
 from paxos.runtime.cluster_url import find_cluster
 from paxos.runtime.log_client import DEFAULT_TIMEOUT, LogClient
@@ -351,13 +352,23 @@ async def connect(
     Raises:
         MisuseError: The URL is invalid, or the cluster file is missing or invalid.
     """
-    seconds = check_seconds(timeout)
-    settings, ttl = find_cluster(cluster), _checked_ttl(session_ttl)
+    objects = unopened_client(cluster, timeout, session_ttl, rng)
     with cancel_on_sigterm():
-        async with LogClient(settings, rng=rng) as client:
-            opened = ObjectCluster(settings, client, None, seconds, ttl)
-            async with _closing(opened, cancel_holders=True):
-                yield opened
+        async with objects.client, _closing(objects, cancel_holders=True):
+            yield objects
+
+
+def unopened_client(
+    cluster: Cluster | Path | str | None,
+    timeout: float | timedelta,
+    session_ttl: float | timedelta,
+    rng: random.Random | None,
+) -> ObjectCluster:
+    """Check the arguments of `connect`, and return a client that has not connected yet."""
+    seconds = check_seconds(timeout)
+    settings = find_cluster(cluster)
+    ttl = _checked_ttl(session_ttl)
+    return ObjectCluster(settings, LogClient(settings, rng=rng), None, seconds, ttl)
 
 
 @compatible
@@ -391,10 +402,16 @@ async def join(
         session_ttl: As for `connect`.
 
     Raises:
-        MisuseError: The cluster file is missing or invalid, or does not list `node`.
+        MisuseError: The cluster file is missing or invalid, or does not list `node`. Or this is
+            a uWSGI master whose forks are not safe for threads.
         AddressTakenError: Another process listens on the node's address.
         StorageError: The data directory is in use, damaged or not writable.
     """
+    if expects_unsafe_forks():
+        raise MisuseError(
+            "uWSGI will fork this process, and the node's threads could make its workers hang: "
+            f"start uWSGI with --{UWSGI_HOOKS}, or run `paxos node` separately and use `connect`"
+        )
     timeout = check_seconds(timeout)
     settings = cluster if isinstance(cluster, Cluster) else read_cluster_file(Path(cluster))
     parent = Path() if isinstance(cluster, Cluster) else Path(cluster).parent

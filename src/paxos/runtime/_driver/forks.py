@@ -1,5 +1,6 @@
-"""Prevents forked children from sharing the descriptors of the library's own event loops."""
+"""Protects the library's own threads and event loops from forks."""
 
+import sys
 from asyncio import AbstractEventLoop
 from weakref import WeakSet
 
@@ -8,12 +9,45 @@ from paxos.durable.forks import keep_from_children
 private_loops: WeakSet[AbstractEventLoop] = WeakSet()
 """The event loops on the library's own threads, which never run in a forked child."""
 
-
-def _handles() -> list[int]:
-    """Return the epoll and wakeup descriptors of running loops. asyncio has no API for this."""
-    names = "_selector", "_ssock", "_csock"
-    parts = [getattr(it, name, None) for it in private_loops if it.is_running() for name in names]
-    return [part.fileno() for part in parts if part is not None and hasattr(part, "fileno")]
+UWSGI_HOOKS = "py-call-uwsgi-fork-hooks"
+"""The option with which uWSGI forks as `os.fork` does."""
 
 
-keep_from_children(_handles)
+def descriptors_of(loop: AbstractEventLoop) -> list[int]:
+    """Return the epoll and wakeup descriptors of an open loop. asyncio has no API for this."""
+    if loop.is_closed():
+        return []
+    parts = [getattr(loop, name, None) for name in ("_selector", "_ssock", "_csock")]
+    try:
+        numbers: list[int] = [it.fileno() for it in parts if it and hasattr(it, "fileno")]
+    except ValueError:  # another thread was closing the loop at the fork
+        return []
+    return [number for number in numbers if number >= 0]
+
+
+def _private_descriptors() -> list[int]:
+    return [number for loop in private_loops for number in descriptors_of(loop)]
+
+
+keep_from_children(_private_descriptors, private_loops.clear)
+
+
+def expects_unsafe_forks() -> bool:
+    """Whether this is a uWSGI process that will fork workers without telling Python.
+
+    A worker that is forked while another thread holds the GIL, or waits for it, hangs forever.
+    """
+    uwsgi = sys.modules.get("uwsgi")
+    if uwsgi is None or not hasattr(uwsgi, "worker_id"):
+        return False
+    if uwsgi.worker_id() or uwsgi.mule_id():  # it has been forked already
+        return False
+    will_fork = uwsgi.masterpid() or uwsgi.numproc > 1
+    return bool(will_fork) and not _is_enabled(uwsgi.opt.get(UWSGI_HOOKS))
+
+
+def _is_enabled(option: object) -> bool:
+    """Interpret the value of a uWSGI flag."""
+    if isinstance(option, bytes):
+        return option.lower() not in {b"false", b"off", b"no", b"n", b"0"}
+    return bool(option)

@@ -1,0 +1,18 @@
+"""A cached property that a fork cannot leave locked."""
+
+from typing import TYPE_CHECKING, Any
+
+__all__ = ["cached_property"]
+
+if TYPE_CHECKING:
+    from functools import cached_property
+else:
+    import functools
+
+    class cached_property(functools.cached_property):  # noqa: N801 - it replaces that class
+        """Like `functools.cached_property`, but without the lock that it has in Python 3.11."""
+
+        def __get__(self, instance: object, owner: type | None = None) -> Any:
+            if instance is None:
+                return self
+            return vars(instance).setdefault(self.attrname, self.func(instance))
