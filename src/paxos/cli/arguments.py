@@ -92,7 +92,8 @@ class Command(argparse.ArgumentParser):
             given = given[0][:end], *given[1:]
         self.wants_json = "--json" in (given[0] or ())
         if self.takes_text:
-            self.set_defaults(dash_is_text=("--", "-") in pairwise(given[0] or ()))
+            words: list[str] = given[0] or []
+            self.set_defaults(dash_is_text=("--", "-") in pairwise(words))
         self.takes_text &= any(
             word.startswith("-") and word.partition("=")[0] not in self._option_string_actions
             for word in given[0] or ()

@@ -18,10 +18,13 @@ from paxos.objects.errors import FaultError, LockLostError
 from paxos.objects.locks import LEASE_DURATION
 from paxos.objects.records import Contender, LockInfo
 
-UNAVAILABLE, BUSY, LOST = 69, 75, 76
+UNAVAILABLE = 69
+BUSY = 75
+LOST = 76
 """The exit codes of `paxos lock` itself. They are from sysexits.h, which few commands use."""
 
-CANNOT_RUN, NOT_FOUND = 126, 127
+CANNOT_RUN = 126
+NOT_FOUND = 127
 """The exit codes of a shell for a command that does not start."""
 
 STDERR = 2
