@@ -11,7 +11,8 @@ from functools import partial
 from string import ascii_lowercase, ascii_uppercase
 from typing import Any, TypeAlias
 
-from paxos.cli.arguments import positive_number, program, whole_number
+from paxos.cli.argument_types import gibibytes, positive_duration, whole_number
+from paxos.cli.arguments import program
 from paxos.cli.output import plural
 from paxos.cli.rules import rule_named
 from paxos.errors import MisuseError
@@ -100,10 +101,12 @@ def add_arguments(command: argparse.ArgumentParser) -> None:
     text = "disable symmetry reduction: visit states that differ only in names"
     search.add_argument("--no-symmetry", action="store_true", help=text)
     text = "stop at this memory usage"
-    search.add_argument("--memory", type=positive_number, metavar="GIB", help=text)
+    search.add_argument("--memory", type=gibibytes, metavar="GIB", help=text)
     text = "stop after this many states"
     search.add_argument("--max-states", type=whole_number(1), metavar="N", help=text)
-    search.add_argument("--seconds", type=positive_number, metavar="S", help="stop after this time")
+    search.add_argument(
+        "--seconds", type=positive_duration, metavar="S", help="stop after this time"
+    )
     search.add_argument("--depth-first", action="store_true", help=argparse.SUPPRESS)
     for name in ("--workers", "--checkpoint", "--resume"):  # ignored, kept for compatibility
         search.add_argument(name, help=argparse.SUPPRESS)

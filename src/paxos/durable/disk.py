@@ -112,7 +112,7 @@ def _opened(handle: int) -> int:
     return handle
 
 
-keep_from_children(lambda: _HANDLES)
+keep_from_children(lambda: _HANDLES, _HANDLES.clear)
 
 
 class PosixDisk:

@@ -4,10 +4,10 @@ import asyncio
 import logging
 from collections.abc import AsyncGenerator, Iterable
 from contextlib import aclosing
-from functools import cached_property
 from typing import Any, ClassVar, TypeVar, get_args
 
 from paxos.errors import FaultError, MisuseError
+from paxos.objects.cached import cached_property
 from paxos.objects.client import Calling, OlderNodeError
 from paxos.objects.contexts import timed
 from paxos.objects.lock_handle import HeldLock

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from dataclasses import dataclass
 from datetime import timedelta
-from functools import cached_property, partial
+from functools import partial
 from typing import Any, ClassVar, Generic, TypeVar, overload
 
 from paxos._compat import compatible
@@ -14,6 +14,7 @@ from paxos.objects._machine.expiry import THERE
 from paxos.objects._machine.store import LARGEST, ONLY, digest_of, fingerprint
 from paxos.objects.attempts import unknown_fields_of
 from paxos.objects.base import Shared, paced
+from paxos.objects.cached import cached_property
 from paxos.objects.decoding import DecodeError, OnError, decode_key, decode_value, readable, report
 from paxos.objects.equality import are_equal
 from paxos.objects.lock_handle import HeldLock

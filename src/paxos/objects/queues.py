@@ -5,7 +5,7 @@ import logging
 from collections.abc import AsyncGenerator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from datetime import timedelta
-from functools import cached_property, partial
+from functools import partial
 from typing import ClassVar, Final, Generic, TypedDict, TypeVar
 
 from paxos._compat import compatible
@@ -14,6 +14,7 @@ from paxos.heartbeat import NEVER
 from paxos.objects._machine.store import LARGEST
 from paxos.objects.attempts import unknown_fields_of
 from paxos.objects.base import Shared, paced
+from paxos.objects.cached import cached_property
 from paxos.objects.client import Calling
 from paxos.objects.contexts import ReusableContext
 from paxos.objects.decoding import DecodeError, OnError, decode_item, report

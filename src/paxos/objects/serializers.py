@@ -4,7 +4,6 @@ from collections.abc import Callable
 from contextlib import suppress
 from copy import copy
 from datetime import timedelta
-from functools import cached_property
 from math import ceil
 from typing import Any, Final, Generic, TypeAlias, TypeVar
 
@@ -13,6 +12,7 @@ from msgspec import inspect
 
 from paxos.codec.decision import UNREADABLE
 from paxos.errors import MisuseError
+from paxos.objects.cached import cached_property
 from paxos.objects.equality import are_equal, canonical, fields_of, is_preserved
 from paxos.state_machine._typed.annotations import origin_of
 from paxos.state_machine._typed.encoded import Record

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Iterator
 from dataclasses import dataclass, field
-from functools import cached_property
 from itertools import chain, repeat
 from typing import Any
 
 from msgspec import UNSET, inspect, msgpack
 
+from paxos.objects.cached import cached_property
 from paxos.objects.equality import fields_of
 from paxos.state_machine._typed import encoded
 from paxos.state_machine._typed.encoded import Record, Slot

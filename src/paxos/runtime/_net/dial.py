@@ -49,7 +49,7 @@ AddressInfo: TypeAlias = tuple[socket.AddressFamily, socket.SocketKind, int, str
 """One address of a host, as returned by `socket.getaddrinfo`."""
 
 _sockets: WeakSet[socket.socket] = WeakSet()
-keep_from_children(lambda: [sock.fileno() for sock in _sockets if sock.fileno() >= 0])
+keep_from_children(lambda: [it.fileno() for it in _sockets if it.fileno() >= 0], _sockets.clear)
 
 P = TypeVar("P", bound=asyncio.BaseProtocol)
 

@@ -9,15 +9,16 @@ import os
 import socket
 import ssl
 import time
-from collections.abc import Awaitable, Callable, Collection, Iterator
+from collections.abc import Awaitable, Callable
 from contextlib import ExitStack, suppress
 from functools import partial
 from ipaddress import IPv6Address
 from typing import TypeAlias
-from weakref import WeakKeyDictionary
+from weakref import WeakSet
 
 from paxos.durable.forks import keep_from_children
 from paxos.errors import MisuseError
+from paxos.runtime._net.descriptors import sockets_at
 from paxos.runtime._net.dial import look_up, set_tcp_options
 from paxos.runtime.cluster_file import Address, Cluster, warn_of_unreachable
 from paxos.runtime.tls import TLS, expiry_warning, problem_of
@@ -40,24 +41,20 @@ MAX_LINES = 10
 
 log = logging.getLogger("paxos.runtime")
 
-_ports: WeakKeyDictionary[asyncio.Server, int] = WeakKeyDictionary()
-"""The port of each listener."""
+_listeners: WeakSet[asyncio.Server] = WeakSet()
 
 
-def _sockets(ports: Collection[int]) -> Iterator[socket.socket]:
-    """Yield this process's listening and accepted sockets on these ports."""
-    for name in os.listdir("/dev/fd") if ports else ():  # noqa: PTH208 - names are all we want
-        with suppress(OSError):  # most descriptors are not sockets
-            borrowed = socket.socket(fileno=int(name))
-            try:
-                own = borrowed.getsockname()
-                if isinstance(own, tuple) and own[1] in ports:
-                    yield borrowed
-            finally:
-                borrowed.detach()
+def _descriptors() -> list[int]:
+    """Return the listening and accepted sockets of all open listeners."""
+    addresses: set[tuple[str, int]] = set()
+    for listener in _listeners:
+        for sock in listener.sockets or ():
+            with suppress(OSError):  # another thread was closing it at the fork
+                addresses.add(sock.getsockname()[:2])
+    return sockets_at(addresses)
 
 
-keep_from_children(lambda: [sock.fileno() for sock in _sockets({*_ports.values()})])
+keep_from_children(_descriptors, _listeners.clear)
 
 
 MAX_OVERFLOW = 64
@@ -199,7 +196,7 @@ async def listen_at(
         ssl_handshake_timeout=timeout,
         start_serving=False,
     )
-    _ports[listener] = bind.port
+    _listeners.add(listener)
     try:
         for sock in listener.sockets:
             _enable_keepalive(sock)
