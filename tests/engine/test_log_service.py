@@ -182,10 +182,10 @@ def test_an_exception_in_a_command_is_reported_to_its_caller_and_logged():
 def test_queries_that_come_together_share_a_read_point():
     node = Node()
     ask = Ledger.count.call("tea").payload
-    before = next(node.service._read_numbers)
+    before = next(node.service._reads._numbers)
     node.give(*[Called("a client", Ask(number, ask, False)) for number in (1, 2, 3)])
     assert {1, 2, 3} <= node.replies.keys()
-    assert next(node.service._read_numbers) == before + 2
+    assert next(node.service._reads._numbers) == before + 2
 
 
 def test_a_lone_command_does_not_wait_because_queries_were_answered_together():

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from paxos._compat import compatible
 from paxos.codec.decision import MAX_NUMBER
+from paxos.engine.address_book import AddressBook
 from paxos.engine.liveness import Liveness
 from paxos.engine.long_poll import MARK, offered_hold, with_hold
 from paxos.engine.operations import Lane, PendingOperation, Priority, Problem
@@ -107,18 +108,12 @@ class Caller:
         self.sends_timed_submits = False
         """Whether the current node accepts `TimedSubmit`. Set it after `connected`, if it does."""
 
-        self._configured = dict(targets)
-        self._known = list(targets.values())
-        """The addresses to try, in order."""
-
+        self._addresses = AddressBook(targets)
         self._known_below = 0
         """The `chosen_below` of the status from which the member list was taken."""
 
         self._ask_at = NEVER
         """When to refresh the member list."""
-
-        self._unreachable: dict[str, str] = {}
-        """Addresses that could not be reached, with the reason if it is known."""
 
         self._pinned = pinned
         self._liveness = Liveness(silence)
@@ -207,7 +202,7 @@ class Caller:
     def connected(self) -> None:
         """Report that the connection to `target` is open."""
         self._is_connecting, self._is_connected = False, True
-        self._unreachable.pop(self.target, None)
+        self._addresses.unreachable.pop(self.target, None)
         self.sends_timed_submits = False
         self._liveness.connected()
         self._offers = HoldOffers()
@@ -233,7 +228,7 @@ class Caller:
             return  # already abandoned for another node
         was_connected, self._is_connected, self._is_connecting = self._is_connected, False, False
         if not was_connected:
-            self._unreachable[self.target] = f": {reason}" if reason else ""
+            self._addresses.unreachable[self.target] = f": {reason}" if reason else ""
         for lane in self._lanes:
             lane.interrupted()
         self._take_back_all(is_unclear=True)
@@ -500,7 +495,7 @@ class Caller:
             self._explain_wait(operation)
         reasons = [operation.reason] if operation.reason else []
         if operation.problem is Problem.UNREACHABLE:
-            silent = self._unreachable or ({} if reasons else {self.target: ""})
+            silent = self._addresses.unreachable or ({} if reasons else {self.target: ""})
             reasons += [f"{address} does not answer{why}" for address, why in silent.items()]
         operation.reason = f"nothing was done: {'; '.join(reasons)}"
 
@@ -545,21 +540,14 @@ class Caller:
     # The connection.
 
     def _redirected(self, node_id: str, address: str, now: float) -> None:
-        """Connect to the named leader. If there is none, try another node after a delay.
-
-        Nodes may use addresses that clients cannot reach, so the leader's configured address is
-        tried first. It may be outdated, so the reported address is the fallback.
-        """
+        """Connect to the named leader. If there is none, try another node after a delay."""
         if not self._is_connected:
             return  # an earlier reply has already redirected us
         self._leave()
         if not address or address == self.target or self._pinned:
             self._try_another(now)
             return
-        configured = self._configured.get(node_id, address)
-        if {configured, address} <= self._unreachable.keys():
-            self._unreachable.clear()  # it may be back
-        self.target = address if configured in {self.target, *self._unreachable} else configured
+        self.target = self._addresses.of_leader(node_id, address, self.target)
         self._moves += 1
         self._connect_at = now
         if self._moves > 1:  # two nodes with outdated views may redirect to each other
@@ -588,26 +576,18 @@ class Caller:
                 operation.refused(reason)
 
     def _update_members(self, status: LogStatus) -> None:
-        """Prefer the current members, because every configured node may eventually be replaced.
+        """Adopt a node's member list, unless it is older than the last one.
 
-        Clients may be outside the nodes' network, so configured addresses of members come first.
-        Older reports are ignored: a new member that is catching up lists earlier members, which may
-        be gone.
+        A new member that is catching up lists earlier members, which may be gone.
         """
         if status.chosen_below < self._known_below:
             return
         self._known_below = status.chosen_below
-        members = {node_id: address for node_id, _, address in status.members if address}
-        own = [address for node_id, address in self._configured.items() if node_id in members]
-        others = sorted(
-            self._configured.values(), key=self.target.__eq__
-        )  # the current node comes last
-        self._known = [*dict.fromkeys([*own, *members.values(), *others])]
+        self._addresses.update(status, self.target)
 
     def _try_another(self, now: float) -> None:
         if not self._pinned:
-            index = self._known.index(self.target) if self.target in self._known else -1
-            self.target = self._known[(index + 1) % len(self._known)]
+            self.target = self._addresses.after(self.target)
         self._back_off(now)
 
     def _back_off(self, now: float) -> None:

@@ -8,7 +8,6 @@ nodes catch up.
 
 from collections import deque
 from functools import partial
-from itertools import chain
 from typing import Any, Generic, TypeVar, assert_never
 
 from paxos._compat import compatible
@@ -37,8 +36,9 @@ from paxos.engine.identity import KNOWS_ORIGINS, FirstEntry, bootstrap_version
 from paxos.engine.leader_transfer import LeaderTransfer
 from paxos.engine.long_poll import Query
 from paxos.engine.membership import MemberChanges, why_not_activate
+from paxos.engine.read_rounds import ReadRounds
 from paxos.engine.readiness import not_ready_reason
-from paxos.engine.requests import Batcher, PendingRequests, read_numbers
+from paxos.engine.requests import PendingRequests, read_numbers
 from paxos.engine.rollback_detection import PeerDisks, StaleDataError
 from paxos.engine.round_trips import RoundTrips
 from paxos.engine.rpc import (
@@ -70,7 +70,6 @@ from paxos.log.events import (
     EntryChosen,
     LogEvent,
     MembersChanged,
-    Read,
     ReadFailed,
     ReadReady,
     Transfer,
@@ -184,20 +183,14 @@ class LogService(Generic[M]):
         self._deferred: deque[Envelope[LogMessage[bytes]]] = deque(maxlen=MAX_DEFERRED)
         self.round_trips = RoundTrips()
 
-        self._reading = Batcher[Query](most_waiting)
-        """The queries that wait for the leader to confirm a read, which takes a round of messages.
-        """
-
+        self._reads = ReadRounds(self._requests, read_numbers(draw), most_waiting)
+        self._reading = self._reads.batcher
         self._members = MemberChanges(self._out)
         self._catch_up = CatchUp(
             self._requests, self._out, store,
             every=snapshot_entries, piece_bytes=piece_bytes,
         )  # fmt: skip
         self._snapshot = self._catch_up.taking
-        self._read_numbers = read_numbers(draw)
-        self._reads: dict[int, list[Query]] = {}
-        """The queries whose reads are being confirmed, by read number."""
-
         self._connected: dict[str, int] = {}
         """The connected peers, each with the highest command version that it supports."""
 
@@ -483,12 +476,8 @@ class LogService(Generic[M]):
         self._proposing.waiting.clear()
         self._requests.give_up_all(Unclear)
         self._members.give_up(Unclear, Unclear)
-        queries = [*self._requests.withdraw_queries(), *self._requests.withdraw_watched()]
-        queries += self._requests.withdraw_runnable()
-        for query in chain(self._reading.waiting, queries, *self._reads.values()):
+        for query in self._reads.withdraw_all():
             self._reply(query.client, self._not_leader(query.number))
-        self._reading.waiting.clear()
-        self._reads.clear()
 
     # Clients.
 
@@ -550,8 +539,7 @@ class LogService(Generic[M]):
         if is_stale and not self._snapshot.is_gathering:
             self._requests.answer(query)
             return
-        without_read_point = [self._reading.waiting, *self._reads.values()]
-        if self._requests.waiting_before(query, without_read_point) >= self._max_waiting:
+        if not self._reads.has_room(query):
             self._reply(query.client, Overloaded(query.number))
         elif is_stale:
             # A query may change the state temporarily, which would corrupt the snapshot.
@@ -601,11 +589,8 @@ class LogService(Generic[M]):
             for commands in self._admission.batches(now, in_flight=in_flight):
                 self.stats.proposed(commands, now)
                 machine.receive(Append(tuple(commands)), now)
-            queries = self._reading.next_batch(now, in_flight=bool(self._reads))
-            if queries:
-                number = next(self._read_numbers)
-                self._reads[number] = queries
-                machine.receive(Read(number), now)
+            if (read := self._reads.next_read(now)) is not None:
+                machine.receive(read, now)
         if self._members.waiting and log.may_change_members:
             self._members.begin_next(log.configurations.newest, self._connected)
         while self._out.orders:
@@ -626,15 +611,10 @@ class LogService(Generic[M]):
             case EntryChosen(slot, proposal):
                 self.stats.chosen(proposal.value, self._now)
                 self._requests.chosen(slot, proposal.value)
-            case ReadReady(number, slot) if number == self._requests.polls.shared_read.number:
-                self._requests.polls.shared_read.slot = slot
             case ReadReady(number, slot):
-                queries = self._reads.pop(number, [])
-                self._reading.answered(len(queries), self._now)
-                for query in queries:
-                    self._requests.answer_at(slot, query)
+                self._reads.confirmed(number, slot, self._now)
             case ReadFailed(number):
-                for query in self._reads.pop(number, ()):
+                for query in self._reads.failed(number):
                     self._reply(query.client, self._not_leader(query.number))
             case CommandsRefused(commands):
                 self.stats.gave_up()
@@ -652,8 +632,7 @@ class LogService(Generic[M]):
                 self._leaderless_since = self._now
                 self._election_paused_until = -NEVER
                 self.stats.leaders += leader != NO_PROPOSAL
-                # Perhaps only the old leader knew the read point.
-                self._reading.waiting += self._requests.withdraw_queries()
+                self._reads.start_over()
             case LeadershipLost():
                 self._lost_leadership = True
                 self.stats.gave_up()
@@ -688,12 +667,10 @@ class LogService(Generic[M]):
             self._machine.receive(Tick(), now)
             if self.leads:
                 self.stats.reports.record(self.node.log.chosen_below, now)
-        polls = self._requests.polls
-        if self._machine.stopped is None and now >= polls.shared_read.due:
-            number = next(self._read_numbers)
-            timeout = self.node.heartbeats.timeout
-            polls.start_shared_read(number, self.replica.applied_below, timeout, now)
-            self._machine.receive(Read(number), now)
+        if self._machine.stopped is None:
+            read = self._reads.next_shared_read(self.node.heartbeats.timeout, now)
+            if read is not None:
+                self._machine.receive(read, now)
         if now >= self._leader_transfer.due:
             self._leader_transfer.ask_next(now, leads=self.leads)
 

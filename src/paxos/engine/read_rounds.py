@@ -1,0 +1,83 @@
+"""Linearizable reads: queries wait until the leader has confirmed a read point for them.
+
+A confirmation takes a round of messages, which all queries that arrive together share.
+"""
+
+from collections.abc import Iterator
+from itertools import chain
+
+from paxos.engine.long_poll import Query
+from paxos.engine.requests import Batcher, PendingRequests
+from paxos.log.events import Read
+
+
+class ReadRounds:
+    """The queries of one node that have no read point yet."""
+
+    def __init__(self, requests: PendingRequests, numbers: Iterator[int], max_pending: int) -> None:
+        """`numbers` must not repeat those of an earlier run: see `read_numbers`."""
+        self.batcher = Batcher[Query](max_pending)
+        """The queries that wait for the next round."""
+
+        self._requests = requests
+        self._numbers = numbers
+        self._max_pending = max_pending
+        self._confirming: dict[int, list[Query]] = {}
+        """The queries whose reads are being confirmed, by read number."""
+
+    def has_room(self, query: Query) -> bool:
+        """Whether this query fits within the limit on pending requests."""
+        without_read_point = [self.batcher.waiting, *self._confirming.values()]
+        return self._requests.waiting_before(query, without_read_point) < self._max_pending
+
+    def next_read(self, now: float) -> Read | None:
+        """Return the input that starts a round for the waiting queries, if one is due."""
+        queries = self.batcher.next_batch(now, in_flight=bool(self._confirming))
+        if not queries:
+            return None
+        number = next(self._numbers)
+        self._confirming[number] = queries
+        return Read(number)
+
+    def next_shared_read(self, election_timeout: float, now: float) -> Read | None:
+        """Return the input that starts a round for all held long polls, if one is due."""
+        polls = self._requests.polls
+        if now < polls.shared_read.due:
+            return None
+        number = next(self._numbers)
+        applied_below = self._requests.replica.applied_below
+        polls.start_shared_read(number, applied_below, election_timeout, now)
+        return Read(number)
+
+    def confirmed(self, number: int, slot: int, now: float) -> None:
+        """Let the queries of this read run once all slots below `slot` are applied."""
+        shared_read = self._requests.polls.shared_read
+        if number == shared_read.number:
+            shared_read.slot = slot
+            return
+        queries = self._confirming.pop(number, [])
+        self.batcher.answered(len(queries), now)
+        for query in queries:
+            self._requests.answer_at(slot, query)
+
+    def failed(self, number: int) -> list[Query]:
+        """Remove and return the queries of a read that has failed."""
+        return self._confirming.pop(number, [])
+
+    def start_over(self) -> None:
+        """Confirm the waiting queries again. Perhaps only the old leader knew their read point."""
+        self.batcher.waiting += self._requests.withdraw_queries()
+
+    def withdraw_all(self) -> list[Query]:
+        """Remove and return every unanswered query of this node."""
+        requests = self._requests
+        queries = [
+            *self.batcher.waiting,
+            *requests.withdraw_queries(),
+            *requests.withdraw_watched(),
+            *requests.withdraw_runnable(),
+            *chain.from_iterable(self._confirming.values()),
+        ]
+        self.batcher.waiting.clear()
+        self._confirming.clear()
+        return queries
