@@ -23,6 +23,7 @@ MAX_FUNCTION_LINES = 70
 MAX_MODULE_LINES = 600
 
 LONG_MODULES: dict[str, str] = {
+    "src/paxos/engine/client.py": "one class, whose lanes, addresses and timeouts are elsewhere",
     "src/paxos/engine/log_service.py": "one class, which routes each input to its component",
     "src/paxos/heartbeat.py": "leader election, to be read in one sitting",
     "src/paxos/objects/locks.py": "the asyncio driver of a lease, and the locks that it offers",

@@ -8,10 +8,13 @@ from engine.test_log_service import Ledger, Node
 from paxos import Tick
 from paxos.engine.admission import INITIAL_WINDOW
 from paxos.engine.budget import SLICE
-from paxos.engine.events import Called
+from paxos.engine.events import Called, RefusedByNode
 from paxos.engine.fair_queue import MAX_QUEUE_DELAY, STANDING_QUEUE_DELAY
-from paxos.engine.rpc import Answered, Ask, NotLeader, Overloaded, TimedSubmit
+from paxos.engine.rollback_detection import ACCUSATION
+from paxos.engine.rpc import Answered, Ask, NotLeader, Overloaded, Submit, TimedSubmit
 from paxos.heartbeat import NEVER
+from paxos.state_machine import command
+from paxos.state_machine.errors import MachineError
 from paxos.state_machine.sessions import ClientRequest, encode_request
 
 BACKLOG = range(1000, 1000 + 3 * INITIAL_WINDOW // 1000)
@@ -97,6 +100,15 @@ def test_a_command_whose_caller_has_left_is_not_proposed():
     assert (type(node.replies[1]), type(node.replies[2])) == (Overloaded, Answered)
 
 
+def test_a_queued_command_is_refused_before_its_caller_times_out():
+    node = BusyNode()
+    times_out_at = node.now + 0.1
+    node.give(submit("impatient", 1, time_left=0.1))
+    while 1 not in node.replies:
+        node.wait()
+    assert node.now < times_out_at
+
+
 def test_the_queue_delay_is_the_age_of_the_oldest_queued_command():
     node = BusyNode()
     node.now += 0.2
@@ -104,10 +116,10 @@ def test_the_queue_delay_is_the_age_of_the_oldest_queued_command():
     assert node.service.queue_delay == pytest.approx(0.2)
 
 
-def slow_node():
+def slow_node(make=Ledger):
     """Return a node on which each command or query seems to take an eighth of the budget."""
     readings = count()
-    return Node(clock=lambda: next(readings) * SLICE / 8)
+    return Node(make, clock=lambda: next(readings) * SLICE / 8)
 
 
 def applied(node):
@@ -138,6 +150,19 @@ def test_an_entry_that_is_applied_in_parts_gives_the_same_state(read):
     assert slow.replies == fast.replies
 
 
+def test_a_fatal_command_is_not_taken_for_a_failed_snapshot():
+    class Exhausted(Ledger):
+        @command
+        def exhaust(self) -> None:
+            raise MemoryError
+
+    node = slow_node(Exhausted)
+    fatal = encode_request(ClientRequest(None, 99, 0, Exhausted.exhaust.call().payload))
+    node.give(*(submit("a", number) for number in range(99)), Called("a", Submit(99, fatal)))
+    with pytest.raises(MachineError):
+        node.service._catch_up.begin_snapshot()
+
+
 def ask(client, number):
     return Called(client, Ask(number, Ledger.count.call("x").payload, stale=True))
 
@@ -151,6 +176,14 @@ def test_queries_beyond_the_budget_are_answered_in_later_ticks_and_fairly():
     while len(node.replies) < 101:
         node.wait()
     assert {type(reply) for reply in node.replies.values()} == {Answered}
+
+
+def test_a_node_with_a_stale_data_directory_keeps_answering_stale_queries():
+    node = slow_node()
+    node.give(RefusedByNode("B", ACCUSATION), *(ask("a", number) for number in range(100)))
+    while node.service.deadline < NEVER:
+        node.wait()
+    assert [type(reply) for reply in node.replies.values()] == [Answered] * 100
 
 
 def test_queries_that_have_waited_too_long_are_refused():

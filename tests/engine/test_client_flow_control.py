@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from engine.test_client import answer_to, caller, in_session, members_are, query, sent_by
 from paxos.engine.client import PendingOperation, Priority, Problem
 from paxos.engine.operations import INITIAL_WINDOW
-from paxos.engine.rpc import AskLogStatus, Overloaded, Submit, TimedSubmit
+from paxos.engine.rpc import Ask, AskLogStatus, Overloaded, Submit, TimedSubmit
 from paxos.state_machine.sessions import decode_request
 
 BACKLOGS = {"large": (INITIAL_WINDOW, 10), "small": (1, 500)}
@@ -54,9 +54,56 @@ def test_a_release_waits_until_its_clients_earlier_write_is_answered(fate):
         client.lost(0.0)
         client.ready(0.5)
         client.connected()
-    assert b"release" not in commands_in(sent_by(client, 1.0))
-    client.heard(answer_to(sent), 1.0)
+    retried = sent_by(client, 1.0)
+    assert b"release" not in commands_in(retried)
+    client.heard(answer_to(retried[0] if retried else sent), 1.0)
     assert commands_in(sent_by(client, 1.0)) == [b"release"]
+
+
+def test_a_release_rules_out_an_earlier_write_that_was_given_up_on_another_connection():
+    client = caller()
+    earlier = write()
+    renewal, _ = in_session(client, write(b"renew", priority=Priority.RENEWAL), earlier)
+    client.lost(0.0)
+    client.give_up(earlier)
+    client.begin(write(b"release", priority=Priority.RELEASE))
+    client.ready(0.5)
+    client.connected()
+    assert commands_in(sent_by(client, 1.0)) == [b"renew"]
+    client.heard(answer_to(renewal), 1.0)
+    (release,) = sent_by(client, 1.0)
+    assert decode_request(release.request).acknowledged_below > earlier.sequence
+
+
+def test_a_release_is_sent_when_the_write_that_held_it_expires():
+    client = caller()
+    earlier = write(deadline=0.1, timeout=0.1)
+    (sent,) = in_session(client, earlier, write(b"release", priority=Priority.RELEASE))
+    client.heard(Overloaded(sent.number), 0.06)
+    assert commands_in(sent_by(client, 0.06)) == [b"release"]
+
+
+def test_a_write_that_is_refused_again_and_again_does_not_block_renewals():
+    client = caller()
+    refused, *others = in_session(client, *backlog("small"))
+    for call in others:
+        client.heard(answer_to(call), 0.0)
+    for now in range(300):
+        client.heard(Overloaded(refused.number), now)
+        client.begin(write(b"renew", priority=Priority.RENEWAL))
+        renewal, refused, *others = sent_by(client, now + 1)
+        assert commands_in([renewal]) == [b"renew"]
+        for call in renewal, *others:
+            client.heard(answer_to(call), now + 1)
+
+
+def test_a_stale_query_does_not_wait_for_linearizable_ones():
+    client = caller()
+    for _ in range(1000):
+        client.begin(query())
+    client.ready(0.0)
+    client.begin(PendingOperation(Ask(0, b"how many?", stale=True), changes=False))
+    assert [call.stale for call in sent_by(client, 0.0)] == [True]
 
 
 def test_a_release_does_not_wait_for_later_writes():
@@ -108,7 +155,7 @@ def test_the_delay_after_a_refusal_doubles_up_to_a_limit():
         client.heard(Overloaded(sent.number), now)
         delays.append(client.deadline - now)
         now = client.deadline
-        assert sent_by(client, now) == [sent]
+        (sent,) = sent_by(client, now)
     assert delays == pytest.approx([0.01, 0.02, 0.04, 0.08, 0.16, 0.32, 0.5, 0.5, 0.5])
 
 

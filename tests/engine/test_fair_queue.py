@@ -7,6 +7,10 @@ import pytest
 from paxos.engine.fair_queue import STANDING_QUEUE_DELAY, FairQueue
 
 
+def add(queue, client, item, cost, now=0.0, wait=20.0):
+    queue.add(client, item, cost, now, now + wait)
+
+
 def drain(queue):
     return [queue.pop().item for _ in range(len(queue))]
 
@@ -14,16 +18,16 @@ def drain(queue):
 def test_a_small_item_overtakes_the_backlog_of_another_client():
     queue = FairQueue()
     for number in range(3):
-        queue.add("busy", number, 1000, 0.0)
-    queue.add("quiet", "small", 10, 0.0)
+        add(queue, "busy", number, 1000, 0.0)
+    add(queue, "quiet", "small", 10, 0.0)
     assert drain(queue) == ["small", 0, 1, 2]
 
 
 def test_backlogged_clients_get_the_same_number_of_bytes():
     queue = FairQueue()
     for _ in range(100):
-        queue.add("large", "large", 1000, 0.0)
-        queue.add("small", "small", 100, 0.0)
+        add(queue, "large", "large", 1000, 0.0)
+        add(queue, "small", "small", 100, 0.0)
     assert drain(queue)[:55].count("large") == 5
 
 
@@ -31,32 +35,32 @@ def test_backlogged_clients_get_the_same_number_of_bytes():
 def test_each_item_leaves_once_and_in_the_order_of_its_client(seed):
     rng = random.Random(seed)
     queue = FairQueue()
-    left = []
+    served, expired = [], []
     for now in range(300):
         client = rng.randrange(4)
-        queue.add(client, (client, now), rng.randrange(1, 1000), now)
+        add(queue, client, (client, now), rng.randrange(1, 1000), now, rng.randrange(20))
         if rng.random() < 0.5:
-            left.append(queue.pop().item)
-        left += queue.expire(now - 20)
-    left += drain(queue)
+            served.append(queue.pop().item)
+        expired += queue.expire(now)
+    served += drain(queue)
     assert queue.cost == 0
-    assert sorted(now for _, now in left) == list(range(300))
-    assert sorted(left, key=lambda item: item[0]) == sorted(left)
+    assert sorted(now for _, now in served + expired) == list(range(300))
+    assert sorted(served, key=lambda item: item[0]) == sorted(served)
 
 
 def test_an_expired_item_takes_the_later_items_of_its_client_along():
     queue = FairQueue()
-    queue.add("a", "old", 1, 0.0)
-    queue.add("b", "other", 1, 1.0)
-    queue.add("a", "new", 1, 2.0)
-    assert queue.expire(0.5) == ["old", "new"]
+    add(queue, "a", "old", 1, 0.0)
+    add(queue, "b", "other", 1, 1.0)
+    add(queue, "a", "new", 1, 2.0)
+    assert queue.expire(20.5) == ["old", "new"]
     assert drain(queue) == ["other"]
 
 
 def test_only_a_client_whose_items_have_waited_has_a_standing_queue():
     queue = FairQueue()
-    queue.add("a", 1, 1, 0.0)
-    queue.add("b", 2, 1, 0.1)
+    add(queue, "a", 1, 1, 0.0)
+    add(queue, "b", 2, 1, 0.1)
     standing = [queue.has_standing_queue(it, STANDING_QUEUE_DELAY) for it in "abc"]
     assert standing == [True, False, False]
 
@@ -64,6 +68,19 @@ def test_only_a_client_whose_items_have_waited_has_a_standing_queue():
 def test_the_handle_of_a_client_need_not_be_hashable():
     queue = FairQueue()
     client = []
-    queue.add(client, "large", 1000, 0.0)
-    queue.add(client, "small", 1, 0.0)
+    add(queue, client, "large", 1000, 0.0)
+    add(queue, client, "small", 1, 0.0)
     assert drain(queue) == ["large", "small"]
+
+
+def test_a_large_item_gets_its_turn_although_it_keeps_expiring():
+    queue = FairQueue()
+    served = []
+    for now in range(2000):
+        add(queue, "small", "small", 100, now, wait=5000)
+        add(queue, "small", "small", 100, now, wait=5000)
+        if now % 10 == 0:
+            add(queue, "large", "large", 50_000, now, wait=5)
+        served.append(queue.pop().item)
+        queue.expire(now)
+    assert served.count("large") == 4

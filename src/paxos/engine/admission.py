@@ -6,7 +6,7 @@ The others wait in a `FairQueue`, from which they can still be refused with "not
 
 - on arrival, if their client already has a standing queue;
 - when they have waited for `MAX_QUEUE_DELAY`, or for one commit if that takes longer;
-- at their turn, if their caller would time out before the reply.
+- as soon as their caller would time out before the reply.
 
 Urgent commands, such as lease renewals, skip the queue.
 """
@@ -32,19 +32,14 @@ INITIAL_WINDOW: Final = 64 << 10
 MAX_SLOW_QUEUE_DELAY: Final = 3.0
 """Seconds after which a queued command is refused, however long commits take."""
 
+USABLE_SHARE: Final = 0.9
+"""The share of a caller's remaining time that the leader may use. The rest is for the network."""
+
 SMALL_SHARE: Final = 1 / 8
 """Small commands may follow a large one that fills the window, up to this share of its size."""
 
 LATENCY_MARGIN: Final = 1.25
 """A queued command is proposed only if its caller will wait this many times the recent latency."""
-
-
-class QueuedCommand(NamedTuple):
-    """A command that waits for room in the window."""
-
-    request: bytes
-    deadline: float
-    """When its caller stops waiting, by this node's clock."""
 
 
 class Batch(NamedTuple):
@@ -77,7 +72,7 @@ class Admission:
         self._requests = requests
         self._refusal = refusal
         self._max_pending = max_pending
-        self._queue = FairQueue[QueuedCommand]()
+        self._queue = FairQueue[bytes]()
         self._window = DelayWindow(target=TARGET_DELAY, minimum=MIN_WINDOW, initial=INITIAL_WINDOW)
         self._batches: deque[Batch] = deque()
         self._last_dequeued = b""
@@ -90,14 +85,7 @@ class Admission:
     @property
     def expires_at(self) -> float:
         """When `expire` must be called."""
-        if not self._queue.cost:
-            return NEVER
-        return self._queue.oldest + self._max_queue_delay
-
-    @property
-    def _max_queue_delay(self) -> float:
-        """If a single command takes longer than the limit, the next one must outwait it."""
-        return max(MAX_QUEUE_DELAY, min(self._window.latency, MAX_SLOW_QUEUE_DELAY))
+        return self._queue.deadline
 
     def queue_delay(self, now: float) -> float:
         """Return how long the oldest queued command has waited, in seconds."""
@@ -114,18 +102,19 @@ class Admission:
             if self._requests.wait_for(request, client, call.number):
                 self.batcher.waiting.append(request)
             return True
-        if self._queue.has_standing_queue(client, now):
+        deadline = now + self._max_wait(call)
+        if deadline <= now or self._queue.has_standing_queue(client, now):
             return False
         if self._requests.wait_for(request, client, call.number):
-            deadline = now + call.time_left if isinstance(call, TimedSubmit) else NEVER
-            cost = len(request) + REQUEST_COST
-            self._queue.add(client, QueuedCommand(request, deadline), cost, now)
+            self._queue.add(client, request, len(request) + REQUEST_COST, now, deadline)
         return True
 
     def batches(self, now: float, *, in_flight: bool) -> Iterator[list[bytes]]:
         """Yield the batches to propose now. `in_flight` says whether an entry is still open."""
         if batch := self.batcher.next_batch(now, in_flight=in_flight):
             yield self._track(batch, now)
+        if self._queue.cost:
+            self.expire(now)
         # A client's admitted commands are older than its queued ones, so they go first.
         while self._queue.cost and not self.batcher.waiting and (batch := self._dequeue(now)):
             yield self._track(batch, now)
@@ -143,14 +132,11 @@ class Admission:
 
     def expire(self, now: float) -> None:
         """Refuse the commands that have waited too long."""
-        if now >= self.expires_at:
-            arrived_by = max(self._queue.oldest, now - self._max_queue_delay)
-            expired = [command.request for command in self._queue.expire(arrived_by)]
-            self._requests.give_up(expired, self._refusal)
+        self._requests.give_up(self._queue.expire(now), self._refusal)
 
     def open_queue(self) -> None:
         """Admit all queued commands. A node that does not lead then redirects their clients."""
-        self.batcher.waiting += [command.request for command in self._queue.expire(NEVER)]
+        self.batcher.waiting += self._queue.expire(NEVER)
 
     @property
     def _load(self) -> int:
@@ -165,6 +151,15 @@ class Admission:
             return self._requests.count >= self._max_pending
         return self._requests.waiting >= self._max_pending
 
+    def _max_wait(self, call: Submit) -> float:
+        """Return how many seconds a command may spend in the queue."""
+        latency = self._window.latency
+        # If a single command takes longer than the usual limit, the next one must outwait it.
+        limit = max(MAX_QUEUE_DELAY, min(latency, MAX_SLOW_QUEUE_DELAY))
+        if not isinstance(call, TimedSubmit):
+            return limit
+        return min(limit, USABLE_SHARE * call.time_left - LATENCY_MARGIN * latency)
+
     def _dequeue(self, now: float) -> list[bytes]:
         """Take the next batch from the queue, if the window has room."""
         size = self._window.size(now)
@@ -174,17 +169,12 @@ class Admission:
             room = self._room_behind_largest()
             if self._queue.peek().cost > room:
                 return []
-        answered_at = now + LATENCY_MARGIN * self._window.latency
         batch: list[bytes] = []
         while self._queue.cost and (not batch or self._queue.peek().cost <= room):
             waiting = self._queue.pop()
-            request, deadline = waiting.item
-            if deadline < answered_at:
-                self._requests.give_up([request], self._refusal)
-            else:
-                batch.append(request)
-                room -= waiting.cost
-                self._last_dequeued = request
+            batch.append(waiting.item)
+            room -= waiting.cost
+        self._last_dequeued = batch[-1]
         return batch
 
     def _room_behind_largest(self) -> float:

@@ -298,6 +298,7 @@ class SnapshotTaking:
         encoding and writing it, so that the rest can still form a quorum at full speed.
         """
         replica = self._requests.replica
+        replica.finish_entry()  # here, so that a failing command is not taken for a failed snapshot
         self.count_from(replica.applied_below)
         delay = self._size() // TURN_BYTES * TURN
         if delay:

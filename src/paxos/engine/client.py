@@ -123,12 +123,20 @@ class Caller:
         self._positions = numbers_from(1)
         self._commands = Lane()
         self._queries = Lane()
+        self._stale_queries = Lane()
         self._renewals = Lane(is_limited=False)
         self._releases = Lane()
         self._others = Lane(is_limited=False)
         """Long polls, which a node holds on purpose, and administrative requests."""
 
-        self._lanes = self._renewals, self._releases, self._others, self._commands, self._queries
+        self._lanes = (
+            self._renewals,
+            self._releases,
+            self._others,
+            self._commands,
+            self._queries,
+            self._stale_queries,
+        )
         self._in_flight: dict[int, tuple[PendingOperation, Lane]] = {}
         """The requests on the current connection that have no reply yet, by number."""
 
@@ -142,6 +150,9 @@ class Caller:
         """Whether the current node has served or refused a request, rather than redirected it."""
 
         self._session: SessionClient | None = None
+        self._given_up_below = 0
+        """Commands that were given up, but may still be applied, have lower sequence numbers."""
+
         self._opening: PendingOperation | None = None
         """The operation that opens a session. All retries use the same random number."""
 
@@ -184,6 +195,9 @@ class Caller:
         if operation.has_ended:
             return
         self._classify(operation)
+        is_in_session = operation.session is not None and operation.session is self._session
+        if is_in_session and operation.problem is Problem.UNKNOWN:
+            self._given_up_below = max(self._given_up_below, operation.sequence + 1)
         self._forget(operation)
 
     def close(self) -> LogCall | None:
@@ -286,8 +300,9 @@ class Caller:
     def _lane_for(self, operation: PendingOperation) -> Lane:
         if operation.command is None:
             call = operation.call
-            is_query = isinstance(call, Ask) and not call.query.startswith(MARK)
-            return self._queries if is_query else self._others
+            if not isinstance(call, Ask) or call.query.startswith(MARK):
+                return self._others
+            return self._stale_queries if call.stale else self._queries
         if operation.priority is Priority.NORMAL:
             return self._commands
         return self._renewals if operation.priority is Priority.RENEWAL else self._releases
@@ -311,6 +326,8 @@ class Caller:
             is_blocked = bool(lane.retries) and not self._send_retries(lane, calls, now)
             if lane.unsent and not is_blocked:
                 self._send_unsent(lane, calls, now)
+        if self._ended and self._releases.unsent:  # the write that held them may have expired
+            self._send_unsent(self._releases, calls, now)
         if calls:
             self._liveness.sent(self._reply_owed_from(now))
         if now >= self._status_at:
@@ -359,6 +376,8 @@ class Caller:
         session = self._session
         if session is None:
             return False
+        if lane is self._releases and session.acknowledged_below < self._given_up_below:
+            return False  # until its request can rule out the writes that were given up
         if lane is self._renewals:
             has_room = session.has_room()
         else:
@@ -409,6 +428,10 @@ class Caller:
                 self._retry(operation)
                 self._redirected(node_id, address, now)
             case Overloaded():
+                if operation.session is not None and not operation.is_unclear:
+                    # It was never proposed. Its number would block the window, even for renewals.
+                    operation.session.give_up(operation.sequence)
+                    operation.session = None
                 self._send_later(operation, now)
             case Unclear():
                 operation.is_unclear = True
@@ -524,6 +547,7 @@ class Caller:
         self._opening = None
         if isinstance(reply, Answered) and reply.outcome.session is not None:
             self._session = SessionClient(reply.outcome.session)
+            self._given_up_below = 0
 
     def _expired(self, operation: PendingOperation, session: SessionClient) -> None:
         """Repeat a command in a new session, unless it may have been applied in the old one."""

@@ -1,12 +1,13 @@
 """A queue that shares a bottleneck fairly between clients, and refuses work that waits too long.
 
-Each client has a FIFO queue of its own. They take turns by self-clocked fair queuing (Golestani,
-1994): each gets the same number of bytes, so a client that sends little hardly waits.
+Each client has a FIFO queue of its own. They take turns by start-time fair queuing (Goyal, Vin and
+Cheng, 1996): each gets the same number of bytes, so a client that sends little hardly waits.
 """
 
 from collections import OrderedDict, deque
 from collections.abc import Hashable
 from heapq import heappop, heappush
+from operator import attrgetter
 from typing import Final, Generic, NamedTuple, TypeVar
 
 from paxos.engine.events import Client
@@ -19,6 +20,9 @@ STANDING_QUEUE_DELAY: Final = 0.5
 MAX_QUEUE_DELAY: Final = 1.0
 """Seconds after which a waiting item is refused."""
 
+MAX_REMEMBERED: Final = 8192
+"""How many clients without waiting items are still charged for their last one."""
+
 T = TypeVar("T")
 
 
@@ -26,12 +30,12 @@ class Waiting(NamedTuple, Generic[T]):
     """An item in the queue."""
 
     turn: int
-    """The virtual time at which its client will have received `cost` more than before."""
+    """The virtual time at which its client has paid for its earlier items."""
 
+    cost: int
     ticket: int
     client: Hashable
     item: T
-    cost: int
     since: float
 
 
@@ -44,8 +48,14 @@ class FairQueue(Generic[T]):
 
         self._by_client: dict[Hashable, deque[Waiting[T]]] = {}
         self._by_age: OrderedDict[int, Waiting[T]] = OrderedDict()
-        self._heads: list[tuple[int, int]] = []
-        """A heap with the turn and ticket of each client's first item, and of some removed ones."""
+        self._heads: list[tuple[int, int, int]] = []
+        """A heap with the turn, cost and ticket of each client's first item, or a removed one."""
+
+        self._deadlines: list[tuple[float, int]] = []
+        """A heap with the deadline and ticket of each item, or of a removed one."""
+
+        self._next_turns: OrderedDict[Hashable, int] = OrderedDict()
+        """The turn of the next item, for clients that were served recently."""
 
         self._tickets = numbers_from(0)
         self._turn = 0
@@ -60,61 +70,83 @@ class FairQueue(Generic[T]):
             return NEVER
         return next(iter(self._by_age.values())).since
 
+    @property
+    def deadline(self) -> float:
+        """When `expire` must be called."""
+        while self._deadlines and self._deadlines[0][1] not in self._by_age:
+            heappop(self._deadlines)
+        return self._deadlines[0][0] if self._deadlines else NEVER
+
     def has_standing_queue(self, client: Client, now: float) -> bool:
         """Whether further items of this client should be refused, because they would expire."""
         queue = self._by_client.get(_key_of(client))
         return queue is not None and now >= queue[0].since + STANDING_QUEUE_DELAY
 
-    def add(self, client: Client, item: T, cost: int, now: float) -> None:
-        """Queue an item behind the others of its client."""
+    def add(self, client: Client, item: T, cost: int, now: float, deadline: float) -> None:
+        """Queue an item behind the others of its client, until `deadline` at the latest."""
         key = _key_of(client)
         queue = self._by_client.setdefault(key, deque())
-        start = queue[-1].turn if queue else self._turn
-        waiting = Waiting(start + cost, next(self._tickets), key, item, cost, now)
-        if not queue:
-            heappush(self._heads, (waiting.turn, waiting.ticket))
+        if queue:
+            turn = queue[-1].turn + queue[-1].cost
+        else:
+            turn = max(self._turn, self._next_turns.get(key, 0))
+        waiting = Waiting(turn, cost, next(self._tickets), key, item, now)
         queue.append(waiting)
+        if len(queue) == 1:
+            self._push_head(waiting)
+        heappush(self._deadlines, (deadline, waiting.ticket))
         self._by_age[waiting.ticket] = waiting
         self.cost += cost
 
     def peek(self) -> Waiting[T]:
         """Return the item whose turn is next. The queue must not be empty."""
-        while self._heads[0][1] not in self._by_age:
+        while self._heads[0][-1] not in self._by_age:
             heappop(self._heads)
-        return self._by_age[self._heads[0][1]]
+        return self._by_age[self._heads[0][-1]]
 
     def pop(self) -> Waiting[T]:
         """Remove and return the item whose turn is next. The queue must not be empty."""
         waiting = self.peek()
         heappop(self._heads)
         self._turn = waiting.turn
+        self._next_turns[waiting.client] = waiting.turn + waiting.cost
+        self._next_turns.move_to_end(waiting.client)
+        if len(self._next_turns) > MAX_REMEMBERED:
+            self._next_turns.popitem(last=False)
         queue = self._by_client[waiting.client]
         queue.popleft()
         if queue:
-            heappush(self._heads, (queue[0].turn, queue[0].ticket))
-        else:
-            del self._by_client[waiting.client]
+            self._push_head(queue[0])
         self._forget(waiting)
         return waiting
 
-    def expire(self, arrived_by: float) -> list[T]:
-        """Remove and return the items that had arrived by this time.
+    def expire(self, now: float) -> list[T]:
+        """Remove and return the items whose deadline has come, each client's in order.
 
         The later items of their clients go too, so that they do not overtake the earlier ones.
         """
-        expired: list[T] = []
-        while self._by_age and self.oldest <= arrived_by:
-            oldest = next(iter(self._by_age.values()))
-            for waiting in self._by_client.pop(oldest.client):
-                self._forget(waiting)
-                expired.append(waiting.item)
-        return expired
+        expired: list[Waiting[T]] = []
+        while self._by_age and self.deadline <= now:
+            due = self._by_age[self._deadlines[0][1]]
+            queue = self._by_client[due.client]
+            while due.ticket in self._by_age:
+                expired.append(queue.pop())
+                self._forget(expired[-1])
+        return [waiting.item for waiting in sorted(expired, key=attrgetter("ticket"))]
+
+    def _push_head(self, waiting: Waiting[T]) -> None:
+        heappush(self._heads, (waiting.turn, waiting.cost, waiting.ticket))
 
     def _forget(self, waiting: Waiting[T]) -> None:
+        """Finish removing an item that has left its client's queue."""
         del self._by_age[waiting.ticket]
         self.cost -= waiting.cost
-        if not self._by_age:
+        if not self._by_client[waiting.client]:
+            del self._by_client[waiting.client]
+        if not self._by_age:  # without competition, no client owes anything
             self._heads.clear()
+            self._deadlines.clear()
+            self._next_turns.clear()
 
 
 def _key_of(client: Client) -> Hashable:

@@ -247,8 +247,8 @@ class LogService(Generic[M]):
         """When the service needs its next `Tick`, in seconds."""
         if self._snapshot.is_gathering:
             return self._now
-        if self._machine.stopped is not None:
-            return NEVER
+        if self._machine.stopped is not None:  # a stale node still serves stale reads
+            return self._requests.due if self.is_outdated else NEVER
         requests = self._leader_due  # batches that are held back need no tick
         if requests == NEVER:
             requests = min(self._proposing.due, self._reading.due)

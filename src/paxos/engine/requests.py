@@ -246,7 +246,8 @@ class PendingRequests:
         elif self._runnable.has_standing_queue(query.client, self.now):
             self._out.replies.append((query.client, Overloaded(query.number)))
         else:
-            self._runnable.add(query.client, query, len(query.payload) + REQUEST_COST, self.now)
+            cost = len(query.payload) + REQUEST_COST
+            self._runnable.add(query.client, query, cost, self.now, self.now + MAX_QUEUE_DELAY)
 
     def poll(self, window: float, now: float) -> None:
         """Reply to the long polls that are due."""
@@ -265,7 +266,7 @@ class PendingRequests:
         with self._query_budget:
             while self._runnable.cost and not self._query_budget.is_spent:
                 self._run(self._runnable.pop().item)
-        for query in self._runnable.expire(self.now - MAX_QUEUE_DELAY):
+        for query in self._runnable.expire(self.now):
             self._out.replies.append((query.client, Overloaded(query.number)))
 
     def _apply_entries(self) -> None:

@@ -196,7 +196,7 @@ class Replica(Generic[M]):
         self._outcomes: list[Outcome] = []
         """The outcomes of those commands of the current entry that have run."""
 
-        self._finish_entry: Callable[[], object] | None = None
+        self._finisher: Callable[[], object] | None = None
         """Completes the entry that `apply_part` has started, if there is one."""
 
         self._reported: set[tuple[str, ...]] = set()
@@ -238,7 +238,7 @@ class Replica(Generic[M]):
             if len(outcomes) < len(entry.commands):
                 self._run_commands(slot, entry.commands)
             self._outcomes = []
-            self._finish_entry = None
+            self._finisher = None
             self.is_blank = False
             record = (*record, entry.commands, outcomes)
         elif isinstance(entry, Change):
@@ -272,7 +272,7 @@ class Replica(Generic[M]):
         self._check_ready_to_apply(slot)
         if not isinstance(entry, Commands):
             return True
-        self._finish_entry = finish
+        self._finisher = finish
         self._run_commands(slot, entry.commands, must_pause)
         return len(self._outcomes) == len(entry.commands)
 
@@ -296,9 +296,13 @@ class Replica(Generic[M]):
             if must_pause is not None and must_pause():
                 return
 
-    def _reach_end_of_entry(self) -> None:
-        if self._finish_entry is not None:
-            self._finish_entry()
+    def finish_entry(self) -> None:
+        """Complete the entry that `apply_part` has started, if there is one.
+
+        :meta private:
+        """
+        if self._finisher is not None:
+            self._finisher()
 
     def query(self, query: bytes) -> Outcome:
         """Run a query on the current state.
@@ -336,7 +340,7 @@ class Replica(Generic[M]):
         """
         self._check_alive()
         self._check_no_snapshot()
-        self._reach_end_of_entry()
+        self.finish_entry()
         before = self._savepoint
         ended = partial(self._on_snapshot_end, before, len(before.steps) if before else 0)
         metadata, keeps = self._start_description(), before is not None
@@ -350,7 +354,7 @@ class Replica(Generic[M]):
         """
         self._check_alive()
         self._check_no_snapshot()
-        self._reach_end_of_entry()
+        self.finish_entry()
         return digest_of(self._stream()).value()
 
     def _state_digests(self) -> dict[int, bytes]:
@@ -364,7 +368,7 @@ class Replica(Generic[M]):
         if newest is not None:
             key = digest_key(newest.chosen_below, newest.size, newest.active_version, known)
             found[key] = newest.state_digest
-        is_at_rest = self._snapshot is None and self._finish_entry is None
+        is_at_rest = self._snapshot is None and self._finisher is None
         if is_at_rest and (newest is None or newest.size <= MAX_COMPARED):
             digest = digest_of(self._stream())
             key = digest_key(self.applied_below, digest.size, self.machine.active_version, known)
@@ -410,7 +414,7 @@ class Replica(Generic[M]):
         """Install the result of `restored`. Raises `SnapshotError` if it is outdated by now."""
         self._check_alive()
         self._check_no_snapshot()
-        self._reach_end_of_entry()
+        self.finish_entry()
         description = restored.description
         self._check_fits(description)
         self._sessions, self.machine = restored.sessions, restored.machine
