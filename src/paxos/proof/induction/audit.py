@@ -1,0 +1,369 @@
+"""Refuses code that could behave differently on symbols than on real values.
+
+A symbol notices every operation that Python forwards to it. It cannot notice `is`, `type()`, a
+caught `TypeError`, or state that is kept outside a role. So before anything runs, the source of
+each method is checked against a short list of what it may use. The library's own classes get the
+same check.
+
+This guards against mistakes. It is not a sandbox for hostile code.
+"""
+
+import ast
+import builtins
+import dataclasses
+import dis
+import enum
+import linecache
+import typing
+from collections.abc import Iterator
+from functools import cache
+from types import CodeType, FunctionType, MemberDescriptorType, ModuleType
+from typing import Any, NoReturn
+
+from msgspec import NODEFAULT, structs
+
+from paxos import messages
+from paxos.errors import PaxosError
+from paxos.immutable import Immutable
+from paxos.messages import MESSAGES, Absent, Proposal, ProposalID, flaw_in
+from paxos.node import Acceptor, DurableState, Learner, Node, Phase, Proposer
+from paxos.proof.induction.steps import STEPS
+from paxos.proof.induction.symbols import UnsupportedError, has_type
+from paxos.proof.rules.breakage import Breakage
+from paxos.quorum import Quorums
+
+ROLES = (Acceptor, Proposer, Learner)
+CLASSES: tuple[type, ...] = (*ROLES, Quorums, Node)
+
+FIELDS: dict[type, tuple[str, ...]] = {
+    Acceptor: ("promised", "accepted"),
+    Proposer: (
+        *("node_id", "quorums", "value", "ballot", "phase", "promised_by", "adopted", "proposal"),
+        *("refused_by", "highest_seen"),
+    ),
+    Learner: ("quorums", "votes", "chosen"),
+    Quorums: ("weights", "phase1", "phase2", "members", "_weight_of"),
+    Node: ("identity", "quorums", "proposer", "acceptor", "learner", "incarnations"),
+    DurableState: ("ballot", "promised", "accepted"),
+}
+"""The fields that `roles` and `steps` model. A step would reset any other one to its default."""
+
+NODE_METHODS = ("recover", "durable")
+"""The part of `Node` that the proof covers."""
+
+BUILTINS = (
+    *("all", "any", "enumerate", "filter", "iter", "len", "map", "max", "min", "next", "range"),
+    *("reversed", "sorted", "sum", "zip", "abs", "isinstance", "repr"),
+    *("bool", "dict", "frozenset", "int", "list", "set", "str", "tuple"),
+)
+DATA_TYPES: tuple[type, ...] = (Absent, Phase, Proposal, ProposalID, DurableState, *MESSAGES)
+
+ALLOWED: tuple[object, ...] = (
+    *(getattr(builtins, name) for name in BUILTINS),
+    *(getattr(typing, name) for name in ("Any", "Self", "cast")),
+    *(dataclasses.replace, structs.replace, messages.V),
+    *CLASSES,
+    *DATA_TYPES,
+    flaw_in,  # it only inspects types, and the symbols for IDs report theirs exactly
+)
+"""Functions and classes that have no state, and reach a symbol only through its operators."""
+
+FORBIDDEN_SYNTAX: dict[type[ast.AST], str] = {
+    ast.Global: "global",
+    ast.Nonlocal: "nonlocal",
+    ast.Import: "import",
+    ast.ImportFrom: "import",
+    ast.With: "with",
+    ast.ClassDef: "class",
+    ast.TryStar: "except*",
+    ast.MatchSingleton: "a pattern that compares with `is`",
+    ast.MatchSequence: "a sequence pattern",
+    ast.MatchMapping: "a mapping pattern",
+}
+
+_UNKNOWN = object()
+
+
+def is_covered(kind: type) -> bool:
+    """Whether a class changes only code that the proof runs."""
+    if Node not in kind.__mro__:
+        return issubclass(kind, CLASSES)
+    changed = {name for name, _ in _own_attributes(kind, Node) if not _is_special(name)}
+    return not any(hasattr(Node, name) for name in changed.difference(NODE_METHODS))
+
+
+class Audit:
+    """Checks the library's classes, and those that replace them.
+
+    Raises:
+        UnsupportedError: The proof cannot follow one of them.
+    """
+
+    def __init__(self, breakage: Breakage) -> None:
+        self.tests_none = False
+        """Whether the code uses `is None`, so that a value of `None` needs its own paths."""
+
+        self._classes = [base for kind in breakage.classes for base in kind.__mro__]
+        self._seen: set[FunctionType] = set()
+        for real, modeled in FIELDS.items():
+            _check_fields(breakage.part(real), modeled)
+        for real in ROLES:
+            self._check_library_class(real)
+        self._check_library_class(Quorums)
+        tests_none = self.tests_none
+        for name in NODE_METHODS:
+            self._check_attribute(vars(Node)[name], f"Node.{name}")
+        self.tests_none = tests_none  # a restart always tries `None`
+
+        for real in CLASSES:
+            replacements = [kind for kind in breakage.classes if issubclass(kind, real)]
+            if len(replacements) > 1:
+                names = " and ".join(kind.__name__ for kind in replacements)
+                raise UnsupportedError(f"{names} replace the same class: name one of them")
+            for kind in replacements:
+                self._check_replacement(kind, real)
+        for real in ROLES:
+            _check_steps(breakage.part(real), real)
+
+    def _check_library_class(self, real: type) -> None:
+        for name, attribute in vars(real).items():
+            is_constructor = real is Quorums and isinstance(attribute, classmethod)
+            if not _is_special(name) and not is_constructor:
+                self._check_attribute(attribute, f"{real.__name__}.{name}")
+
+    def _check_replacement(self, kind: type, real: type) -> None:
+        if type(kind) is not type(real):
+            raise UnsupportedError(f"the metaclass of {kind.__name__} is not modeled")
+        for name, attribute in _own_attributes(kind, real):
+            place = f"{kind.__name__}.{name}"
+            if name in FIELDS[real]:
+                raise UnsupportedError(f"{place} hides a field")
+            if not _is_special(name):
+                self._check_attribute(attribute, place)
+            elif _is_code(attribute) and not name.startswith("__annotate"):  # added by 3.14
+                raise UnsupportedError(f"{place} is a special method, which is not modeled")
+        for default in getattr(kind, "__struct_defaults__", ()):
+            if default is not NODEFAULT:
+                self._check_object(default, f"a default of {kind.__name__}")
+
+    def _check_attribute(self, attribute: Any, place: str) -> None:
+        if type(attribute) is property:
+            self._check_object(attribute.fget, place)
+        elif type(attribute) in (classmethod, staticmethod):
+            self._check_object(attribute.__func__, place)
+        elif type(attribute) is not MemberDescriptorType:
+            self._check_object(attribute, place)
+
+    def _check_object(self, found: Any, place: str) -> None:
+        """Check something that the code can reach from outside a call."""
+        found = typing.get_origin(found) or found
+        if any(found is allowed for allowed in (*ALLOWED, *self._classes)):
+            return
+        if found is None or has_type(found, bool, int, float, str, bytes, Absent, Phase):
+            return
+        if _is_exception(found):
+            return
+        if has_type(found, Proposal):
+            found = (found.id, found.value)
+        if has_type(found, tuple, frozenset, ProposalID):
+            for part in found:
+                self._check_object(part, place)
+        elif has_type(found, FunctionType) and not vars(found):
+            self._check_function(found)
+        else:
+            raise UnsupportedError(
+                f"{place} is not modeled: it could keep state, or tell a symbol from a value"
+            )
+
+    def _check_function(self, function: FunctionType) -> None:
+        if function in self._seen:
+            return
+        self._seen.add(function)
+        source = _Source(function)
+        defaults = [*(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values()]
+        for default in defaults:
+            self._check_object(default, f"a default argument of {function.__qualname__}")
+        for statement in source.body:
+            self._check_syntax(statement, source)
+
+    def _check_syntax(self, node: ast.AST, source: "_Source") -> None:
+        if type(node) in FORBIDDEN_SYNTAX:
+            source.refuse(node, f"uses {FORBIDDEN_SYNTAX[type(node)]}")
+        children = list(ast.iter_child_nodes(node))
+        match node:
+            case ast.Call(func=ast.Call(func=name, args=[ast.Name("self")])) if (
+                source.resolve(name) is type
+            ):
+                children.remove(node.func)
+            case ast.Attribute(value=ast.Call(func=name, args=arguments)) if source.resolve(
+                name
+            ) is super and not _is_field(node.attr):
+                _check_access(node, source)
+                children = [*arguments]
+            case ast.Name() | ast.Attribute():
+                _check_access(node, source)
+                found = source.resolve(node)
+                if found is not _UNKNOWN:
+                    self._check_object(found, f"{ast.unparse(node)} {source.place(node)}")
+                    return
+            case ast.Compare():
+                self._check_comparison(node, source)
+            case ast.Try():
+                _check_handlers(node, source)
+            case _:
+                pass
+        for child in children:
+            self._check_syntax(child, source)
+
+    def _check_comparison(self, node: ast.Compare, source: "_Source") -> None:
+        operands = [node.left, *node.comparators]
+        for index, operator in enumerate(node.ops):
+            if not isinstance(operator, ast.Is | ast.IsNot):
+                continue
+            pair = operands[index : index + 2]
+            if any(isinstance(it, ast.Constant) and it.value is None for it in pair):
+                self.tests_none = True
+            elif not any(source.is_marker(it) for it in pair):
+                source.refuse(node, "uses `is` without None, a marker or a Phase: use ==")
+
+
+def _check_access(node: ast.Name | ast.Attribute, source: "_Source") -> None:
+    if isinstance(node, ast.Name):
+        return
+    if not isinstance(node.ctx, ast.Load):
+        source.refuse(node, "changes an attribute")
+    is_mutable = node.attr == "_weight_of" and source.function.__module__ != Quorums.__module__
+    if _is_special(node.attr) or is_mutable:
+        source.refuse(node, f"uses the attribute {node.attr}")
+
+
+def _check_handlers(node: ast.Try, source: "_Source") -> None:
+    """Refuse to catch an exception that a symbol could cause, and a real value would not."""
+    if node.finalbody:
+        source.refuse(node, "uses finally")
+    for handler in node.handlers:
+        caught = None if handler.type is None else source.resolve(handler.type)
+        is_ours = isinstance(caught, type) and issubclass(caught, PaxosError)
+        if not is_ours or source.is_shadowed(handler.type):
+            source.refuse(handler, "catches an exception that is not one of the library's")
+
+
+def _check_steps(kind: type, real: type) -> None:
+    """Refuse a public method that no step calls."""
+    for name in dir(kind):
+        is_public_code = not name.startswith("_") and _is_code(getattr(kind, name))
+        if is_public_code and f"{real.__name__}.{name}" not in STEPS:
+            raise UnsupportedError(
+                f"no step calls {kind.__name__}.{name}. If it is a helper, rename it to _{name}"
+            )
+
+
+def _own_attributes(kind: type, real: type) -> Iterator[tuple[str, object]]:
+    """Yield what a class and its bases define in addition to the library's class."""
+    for base in kind.__mro__:
+        if base not in real.__mro__:
+            yield from vars(base).items()
+
+
+def _check_fields(kind: Any, modeled: tuple[str, ...]) -> None:
+    if issubclass(kind, Immutable):
+        names = list(kind.__struct_fields__)
+    else:
+        names = [field.name for field in dataclasses.fields(kind)]
+    for name in names:
+        if name not in modeled:
+            raise UnsupportedError(f"the field {kind.__name__}.{name} is not modeled")
+
+
+def _is_field(name: str) -> bool:
+    """Whether `super()` may not read this: it would bypass the code that resolves the field."""
+    return any(name in fields for fields in FIELDS.values())
+
+
+def _is_exception(found: object) -> bool:
+    """Whether this is an exception class of Python or of the library."""
+    if not isinstance(found, type) or not issubclass(found, BaseException):
+        return False
+    return found.__module__ in ("builtins", PaxosError.__module__)
+
+
+def _is_code(attribute: object) -> bool:
+    return callable(attribute) or isinstance(attribute, classmethod | property)
+
+
+def _is_special(name: str) -> bool:
+    return name.startswith("__") and name.endswith("__")
+
+
+class _Source:
+    """The syntax tree of a function, and the outside objects that its names refer to."""
+
+    def __init__(self, function: FunctionType) -> None:
+        self.function = function
+        code = function.__code__
+        linecache.checkcache(code.co_filename)
+        text = "".join(linecache.getlines(code.co_filename))
+        found = _functions_in(text).get((code.co_name, code.co_firstlineno), [])
+        if len(found) != 1:
+            raise UnsupportedError(f"the source of {function.__qualname__} cannot be found")
+        self.body = found[0]
+
+        self._outside: dict[str, object] = {}
+        self._locals: set[str] = set()
+        namespace = vars(builtins) | function.__globals__
+        for block in _code_blocks(code):
+            self._locals.update(block.co_varnames, block.co_cellvars)
+            for instruction in dis.get_instructions(block):
+                if instruction.opname == "LOAD_GLOBAL":
+                    name = instruction.argval
+                    self._outside[name] = namespace.get(name, _UNKNOWN)
+        for name, cell in zip(code.co_freevars, function.__closure__ or (), strict=True):
+            self._outside[name] = cell.cell_contents
+
+    def resolve(self, node: ast.AST) -> object:
+        """Return the outside object that a name may refer to, also through modules and enums."""
+        if isinstance(node, ast.Name):
+            return self._outside.get(node.id, _UNKNOWN)
+        if isinstance(node, ast.Attribute):
+            owner = self.resolve(node.value)
+            if isinstance(owner, ModuleType | enum.EnumType):
+                return getattr(owner, node.attr, _UNKNOWN)
+        return _UNKNOWN
+
+    def is_shadowed(self, node: ast.AST | None) -> bool:
+        """Whether a name could also refer to a local variable."""
+        while isinstance(node, ast.Attribute):
+            node = node.value
+        return isinstance(node, ast.Name) and node.id in self._locals
+
+    def is_marker(self, node: ast.AST) -> bool:
+        """Whether an expression always stands for a marker or a phase, which are never symbols."""
+        return type(self.resolve(node)) in (Absent, Phase) and not self.is_shadowed(node)
+
+    def place(self, node: ast.AST) -> str:
+        """Describe where a node is."""
+        return f"({self.function.__code__.co_filename}:{getattr(node, 'lineno', 0)})"
+
+    def refuse(self, node: ast.AST, reason: str) -> NoReturn:
+        """Raise `UnsupportedError` for a node."""
+        raise UnsupportedError(f"{self.function.__qualname__} {reason} {self.place(node)}")
+
+
+@cache
+def _functions_in(text: str) -> dict[tuple[str, int], list[list[ast.AST]]]:
+    """Return the bodies of a module's functions, by name and first line."""
+    bodies: dict[tuple[str, int], list[list[ast.AST]]] = {}
+    for node in ast.walk(ast.parse(text)):
+        if isinstance(node, ast.Lambda):
+            bodies.setdefault(("<lambda>", node.lineno), []).append([node.body])
+        elif isinstance(node, ast.FunctionDef):
+            first_line = min([node.lineno, *(it.lineno for it in node.decorator_list)])
+            bodies.setdefault((node.name, first_line), []).append([*node.body])
+    return bodies
+
+
+def _code_blocks(code: CodeType) -> Iterator[CodeType]:
+    yield code
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            yield from _code_blocks(constant)
