@@ -259,7 +259,16 @@ def shadows_a_marker(self):
     return marker, lambda NO_VALUE: self.accepted.value is NO_VALUE  # noqa: N803 - the shadowing under test
 
 
+_Mangling__calls = CALLS
+
+
+class Mangling:
+    def helper(self):
+        return __calls  # noqa: F821 - Python adds the name of the class
+
+
 HELPERS = {
+    "mangled name": Mangling.helper,
     "is on IDs": lambda self: self.promised is NO_PROPOSAL,
     "is on values": lambda self, other: self.accepted.value is other.value,
     "is True": lambda self: self.accepted.value is True,

@@ -320,6 +320,11 @@ class _Source:
         for name, cell in zip(code.co_freevars, function.__closure__ or (), strict=True):
             self._outside[name] = cell.cell_contents
 
+        nodes = [node for statement in self.body for node in ast.walk(statement)]
+        written = {node.id for node in nodes if isinstance(node, ast.Name)}
+        for name in sorted(self._outside.keys() - written - {"__class__"}):  # as by name mangling
+            raise UnsupportedError(f"{function.__qualname__} uses {name}, which its source hides")
+
     def resolve(self, node: ast.AST) -> object:
         """Return the outside object that a name may refer to, also through modules and enums."""
         if isinstance(node, ast.Name):
