@@ -98,6 +98,12 @@ EXPLORATIONS_OF_LOGS = (
 
 SIMULATIONS_OF_LOGS = ("sim --seeds 10000 --nodes 3..5 --faults all --kind log",)
 
+PROOFS = (
+    *(f"prove --nodes {nodes}" for nodes in range(1, 6)),
+    "prove --nodes 4 --phase1 3 --phase2 2",
+    "prove --weights 2,1,1,1",
+)
+
 REFINEMENT = "tests/log/test_refinement.py"
 
 ROLLBACKS = {
@@ -150,6 +156,7 @@ def _commands_of_rules() -> list[str]:
 
 
 CHAPTERS: dict[str, Callable[[], Sequence[str]]] = {
+    "proofs": lambda: PROOFS,
     "specification": lambda: SPECIFICATION,
     "explorations": lambda: EXPLORATIONS,
     "rules": _commands_of_rules,
@@ -243,6 +250,11 @@ The library has {total} [rules](rules.md), and the tables above show a run for {
 The others are listed here. Every rule, including these, has a mutant and a test that fails with it.
 `make test-long` checks that, and `paxos rules RULE` names the test."""
 
+PROOFS_TEXT = """\
+## Proofs: the roles
+
+Each row is a [proof by induction](proof.md) for one set of quorums, and any number of ballots."""
+
 SPECIFICATION_TEXT = """\
 ## Lamport's specification
 
@@ -322,6 +334,10 @@ def _sections(results: dict[str, list[Run]]) -> dict[str, str]:
     simulated = ("command", "runs", "effects", "effects per second", "seconds", "failures")
     unmutated = [run for run in results["rules"] if "--like" in run.command]
     tables = {
+        "proofs": (
+            PROOFS_TEXT,
+            _table(("command", "paths", "seconds", "verdict"), map(_proof, results["proofs"])),
+        ),
         "specification": (
             SPECIFICATION_TEXT,
             _table(
@@ -393,6 +409,12 @@ def _cell(cell: object) -> str:
 
 def _command(run: Run) -> str:
     return f"`paxos {run.command}`"
+
+
+def _proof(run: Run) -> Sequence[object]:
+    result = run.result
+    verdict = "proved" if result["proved"] else result["error"]
+    return _command(run), sum(result["paths"].values()), result["seconds"], verdict
 
 
 def _specification(run: Run) -> Sequence[object]:

@@ -413,6 +413,10 @@ def _add_checkers(commands: Any) -> None:
     _add(command, "--save FILE", "write a counterexample as a scenario", type=file_to_write)
     _add_diagrams(command)
 
+    text = "prove that the roles never choose two values, for any number of ballots"
+    command = _command(commands, "prove", "prove:run_proof", text, "--with my.py:MyAcceptor")
+    command.arguments_module = "paxos.cli.prove"
+
     text = "check whether a recorded history is linearizable"
     check = _command(commands, "check", "check:check", text, "history.jsonl --model register")
     text = "the history, as JSON lines; - is standard input"
