@@ -17,7 +17,7 @@ from paxos.state_machine import command
 from paxos.state_machine.errors import MachineError
 from paxos.state_machine.sessions import ClientRequest, encode_request
 
-BACKLOG = range(1000, 1000 + 3 * INITIAL_WINDOW // 1000)
+BACKLOG = range(1000, 1000 + 4 * INITIAL_WINDOW // 1000)
 
 
 def submit(client, number, *, size=1, time_left=NEVER, is_urgent=False):

@@ -35,7 +35,7 @@ where a torn one may be.
 
 UNFINISHED = "segment.new"
 
-PIECE_BYTES = 1 << 20
+PIECE_BYTES = 256 << 10
 """How many bytes of a spare segment are written at a time. Writing a whole segment can exceed the
 election timeout, and all nodes would do it at the same moment, because they have the same log.
 """

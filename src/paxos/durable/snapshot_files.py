@@ -23,9 +23,9 @@ from paxos.errors import MisuseError
 FORMAT_VERSION = 1
 BLOCK_BYTES = 64 << 10
 DIGEST_BYTES = 32
-SYNC_BYTES = 1 << 20
+SYNC_BYTES = 256 << 10
 """How many bytes of a snapshot are synced at a time. A save waits for at most one such sync, which
-takes a few milliseconds. Syncing a whole large snapshot can take a second.
+takes 44 ms even at 6 MB/s. Syncing a whole large snapshot can take a second.
 """
 
 _MAGIC = b"PaxosSnp"

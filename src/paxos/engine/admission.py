@@ -26,8 +26,8 @@ TARGET_DELAY: Final = 0.25
 """The queueing delay, in seconds, that proposed commands may cause. Urgent ones wait this long."""
 
 MIN_WINDOW: Final = 1 << 10
-INITIAL_WINDOW: Final = 64 << 10
-"""The bytes of commands in flight. One command is always allowed, whatever its size."""
+INITIAL_WINDOW: Final = 16 << 10
+"""The bytes of commands in flight. It starts at about 100 small ones, which may all be slow."""
 
 MAX_SLOW_QUEUE_DELAY: Final = 3.0
 """Seconds after which a queued command is refused, however long commits take."""
