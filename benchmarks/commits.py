@@ -18,7 +18,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -68,6 +68,8 @@ class Target:
     """Returns the address of the current leader."""
 
     processes: Processes
+    python: str = sys.executable
+    """The interpreter of the load generator, which must have the same release as the nodes."""
 
     def memory(self) -> list[float]:
         """Return the resident memory of each process, in MiB."""
@@ -103,26 +105,32 @@ def bare(folder: Path) -> Generator[Target]:
         yield Target("bare", lambda: addresses[0], processes)
 
 
+def etcd_command(
+    folder: Path, name: str, peers: Mapping[str, Address], listen: Address, client: Address
+) -> list[str]:
+    """Return the command for an etcd node that listens for its peers on `listen`."""
+    options = {
+        "name": name,
+        "data-dir": folder / f"etcd-{name}",
+        "listen-peer-urls": f"http://{listen}",
+        "initial-advertise-peer-urls": f"http://{peers[name]}",
+        "listen-client-urls": f"http://{client}",
+        "advertise-client-urls": f"http://{client}",
+        "initial-cluster": ",".join(f"{peer}=http://{address}" for peer, address in peers.items()),
+        "logger": "zap",
+        "log-level": "error",
+    }
+    return ["etcd", *(f"--{option}={value}" for option, value in options.items())]
+
+
 @contextmanager
 def etcd(folder: Path) -> Generator[Target]:
     """Run three etcd nodes with default settings."""
     addresses = free_addresses(6)
-    urls = [f"http://{address}" for address in addresses]
-    cluster = ",".join(map("=".join, zip(NAMES, urls[:3], strict=True)))
+    peers = dict(zip(NAMES, addresses[:3], strict=True))
     with _processes() as processes:
-        for name, peer, client in zip(NAMES, urls[:3], urls[3:], strict=True):
-            options = {
-                "name": name,
-                "data-dir": folder / f"etcd-{name}",
-                "listen-peer-urls": peer,
-                "initial-advertise-peer-urls": peer,
-                "listen-client-urls": client,
-                "advertise-client-urls": client,
-                "initial-cluster": cluster,
-                "logger": "zap",
-                "log-level": "error",
-            }
-            command = ["etcd", *(f"--{option}={value}" for option, value in options.items())]
+        for name, client in zip(NAMES, addresses[3:], strict=True):
+            command = etcd_command(folder, name, peers, peers[name], client)
             processes.append(subprocess.Popen(command))
         for address in addresses[3:]:
             _wait_for(address)
@@ -140,8 +148,10 @@ def etcd(folder: Path) -> Generator[Target]:
 
 
 @contextmanager
-def nodes(folder: Path, script: str = "commit_node.py") -> Generator[Target]:
-    """Run three Plain Paxos nodes, each as a process that executes `script`."""
+def nodes(
+    folder: Path, script: str = "commit_node.py", python: str = sys.executable
+) -> Generator[Target]:
+    """Run three Plain Paxos nodes, each as a process in which `python` executes `script`."""
     folder.mkdir(exist_ok=True)
     addresses = dict(zip(NAMES, free_addresses(3), strict=True))
     cluster = Cluster(CLUSTER, addresses, Quorums.majority(NAMES), is_log=True)
@@ -149,16 +159,18 @@ def nodes(folder: Path, script: str = "commit_node.py") -> Generator[Target]:
     with _processes() as processes:
         for name in NAMES:
             create_store(cluster, name, folder / name)
-            processes.append(start_node(folder, name, script))
+            processes.append(start_node(folder, name, script, python))
         for address in addresses.values():
             _wait_for(address)
-        yield Target("log", lambda: addresses[asyncio.run(find_leader(cluster))], processes)
+        yield Target("log", lambda: addresses[asyncio.run(find_leader(cluster))], processes, python)
 
 
-def start_node(folder: Path, name: str, script: str = "commit_node.py") -> subprocess.Popen[bytes]:
+def start_node(
+    folder: Path, name: str, script: str = "commit_node.py", python: str = sys.executable
+) -> subprocess.Popen[bytes]:
     """Start the process of one node."""
     return subprocess.Popen(
-        [sys.executable, str(HERE / script), str(folder / name), str(folder / "cluster.toml")]
+        [python, str(HERE / script), str(folder / name), str(folder / "cluster.toml")]
     )
 
 
@@ -196,7 +208,7 @@ def load(target: Target, clients: int) -> Generator[Run]:
         address = target.address()
         where = (address.host, str(address.port), str(clients))
         process = subprocess.Popen(
-            [sys.executable, str(HERE / "commit_load.py"), target.kind, *where],
+            [target.python, str(HERE / "commit_load.py"), target.kind, *where],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             text=True,

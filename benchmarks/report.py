@@ -39,6 +39,11 @@ def against(figure: float, goal: float | None, sign: str = "≥") -> str:
     return f"{_text(figure)} ({sign} {_text(goal)}{'' if reached else ': missed'})"
 
 
+def is_missed(text: str) -> bool:
+    """Return whether a formatted table has a figure that misses its goal."""
+    return ": missed)" in text
+
+
 def without_goals(row: Row) -> Row:
     """Remove the goals that `against` added."""
     return {head: re.sub(r" \([≥≤].*\)$", "", _text(cell)) for head, cell in row.items()}
@@ -107,6 +112,16 @@ def filled(page: str, texts: dict[str, str]) -> str:
     return page
 
 
+def publish(name: str, rows: Sequence[Row], page: Path | None) -> bool:
+    """Print a table with its goals, and write it into the page. Return whether all are met."""
+    text = table(rows)
+    sys.stdout.write(f"\n{name}\n\n{text}\n")
+    if page is not None:
+        plain = table([*map(without_goals, rows)])
+        page.write_text(filled(page.read_text(), {name: plain}))
+    return not is_missed(text)
+
+
 def main(results: Path, page: Path | None = None) -> int:
     """Print the tables, and write them into the page. Return the exit status."""
     measured = json.loads(results.read_text())
@@ -120,7 +135,7 @@ def main(results: Path, page: Path | None = None) -> int:
     )
     for name, text in texts.items():
         sys.stdout.write(f"\n{name}\n\n{text}\n")
-    is_missed = ": missed)" in "".join(texts.values())
+    status = int(is_missed("".join(texts.values())))
     if page is not None:
         texts |= {name: table([*map(without_goals, rows)]) for name, rows in found.items()}
         if "commits" in found:
@@ -128,7 +143,7 @@ def main(results: Path, page: Path | None = None) -> int:
             picture.write_text(chart.svg(found["commits"]))
             texts["commits"] += f"\n\n![Throughput and latency of commits]({picture.name})"
         page.write_text(filled(page.read_text(), texts))
-    return int(is_missed)
+    return status
 
 
 if __name__ == "__main__":
