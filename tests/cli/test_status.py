@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 
 import msgspec
@@ -89,7 +91,10 @@ def test_only_a_node_that_the_leader_ignores_is_reported_without_a_vote(
 
 
 def test_a_bootstrapping_node_is_not_reported_as_unreachable() -> None:
-    statuses = {"A": "A (h:1): A waits for B", "B": "B (h:2) does not answer: refused"}
+    statuses = {
+        "A": command.NoStatus("A (h:1): A waits for B, which does not answer", is_silent=False),
+        "B": command.NoStatus("B (h:2) does not answer: refused", is_silent=True),
+    }
     assert command.problems_in(statuses, "AB", ()) == [
         "no answer from B",
         "no status from A: see the reply for the reason",
@@ -116,6 +121,36 @@ def test_replicas_that_differ_after_the_same_slots_are_named(ask: Ask, capsys: C
 
 def test_replicas_at_different_slots_may_differ(ask: Ask) -> None:
     assert ask(status("A"), status("B"), status("C", below=6, digest=b"other")) == 0
+
+
+@in_event_loop
+async def test_a_node_is_missing_if_another_one_answers_at_its_address(tmp_path: Path) -> None:
+    with log_loopback(tmp_path, "AB") as log:
+        address = log.cluster.addresses["A"]
+        cluster = replace(log.cluster, addresses={"A": address, "B": address})
+        async with log.serve("A"):
+            _, statuses = await command.survey(cluster, "AB", all_members=True, seconds=30)
+    assert isinstance(statuses["A"], LogStatus)
+    assert str(statuses["B"]) == f"B ({address}) does not answer: A has that address"
+    assert command.problems_in(statuses, "AB", ())[0] == "no answer from B"
+
+
+@in_event_loop
+async def test_each_node_reports_its_load(tmp_path: Path, capsys: Capture) -> None:
+    with log_loopback(tmp_path, "AB") as log:
+        write_cluster_file(tmp_path / "cluster.toml", log.cluster)
+        asking = ["status", "--node", "A", "--cluster", str(tmp_path / "cluster.toml")]
+        async with log.serving("AB") as servers:
+            await until(lambda: "B" in servers["A"].round_trips)
+            await asyncio.to_thread(main, asking)
+            text = " ".join(capsys.readouterr().out.split())
+            await asyncio.to_thread(main, [*asking, "--json"])
+    node = json.loads(capsys.readouterr().out)["nodes"]["A"]
+    assert "queue delay: 0.0 ms, refusals: 0, election timeout: " in text
+    assert "round trips: B " in text
+    assert node["queue_delay_seconds"] == node["refusals"] == 0
+    assert node["election_timeout_seconds"] >= log.cluster.timing.window
+    assert list(node["round_trip_seconds"]) == ["B"]
 
 
 @in_event_loop

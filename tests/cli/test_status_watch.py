@@ -17,24 +17,26 @@ from rich.console import Console
 from cli.test_cli import Capture
 from cli.test_status import status
 from paxos.cli import main, status_watch
-from paxos.cli.status_watch import Comparison, Sample, compare, table_of
+from paxos.cli.status import NoStatus
+from paxos.cli.status_watch import Comparison, Sample, as_json, compare, table_of
 from paxos.runtime import write_cluster_file
 from paxos.runtime._net.listen import free_addresses
 from runtime.event_loop import in_event_loop
 from runtime.log_loopback import Ledger, log_loopback
 
 DAY = 86400.0
+SILENT = NoStatus("C (h:3) does not answer", is_silent=True)
 
 
 def sample(at: float, commands: float = 0, day: float = 0, **figures: float) -> Sample:
     """A sample in which C is unreachable and B lags. `day` shifts the wall clock."""
-    statuses = {"A": status("A"), "B": status("B", below=4), "C": "C (h:3) does not answer"}
+    statuses = {"A": status("A"), "B": status("B", below=4), "C": SILENT}
     seen = {"A": {"commands": commands, **figures}, "B": {}, "C": {}}
     return Sample(at + day * DAY, statuses, seen, at)
 
 
 def shown(comparison: Comparison) -> str:
-    console = Console(width=100)
+    console = Console(width=120)
     with console.capture() as captured:
         console.print(table_of(comparison))
     return captured.get()
@@ -61,6 +63,30 @@ def test_the_save_time_is_the_mean_since_the_last_sample() -> None:
     assert "10.0 ms" in shown(now)
 
 
+def loaded(at: float, refusals: float) -> Sample:
+    """A sample in which A reports its load, and B runs a release that does not."""
+    load = {"queue_delay": 0.48, "election_timeout": 1.2, "round_trip:B": 0.4}
+    return sample(at, refusals=refusals, **load)
+
+
+def test_the_load_of_a_node_is_shown() -> None:
+    text = shown(compare(loaded(12, refusals=700), loaded(10, refusals=100)))
+    assert "480 ms 300/s 1200 ms B 400 ms" in " ".join(text.split())
+
+
+def test_the_load_is_null_for_a_release_that_does_not_report_it() -> None:
+    nodes = as_json(compare(loaded(12, refusals=700), loaded(10, refusals=100)))["nodes"]
+    expected = {
+        "queue_delay_seconds": 0.48,
+        "refusals": 700,
+        "refusals_per_second": 300,
+        "election_timeout_seconds": 1.2,
+        "round_trip_seconds": {"B": 0.4},
+    }
+    assert {name: nodes["A"][name] for name in expected} == expected
+    assert {name: nodes["B"][name] for name in expected} == dict.fromkeys(expected)
+
+
 def test_a_node_that_lags_and_one_that_is_silent_are_shown() -> None:
     text = shown(compare(sample(10), None))
     assert "3 slots" in text
@@ -69,7 +95,7 @@ def test_a_node_that_lags_and_one_that_is_silent_are_shown() -> None:
 
 
 def test_a_node_that_has_left_may_be_silent() -> None:
-    seen = Sample(10, {"A": status("A", "AB"), "C": "C is silent"}, {"A": {}, "C": {}}, 10)
+    seen = Sample(10, {"A": status("A", "AB"), "C": SILENT}, {"A": {}, "C": {}}, 10)
     assert "not a member" in shown(compare(seen, None))
 
 

@@ -6,12 +6,14 @@ import argparse
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import asdict, replace
+from dataclasses import asdict, dataclass, field, replace
 from itertools import combinations
 from typing import TypeAlias, TypeVar
 
 from paxos.cli.output import FAILED, OK, Answer, Output, json_value
+from paxos.cli.status_load import Load, load_as_json, load_in
 from paxos.engine.identity import NodeInfo
+from paxos.engine.stats import NODE_METRICS
 from paxos.errors import FaultError, MisuseError, PaxosError
 from paxos.runtime import (
     Address,
@@ -34,6 +36,31 @@ from paxos.state_machine.snapshots import STATE_DIGESTS, differing
 T = TypeVar("T")
 
 
+@dataclass(frozen=True)
+class NoStatus:
+    """The reason why a node's status is unavailable."""
+
+    message: str
+    is_silent: bool
+    """Whether the node was not reached. Otherwise it replied, but not with a status."""
+
+    def __str__(self) -> str:
+        return self.message
+
+
+Described: TypeAlias = protocol.Status | LogStatus | NoStatus
+
+
+@dataclass
+class Details:
+    """What a log node reports besides its status. Older releases lack some of it."""
+
+    info: NodeInfo = field(default_factory=NodeInfo)
+    load: Load | None = None
+    digests: dict[int, bytes] = field(default_factory=dict[int, bytes])
+    """The digests of its state, by slot."""
+
+
 def cluster_of(options: argparse.Namespace) -> Cluster:
     """Read the cluster's URL or file. Certificates on the command line take precedence."""
     cluster = find_cluster(options.cluster)
@@ -52,8 +79,9 @@ def with_node_ids(cluster: Cluster) -> Cluster:
     if cluster.source is not None:
         return cluster
     statuses = asyncio.run(statuses_of(cluster, cluster.addresses))
-    if (newest := newest_of(statuses)) is None:  # a node refuses the handshake of the other mode
-        return replace(cluster, is_log="makes one decision" not in str(statuses))
+    newest = newest_of(statuses)
+    if newest is None:
+        return replace(cluster, is_log=not _makes_one_decision(cluster, statuses))
     addresses = {name: Address.parse(where) for name, _, where in newest.members}
     for where, found in statuses.items():  # the members' own addresses may be unreachable from here
         if isinstance(found, LogStatus):
@@ -61,8 +89,15 @@ def with_node_ids(cluster: Cluster) -> Cluster:
     return replace(cluster, addresses=addresses)
 
 
-Described: TypeAlias = protocol.Status | LogStatus | str
-"""A node's status, or the reason why it is unavailable."""
+def _makes_one_decision(cluster: Cluster, statuses: Mapping[str, Described]) -> bool:
+    """Whether a node that does not answer a client of a log answers one of a single decision."""
+    silent = [
+        node_id
+        for node_id, status in statuses.items()
+        if isinstance(status, NoStatus) and status.is_silent
+    ]
+    replies = asyncio.run(statuses_of(replace(cluster, is_log=False), silent))
+    return any(isinstance(reply, protocol.Status) for reply in replies.values())
 
 
 def status(options: argparse.Namespace, out: Output) -> Answer:
@@ -75,31 +110,33 @@ def status(options: argparse.Namespace, out: Output) -> Answer:
         from paxos.cli.status_watch import watch  # noqa: PLC0415 - it imports this module
 
         return watch(cluster, options, out)
-    request = statuses_of(cluster, [options.node]) if options.node else _all_statuses(cluster)
-    statuses = asyncio.run(request)
+    nodes = [options.node] if options.node else list(cluster.addresses)
+    cluster, statuses = asyncio.run(survey(cluster, nodes, all_members=not options.node))
     newest = newest_of(statuses)
     members = list(statuses) if newest is None else [member[0] for member in newest.members]
     details = asyncio.run(_details(cluster, statuses))
-    infos = {node_id: info for node_id, (info, _) in details.items()}
     for node_id, status in statuses.items():
-        if not isinstance(status, str):
-            out.print(f"{node_id}  {_line(status)}{_info_text(infos.get(node_id))}")
+        if not isinstance(status, NoStatus):
+            out.print(f"{node_id}  {_line(status)}{_details_text(details.get(node_id))}")
         elif node_id in members:
-            out.print(status)
+            out.print(status.message)
         else:
             out.print(f"{node_id}  is not a member, and does not answer")
-    digests = {node_id: by_slot for node_id, (_, by_slot) in details.items()}
+    digests = {node_id: found.digests for node_id, found in details.items()}
     differ = differing_copies(statuses) or [" and ".join(pair) for pair in differing(digests)]
     problems = problems_in(statuses, members, differ)
-    if len({info.cluster_id for info in infos.values()} - {""}) > 1:
+    if len({found.info.cluster_id for found in details.values()} - {""}) > 1:
         problems.append("the cluster IDs differ: stop the nodes that belong to another cluster")
     described: dict[str, dict[str, object]] = {
-        node_id: {"error": status} if isinstance(status, str) else status_as_json(status)
+        node_id: {"error": status.message}
+        if isinstance(status, NoStatus)
+        else status_as_json(status)
         for node_id, status in statuses.items()
     }
-    for node_id, info in infos.items():
-        described[node_id]["cluster_id"] = info.cluster_id or None
-        described[node_id]["library_version"] = info.library_version or None
+    for node_id, found in details.items():
+        described[node_id]["cluster_id"] = found.info.cluster_id or None
+        described[node_id]["library_version"] = found.info.library_version or None
+        described[node_id] |= load_as_json(found.load)
     if problems:
         return FAILED, {"nodes": described, "error": "; ".join(problems)}
     return OK, {"nodes": described}
@@ -110,8 +147,8 @@ def problems_in(
 ) -> list[str]:
     """List the problems of these members. `differ` names the pairs whose states have diverged."""
     found = {node_id: statuses.get(node_id) for node_id in members}
-    without = {node_id: status for node_id, status in found.items() if isinstance(status, str)}
-    silent = [node_id for node_id, why in without.items() if " does not answer" in why]
+    without = {node_id: status for node_id, status in found.items() if isinstance(status, NoStatus)}
+    silent = [node_id for node_id, reason in without.items() if reason.is_silent]
     waiting = [node_id for node_id in without if node_id not in silent]
     problems = [f"no answer from {', '.join(silent)}"] if silent else []
     if waiting:
@@ -142,19 +179,32 @@ def _why_no_leader(
     return f"there is no leader at the moment: {remedy}"
 
 
-async def _all_statuses(cluster: Cluster) -> dict[str, Described]:
-    """Query the nodes in the cluster file, and any members that the file does not list."""
-    statuses = await statuses_of(cluster, cluster.addresses)
-    joined = members_besides(cluster, statuses)
-    return statuses | await statuses_of(joined, joined.addresses)
+async def survey(
+    cluster: Cluster, nodes: Iterable[str], *, all_members: bool, seconds: float = CONNECT_TIMEOUT
+) -> tuple[Cluster, dict[str, Described]]:
+    """Query these nodes and, with `all_members`, the members that the cluster file omits.
 
-
-def members_besides(cluster: Cluster, statuses: Mapping[str, Described]) -> Cluster:
-    """Return a cluster of the members that these statuses mention but that were not queried."""
+    Returns the cluster with the addresses of those members added, and the statuses.
+    """
+    statuses = await statuses_of(cluster, nodes, seconds)
     newest = newest_of(statuses)
-    members = () if newest is None else newest.members
-    joined = {name: Address.parse(where) for name, _, where in members if name not in statuses}
-    return replace(cluster, addresses=joined)
+    if all_members and newest is not None:
+        omitted = {
+            name: Address.parse(where) for name, _, where in newest.members if name not in statuses
+        }
+        cluster = replace(cluster, addresses={**cluster.addresses, **omitted})
+        statuses |= await statuses_of(cluster, omitted, seconds)
+    return cluster, {name: _verified(cluster, name, status) for name, status in statuses.items()}
+
+
+def _verified(cluster: Cluster, node_id: str, status: Described) -> Described:
+    """Reject the status of another node, such as a replacement that has reused the address."""
+    address = cluster.addresses[node_id]
+    is_unnamed = node_id == str(address)  # a URL has no node IDs
+    if isinstance(status, NoStatus) or is_unnamed or status.node_id == node_id:
+        return status
+    message = f"{node_id} ({address}) does not answer: {status.node_id} has that address"
+    return NoStatus(message, is_silent=True)
 
 
 async def status_of(
@@ -179,7 +229,8 @@ async def statuses_of(
         try:
             return await status_of(cluster, node_id, seconds)
         except (FaultError, RefusedError) as fault:
-            return unreachable(cluster, node_id, fault)
+            is_silent = isinstance(fault, UnreachableError)
+            return NoStatus(unreachable(cluster, node_id, fault), is_silent)
 
     return await ask_each(tuple(nodes), ask)
 
@@ -192,10 +243,10 @@ async def ask_each(nodes: Collection[str], ask: Callable[[str], Awaitable[T]]) -
 def unreachable(cluster: Cluster, node_id: str, fault: Exception) -> str:
     """Describe an unreachable node, with the reason if it is known."""
     where = f"{node_id} ({cluster.addresses[node_id]})"
-    _, is_silent, why = str(fault).partition(" does not answer")
-    if is_silent:
-        return f"{where} does not answer{why}"
-    return f"{where}{' does not answer' * isinstance(fault, UnreachableError)}: {fault}"
+    if not isinstance(fault, UnreachableError):
+        return f"{where}: {fault}"
+    _, repeated, rest = str(fault).partition(" does not answer")  # only to avoid saying it twice
+    return f"{where} does not answer{rest}" if repeated else f"{where} does not answer: {fault}"
 
 
 def newest_of(statuses: Mapping[str, Described]) -> LogStatus | None:
@@ -219,28 +270,30 @@ def differing_copies(statuses: Mapping[str, Described]) -> list[str]:
     ]
 
 
-async def _details(
-    cluster: Cluster, statuses: Mapping[str, Described]
-) -> dict[str, tuple[NodeInfo, dict[int, bytes]]]:
-    """Fetch the identity and state digests of each log node that replied, if it has them."""
-    joined = members_besides(cluster, {name: statuses.get(name, "") for name in cluster.addresses})
+async def _details(cluster: Cluster, statuses: Mapping[str, Described]) -> dict[str, Details]:
+    """Fetch the details of each log node that replied."""
 
-    async def ask(node_id: str) -> tuple[NodeInfo, dict[int, bytes]]:
-        known, info = cluster if node_id in cluster.addresses else joined, NodeInfo()
+    async def ask(node_id: str) -> Details:
+        found = Details()
         with suppress(PaxosError):
-            async with LogClient(known, node_id=node_id, pinned=True) as node:
-                info = await node.node_info(timeout=CONNECT_TIMEOUT)
-                return info, await node.ask(STATE_DIGESTS, stale=True, timeout=CONNECT_TIMEOUT)
-        return info, {}
+            async with LogClient(cluster, node_id=node_id, pinned=True) as node:
+                found.info = await node.node_info(timeout=CONNECT_TIMEOUT)
+                with suppress(RefusedError):  # an older release has no metrics
+                    metrics = await node.ask(NODE_METRICS, stale=True, timeout=CONNECT_TIMEOUT)
+                    found.load = load_in(metrics)
+                found.digests = await node.ask(STATE_DIGESTS, stale=True, timeout=CONNECT_TIMEOUT)
+        return found
 
     return await ask_each([name for name, it in statuses.items() if isinstance(it, LogStatus)], ask)
 
 
-def _info_text(info: NodeInfo | None) -> str:
-    if info is None:
+def _details_text(details: Details | None) -> str:
+    if details is None:
         return ""
-    library, cluster_id = info.library_version or "unknown", info.cluster_id or "unknown"
-    return f", library: {library}, cluster ID: {cluster_id}"
+    library = details.info.library_version or "unknown"
+    cluster_id = details.info.cluster_id or "unknown"
+    identity = f", library: {library}, cluster ID: {cluster_id}"
+    return identity if details.load is None else f"{identity}, {details.load}"
 
 
 def _line(status: protocol.Status | LogStatus) -> str:

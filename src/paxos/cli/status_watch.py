@@ -6,9 +6,7 @@ from collections.abc import Mapping
 from contextlib import nullcontext, suppress
 from dataclasses import dataclass
 from datetime import datetime
-from functools import partial
 from time import monotonic, sleep, time
-from typing import TypeAlias
 
 from rich.live import Live
 from rich.table import Table
@@ -16,14 +14,15 @@ from rich.table import Table
 from paxos.cli.output import FAILED, OK, Answer, Output, encode_json, stop_if_killed, write_line
 from paxos.cli.status import (
     Described,
+    NoStatus,
     ask_each,
     differing_copies,
-    members_besides,
     newest_of,
     problems_in,
     status_as_json,
-    unreachable,
+    survey,
 )
+from paxos.cli.status_load import Load, Metrics, duration, load_as_json, load_in
 from paxos.engine.stats import NODE_METRICS
 from paxos.errors import FaultError, MisuseError
 from paxos.runtime import Cluster, LogClient, RefusedError
@@ -38,8 +37,9 @@ TIMEOUT = 1.5
 EXPIRY_WARNING = 30 * 86400.0
 """A certificate is mentioned if it expires within this many seconds."""
 
-Metrics: TypeAlias = Mapping[str, float]
-"""A node's reply to `NODE_METRICS`. Empty for older releases."""
+NUMERIC_COLUMNS = ("lag", "save", "queue", "refusals", "timeout")
+COLUMNS = ("node", "role", *NUMERIC_COLUMNS, "round trips", "")
+"""The last column has remarks."""
 
 
 @dataclass(frozen=True)
@@ -69,6 +69,10 @@ class NodeLine:
 
     certificate_end: float | None = None
     """When the first of the node's certificates expires, in Unix time."""
+
+    load: Load | None = None
+    refusals_per_second: float | None = None
+    """Since the previous sample. None for the first one, and for older releases."""
 
 
 @dataclass(frozen=True)
@@ -118,23 +122,16 @@ def _print(view: Comparison, options: argparse.Namespace, out: Output) -> bool:
 
 async def _sample(cluster: Cluster, nodes: list[str], *, all_members: bool) -> Sample:
     """Query these nodes and, with `all_members`, the members that the cluster file omits."""
-    metrics = dict[str, dict[str, float]]()
+    cluster, statuses = await survey(cluster, nodes, all_members=all_members, seconds=TIMEOUT)
 
-    async def ask(known: Cluster, node_id: str) -> Described:
-        metrics[node_id] = {}
-        try:
-            async with LogClient(known, node_id=node_id, pinned=True) as client:
-                status = await client.status(timeout=TIMEOUT)
-                with suppress(RefusedError):  # an older release has no metrics
-                    metrics[node_id] = await client.ask(NODE_METRICS, stale=True, timeout=TIMEOUT)
-                return status
-        except (FaultError, RefusedError) as fault:
-            return unreachable(known, node_id, fault)
+    async def ask(node_id: str) -> Metrics:
+        if isinstance(statuses[node_id], LogStatus):
+            with suppress(FaultError, RefusedError):  # an older release has no metrics
+                async with LogClient(cluster, node_id=node_id, pinned=True) as client:
+                    return await client.ask(NODE_METRICS, stale=True, timeout=TIMEOUT)
+        return {}
 
-    statuses = await ask_each(nodes, partial(ask, cluster))
-    if all_members:
-        joined = members_besides(cluster, statuses)
-        statuses |= await ask_each(joined.addresses, partial(ask, joined))
+    metrics = await ask_each(statuses, ask)
     return Sample(time(), statuses, metrics, monotonic())
 
 
@@ -145,7 +142,6 @@ def compare(sample: Sample, last: Sample | None) -> Comparison:
     shown = [node_id for node_id in members if node_id in sample.statuses]
     before: Mapping[str, Metrics] = {} if last is None else last.metrics
     rows = dict[str, NodeLine]()
-    writes: float | None = None
     for node_id, status in sample.statuses.items():
         metrics, previous = sample.metrics[node_id], before.get(node_id, {})
         if isinstance(status, LogStatus) and newest is not None:
@@ -153,18 +149,30 @@ def compare(sample: Sample, last: Sample | None) -> Comparison:
             seconds = _growth(metrics, previous, "save_seconds")
             rows[node_id] = NodeLine(
                 status,
-                node_id in members,
-                newest.chosen_below - status.applied_below,
-                seconds / saves if saves else None,
-                metrics.get("certificate_end"),
+                is_member=node_id in members,
+                lag=newest.chosen_below - status.applied_below,
+                save_seconds=seconds / saves if saves else None,
+                certificate_end=metrics.get("certificate_end"),
+                load=load_in(metrics),
+                refusals_per_second=_rate(sample, last, node_id, "refusals"),
             )
-            if previous and last is not None:
-                elapsed = sample.measured_at - last.measured_at
-                writes = max(writes or 0.0, _growth(metrics, previous, "commands") / elapsed)
         else:
             rows[node_id] = NodeLine(status, node_id in members)
     problems = problems_in(sample.statuses, shown, differing_copies(sample.statuses))
+    rates = [_rate(sample, last, node_id, "commands") for node_id in sample.statuses]
+    writes = max((rate for rate in rates if rate is not None), default=None)
     return Comparison(sample.at, rows, problems, writes)
+
+
+def _rate(sample: Sample, last: Sample | None, node_id: str, name: str) -> float | None:
+    """Return the increase of a node's counter per second, or None unless both samples have it."""
+    if last is None:
+        return None
+    metrics = sample.metrics[node_id]
+    previous = last.metrics.get(node_id, {})
+    if name not in metrics or name not in previous:
+        return None
+    return _growth(metrics, previous, name) / (sample.measured_at - last.measured_at)
 
 
 def _growth(metrics: Metrics, previous: Metrics, name: str) -> float:
@@ -177,10 +185,12 @@ def as_json(view: Comparison) -> dict[str, object]:
     """Convert a comparison for `--json`."""
     nodes: dict[str, object] = {}
     for node_id, row in view.rows.items():
-        if isinstance(row.status, str):
-            nodes[node_id] = {"error": row.status}
+        if isinstance(row.status, NoStatus):
+            nodes[node_id] = {"error": row.status.message}
         else:
             nodes[node_id] = status_as_json(row.status) | {
+                **load_as_json(row.load),
+                "refusals_per_second": row.refusals_per_second,
                 "lag": row.lag,
                 "save_seconds": row.save_seconds,
                 "certificate_end": row.certificate_end,
@@ -207,17 +217,32 @@ def table_of(view: Comparison) -> Table:
         caption_justify="left",
         box=None,
     )
-    for name in ("node", "role", "lag", "save", ""):
-        table.add_column(name, justify="right" if name in {"lag", "save"} else "left")
+    for name in COLUMNS:
+        table.add_column(name, justify="right" if name in NUMERIC_COLUMNS else "left")
     for node_id, row in view.rows.items():
-        if isinstance(row.status, str):
-            table.add_row(node_id, "does not answer", "", "", _remarks(row, view.at))
-            continue
-        assert isinstance(row.status, LogStatus)  # noqa: S101 - only logs are watched
-        role = "leads" if row.status.leads else f"follows {row.status.leader or 'nobody'}"
-        save = "" if row.save_seconds is None else f"{row.save_seconds * 1000:.1f} ms"
-        table.add_row(node_id, role, f"{row.lag:,} slots", save, _remarks(row, view.at))
+        cells = {"node": node_id, "": _remarks(row, view.at)} | _cells(row)
+        table.add_row(*(cells.get(name, "") for name in COLUMNS))
     return table
+
+
+def _cells(row: NodeLine) -> dict[str, str]:
+    """Return the cells that a node has reported, by column."""
+    status = row.status
+    if isinstance(status, NoStatus):
+        return {"role": "does not answer" if status.is_silent else "has no status"}
+    cells = {
+        "role": "leads" if status.leads else f"follows {status.leader or 'nobody'}",
+        "lag": f"{row.lag:,} slots",
+    }
+    if row.save_seconds is not None:
+        cells["save"] = duration(row.save_seconds)
+    if row.refusals_per_second is not None:
+        cells["refusals"] = f"{row.refusals_per_second:,.0f}/s"
+    if row.load is not None:
+        cells["queue"] = duration(row.load.queue_delay_seconds)
+        cells["timeout"] = duration(row.load.election_timeout_seconds)
+        cells["round trips"] = row.load.round_trips_text()
+    return cells
 
 
 def _remarks(row: NodeLine, now: float) -> str:
