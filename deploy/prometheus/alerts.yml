@@ -31,6 +31,14 @@ groups:
         annotations:
           summary: "Prometheus no longer finds any node of {{ $labels.job }}"
 
+      # A new cluster waits for all of its initial members, and has no other metrics until then.
+      - alert: PaxosNodeStuckStarting
+        expr: paxos_node_starting == 1
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: "the node at {{ $labels.instance }} is still starting: its log says what it is waiting for"
+
       - alert: PaxosNodeNotReady
         expr: paxos_node_ready == 0
         for: 5m
@@ -77,7 +85,22 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} is rejecting calls because too many are pending"
+          summary: "{{ $labels.instance }} is refusing calls because it cannot commit them in time"
+
+      - alert: PaxosLongQueue
+        expr: avg_over_time(paxos_queue_delay_seconds[5m]) > 0.1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "calls wait {{ $value | humanizeDuration }} in the queue of {{ $labels.instance }}"
+
+      # By default, the election timeout adapts to round trips of up to one second.
+      - alert: PaxosLongRoundTrip
+        expr: avg_over_time(paxos_peer_round_trip_seconds[5m]) > 0.5
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "the round trip from {{ $labels.instance }} to {{ $labels.peer }} is {{ $value | humanizeDuration }}"
 
       - alert: PaxosDiskNearlyFull
         expr: paxos_disk_free_bytes / paxos_disk_size_bytes < 0.1

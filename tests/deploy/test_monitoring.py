@@ -14,7 +14,7 @@ import yaml
 from prometheus_client.parser import text_string_to_metric_families
 
 from docs.pages import ROOT, code_in, tables
-from runtime.event_loop import in_event_loop
+from runtime.event_loop import in_event_loop, until
 from runtime.log_loopback import log_loopback
 from runtime.test_health import BESIDE, get
 
@@ -37,7 +37,8 @@ def queries() -> list[str]:
 async def test_alerts_and_dashboard_query_only_exported_metrics(tmp_path: Path) -> None:
     with log_loopback(tmp_path, "AB") as log:
         made = log.with_cluster(http=BESIDE)
-        async with made.serve("A"):
+        async with made.serving("AB") as servers:
+            await until(lambda: "B" in servers["A"].round_trips)
             _, body = await get(made, "/metrics")
     exported = {s.name for each in text_string_to_metric_families(body) for s in each.samples}
     exported.add("paxos_certificate_end_timestamp_seconds")  # only with TLS
@@ -75,6 +76,16 @@ SERIES = {
     "PaxosNodeNotReady": ('paxos_node_ready{job="shop", instance="A"}', "1 0x20"),
     "PaxosManyLeaders": ('paxos_leader_changes_total{job="shop", instance="A"}', "1+1x20"),
     "PaxosDiskHangs": ('paxos_disk_hangs{job="shop", instance="A"}', "0 1x20"),
+    "PaxosNodeStuckStarting": ('paxos_node_starting{job="shop", instance="A"}', "1x20"),
+    "PaxosLongQueue": ('paxos_queue_delay_seconds{job="shop", instance="A"}', "0 0.4x20"),
+    "PaxosLongRoundTrip": (
+        'paxos_peer_round_trip_seconds{job="shop", instance="A", peer="B"}',
+        "0.001 0.8x20",
+    ),
+    "PaxosOverloaded": (
+        'paxos_refused_calls_total{job="shop", instance="A", reason="overloaded"}',
+        "0+100x20",
+    ),
 }
 """What a node in trouble exports each minute."""
 
@@ -92,6 +103,24 @@ def test_alerts_are_raised_for_a_node_in_trouble(promtool: str, tmp_path: Path) 
         for name in (*SERIES, "PaxosNodeDown")
     ]
     test = {"interval": "1m", "input_series": series + down, "promql_expr_test": expected}
+    whole = {"rule_files": [str(FOLDER / "alerts.yml")], "tests": [test]}
+    (tmp_path / "test.yml").write_text(yaml.safe_dump(whole))
+    subprocess.run([promtool, "test", "rules", str(tmp_path / "test.yml")], check=True)
+
+
+@pytest.mark.long
+def test_no_alert_fires_for_a_slow_start_a_burst_or_a_distant_peer(
+    promtool: str, tmp_path: Path
+) -> None:
+    harmless = {
+        'paxos_node_starting{job="shop"}': "1x3 0x20",
+        'paxos_queue_delay_seconds{job="shop"}': "0x5 1 0x20",
+        'paxos_peer_round_trip_seconds{job="shop", peer="B"}': "0.3x5 1 0.3x20",
+    }
+    series = [{"series": name, "values": values} for name, values in harmless.items()]
+    ever_fired = {"expr": 'max_over_time(ALERTS{alertstate="firing"}[1h])', "eval_time": "20m"}
+    ever_fired["exp_samples"] = []
+    test = {"interval": "1m", "input_series": series, "promql_expr_test": [ever_fired]}
     whole = {"rule_files": [str(FOLDER / "alerts.yml")], "tests": [test]}
     (tmp_path / "test.yml").write_text(yaml.safe_dump(whole))
     subprocess.run([promtool, "test", "rules", str(tmp_path / "test.yml")], check=True)

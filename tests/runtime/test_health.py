@@ -160,7 +160,9 @@ async def test_a_recovering_node_is_live_but_not_ready(one: LogLoopback) -> None
     async with health.serve_health(one.cluster, "A"):
         assert await get(one, "/livez") == (200, "ok\n")
         assert await get(one, "/readyz") == (503, "the node is starting\n")
-        assert await get(one, "/metrics") == (503, "the node is starting\n")
+        exported = await figures(one, "A")
+    assert exported["paxos_node_starting"] == 1
+    assert exported["paxos_node_ready"] == 0
 
 
 @in_event_loop
@@ -204,6 +206,9 @@ async def test_metrics_reflect_what_has_happened(three: LogLoopback) -> None:
         assert told["paxos_disk_sync_duration_seconds_count"] >= 5
         assert 0 < told["paxos_disk_free_bytes"] <= told["paxos_disk_size_bytes"]
         assert told["paxos_lag_slots"] == 0
+        assert told["paxos_node_starting"] == 0
+        assert told["paxos_queue_delay_seconds"] == 0
+        assert told["paxos_election_timeout_seconds"] >= three.cluster.timing.window
         follower = await figures(three, min(servers.keys() - {leader}))
         assert (follower["paxos_leads"], follower["paxos_has_leader"]) == (0, 1)
         assert follower["paxos_leader_changes_total"] == 1
@@ -216,6 +221,15 @@ async def test_a_member_that_is_down_is_reported(three: LogLoopback) -> None:
         _, body = await get(three, "/metrics")
         assert 'paxos_peer_connected{peer="B"} 1.0' in body
         assert 'paxos_peer_connected{peer="C"} 0.0' in body
+
+
+@in_event_loop
+async def test_the_round_trip_is_reported_for_each_connected_peer(three: LogLoopback) -> None:
+    async with three.serving("AB") as servers:
+        await until(lambda: "B" in servers["A"].round_trips)
+        _, body = await get(three, "/metrics")
+    assert 'paxos_peer_round_trip_seconds{peer="B"} ' in body
+    assert 'paxos_peer_round_trip_seconds{peer="C"}' not in body
 
 
 @in_event_loop

@@ -50,7 +50,7 @@ log = logging.getLogger("paxos.runtime")
 class Health:
     """The health of a node, from before recovery until after it has stopped."""
 
-    def __init__(self, make_metrics: Callable[[LogServer, Path], Metrics] | None = None) -> None:
+    def __init__(self, make_metrics: type[Metrics] | None = None) -> None:
         self._make_metrics = make_metrics
         self._server: LogServer | None = None
         self._metrics: Metrics | None = None
@@ -86,11 +86,16 @@ class Health:
             case "/readyz":
                 return _status_page(self.not_ready_reason)
             case "/metrics":
-                if self._metrics is None or self.failure:
-                    return _status_page(self.not_ready_reason)
-                return 200, *await self._metrics.page()
+                return await self._metrics_page()
             case _:
                 return 404, TEXT, b"not found: try /livez, /readyz or /metrics\n"
+
+    async def _metrics_page(self) -> Page:
+        if self._make_metrics is None or self.failure:
+            return _status_page(self.not_ready_reason)
+        if self._metrics is None:
+            return 200, *self._make_metrics.page_while_starting()
+        return 200, *await self._metrics.page()
 
 
 def _status_page(problem: str) -> Page:

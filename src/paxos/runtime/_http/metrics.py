@@ -57,6 +57,17 @@ class Metrics(Collector):
         await self._disk.refresh()
         return CONTENT_TYPE_LATEST, generate_latest(self._registry)
 
+    @staticmethod
+    def page_while_starting() -> tuple[str, bytes]:
+        """Return `/metrics` for a node that is recovering, or waits for other initial members.
+
+        Without any metric, an alert could not tell that the target is a node at all.
+        """
+        registry = CollectorRegistry()
+        registry.register(_Starting())
+        ProcessCollector(registry=registry)
+        return CONTENT_TYPE_LATEST, generate_latest(registry)
+
     def describe(self) -> Iterator[Metric]:
         """Return nothing, so that registration does not trigger a collection."""
         return iter(())
@@ -65,6 +76,7 @@ class Metrics(Collector):
         """Read all metrics."""
         yield from self._leadership()
         yield from self._progress()
+        yield from self._load()
         yield from self._durations()
         yield from self._resources()
 
@@ -76,8 +88,7 @@ class Metrics(Collector):
         )  # fmt: skip
         node.add_metric((server.identity.cluster, status.node_id, version_text(status.version)), 1)
         yield node
-        is_ready = not server.not_ready_reason()
-        yield _gauge("paxos_node_ready", "Whether /readyz returns 200.", is_ready)
+        yield from _lifecycle(is_starting=False, is_ready=not server.not_ready_reason())
         yield _gauge("paxos_leads", "Whether this node is the leader.", status.leads)
         has_leader = status.leads or bool(status.leader)
         yield _gauge("paxos_has_leader", "Whether this node knows of a leader.", has_leader)
@@ -113,6 +124,25 @@ class Metrics(Collector):
             refused.add_metric((reason,), server.world.replies[reply])
         yield refused
 
+    def _load(self) -> Iterator[Metric]:
+        server = self._server
+        yield _gauge(
+            "paxos_queue_delay_seconds",
+            "How long the oldest queued call has waited.",
+            server.queue_delay,
+        )
+        yield _gauge(
+            "paxos_election_timeout_seconds",
+            "The election timeout, as adapted to the network and the disks.",
+            server.node.heartbeats.timeout,
+        )
+        round_trips = GaugeMetricFamily(
+            "paxos_peer_round_trip_seconds", "The latest round trip to the peer.", labels=("peer",)
+        )
+        for peer, seconds in server.round_trips.items():
+            round_trips.add_metric((peer,), seconds)
+        yield round_trips
+
     def _durations(self) -> Iterator[Metric]:
         stats = self._server.stats
         yield _histogram(
@@ -142,6 +172,23 @@ class Metrics(Collector):
                 "When the node's first certificate expires. 0 if one has expired.",
                 first_expiry(server.world.tls),
             )
+
+
+class _Starting(Collector):
+    """The metrics of a node that has no server yet."""
+
+    def collect(self) -> Iterator[Metric]:
+        """Read all metrics."""
+        return _lifecycle(is_starting=True, is_ready=False)
+
+
+def _lifecycle(*, is_starting: bool, is_ready: bool) -> Iterator[Metric]:
+    yield _gauge(
+        "paxos_node_starting",
+        "Whether the node is recovering, or waiting for the other initial members.",
+        is_starting,
+    )
+    yield _gauge("paxos_node_ready", "Whether /readyz returns 200.", is_ready)
 
 
 def _gauge(name: str, text: str, value: float) -> Metric:
