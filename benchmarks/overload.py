@@ -93,6 +93,7 @@ class Trial:
     """How far the peak memory of the busiest node exceeds its idle memory, in MiB."""
 
     client_growth: float = 0.0
+    client_growth_in_warm_up: float = 0.0
     loading_locks_lost: int = 0
     quiet_locks_lost: int = 0
     locks_lost_in_failover: int | None = None
@@ -181,7 +182,10 @@ async def overload(
     idle_clients = peak_memory(load.pid)
 
     small_writes = asyncio.create_task(quiet.run(Repeat(1, WARM_UP + seconds, pause=0.25)))
-    record_load(trial, await load.run(Offer(trial.rate, WARM_UP + seconds)), seconds)
+    loading = asyncio.create_task(load.run(Offer(trial.rate, WARM_UP + seconds)))
+    await asyncio.sleep(WARM_UP)
+    trial.client_growth_in_warm_up = peak_memory(load.pid) - idle_clients
+    record_load(trial, await loading, seconds)
     written = await small_writes
     await asyncio.sleep(RECOVERY)
     trial.later_latency = await latency(quiet)
@@ -269,8 +273,8 @@ def effects_row(trial: Trial) -> Row:
     value_mib = trial.bottleneck.value_bytes / 2**20
     # A node keeps what it has committed until the next snapshot, as a request and as an entry.
     node_limit = SPARE_MIB + 2 * trial.acknowledged * value_mib
-    # In an open loop, the callers themselves keep one timeout's worth of tasks and values.
-    client_limit = SPARE_MIB + trial.rate * TIMEOUT * (1.5 * value_mib + 0.01)
+    # In an open loop, the callers pile up until the first ones time out. Then growth must stop.
+    client_limit = SPARE_MIB + 1.25 * trial.client_growth_in_warm_up
     slowdown = trial.later_latency / trial.idle_latency
     locks = {
         "Locks lost, loading": trial.loading_locks_lost,
