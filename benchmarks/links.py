@@ -9,14 +9,14 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import struct
 import time
 from collections import defaultdict
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
+from pathlib import Path
 from subprocess import Popen
-
-import psutil
 
 from paxos.runtime import Address
 
@@ -29,6 +29,13 @@ SOCKET_BUFFER_BYTES = 32 * 1024
 
 MAX_PACKETS = 4096
 """Packets in transit on one connection. Reached only if the recipient stops reading."""
+
+NETLINK_SOCK_DIAG = 4
+SOCK_DIAG_BY_FAMILY = 20
+NLM_F_REQUEST = 1
+ANY = 0xFFFF_FFFF
+INODE_OFFSET = 84
+"""Constants of Linux's socket diagnostics: see sock_diag(7)."""
 
 Packets = asyncio.Queue[tuple[float, bytes]]
 """Each packet with its time of arrival. An empty packet ends the connection."""
@@ -89,7 +96,7 @@ class Proxy:
         with near, socket.socket() as far, suppress(OSError):
             _configure(near)
             _configure(far)
-            sender = self._owner(near.getpeername())
+            sender = self._sender(near)
             if sender is None:
                 there = Link(Shape())
                 back = Link(Shape())
@@ -100,14 +107,41 @@ class Proxy:
             await loop.sock_connect(far, (private.host, private.port))
             await asyncio.gather(_carry(near, far, there), _carry(far, near, back))
 
-    def _owner(self, source: tuple[str, int]) -> str | None:
-        """Return the node whose process has a socket with this address, if any."""
+    def _sender(self, connection: socket.socket) -> str | None:
+        """Return the node whose process has the other end of this connection, if any."""
+        other_end = Path(f"socket:[{_inode_of_other_end(connection)}]")
         for node, process in self._processes.items():
-            with suppress(psutil.Error):  # the node was killed
-                sockets = psutil.Process(process.pid).net_connections("tcp4")
-                if any(each.laddr == source for each in sockets):
-                    return node
+            if other_end in _open_files(process.pid):
+                return node
         return None
+
+
+def _open_files(pid: int) -> list[Path]:
+    files: list[Path] = []
+    with suppress(OSError):  # the node was killed
+        for descriptor in Path(f"/proc/{pid}/fd").iterdir():
+            with suppress(OSError):  # it was closed meanwhile
+                files.append(descriptor.readlink())
+    return files
+
+
+def _inode_of_other_end(connection: socket.socket) -> int:
+    """Ask the kernel for one socket. Reading all of /proc/net/tcp would stall the links."""
+    source_host, source_port = connection.getpeername()
+    host, port = connection.getsockname()
+    request = struct.pack("=BBxxI", socket.AF_INET, socket.IPPROTO_TCP, ANY)  # in any state
+    request += struct.pack("!HH", source_port, port)
+    request += struct.pack("16s16s", socket.inet_aton(source_host), socket.inet_aton(host))
+    request += struct.pack("=III", 0, ANY, ANY)  # on any interface, with any cookie
+    header = struct.pack("=IHHII", 16 + len(request), SOCK_DIAG_BY_FAMILY, NLM_F_REQUEST, 0, 0)
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, NETLINK_SOCK_DIAG) as kernel:
+        kernel.send(header + request)
+        reply = kernel.recv(4096)
+    (kind,) = struct.unpack_from("=H", reply, 4)
+    if kind != SOCK_DIAG_BY_FAMILY:
+        raise ConnectionResetError("the other end no longer exists")
+    (inode,) = struct.unpack_from("=I", reply, INODE_OFFSET)
+    return inode
 
 
 def _configure(connection: socket.socket) -> None:
