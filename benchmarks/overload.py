@@ -29,7 +29,7 @@ from statistics import median
 import chart
 from fleet import SESSION_TTL, TIMEOUT, Fleet, Offer, Repeat, Result, Settings, start_fleet
 from links import Shape
-from report import Row, against, publish
+from report import Row, against, filled, publish
 from testbed import PAXOS_NODE, EtcdTestbed, PaxosTestbed, Testbed
 
 CLIENTS = 20
@@ -305,7 +305,10 @@ def report(trials: list[Trial], page: Path | None) -> bool:
         for trial in trials:
             point = chart.Point(trial.factor, 100 * trial.goodput / trial.capacity)
             lines.setdefault(trial.bottleneck.name, []).append(point)
-        page.with_name("overload.svg").write_text(chart.goodput_svg(lines))
+        picture = page.with_name("overload.svg")
+        picture.write_text(chart.goodput_svg(lines))
+        link = f"![Goodput against offered load]({picture.name})"
+        page.write_text(filled(page.read_text(), {"goodput chart": link}))
     return has_goodput and is_harmless
 
 

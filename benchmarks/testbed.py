@@ -23,8 +23,8 @@ from paxos.runtime._net.listen import free_addresses
 
 PAXOS_NODE = ("-m", "paxos", "node")
 
-ELECTION_SECONDS = 30.0
-"""How long to wait for a leader."""
+MAX_WAIT = 90.0
+"""Seconds to wait for a leader, or for a node to start or stop."""
 
 
 class NoLeaderError(Exception):
@@ -114,7 +114,7 @@ class Testbed:
     async def stop(self, name: str) -> None:
         """Shut a node down gracefully."""
         self.processes[name].terminate()
-        await asyncio.to_thread(self.processes[name].wait, ELECTION_SECONDS)
+        await asyncio.to_thread(self.processes[name].wait, MAX_WAIT)
 
     async def current_leader(self) -> str | None:
         """Ask each node once whether it leads."""
@@ -129,11 +129,11 @@ class Testbed:
     async def leader(self) -> str:
         """Wait for a leader, and return its name."""
         with suppress(TimeoutError):
-            async with asyncio.timeout(ELECTION_SECONDS):
+            async with asyncio.timeout(MAX_WAIT):
                 while (leader := await self.current_leader()) is None:  # noqa: ASYNC110 - other processes
                     await asyncio.sleep(0.1)
                 return leader
-        raise NoLeaderError(f"no leader was elected in {ELECTION_SECONDS:g} s")
+        raise NoLeaderError(f"no leader was elected in {MAX_WAIT:g} s")
 
     async def _watch_leaders(self) -> None:
         while True:
@@ -193,7 +193,7 @@ class PaxosTestbed(Testbed):
     async def until_caught_up(self, name: str) -> None:
         """Wait until a node that was just started has applied what is chosen now."""
         chosen = (await log_status(self.cluster, await self.leader())).chosen_below
-        async with asyncio.timeout(ELECTION_SECONDS):
+        async with asyncio.timeout(MAX_WAIT):
             while True:
                 with suppress(FaultError):  # it does not listen yet
                     status = await log_status(self.cluster, name)
