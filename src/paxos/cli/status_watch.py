@@ -102,7 +102,8 @@ def watch(cluster: Cluster, options: argparse.Namespace, out: Output) -> Answer:
                 started = monotonic()
                 sample = asyncio.run(_sample(cluster, nodes, all_members=not options.node))
                 view = compare(sample, last)
-                last, code = sample, FAILED if view.problems else OK
+                last = sample
+                code = FAILED if view.problems else OK
                 if screen is not None:
                     screen.update(table_of(view), refresh=True)
                 elif not _print(view, options, out):
@@ -143,7 +144,8 @@ def compare(sample: Sample, last: Sample | None) -> Comparison:
     before: Mapping[str, Metrics] = {} if last is None else last.metrics
     rows = dict[str, NodeLine]()
     for node_id, status in sample.statuses.items():
-        metrics, previous = sample.metrics[node_id], before.get(node_id, {})
+        metrics = sample.metrics[node_id]
+        previous = before.get(node_id, {})
         if isinstance(status, LogStatus) and newest is not None:
             saves = _growth(metrics, previous, "saves")
             seconds = _growth(metrics, previous, "save_seconds")
@@ -177,7 +179,8 @@ def _rate(sample: Sample, last: Sample | None, node_id: str, name: str) -> float
 
 def _growth(metrics: Metrics, previous: Metrics, name: str) -> float:
     """Return the increase of a counter, which resets to 0 when the node restarts."""
-    now, before = metrics.get(name, 0.0), previous.get(name, 0.0)
+    now = metrics.get(name, 0.0)
+    before = previous.get(name, 0.0)
     return now - before if now >= before else now
 
 

@@ -199,7 +199,8 @@ class _Pages:
         request = REQUEST_LINE.match(head.decode("latin-1"))
         if request is None:
             return encode_page((400, TEXT, b"this is not an HTTP request\n"))
-        method, path = request["method"], request["path"] or "/"
+        method = request["method"]
+        path = request["path"] or "/"
         if method == "OPTIONS":  # HAProxy checks with `OPTIONS /` by default
             page = await self._page({"/": "/readyz", "*": "/livez"}.get(path, path))
             return encode_page(page, with_allow=True)

@@ -81,7 +81,8 @@ class Metrics(Collector):
         yield from self._resources()
 
     def _leadership(self) -> Iterator[Metric]:
-        server, status = self._server, self._server.status()
+        server = self._server
+        status = server.status()
         node = GaugeMetricFamily(
             "paxos_node_info", "The node's ID, cluster and command version.",
             labels=("cluster", "node", "version"),
@@ -105,7 +106,8 @@ class Metrics(Collector):
         yield peers
 
     def _progress(self) -> Iterator[Metric]:
-        server, status = self._server, self._server.status()
+        server = self._server
+        status = server.status()
         yield _gauge("paxos_chosen_slots", "Slots known to be chosen.", status.chosen_below)
         yield _gauge("paxos_applied_slots", "Slots applied.", status.applied_below)
         lag = max(0, server.stats.reports.chosen_below - status.applied_below)
