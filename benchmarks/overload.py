@@ -60,6 +60,9 @@ class Bottleneck:
     concurrencies: tuple[int, ...] = (1, 4, 20)
     """The numbers of calls in flight with which the capacity is sought."""
 
+    loop_seconds: float = 3.0
+    """How long each of those closed loops runs, and the one that warms the cluster up."""
+
     is_etcd: bool = False
 
     def testbed(self, python: str) -> Testbed:
@@ -69,7 +72,10 @@ class Bottleneck:
 
 
 LINK = Bottleneck("link", shape=Shape(bits_per_second=24e6))
-DISK = Bottleneck("disk", program=(OWN_NODE, "--disk", "6e6"))
+# A sustained rate includes preallocating segments and taking snapshots, about every 16 MiB.
+DISK = Bottleneck(
+    "disk", program=(OWN_NODE, "--disk", "6e6"), concurrencies=(4, 20), loop_seconds=12
+)
 CPU = Bottleneck("CPU", 0, program=(OWN_NODE,), computes=True, concurrencies=(6, 20, 60))
 
 
@@ -147,8 +153,9 @@ async def find_capacity(bottleneck: Bottleneck, python: str) -> float:
     """Return the best rate of several closed loops."""
     rates: list[float] = []
     async with loaded_cluster(bottleneck, python, None) as (_, load):
+        await load.run(Repeat(bottleneck.concurrencies[0], bottleneck.loop_seconds))
         for tasks in bottleneck.concurrencies:
-            result = await load.run(Repeat(tasks, seconds=3))
+            result = await load.run(Repeat(tasks, bottleneck.loop_seconds))
             rates.append(result.rate())
     listed = ", ".join(f"{rate:.1f}" for rate in rates)
     progress(f"{bottleneck.name}: closed loops reach {listed} calls per second with {python}")
