@@ -267,7 +267,7 @@ def goodput_row(trial: Trial) -> Row:
     errors = ", ".join(f"{count:,} {kind}" for kind, count in trial.errors.most_common())
     return _labels(trial) | {
         "Capacity (/s)": trial.capacity,
-        "Offered (/s)": against(trial.offered, trial.goal(0.95 * trial.rate)),
+        "Offered (/s)": against(trial.offered, 0.95 * trial.rate),  # or the trial is invalid
         "Goodput (/s)": trial.goodput,
         "Goodput / capacity": against(trial.goodput / trial.capacity, trial.goal(0.8)),
         "Leader changes": trial.leader_changes,
