@@ -109,6 +109,21 @@ def test_catch_up_goes_last_and_little_of_it_is_queued():
     assert queue.take(0.0) == [b"want", b"entry", b"piece 0", b"piece 1"]
 
 
+def test_catch_up_overtakes_entries_that_have_waited_long():
+    queue = paced()
+    put(queue, WITH_ENTRIES[0], b"entry")
+    queue.put_catch_up(Piece(1, 0, b""), lambda: b"piece", WINDOW)
+    assert queue.take(WINDOW) == [b"piece", b"entry"]
+
+
+def test_only_the_latest_promise_is_sent_and_it_overtakes_entries():
+    queue = paced()
+    put(queue, WITH_ENTRIES[0], b"entry")
+    put(queue, PromiseFrom(BALLOT, 0, 1, 0), b"old promise")
+    put(queue, PromiseFrom(ProposalID(2, "A"), 0, 1, 0), b"new promise")
+    assert queue.take(0.0) == [b"new promise", b"entry"]
+
+
 def test_a_full_queue_drops_its_oldest_entries_and_accepts_them_again():
     queue = paced()
     size = link.MAX_QUEUED_BYTES // 2

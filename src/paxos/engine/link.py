@@ -69,7 +69,7 @@ MAX_QUEUED_BYTES: Final = 8 << 20
 """The limit on queued entries, in bytes: twice what a leader may have in flight."""
 
 MAX_CATCH_UP_MESSAGES: Final = 2
-"""The limit on catch-up messages that wait for an idle link. Dropped ones are requested again."""
+"""The limit on catch-up messages in the queue. Dropped ones are requested again."""
 
 MAX_REMEMBERED: Final = 1024
 """How many sent messages are remembered, to recognize their retransmissions."""
@@ -106,11 +106,7 @@ class Queued(NamedTuple):
 
     body: bytes
     key: Key | None
-
-    @property
-    def is_promise(self) -> bool:
-        """Whether an election is waiting for this message."""
-        return self.key is not None and self.key[0] is PromiseFrom
+    since: float
 
 
 class Sent(NamedTuple):
@@ -132,7 +128,7 @@ class Probe(NamedTuple):
 
 
 class SendQueue:
-    """The sending side of one connection: control messages first, then entries, then catch-up.
+    """The sending side of one connection: control messages, promises, entries, then catch-up.
 
     It deals in the bodies of frames. Call `take` whenever the connection can accept more data and
     something has changed, and at `deadline`.
@@ -145,6 +141,7 @@ class SendQueue:
 
         self._timing = timing
         self._control: deque[bytes] = deque(maxlen=MAX_CONTROL_MESSAGES)
+        self._promise: Queued | None = None
         self._entries: deque[Queued] = deque()
         self._entry_bytes = 0
         self._catch_up: deque[Queued] = deque()
@@ -152,7 +149,7 @@ class SendQueue:
         """The message that is being sent in fragments."""
 
         self._offset = 0
-        self._queued_keys: set[Key] = set()
+        self._queued_keys: set[Key | None] = set()
         self._sent: OrderedDict[Key, Sent] = OrderedDict()
 
         self._window: DelayWindow | None = None
@@ -173,12 +170,16 @@ class SendQueue:
     @property
     def is_empty(self) -> bool:
         """Whether no message is queued."""
-        return not (self._control or self._entries or self._catch_up or self._current)
+        waiting = self._control or self._promise or self._entries or self._catch_up
+        return not (waiting or self._current)
 
     @property
     def is_sending_promise(self) -> bool:
-        """Whether a promise is being sent in fragments."""
-        return self._current is not None and self._current.is_promise
+        """Whether a promise is being sent in fragments, or is next."""
+        if self._promise is not None:
+            return True
+        key = None if self._current is None else self._current.key
+        return key is not None and key[0] is PromiseFrom
 
     @property
     def deadline(self) -> float:
@@ -190,15 +191,18 @@ class SendQueue:
     def put(self, message: object, encode: Callable[[], bytes], now: float) -> None:
         """Queue a message of the algorithm, unless it is a needless retransmission."""
         key = entry_key(message)
-        if key is not None:
-            if not self._is_repeat(key, now):
-                self._queued_keys.add(key)
-                self._put_in_order(Queued(encode(), key))
+        if key is not None and self._is_repeat(key, now):
+            return
+        if key is not None and isinstance(message, PromiseFrom):
+            self._put_promise(Queued(encode(), key, now))
+        elif key is not None:
+            self._queued_keys.add(key)
+            self._put_in_order(Queued(encode(), key, now))
         elif isinstance(message, ChosenBelow):
             # If it overtook the entries that it covers, the peer would request them again.
             if self._entries and self._entries[-1].key is None:  # an outdated report
                 self._entry_bytes -= len(self._entries.pop().body)
-            self._put_in_order(Queued(encode(), None))
+            self._put_in_order(Queued(encode(), None, now))
         else:
             self._control.append(encode())
 
@@ -207,13 +211,13 @@ class SendQueue:
         self._control.append(body)
 
     def put_catch_up(self, message: object, encode: Callable[[], bytes], now: float) -> None:
-        """Queue a catch-up message until no entries wait, or drop it if there are too many."""
+        """Queue a catch-up message, or drop it if there are too many."""
         key = entry_key(message)
         if key is None:  # an offer or a request
             self._control.append(encode())
         elif len(self._catch_up) < MAX_CATCH_UP_MESSAGES and not self._is_repeat(key, now):
             self._queued_keys.add(key)
-            self._catch_up.append(Queued(encode(), key))
+            self._catch_up.append(Queued(encode(), key, now))
 
     def allow_repeats(self) -> None:
         """Let the next retransmissions through, because the peer's replies may have been lost."""
@@ -265,19 +269,25 @@ class SendQueue:
         sent = self._sent.get(key)
         return sent is not None and now < sent.again_at
 
+    def _put_promise(self, message: Queued) -> None:
+        """Queue a promise ahead of all entries. A candidate needs only the latest one."""
+        if self._promise is not None:
+            self._queued_keys.discard(self._promise.key)
+        self._queued_keys.add(message.key)
+        self._promise = message
+
     def _put_in_order(self, message: Queued) -> None:
         self._entries.append(message)
         self._entry_bytes += len(message.body)
         while self._entry_bytes > MAX_QUEUED_BYTES:
             dropped = self._entries.popleft()
             self._entry_bytes -= len(dropped.body)
-            if dropped.key is not None:
-                self._queued_keys.remove(dropped.key)
+            self._queued_keys.discard(dropped.key)
 
     def _take_whole(self, bodies: list[bytes], now: float) -> None:
         """Take messages for a peer that is not known to accept fragments."""
         written = 0
-        while written < MAX_WRITE_BYTES and (message := self._next_message()):
+        while written < MAX_WRITE_BYTES and (message := self._next_message(now)):
             if len(message.body) > INITIAL_WINDOW and now < self._undecided_until:
                 return
             bodies.append(message.body)
@@ -289,7 +299,7 @@ class SendQueue:
         share = min(int(window) // PROBES_PER_WINDOW, MAX_WRITE_BYTES)
         written = 0
         while self._in_flight < window and written < MAX_WRITE_BYTES:
-            message = self._next_message()
+            message = self._next_message(now)
             if message is None:
                 break
             body = self._cut(message, share, now)
@@ -302,14 +312,23 @@ class SendQueue:
         if self._since_probe >= share:  # the window has shrunk
             bodies.append(self._probe(now))
 
-    def _next_message(self) -> Queued | None:
-        if self._current is None:
-            if self._entries:
-                self._current = self._entries.popleft()
-                self._entry_bytes -= len(self._current.body)
-            elif self._catch_up:
-                self._current = self._catch_up.popleft()
+    def _next_message(self, now: float) -> Queued | None:
+        """Return the message that is being sent, or else start the next one."""
+        if self._current is not None:
+            return self._current
+        if self._promise is not None:
+            self._current = self._promise
+            self._promise = None
+        elif self._catch_up and not self._has_fresh_entries(now):
+            self._current = self._catch_up.popleft()
+        elif self._entries:
+            self._current = self._entries.popleft()
+            self._entry_bytes -= len(self._current.body)
         return self._current
+
+    def _has_fresh_entries(self, now: float) -> bool:
+        """Whether entries go before catch-up. A saturated link would starve it, so old ones yield."""
+        return bool(self._entries) and now < self._entries[0].since + self._timing.window
 
     def _cut(self, message: Queued, max_bytes: int, now: float) -> bytes:
         """Return the whole message if it is small enough, or else its next fragment."""
@@ -317,7 +336,7 @@ class SendQueue:
         end = start + max_bytes
         if end < len(message.body):
             self._offset = end
-            kind = PROMISE_FRAGMENT if message.is_promise else FRAGMENT
+            kind = PROMISE_FRAGMENT if self.is_sending_promise else FRAGMENT
             return kind + message.body[start:end]
         self._finish(message, now)
         if start == 0:
@@ -351,7 +370,7 @@ class Reassembler:
     def __init__(self, max_bytes: int) -> None:
         """Accept messages of at most `max_bytes`."""
         self.is_receiving_promise = False
-        """Whether the incomplete message is a promise."""
+        """Whether the incomplete message is a promise, or has one waiting behind it."""
 
         self._max_bytes = max_bytes
         self._fragments = bytearray()
