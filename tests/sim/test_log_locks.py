@@ -13,11 +13,11 @@ from paxos.proof.scenario.commands import SetClock
 from paxos.proof.scenario.happenings import Commanded
 from paxos.proof.sim.claims import Verdicts
 from paxos.proof.sim.log.activity import AppliedCall
+from paxos.proof.sim.log.life import LogWorkload
 from paxos.proof.sim.log.locks import LockChecker
 from paxos.proof.sim.log.plan import LogSimOptions, draw_log_plan
-from paxos.proof.sim.log.programs import Program
 from paxos.proof.sim.log.workloads import operation_of
-from paxos.proof.sim.outcome import simulate
+from paxos.proof.sim.run import Run
 from paxos.proof.sim.timeline import Timeline
 from paxos.state_machine.sessions import Outcome, Verdict
 
@@ -138,19 +138,20 @@ def test_a_write_with_an_old_token_fails_in_the_log() -> None:
 
 
 @pytest.mark.long
-def test_a_backlog_of_writes_does_not_starve_a_client_on_a_lossy_connection(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    stop, stopped = Program.stop, []
-
-    def stop_with_backlog(program: Program) -> None:
+def test_a_backlog_of_writes_does_not_starve_a_client_on_a_lossy_connection() -> None:
+    plans = (draw_log_plan(seed, LogSimOptions(faults=())) for seed in count())
+    plan = next(plan for plan in plans if plan.sharing and plan.profile.loss == 0.1)
+    run = Run(plan)
+    driver = LogWorkload(run, plan)
+    run.begin(driver)
+    run.time.run_until(plan.lasts)
+    backlog = []
+    for program in driver.sharing.programs:
+        program.stop()  # so that it does not die, and take its backlog with it
         for _ in range(100):
-            program.line.begin(operation_of(Objects.release.call(1, 1)))
-        stop(program)
-        stopped.append(program)
-
-    monkeypatch.setattr(Program, "stop", stop_with_backlog)
-    plans = (draw_log_plan(seed, LogSimOptions()) for seed in count())
-    seed = next(plan.seed for plan in plans if plan.sharing and plan.profile.loss == 0.1)
-    assert not simulate(seed, LogSimOptions()).broken, f"seed {seed}"
-    assert stopped
+            backlog.append(operation_of(Objects.release.call(1, 1)))
+            program.line.begin(backlog[-1])
+    driver.check_progress()
+    assert run.verdicts.broken == [], f"seed {plan.seed}"
+    assert "locks-come-free" in run.verdicts.reached
+    assert all(write.has_ended for write in backlog), f"seed {plan.seed}"

@@ -143,17 +143,12 @@ class Run:
             if node_id not in down:
                 self.restart(node_id)
 
-    def within(
-        self, what: str, windows: float, done: Callable[[], bool], halfway: Action | None = None
-    ) -> bool:
+    def within(self, what: str, windows: float, done: Callable[[], bool]) -> bool:
         """Run for up to `windows` election timeouts, and return whether `done()` became true.
 
-        `halfway` is called if half of that time is not enough. The elapsed time is recorded in
-        `took[what]`.
+        The elapsed time is recorded in `took[what]`.
         """
         began, window = self.time.now, self.plan.cluster.timing.window
-        if halfway and not self.time.run_until(began + windows * window / 2, done):
-            halfway()
         is_done = self.time.run_until(began + windows * window, done)
         if is_done:
             self.took[what] = (self.time.now - began) / window

@@ -120,15 +120,6 @@ class ClientTransport:
         self._caller.begin(operation)
         self._perform()
 
-    def time_out_backlog(self) -> None:
-        """Abandon the pending operations that have no timeout.
-
-        Each new connection resends them all, and each call may break it. So with a few dozen of
-        them, no connection would last until a reply. A real client's calls time out instead.
-        """
-        for operation in [it for it, ended in self._callbacks.items() if ended is None]:
-            self._give_up(operation)
-
     def _give_up(self, operation: PendingOperation) -> None:
         """Abandon an operation. Its `problem` then says whether it may have taken effect."""
         if operation in self._callbacks and not self._is_closed:

@@ -167,14 +167,13 @@ class LogHealing:
         if not self._run.within("write", WINDOWS_TO_WRITE, lambda: self._written is not None):
             self._miss(f"no write is acknowledged within {WINDOWS_TO_WRITE:.0f} election timeouts")
             return
-        sharing = self._driver.sharing
-        halfway = sharing.slow_down if sharing else None
-        if not self._run.within("client", WINDOWS_TO_REPLY, self._clients_get_replies(), halfway):
+        if not self._run.within("client", WINDOWS_TO_REPLY, self._clients_get_replies()):
             sentence = f"a client gets no reply within {WINDOWS_TO_REPLY:.0f} election timeouts"
             self._run.verdicts.report("clients-go-on", sentence)
             return
         for client in self._driver.clients:
             client.is_stopped = True
+        sharing = self._driver.sharing
         if sharing is not None and not sharing.check_progress(self._healthy_members()):
             return
         if not self._run.within("apply", WINDOWS_TO_APPLY, self._all_have_applied):

@@ -135,15 +135,8 @@ class Program:
     def stop(self) -> None:
         """Release all locks, and stop requesting new ones."""
         self.is_stopped, self._paused_until = True, 0.0
-        self.line.time_out_backlog()
         for block in self._blocks:
             block.leave_at = -NEVER
-
-    def slow_down(self) -> None:
-        """Stop adding load, and run the clock at the highest rate that a healthy node can have."""
-        if not self.is_stopped:
-            self.stop()
-        self._clock.set(self._time.now, rate=1.1)
 
     def _die(self) -> None:
         for block in self._blocks:
@@ -215,14 +208,13 @@ class Program:
     # Queue items.
 
     def drain(self, items: int) -> None:
-        """Work on the remaining items, to empty the queue at the end of a run.
+        """Work on this many items concurrently, to empty the queue at the end of a run.
 
-        The process's network may stay unreliable, and each call may break its connection. So it
-        switches to a long lease, and takes only three items at a time.
+        The process switches to a long lease, because its network may stay unreliable.
         """
         if not self._is_draining:
             self.holder, self._blocks, self._is_draining = Holder(DRAIN_LEASE, self._rng), [], True
-        for _ in range(len(self._blocks), min(items, 3)):
+        for _ in range(len(self._blocks), items):
             self.want("", NEVER)
 
     def _ask_for_item(self, block: LockedBlock) -> None:

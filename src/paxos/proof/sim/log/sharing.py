@@ -74,15 +74,6 @@ class SharedObjectsWorkload:
         for program in self.programs:
             program.act()
 
-    def slow_down(self) -> None:
-        """Reduce the load, because progress is not guaranteed under permanent overload.
-
-        The processes can saturate a node that admits only two calls. And on a fast clock, a short
-        lease may end before it can be renewed, so that a waiter never reaches the head of a queue.
-        """
-        for program in self.programs:
-            program.slow_down()
-
     def check_progress(self, healthy: list[str]) -> bool:
         """Release all locks, and return whether one process can then acquire each of them.
 
@@ -94,9 +85,7 @@ class SharedObjectsWorkload:
         if not able:
             return True
         blocks = [able[0].want(f"lock {n}", float("inf")) for n in range(self._sharing.locks)]
-        if not self._run.within(
-            "lock", WINDOWS_TO_LOCK, lambda: all(b.token for b in blocks), self.slow_down
-        ):
+        if not self._run.within("lock", WINDOWS_TO_LOCK, lambda: all(b.token for b in blocks)):
             taken = ", ".join(repr(block.lock) for block in blocks if not block.token)
             sentence = f"cannot acquire {taken} within {WINDOWS_TO_LOCK:.0f} election timeouts"
             self._run.verdicts.report("locks-come-free", sentence)
