@@ -3,22 +3,24 @@
 from __future__ import annotations
 
 import random
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import count
 
 import pytest
 
+from paxos.engine.rpc import Answered
 from paxos.objects.machine import Objects
 from paxos.proof.scenario.commands import SetClock
 from paxos.proof.scenario.happenings import Commanded
 from paxos.proof.sim.claims import Verdicts
 from paxos.proof.sim.log.activity import AppliedCall
-from paxos.proof.sim.log.life import LogWorkload
+from paxos.proof.sim.log.life import WINDOWS_TO_REPLY, LogWorkload
 from paxos.proof.sim.log.locks import LockChecker
-from paxos.proof.sim.log.plan import LogSimOptions, draw_log_plan
+from paxos.proof.sim.log.plan import LogSimOptions, draw_log_plan, with_default_limits
 from paxos.proof.sim.log.workloads import operation_of
 from paxos.proof.sim.run import Run
 from paxos.proof.sim.timeline import Timeline
+from paxos.state_machine.application import Call
 from paxos.state_machine.sessions import Outcome, Verdict
 
 PUT = Objects.put.call("stock", "dict[str, int]", b"bolt", b"3").payload
@@ -138,9 +140,16 @@ def test_a_write_with_an_old_token_fails_in_the_log() -> None:
 
 
 @pytest.mark.long
-def test_a_backlog_of_writes_does_not_starve_a_client_on_a_lossy_connection() -> None:
+@pytest.mark.parametrize(
+    "write",
+    [Objects.add.call("backlog", "counter", 1), Objects.release.call(1, 1)],
+    ids=["add", "release"],
+)
+def test_a_backlog_of_writes_does_not_starve_a_client_on_a_lossy_connection(write: Call) -> None:
     plans = (draw_log_plan(seed, LogSimOptions(faults=())) for seed in count())
     plan = next(plan for plan in plans if plan.sharing and plan.profile.loss == 0.1)
+    # The connection must be the bottleneck. A drawn cluster may commit only 15 commands a second.
+    plan = replace(plan, cluster=with_default_limits(plan.cluster), turns=())
     run = Run(plan)
     driver = LogWorkload(run, plan)
     run.begin(driver)
@@ -149,9 +158,10 @@ def test_a_backlog_of_writes_does_not_starve_a_client_on_a_lossy_connection() ->
     for program in driver.sharing.programs:
         program.stop()  # so that it does not die, and take its backlog with it
         for _ in range(100):
-            backlog.append(operation_of(Objects.release.call(1, 1)))
+            backlog.append(operation_of(write))
             program.line.begin(backlog[-1])
     driver.check_progress()
+    run.within("backlog", WINDOWS_TO_REPLY, lambda: all(it.has_ended for it in backlog))
     assert run.verdicts.broken == [], f"seed {plan.seed}"
     assert "locks-come-free" in run.verdicts.reached
-    assert all(write.has_ended for write in backlog), f"seed {plan.seed}"
+    assert all(isinstance(it.reply, Answered) for it in backlog), f"seed {plan.seed}"

@@ -24,7 +24,7 @@ import pytest
 from paxos.engine.events import Client
 from paxos.engine.log_service import Service
 from paxos.engine.requests import Query
-from paxos.engine.rpc import AskForTransfer, Done
+from paxos.engine.rpc import AskForTransfer, Done, Submit
 from paxos.log.events import LogEvent, Transfer
 from paxos.messages import LeadershipLost
 from paxos.proof.rules.breakage import Breakage
@@ -41,8 +41,8 @@ SEEDS = 1000
 class LetsClientsActivateVersions(Service[Any]):
     """Any client can put the activation of a version into the log."""
 
-    def _submit(self, client: Client, number: int, request: bytes) -> None:
-        self._propose(client, number, request)
+    def _submit(self, client: Client, call: Submit) -> None:
+        self._propose(client, call)
 
 
 class AnswersQueriesAtOnce(Service[Any]):

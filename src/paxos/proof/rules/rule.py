@@ -32,6 +32,8 @@ OUTCOMES = {
     "two lock holders get the same fencing token": "tokens-rise",
     "an old holder's write succeeds": "old-tokens-fail",
     "a lock is never released": "locks-come-free",
+    "a lock is lost although the cluster answers": "locks-are-kept",
+    "an overloaded cluster gets nothing done": "goodput-under-overload",
     "a queue item is lost": "items-are-kept",
     "a job runs too early or too often": "items-are-kept",
     "an ephemeral key outlives its owner, or is lost": "ephemeral-keys",

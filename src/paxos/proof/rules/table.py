@@ -13,7 +13,8 @@ from paxos.proof.rules.rule import Rule
 
 FILES = (
     *("roles", "memory", "progress"),
-    *("log", "bootstrap", "members", "reads", "replicas", "locks", "jobs", "worlds"),
+    *("log", "bootstrap", "members", "reads", "replicas", "locks", "jobs"),
+    *("overload", "worlds"),
 )
 """The Markdown files, in reading order."""
 

@@ -8,7 +8,7 @@ from typing import Any, Protocol, TypeAlias
 from paxos.engine.events import AnyJob, JobDone
 from paxos.log.slots import LogState
 from paxos.node import DurableState
-from paxos.proof.scenario.happenings import TraceEvent
+from paxos.proof.scenario.happenings import Question, TraceEvent
 from paxos.service import ClientService, Save
 
 State: TypeAlias = DurableState[str] | LogState[bytes]
@@ -59,6 +59,9 @@ class Process:
 
     connected: set[str] = field(default_factory=set[str])
     """The peers that are connected to this process."""
+
+    questions: list[Question[Any]] = field(default_factory=list[Question[Any]])
+    """The calls that have arrived on numbered connections. A call's number is its index."""
 
     has_begun: bool = False
     """Whether `SaveBegan` or `JobBegan` was emitted for the current disk work."""

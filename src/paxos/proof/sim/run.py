@@ -41,6 +41,14 @@ class Driver(Protocol):
         """Schedule the first actions. Return the actions to cancel when the faults end."""
         ...
 
+    def transmit(self, envelope: AnyEnvelope) -> None:
+        """Put a message to another node on the network."""
+        ...
+
+    def write_time(self, began: happenings.SaveBegan | happenings.JobBegan) -> float:
+        """Return the seconds that a disk needs for the bytes of this work, besides its sync."""
+        ...
+
     def arrival(self, envelope: AnyEnvelope) -> Instruction | None:
         """Return the command to perform when a message arrives at a running node."""
         ...
@@ -194,7 +202,7 @@ class Run:
         envelope = left.envelope
         self.messages += 1
         if envelope.sender.node_id != envelope.recipient:
-            self.time.leave(envelope)
+            self._driver.transmit(envelope)
         elif self.stage.nodes.carries_own:  # lost only if the process crashes
             self.put_for(envelope.recipient, 0.0, self.deliver, envelope)
 
@@ -202,7 +210,7 @@ class Run:
         if isinstance(began, happenings.JobBegan) and isinstance(began.job, Restore):
             self.put_for(began.node_id, self.time.draw_sync(), self._report_work, began.node_id)
         else:
-            self.time.begin_work(began.node_id)
+            self.time.begin_work(began.node_id, self._driver.write_time(began))
 
     def on_restarted(self, restarted: happenings.Restarted) -> None:
         self.time.schedules[restarted.node_id].invalidate()

@@ -151,6 +151,9 @@ class Server(World[State]):
         self.hangs = False
         """Whether the disk hangs, so that only a scenario command completes its work."""
 
+        self.last_catch_up: AnyEnvelope | None = None
+        """The newest message that was sent with the low priority of a catch-up."""
+
         self.why_down = "it was never started"
         self.watch = around.watch
         self._around = around
@@ -323,7 +326,10 @@ class Server(World[State]):
         self.watch(happenings.JobBegan(self.node_id, job))
 
     def answer(self, client: Any, reply: Any) -> None:
+        """Report a reply. `client` is the call itself, or the number of its connection."""
         self._count()
+        if isinstance(client, int) and self.process is not None:
+            client = self.process.questions[reply.number]
         self.watch(happenings.Replied(client, reply))
 
     def tell(self, event: Any) -> None:
@@ -331,7 +337,8 @@ class Server(World[State]):
         self.watch(happenings.Told(self.node_id, event))
 
     def catch_up(self, recipient: str, part: Any) -> None:
-        self.route([Envelope(self.identity, recipient, part)])
+        self.last_catch_up = Envelope(self.identity, recipient, part)
+        self.route([self.last_catch_up])
 
     def _count(self) -> None:
         """Count an effect. A crash or another input may be injected just before it."""

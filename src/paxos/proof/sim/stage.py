@@ -11,6 +11,8 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, get_args
 
+from msgspec.structs import replace
+
 from paxos import machine, service
 from paxos.engine import events as outbox
 from paxos.errors import FaultError, MisuseError
@@ -140,7 +142,12 @@ class Stage:
             server.feed()
         question = happenings.Question(command.node_id, command.call)
         self._watch(happenings.Heard(question))
-        server.feed((outbox.Called(question, command.call),), at_once=not server.hangs)
+        called = outbox.Called(question, command.call)
+        if command.client:
+            number = len(process.questions)
+            process.questions.append(question)
+            called = outbox.Called(command.client, replace(command.call, number=number))
+        server.feed((called,), at_once=not server.hangs)
 
     def _hang_up(self, command: of_a_log.HangUp) -> None:
         sender, recipient = command.link
@@ -149,6 +156,15 @@ class Stage:
             raise MisuseError(f"{sender} has no connection to {recipient}")
         process.connected.discard(sender)
         self._begin(command).feed((outbox.PeerLost(sender),))
+
+    def _acknowledge(self, command: of_a_log.Acknowledge) -> None:
+        sender, recipient = command.link
+        self._up(recipient)
+        self._begin(command).feed((outbox.ProbeAcknowledged(sender, command.sent_at),))
+
+    def _move_promise(self, command: of_a_log.MovePromise) -> None:
+        self._up(command.node_id)
+        self._begin(command).feed((outbox.PromiseInTransit(),))
 
     def _stop(self, command: of_a_log.StopNode) -> None:
         _, process = self._up(command.node_id)

@@ -21,6 +21,9 @@ Action: TypeAlias = Callable[..., None]
 Entry: TypeAlias = tuple[float, int, Action, tuple[Any, ...]]
 """An entry of the event queue: time, tiebreaker, action and arguments."""
 
+RETRANSMISSION_TIMEOUT = 0.2
+"""The seconds until TCP resends a lost packet: the minimum on Linux."""
+
 
 @dataclass(slots=True)
 class Schedule:
@@ -187,9 +190,10 @@ class Timeline:
             self.happened[Fault.SLOW] += 1
         return self.rng.uniform(low, high)
 
-    def begin_work(self, node_id: str) -> None:
-        """Schedule the completion of a node's current disk work."""
-        self.put_in(self.draw_sync(), self._end_work, node_id, self.schedules[node_id].starts)
+    def begin_work(self, node_id: str, write_time: float = 0.0) -> None:
+        """Schedule the completion of a node's current disk work: its writes, and then a sync."""
+        seconds = write_time + self.draw_sync()
+        self.put_in(seconds, self._end_work, node_id, self.schedules[node_id].starts)
 
     def _end_work(self, node_id: str, starts: int) -> None:
         schedule = self.schedules[node_id]
@@ -256,9 +260,22 @@ class Network:
             self._happened[Fault.LATE] += 1
         return round(at, 6)
 
+    def stream_latency(self, link: Link) -> float:
+        """Return the latency of one write to a TCP connection, which retransmits lost packets."""
+        low, high = self.conditions.latency
+        latency: float = low * (high / low) ** self._rng.random()
+        loss = max([self.conditions.bad_links.get(link, 0.0), *self.conditions.loss.values()])
+        if loss and self._rng.random() < loss:
+            self._happened[Fault.LOSS] += 1
+            latency += RETRANSMISSION_TIMEOUT
+        return latency
+
     def carries(self, envelope: AnyEnvelope) -> bool:
         """Whether a message that arrives now gets through."""
-        link = envelope.sender.node_id, envelope.recipient
+        return self.is_intact((envelope.sender.node_id, envelope.recipient))
+
+    def is_intact(self, link: Link) -> bool:
+        """Whether a link is not cut. If it is, that fault counts as having happened."""
         for fault in filter(None, self._cuts.get(link, ())):
             self._happened[fault] += 1
         return link not in self._cuts and link not in self.partitioned

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from paxos.durable.errors import CorruptError
+from paxos.engine.round_trips import MAX_TIMEOUT_WINDOWS
 from paxos.heartbeat import MAX_LAG
 from paxos.messages import (
     NO_PROPOSAL,
@@ -28,6 +29,9 @@ class _Leading:
 
     ballot: ProposalID = NO_PROPOSAL
     since: float = 0.0
+    timeout: float = 0.0
+    """The longest election timeout that the node has had since it acquired this ballot."""
+
     quorums: Quorums | None = None
     """The quorums of the node's current slot. A change of quorums resets `since`."""
 
@@ -67,6 +71,7 @@ class Leaders:
         if isinstance(event, LeadershipAcquired):
             leading.ballot, leading.since = event.id, self._reading(told.node_id)
             leading.answered.clear()
+            leading.timeout = 0.0
         elif isinstance(event, LeadershipLost):
             leading.ballot = NO_PROPOSAL
             self._verdicts.reach("leader-can-commit")
@@ -91,11 +96,12 @@ class Leaders:
         """Return the nodes that still believe they lead with a ballot lower than `id`."""
         return [n for n, node in self._nodes.items() if NO_PROPOSAL != node.ballot < id]
 
-    def check(self, node_id: str, quorums: Quorums, deadline: float | None) -> None:
-        """Check a node after a command."""
+    def check(self, node_id: str, quorums: Quorums, deadline: float | None, timeout: float) -> None:
+        """Check a node after a command. `timeout` is its election timeout, which may adapt."""
         leading, reading = self._nodes[node_id], self._reading(node_id)
         if leading.ballot == NO_PROPOSAL:
             return
+        leading.timeout = max(leading.timeout, min(timeout, MAX_TIMEOUT_WINDOWS * self._window))
         if leading.quorums is not quorums and leading.quorums != quorums:
             leading.quorums, leading.since = quorums, reading  # new members get a full timeout
         if deadline is not None and deadline <= reading:
@@ -104,10 +110,11 @@ class Leaders:
         if began is not None and began + self._window + leading.disk_lag <= reading:
             sentence = f"{leads}, and its persist began {reading - began:.3f} s ago"
             self._verdicts.report("leader-can-commit", sentence)
-        followers = [name for name, at in leading.answered.items() if at > reading - self._window]
-        if leading.since + self._window <= reading and not quorums.has_phase2(followers):
+        timeout = leading.timeout
+        followers = [name for name, at in leading.answered.items() if at > reading - timeout]
+        if leading.since + timeout <= reading and not quorums.has_phase2(followers):
             names = ", ".join(sorted(followers)) or "nobody"
-            sentence = f"{leads}, and within {self._window} s only {names} answered that it follows"
+            sentence = f"{leads}, and within {timeout} s only {names} answered that it follows"
             self._verdicts.report("leader-can-commit", sentence)
 
 

@@ -14,7 +14,7 @@ from paxos.node import Node, Phase
 from paxos.proof.rules.breakage import AnyNode
 from paxos.proof.scenario.cluster import Kind
 from paxos.proof.scenario.commands import Deliver, ProposeValue
-from paxos.proof.scenario.happenings import AnyEnvelope, Restarted, Told
+from paxos.proof.scenario.happenings import AnyEnvelope, JobBegan, Restarted, SaveBegan, Told
 from paxos.proof.sim.faults import Fault
 from paxos.proof.sim.run import Run
 from paxos.proof.sim.swarm import Outage, Plan, ValueRequest
@@ -81,6 +81,13 @@ class Application:
         for request in self.plan.requests:
             self._run.time.put(request.at, self._request, request)
         return self._request, self._resend
+
+    def transmit(self, envelope: AnyEnvelope) -> None:
+        self._run.time.leave(envelope)
+
+    def write_time(self, began: SaveBegan | JobBegan) -> float:
+        """Return 0: the state of a single decision is small."""
+        return 0.0
 
     def arrival(self, envelope: AnyEnvelope) -> Deliver:
         return Deliver(envelope)

@@ -58,7 +58,7 @@ class DecisionChecker(Checker):
             return
         # A leader whose tick is due will step down at that tick.
         due = machine.deadline if ticked is None else None
-        self._leaders.check(node_id, self._quorums, due)
+        self._leaders.check(node_id, self._quorums, due, self._stage.cluster.timing.window)
         if ticked is not None and machine.deadline is not None and machine.deadline <= ticked:
             sentence = f"at {ticked} {node_id} is ticked, and still waits for {machine.deadline}"
             self._verdicts.report("tick-moves-on", sentence)

@@ -7,17 +7,20 @@ messages in flight. Some replies are also lost.
 
 import math
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
 from msgspec.structs import replace
 
 from paxos.engine.client import Caller, PendingOperation
+from paxos.engine.identity import cluster_id_of
 from paxos.engine.rpc import Answered, LogCall, LogReply, LogStatus, NotLeader, Unclear
 from paxos.proof.scenario.happenings import Crashed, Ended, Heard, Question, Replied
+from paxos.proof.sim.log.cluster import CLUSTER_NAME
 from paxos.proof.sim.log.commands import CallNode
-from paxos.proof.sim.log.plan import LogPlan
+from paxos.proof.sim.log.nodes import service_of
+from paxos.proof.sim.log.plan import ClientProfile, LogPlan
 from paxos.proof.sim.run import Run
 from paxos.proof.sim.timeline import Action
 
@@ -41,24 +44,40 @@ class Calls:
         self._batching: set[str] = set()
         """The nodes that are currently batching calls."""
 
+        self._connections = 0
+
     def run_of(self, node_id: str) -> int | None:
         """Return the generation number of the node's process, or None if it is down."""
         is_up = self._run.stage.servers[node_id].process is not None
         return self.time.schedules[node_id].starts if is_up else None
 
+    def cluster_id_at(self, node_id: str) -> str:
+        """Return the cluster ID that a node reports, or "" if it is down or does not know it."""
+        service = service_of(self._run.stage.servers[node_id])
+        return "" if service is None else cluster_id_of(service.replica, CLUSTER_NAME)
+
+    def new_connection(self) -> int:
+        """Return a number for a client's connection, by which a node tells clients apart."""
+        self._connections += 1
+        return self._connections
+
     def ask(
-        self, node_id: str, call: LogCall, callback: Callable[[LogReply], None] = ignore
+        self,
+        node_id: str,
+        call: LogCall,
+        callback: Callable[[LogReply], None] = ignore,
+        connection: int = 0,
     ) -> None:
         """Send a call to a node. `callback` receives the reply, if there is one."""
         is_down = self._run.process(node_id) is None
-        if is_down or self.time.waits(node_id, self.ask, node_id, call, callback):
+        if is_down or self.time.waits(node_id, self.ask, node_id, call, callback, connection):
             return
         number = call.number
         self._next_callback = lambda reply: callback(replace(reply, number=number))
         if node_id not in self._batching:
             self._batching.add(node_id)
             self._run.put_for(node_id, self.plan.turn, self._end_turn, node_id)
-        self._run.do(node_id, CallNode(node_id, replace(call, number=0)))
+        self._run.do(node_id, CallNode(node_id, replace(call, number=0), connection))
 
     def on_exit(self, exited: Crashed | Ended) -> None:
         self._batching.discard(exited.node_id)
@@ -86,20 +105,30 @@ class ClientConnection:
 
     node_id: str
     process: int | None
+    number: int
     latest: list[float] = field(default_factory=lambda: [0.0, 0.0])
     """The arrival times of the latest call and of the latest reply."""
+
+    is_rejected: bool = False
 
 
 class ClientTransport:
     """Sends the operations of one client, and reports their completion."""
 
-    def __init__(self, calls: Calls, rng: random.Random) -> None:
-        members = calls.plan.cluster.members
+    def __init__(
+        self,
+        calls: Calls,
+        rng: random.Random,
+        profile: ClientProfile | None = None,
+        members: Sequence[str] = (),
+    ) -> None:
+        """By default, the client has the plan's profile, and knows the initial members."""
+        members = members or calls.plan.cluster.members
         self.known = {*members}
         """The members that this client has learned about."""
 
         self._calls, self._time, self._rng = calls, calls.time, rng
-        self._profile = calls.plan.profile
+        self._profile = profile or calls.plan.profile
         addresses = {node_id: node_id for node_id in members}
         self._caller = calls.plan.cluster.breakage.part(Caller)(
             addresses, rng.choice(members), pinned=False, silence=self._profile.silence, rng=rng
@@ -108,6 +137,8 @@ class ClientTransport:
         self._connection: ClientConnection | None = None
         self._wakes_at = math.inf
         self._is_closed = False
+        self._cluster_id = ""
+        """The cluster ID that this client has pinned. Only nodes that know it serve the client."""
 
     def begin(self, operation: PendingOperation, ended: Action | None = None) -> None:
         """Start an operation. `ended` is called when the operation completes or times out.
@@ -116,7 +147,9 @@ class ClientTransport:
         """
         self._callbacks[operation] = ended
         if ended is not None:
-            self._time.put_in(self._profile.timeout, self._give_up, operation)
+            operation.timeout = self._profile.timeout
+            operation.deadline = self._time.now + operation.timeout
+            self._time.put_in(operation.timeout, self._give_up, operation)
         self._caller.begin(operation)
         self._perform()
 
@@ -152,6 +185,8 @@ class ClientTransport:
             self._connection = None
         if ready.connect is not None:
             self._put_soon(self._connect, ready.connect)
+        if ready.send and not self._cluster_id:
+            self._identify()
         for call in ready.send:
             self._send(call)
         for operation in ready.ended:
@@ -170,8 +205,35 @@ class ClientTransport:
         if process is None:
             self._caller.lost(self._time.now)
         else:
-            self._connection = ClientConnection(node_id, process)
+            self._connection = ClientConnection(node_id, process, self._calls.new_connection())
+            if self._cluster_id:
+                self._identify()
             self._caller.connected()
+        self._perform()
+
+    def _identify(self) -> None:
+        """Ask the node to describe itself. If it lacks the pinned ID, it ignores all calls."""
+        connection = self._connection
+        expected = self._cluster_id
+        if connection is None:
+            return
+
+        def arrive() -> None:
+            if self._calls.run_of(connection.node_id) == connection.process:
+                cluster_id = self._calls.cluster_id_at(connection.node_id)
+                connection.is_rejected = expected not in ("", cluster_id)
+                self._travel(connection, 1, self._pin, connection, cluster_id)
+
+        self._travel(connection, 0, arrive)
+
+    def _pin(self, connection: ClientConnection, cluster_id: str) -> None:
+        if connection is not self._connection:
+            return
+        self._caller.sends_timed_submits = True
+        self._cluster_id = self._cluster_id or cluster_id
+        if connection.is_rejected:
+            reason = f"{connection.node_id} does not know its cluster ID yet"
+            self._caller.turned_away(reason, self._time.now)
         self._perform()
 
     def _send(self, call: LogCall) -> None:
@@ -188,8 +250,10 @@ class ClientTransport:
             self._travel(connection, 1, self._on_reply, connection, reply)
 
         def arrive() -> None:
-            if self._calls.run_of(connection.node_id) == connection.process:
-                self._calls.ask(connection.node_id, call, reply)
+            node_id = connection.node_id
+            if connection.is_rejected or self._calls.run_of(node_id) != connection.process:
+                return
+            self._calls.ask(node_id, call, reply, connection.number)
 
         self._travel(connection, 0, arrive)
 

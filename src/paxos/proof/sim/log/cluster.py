@@ -75,6 +75,17 @@ class LogCluster:
     thrifty: float = 0.0
     """How many seconds a leader delays the messages that no client waits for. 0 disables this."""
 
+    lineages: int = 0
+    """1 if nodes report the lineage of their data directory, as real ones do. With 0, they report
+    only their current run, as releases up to 0.3.0 did.
+    """
+
+    origins: int = 0
+    """1 if the first leader records a cluster ID in the log, as a real one does."""
+
+    full_size: int = 0
+    """1 for a real server's limits on the bytes in values, batches, queues and pages."""
+
     mutants: Breakage = field(default=UNBROKEN, repr=False)
     """Mutant classes that replace the real ones, unless `breaks` is set."""
 

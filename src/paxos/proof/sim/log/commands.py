@@ -8,19 +8,22 @@ AcceptIn 1` delivers the one before it.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import takewhile
 from typing import Any, TypeAlias, get_args
 
 from msgspec import msgpack
 
+from paxos.codec.log import MAX_ENTRY_BYTES
 from paxos.engine import rpc as calls
 from paxos.engine.long_poll import MARK as WATCHED
 from paxos.engine.rpc import LogCall
+from paxos.errors import MisuseError
 from paxos.log.entries import Entry
 from paxos.objects.combined import MARK
 from paxos.proof.scenario import commands
 from paxos.proof.scenario.commands import OfLink, OfNode
 from paxos.proof.scenario.happenings import AtNode
-from paxos.proof.scenario.words import parse_node_id, parse_value, text_of_value
+from paxos.proof.scenario.words import MAX_VALUE_BYTES, parse_node_id, parse_value, text_of_value
 from paxos.proof.sim.log.key_value import KeyValueAsk, decode_ask, encode_ask
 from paxos.state_machine import sessions
 
@@ -45,21 +48,37 @@ class LoseNewest(Arrive):
 
 
 class CallNode(OfNode):
-    """Send a client call to a node. The call's number is always 0."""
+    """Send a client call to a node. The call's number is always 0.
+
+    Options may follow the node. Calls with the same `client=N` share a connection. A command may
+    have `timeout=SECONDS` and `urgent=1`, which decide its turn in a busy leader. `fill KEY N` puts
+    a value of N dots, which may be too long to spell out.
+    """
 
     form = (
         "ask NODE get|put|append|delete|cas|fail|look|object|members|transfer|activate|status"
         " WORD ..."
     )
     call: LogCall
+    client: int = 0
+    """The number of the connection, or 0 for a call that has one of its own."""
 
     def __str__(self) -> str:
-        return f"ask {self.node_id} {' '.join(words_of_call(self.call))}"
+        options = [f"client={self.client}"] if self.client else []
+        if isinstance(self.call, calls.TimedSubmit):
+            options.append(f"timeout={self.call.time_left}")
+            if self.call.is_urgent:
+                options.append("urgent=1")
+        return " ".join(["ask", self.node_id, *options, *words_of_call(self.call)])
 
     @classmethod
     def parse(cls, words: Sequence[str]) -> CallNode | None:
+        option_words = list(takewhile(lambda word: "=" in word, words[2:]))
         try:
-            return cls(parse_node_id(words[1]), _parse_call(words[2:]))
+            options = dict(word.split("=") for word in option_words)
+            client = int(options.pop("client", 0))
+            call = _parse_call(words[2 + len(option_words) :])
+            return cls(parse_node_id(words[1]), _with_timing(call, options), client)
         except (IndexError, TypeError, ValueError):
             return None
 
@@ -68,6 +87,19 @@ class HangUp(OfLink):
     """Break the connection from one node to another."""
 
     form = "hang-up SENDER>RECIPIENT"
+
+
+class Acknowledge(OfLink):
+    """Acknowledge the probe that the recipient sent at this time, by its own clock."""
+
+    form = "acknowledge SENDER>RECIPIENT SECONDS"
+    sent_at: float
+
+
+class MovePromise(OfNode):
+    """Notify a node that its link has sent or received a fragment of a large promise."""
+
+    form = "move-promise NODE"
 
 
 class StopNode(OfNode):
@@ -93,7 +125,9 @@ class PutBack(OfNode):
     start: int = 1
 
 
-OfALog: TypeAlias = Arrive | CallNode | HangUp | StopNode | SetHandles | PutBack
+OfALog: TypeAlias = (
+    Arrive | CallNode | HangUp | Acknowledge | MovePromise | StopNode | SetHandles | PutBack
+)
 
 _SHARED = {v: it for v, it in commands.FORMS.items() if v not in ("propose", "deliver", "timer")}
 
@@ -165,6 +199,8 @@ def _words_of_payload(payload: bytes, of_objects: str) -> list[str]:
     if payload[:1] == MARK:
         return [of_objects, str(msgpack.decode(payload[1:])[0]), payload.hex()]
     f, key, value, expected = decode_ask(payload)
+    if f == "put" and value and len(value) > MAX_VALUE_BYTES and not value.strip("."):
+        return ["fill", key, str(len(value))]
     values = {"get": [], "delete": [], "cas": [value, expected]}.get(f, [value])
     return [f, key, *(NONE if each is None else text_of_value(each) for each in values)]
 
@@ -204,6 +240,16 @@ def _parse_call(words: Sequence[str]) -> LogCall:
             return _parse_ask(words)
 
 
+def _with_timing(call: LogCall, options: dict[str, str]) -> LogCall:
+    """Apply `timeout` and `urgent` to a command. Raises `ValueError` for anything else."""
+    if not options:
+        return call
+    if not isinstance(call, calls.Submit) or options.keys() - {"timeout", "urgent"}:
+        raise ValueError(f"this call has no such options: {options}")
+    time_left = float(options.get("timeout", "inf"))
+    return calls.TimedSubmit(0, call.request, time_left, bool(int(options.get("urgent", 0))))
+
+
 def _submit(request: sessions.Request) -> LogCall:
     return calls.Submit(0, sessions.encode_request(request))
 
@@ -216,6 +262,8 @@ def _parse_ask(words: Sequence[str]) -> LogCall:
     f, key, *values = words[:-1] if is_stale else words
     if f in ("look", "object"):
         ask = bytes.fromhex(values[0])
+    elif f == "fill":
+        ask = encode_ask(KeyValueAsk("put", key, _dots(int(values[0]))))
     else:
         given = [None if value == NONE else parse_value(value) for value in values]
         ask = encode_ask(KeyValueAsk(f, key, *given))
@@ -224,6 +272,12 @@ def _parse_ask(words: Sequence[str]) -> LogCall:
     session, sequence, below = of or (NONE, "0", "0")
     session_id = None if session == NONE else _session(session)
     return _submit(sessions.ClientRequest(session_id, int(sequence), int(below), ask))
+
+
+def _dots(count: int) -> str:
+    if not 0 <= count <= MAX_ENTRY_BYTES:
+        raise MisuseError(f"cannot fill a key with {count} bytes: use 0 to {MAX_ENTRY_BYTES}")
+    return "." * count
 
 
 def _parse_members(words: Sequence[str]) -> LogCall:

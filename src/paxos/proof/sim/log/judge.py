@@ -27,7 +27,14 @@ from paxos.proof.sim.process import Work
 from paxos.proof.sim.stage import Stage
 from paxos.proof.sim.watchers import Checker, Leaders
 from paxos.service import Save
-from paxos.state_machine.sessions import Outcome, SessionID, Verdict
+from paxos.state_machine.sessions import (
+    ActivateVersion,
+    Origin,
+    Outcome,
+    SessionID,
+    Verdict,
+    decode_request,
+)
 from paxos.store.jobs import CloseStore, FinishSnapshot, InstallFetched, Job
 
 WITNESSED = {
@@ -61,6 +68,8 @@ class LogChecker(Checker):
         self.witness = Witness(self._cluster.initial, self._cluster.window, self._report_violation)
         self.ledger = Ledger(verdicts)
         self.observers = [self, self.ledger]
+        if self._cluster.origins:
+            self.observers.append(OriginChecker(stage, verdicts))
         self.waiting: dict[happenings.Question[calls.LogCall], tuple[float, int, int]] = {}
         """The calls awaiting a reply. Each has its arrival time, `Ledger.applied_below` at that
         time, and the node's count of read rounds, which a read under a lease does not increase.
@@ -71,6 +80,9 @@ class LogChecker(Checker):
 
         self._stale: set[Identity] = set()
         """The nodes that restarted from a stale data directory."""
+
+        self._was_damaged = False
+        """Whether any disk was corrupted or replaced with a stale copy."""
 
         self._from_stale: dict[int, AnyEnvelope] = {}
         """The undelivered messages of those nodes, by `id()`."""
@@ -84,8 +96,11 @@ class LogChecker(Checker):
     def _report_violation(self, rule: str, sentence: str) -> None:
         self._verdicts.report(WITNESSED.get(rule, rule), sentence)
 
-    def on_copy_refused(self, _: commands.CopyRefused) -> None:
+    def on_copy_refused(self, refused: commands.CopyRefused) -> None:
         self._verdicts.reach("older-is-refused")
+        if not self._was_damaged:
+            sentence = f"{refused.node_id} rejects the data directory of {refused.other} as stale"
+            self._verdicts.report("intact-is-accepted", sentence)
 
     @property
     def reached(self) -> frozenset[str]:
@@ -98,7 +113,8 @@ class LogChecker(Checker):
         if process is not None and not process.is_closed:
             node = process.machine.node
             if node.heartbeats.leads:
-                self._leaders.check(node_id, node.heartbeats.quorums, node.deadline)
+                beats = node.heartbeats
+                self._leaders.check(node_id, beats.quorums, node.deadline, beats.timeout)
 
     def lost(self, found: Any, acknowledged: Any, cut_off: Sequence[Work]) -> Iterator[str]:
         saves = [work for work in cut_off if isinstance(work, Save | FinishSnapshot | CloseStore)]
@@ -180,6 +196,7 @@ class LogChecker(Checker):
 
     def on_damaged(self, damaged: happenings.Damaged) -> None:
         identity = self._stage.servers[damaged.node_id].identity
+        self._was_damaged |= damaged.how != "wipe"  # a new disk has a new incarnation
         if damaged.how == "older copy":
             self._stale.add(identity)
         elif damaged.how == "own folder":
@@ -188,6 +205,8 @@ class LogChecker(Checker):
     def on_restarted(self, restarted: happenings.Restarted) -> None:
         """Check that every entry the store reports as chosen really is chosen."""
         store = store_of(self._stage.servers[restarted.node_id]).archive.store
+        if self._cluster.lineages and not self._was_damaged:
+            self._verdicts.reach("intact-is-accepted")
         if store.first_kept > 0:
             self._verdicts.reach("acknowledged-stays")
         for slot in range(store.first_kept, store.chosen_below):
@@ -228,6 +247,29 @@ class LogChecker(Checker):
                 self._verdicts.reach("calls-are-answered")
             case _:
                 pass
+
+
+class OriginChecker:
+    """Checks that all nodes learn the same cluster ID, before they apply any command."""
+
+    def __init__(self, stage: Stage, verdicts: Verdicts) -> None:
+        self._stage = stage
+        self._verdicts = verdicts
+        self._origin: Origin | None = None
+
+    def on_state_changed(self, changed: commands.Applied | commands.TookOn) -> None:
+        replica = store_of(self._stage.servers[changed.node_id]).replica
+        if replica.is_blank:
+            return
+        self._origin = self._origin or replica.origin
+        if replica.origin is None:
+            sentence = f"{changed.node_id} has applied commands, but has no cluster ID"
+            self._verdicts.report("one-cluster-id", sentence)
+        elif replica.origin != self._origin:
+            sentence = f"{changed.node_id} has {replica.origin}, and another node {self._origin}"
+            self._verdicts.report("one-cluster-id", sentence)
+        elif isinstance(changed, commands.TookOn):
+            self._verdicts.reach("one-cluster-id")
 
 
 class Ledger:
@@ -298,8 +340,10 @@ class Ledger:
 
     def _applied_first(self, slot: int, entry: Commands[bytes], outcomes: list[Outcome]) -> None:
         for data in entry.commands:
-            self._chosen[data] += 1
-            self._check_count(data)
+            # A new cluster's leader proposes the activations that record its origin on its own.
+            if self.asked[data] or not isinstance(decode_request(data), ActivateVersion):
+                self._chosen[data] += 1
+                self._check_count(data)
         for index, outcome in enumerate(outcomes):
             if outcome.repeated:
                 self._verdicts.reach("exactly-once")

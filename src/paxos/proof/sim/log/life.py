@@ -10,18 +10,30 @@ from typing import cast
 from paxos.engine import rpc as calls
 from paxos.engine.rpc import Answered, LogReply
 from paxos.errors import MisuseError
+from paxos.log.entries import Limits
 from paxos.log.events import EntryChosen, LogEvent, Removed
 from paxos.log.reads import WINDOWS_TO_READ
+from paxos.log.slots import LogState, VoteRecord, records_since
 from paxos.messages import LeaderChanged, LeadershipAcquired, LeadershipLost
 from paxos.proof.scenario.cluster import has_quorums
 from paxos.proof.scenario.commands import Instruction
-from paxos.proof.scenario.happenings import AnyEnvelope, Crashed, Ended, JobEnded, Told
+from paxos.proof.scenario.happenings import (
+    AnyEnvelope,
+    Crashed,
+    Ended,
+    JobBegan,
+    JobEnded,
+    SaveBegan,
+    Told,
+)
 from paxos.proof.sim.log import commands
 from paxos.proof.sim.log.calls import Calls
 from paxos.proof.sim.log.histories import Histories
 from paxos.proof.sim.log.key_value import KeyValueAsk, encode_ask
 from paxos.proof.sim.log.members import Administrator
 from paxos.proof.sim.log.nodes import service_of
+from paxos.proof.sim.log.overload import OverloadPhase, write_largest_value
+from paxos.proof.sim.log.pipes import Pipes
 from paxos.proof.sim.log.plan import LogPlan
 from paxos.proof.sim.log.sharing import SharedObjectsWorkload
 from paxos.proof.sim.log.workloads import KeyValueClient, SimulatedClient
@@ -29,6 +41,7 @@ from paxos.proof.sim.run import Run
 from paxos.proof.sim.swarm import CALM, Outage, rng_for
 from paxos.proof.sim.timeline import Action
 from paxos.state_machine.sessions import ClientRequest, encode_request
+from paxos.store.jobs import AddChunk, AddPiece
 
 WINDOWS_TO_WRITE = 40.0
 """The time limit for a write after the last fault, no matter which faults came before.
@@ -62,6 +75,9 @@ class LogWorkload:
         self.clients: list[SimulatedClient] = [
             KeyValueClient(n, rng, self.calls, self.histories) for n in range(plan.profile.clients)
         ]
+        self.pipes = None if plan.hardware is None else Pipes(run, plan.hardware)
+        if self.pipes is not None:
+            self.observers.append(self.pipes)
         self.sharing = None if plan.sharing is None else SharedObjectsWorkload(self, plan.sharing)
 
     # The `Driver` interface.
@@ -77,7 +93,28 @@ class LogWorkload:
             client.act()
         if self.sharing is not None:
             self.sharing.begin()
+        if self.plan.overload is not None:
+            write_largest_value(self)
         return (self.members.act,)
+
+    def transmit(self, envelope: AnyEnvelope) -> None:
+        if self.pipes is None:
+            self.time.leave(envelope)
+        else:
+            self.pipes.send(envelope)
+
+    def write_time(self, began: SaveBegan | JobBegan) -> float:
+        """Return the time to write the commands of a save, or the snapshot data of a job."""
+        if self.plan.hardware is None:
+            return 0.0
+        if isinstance(began, SaveBegan):
+            saved = self.run.stage.servers[began.node_id].acknowledged
+            size = _bytes_to_save(saved, cast("LogState[bytes]", began.state))
+        elif isinstance(began.job, AddChunk | AddPiece):
+            size = len(began.job.data)
+        else:
+            size = 0
+        return size / self.plan.hardware.disk_rate
 
     def arrival(self, envelope: AnyEnvelope) -> Instruction | None:
         """Return the command that delivers a message, or occasionally breaks its connection."""
@@ -147,6 +184,12 @@ class LogWorkload:
             self.time.put(at, self.calls.ask, node_id, calls.AskForTransfer(0, node_id), first=True)
 
 
+def _bytes_to_save(saved: LogState[bytes], state: LogState[bytes]) -> int:
+    """Return the size of the entries that a disk with `saved` lacks."""
+    votes = [record for record in records_since(saved, state) if isinstance(record, VoteRecord)]
+    return sum(Limits[bytes]().weight(vote.proposal.value) for vote in votes)
+
+
 class LogHealing:
     """The last phase of a run: the faults end, quorums are healthy, and the log must recover."""
 
@@ -183,6 +226,9 @@ class LogHealing:
             return
         self._run.verdicts.reach("progress")
         self._check_answers()
+        overload = self._driver.plan.overload
+        if overload is not None:
+            OverloadPhase(self._driver, overload, self._healthy_members()).run()
         self._compare()
         for node_id in self._checker.accepted_stale:
             sentence = f"{node_id} restarted from a stale data directory, and was not rejected"

@@ -16,7 +16,7 @@ from typing import cast
 
 from paxos.codec.decision import MalformedError
 from paxos.engine import rpc as calls
-from paxos.engine.rollback_detection import PeerDisks
+from paxos.engine.rollback_detection import ANONYMOUS, PeerDisks, encode_position
 from paxos.errors import MisuseError
 from paxos.log.entries import Configuration, Member
 from paxos.proof.scenario.cluster import has_quorums
@@ -242,7 +242,8 @@ class Administrator:
         if node_id in self._run.rotten:  # its saved positions may be corrupt
             return False
         sender, known = backup.identity, PeerDisks(self._notes.get(node_id, b""))
-        position = cast("LogMemory", backup.memory).report(run=0)
+        store = cast("LogMemory", backup.memory).archive.store
+        position = encode_position(ANONYMOUS, store.began, store.synced)
         try:
             known.check(sender.node_id, sender.incarnation, position)
         except MalformedError:

@@ -9,18 +9,20 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Iterator
 from functools import lru_cache
 from hashlib import blake2b
-from typing import Any, cast
+from typing import Any, NamedTuple, cast
 
 from msgspec.structs import replace
 
 from paxos.codec.decision import MalformedError
 from paxos.durable import Owner
+from paxos.durable.errors import FullError
 from paxos.durable.segments import SECRET_BYTES
 from paxos.engine import events as outbox
 from paxos.engine import rpc as calls
 from paxos.engine.catch_up import catch_up
+from paxos.engine.identity import KNOWS_ORIGINS, new_origin
 from paxos.engine.log_service import LogService
-from paxos.engine.rollback_detection import PeerDisks, encode_position
+from paxos.engine.rollback_detection import ACCUSATION, PeerDisks, encode_position
 from paxos.engine.thrifty import Thrifty
 from paxos.errors import MisuseError
 from paxos.immutable import Immutable
@@ -40,26 +42,50 @@ from paxos.proof.sim.log.key_value import KeyValueMachine, machine_of
 from paxos.proof.sim.process import Process
 from paxos.proof.sim.server import Nodes, Server
 from paxos.proof.sim.simulated_disk import SimulatedDisk
+from paxos.runtime.cluster_file import LARGEST_COMMAND_BYTES
 from paxos.state_machine.replica import Replica, Restored
-from paxos.state_machine.sessions import Outcome, SessionLimits
+from paxos.state_machine.sessions import REQUEST_OVERHEAD, Outcome, SessionLimits
 from paxos.state_machine.snapshots import CHUNK_BYTES
 from paxos.store import create_log_store, open_log_store
-from paxos.store.archive import Archive
+from paxos.store.archive import PAGE_BYTES, Archive
 
-SEGMENT_BYTES = 4096
-"""The size of a write-ahead log segment."""
 
-VALUE_BYTES = 3000
-"""The maximum size of a value or a batch. It fits in one segment."""
+class Sizes(NamedTuple):
+    """The size limits of a simulated log, in bytes."""
+
+    segment: int
+    """The size of a write-ahead log segment, which holds at least one batch."""
+
+    value: int
+    batch: int
+    queue: int
+    page: int
+    """The maximum size of the entries in one catch-up message."""
+
+
+SMALL_SIZES = Sizes(segment=4096, value=3000, batch=3000, queue=1 << 16, page=2048)
+"""Limits that a short run with small values reaches."""
+
+FULL_SIZES = Sizes(
+    segment=1 << 19,
+    value=LARGEST_COMMAND_BYTES,
+    batch=LARGEST_COMMAND_BYTES + REQUEST_OVERHEAD,
+    queue=Limits[bytes]().queue_weight,
+    page=PAGE_BYTES,
+)
+"""The limits of a real server. Only segments are smaller, because they are slow to simulate."""
 
 MANIFEST_BYTES = 4096
 """The size of a manifest slot, which is enough for the few members of a simulated cluster."""
 
-PAGE_BYTES = 2048
-"""The maximum size of the entries in one catch-up message."""
-
 KEPT_MESSAGES = 200
 """How many messages of each type each link retains for later delivery."""
+
+KEPT_LARGE_MESSAGES = 20_000
+"""`KEPT_MESSAGES` with `FULL_SIZES`, where a message may be queued for seconds."""
+
+EPOCH = 1_800_000_000.0
+"""The Unix time at which a simulated cluster starts."""
 
 
 class Refusal(Immutable):
@@ -73,6 +99,16 @@ REPORT = calls.Piece(0, 0, b"")
 """An empty message whose only purpose is to carry the sender's disk position."""
 
 
+class Position(NamedTuple):
+    """How far a process had written its disk when it last sent a message."""
+
+    start: int
+    """The number of the process among the starts of its node."""
+
+    memory: LogMemory
+    synced: int
+
+
 class LogNodes(Nodes):
     """The nodes of a log, their recent messages, and their reported disk positions.
 
@@ -83,24 +119,30 @@ class LogNodes(Nodes):
     def __init__(self, cluster: LogCluster) -> None:
         self.cluster = self._own = cluster
         self.nothing = LogState[bytes](configurations=cluster.initial)
-        self._sent = defaultdict[tuple[Link, str], deque[Any]](lambda: deque(maxlen=KEPT_MESSAGES))
-        self._positions: dict[tuple[Identity, int], tuple[int, bytes]] = {}
-        """The latest process number and disk position of each data directory or stale copy."""
+        kept = KEPT_LARGE_MESSAGES if cluster.full_size else KEPT_MESSAGES
+        self._sent = defaultdict[tuple[Link, str], deque[Any]](lambda: deque(maxlen=kept))
+        self._positions: dict[tuple[Identity, int], Position] = {}
+        """The latest position of each data directory or stale copy."""
+
+        self._openings = 0
+        """How often a store was opened, which gives each process a unique run number."""
 
         self._of_copies: dict[int, tuple[int, AnyEnvelope]] = {}
         """The messages sent by nodes that run from stale copies, by `id()`."""
 
     def fresh_disk(self, identity: Identity) -> DiskState:
-        return _fresh_disk(identity, self._own.initial, self._own.window)
+        return _fresh_disk(identity, self._own.initial, self._own.window, sizes_of(self._own))
 
     def open(self, identity: Identity, disk: SimulatedDisk) -> LogMemory:
-        return LogMemory(self._own, identity, disk)
+        self._openings += 1
+        return LogMemory(self._own, identity, disk, self._openings)
 
     def leave(self, server: Server, envelope: AnyEnvelope) -> None:
         self._sent[_kind_of(envelope)].appendleft(envelope)
         if self._own.notes:
-            run = len(server.backups)
-            self._positions[server.identity, server.copy] = run, store_of(server).report(run)
+            memory = store_of(server)
+            position = Position(len(server.backups), memory, memory.archive.store.synced)
+            self._positions[server.identity, server.copy] = position
         if server.copy:
             self._of_copies[id(envelope)] = server.copy, envelope
 
@@ -130,7 +172,7 @@ class LogNodes(Nodes):
                 server.watch(happenings.Lost(envelope))
                 return
             server.watch(happenings.Arrived(envelope))
-            process.is_refused = True
+            process.is_refused |= ACCUSATION in message.reason
             yield outbox.RefusedByNode(sender, message.reason)
             return
         refusal = self._refusal(server, envelope)
@@ -146,6 +188,8 @@ class LogNodes(Nodes):
         if sender not in process.connected and service is not None:
             process.connected.add(sender)
             yield outbox.PeerConnected(sender, service.replica.machine.version)
+            if self._own.origins:
+                yield outbox.PartReceived(sender, KNOWS_ORIGINS)
         if not isinstance(message, calls.Part):
             yield envelope
         elif message is not REPORT:
@@ -165,11 +209,13 @@ class LogNodes(Nodes):
         if disks is None:
             return None
         copy, _ = self._of_copies.get(id(envelope), (0, envelope))
-        run, position = self._positions[sender, copy]
+        position = self._positions[sender, copy]
+        own_synced = store_of(server).archive.store.synced
         try:
-            disks.check(sender.node_id, sender.incarnation, position)
+            for piece in position.memory.reports_to(server.node_id, position.synced):
+                disks.receive(sender.node_id, sender.incarnation, piece, own_synced)
         except MalformedError as error:
-            return Refusal(run, str(error))
+            return Refusal(position.start, str(error))
         finally:
             if (note := disks.due_note(server.now())) is not None:
                 server.work(note)
@@ -182,23 +228,39 @@ class LogMemory:
     replica: Replica[KeyValueMachine]
     """The replica of the latest process. It is available even while that process starts."""
 
-    def __init__(self, cluster: LogCluster, identity: Identity, disk: SimulatedDisk) -> None:
-        self.cluster, self.identity = cluster, identity
+    def __init__(
+        self, cluster: LogCluster, identity: Identity, disk: SimulatedDisk, run: int
+    ) -> None:
+        self.cluster = cluster
+        self.identity = identity
+        self._run = run
         broken, node_id = cluster.breakage, identity.node_id
         store = open_log_store(
             data_dir_of(node_id), cluster=identity.cluster, node_id=node_id, disk=broken.disk(disk)
         )
-        self.archive = broken.part(Archive)(store, kept=cluster.keep, page_bytes=PAGE_BYTES)
+        page_bytes = sizes_of(cluster).page
+        self.archive = broken.part(Archive)(store, kept=cluster.keep, page_bytes=page_bytes)
         self.peer_disks: PeerDisks | None = None
         """The peers' disk positions, if rollback detection is enabled."""
 
         if cluster.notes:
             own = node_id, identity.incarnation
             self.peer_disks = broken.part(PeerDisks)(store.note(), own, interval=cluster.notes)
+            if cluster.lineages:
+                self._start_run(self.peer_disks)
 
-    def report(self, run: int) -> bytes:
-        """Encode the position of this disk, as the runtime reports it."""
-        return encode_position(run, self.archive.store.began, self.archive.store.synced)
+    def _start_run(self, disks: PeerDisks) -> None:
+        try:
+            self.archive.perform(disks.start(self._run, self.archive.store.began))
+        except FullError:
+            disks.start_failed()
+
+    def reports_to(self, node_id: str, synced: int) -> tuple[calls.Piece, ...]:
+        """Return the messages that describe this disk, with `synced` batches, to a peer."""
+        if self.peer_disks is not None and self.cluster.lineages:
+            return self.peer_disks.report(node_id, synced)
+        position = encode_position(self._run, self.archive.store.began, synced)
+        return (calls.Piece(0, 0, position),)
 
     @property
     def state(self) -> LogState[bytes]:
@@ -211,10 +273,11 @@ class LogMemory:
     def start(self, now: float, emit: Callable[[TraceEvent], object]) -> LogService[Any]:
         """Start a service. Raises `StorageError` if its store turns out to be damaged."""
         cluster, store, broken = self.cluster, self.archive.store, self.cluster.breakage
+        sizes = sizes_of(cluster)
         mutant: Any = broken.part(Replica[KeyValueMachine])
         replica = self.replica = _watched(mutant)(
             machine_of(cluster.typed, broken, cluster.changes),
-            limits=SessionLimits(cluster.sessions, 8, VALUE_BYTES, 1 << 20),
+            limits=session_limits(cluster),
             window=store.window,
         )
         replica.watch(self.identity.node_id, emit)
@@ -222,9 +285,9 @@ class LogMemory:
         limits = Limits[bytes](
             window=cluster.window,
             batch=cluster.batch,
-            batch_weight=VALUE_BYTES,
+            batch_weight=sizes.batch,
             queue=cluster.queue,
-            queue_weight=1 << 16,
+            queue_weight=sizes.queue,
             page=cluster.page,
             page_weight=cluster.page_weight,
         )
@@ -236,14 +299,27 @@ class LogMemory:
             broken.part(LogMachine[bytes])(log_node_without(broken, node), now),
             replica,
             store,
-            value_bytes=VALUE_BYTES,
+            value_bytes=sizes.value,
             snapshot_entries=cluster.snapshot,
             draw=_draw(cluster.seed, self.identity.node_id, now),
             most_waiting=cluster.waiting,
             piece_bytes=cluster.piece,
             disks=self.peer_disks,
+            origin=new_origin(self.identity.node_id, EPOCH + now) if cluster.origins else None,
             thrifty=broken.part(Thrifty)(node.log, cluster.thrifty),
         )
+
+
+def sizes_of(cluster: LogCluster) -> Sizes:
+    """Return the size limits of a cluster."""
+    return FULL_SIZES if cluster.full_size else SMALL_SIZES
+
+
+def session_limits(cluster: LogCluster) -> SessionLimits:
+    """Return the limits of a cluster's client sessions."""
+    if cluster.full_size:
+        return SessionLimits(sessions=cluster.sessions)
+    return SessionLimits(cluster.sessions, 8, SMALL_SIZES.value, 1 << 20)
 
 
 def store_of(server: Server) -> LogMemory:
@@ -296,7 +372,9 @@ def _draw(*seed: object) -> float:
 
 
 @lru_cache(maxsize=256)
-def _fresh_disk(identity: Identity, initial: Configurations, window: int) -> DiskState:
+def _fresh_disk(
+    identity: Identity, initial: Configurations, window: int, sizes: Sizes
+) -> DiskState:
     disk = SimulatedDisk()
     name = f"{identity.node_id}/{identity.incarnation}"
     create_log_store(
@@ -305,7 +383,7 @@ def _fresh_disk(identity: Identity, initial: Configurations, window: int) -> Dis
         initial,
         window=window,
         secret=blake2b(name.encode(), digest_size=SECRET_BYTES).digest(),
-        segment_bytes=SEGMENT_BYTES,
+        segment_bytes=sizes.segment,
         manifest_bytes=MANIFEST_BYTES,
         disk=disk,
     )

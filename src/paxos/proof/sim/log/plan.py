@@ -11,7 +11,10 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Annotated, Any, TypeAlias, TypeVar, get_args, get_type_hints
 
+from paxos.engine.log_service import MAX_WAITING
 from paxos.engine.rpc import Part
+from paxos.engine.thrifty import DELAY as THRIFTY_DELAY
+from paxos.log.entries import Limits
 from paxos.log.messages import LOG_MESSAGES
 from paxos.proof.rules.breakage import UNBROKEN, Breakage
 from paxos.proof.sim import swarm
@@ -20,6 +23,8 @@ from paxos.proof.sim.faults import CRASHES, FAILURES, LOG_FAULTS, Fault
 from paxos.proof.sim.log.cluster import LogCluster, mutants_of_a_log
 from paxos.proof.sim.log.key_value import WITH_OBJECTS
 from paxos.proof.sim.swarm import WINDOW
+from paxos.state_machine.sessions import DEFAULT_LIMITS
+from paxos.state_machine.snapshots import CHUNK_BYTES
 
 T = TypeVar("T")
 
@@ -43,6 +48,21 @@ STRETCH = 2.0
 
 PACE_WITH_OBJECTS = 0.2
 """The mean time between a client's requests in a run with shared objects, in seconds."""
+
+SHARE_WITH_ORIGINS = 0.5
+"""The fraction of runs with a cluster ID. The others are like clusters from before 0.4.0."""
+
+SHARE_WITH_REPORTS = 0.15
+"""The fraction of runs with rollback detection, besides those with a stale data directory."""
+
+SHARE_WITH_HARDWARE = 0.1
+"""The fraction of runs with small values whose links and disks have a limited throughput."""
+
+SHARE_WITH_OVERLOAD = 0.08
+"""The fraction of runs with shared objects that end with an overload. These take the most time."""
+
+MAX_CAPACITY = 20
+"""How many values per second an overloaded cluster may commit. More would be slow to simulate."""
 
 SPARES = "XYZ"
 """The names of the nodes that are not members initially."""
@@ -125,6 +145,31 @@ class Sharing:
     """The probabilities that a process pauses or dies in each step."""
 
 
+@dataclass(frozen=True, slots=True)
+class Hardware:
+    """The throughput of a run's links and disks. Its nodes are connected as if by TCP."""
+
+    link_rate: Annotated[int, 125_000, 500_000, 10_000_000]
+    """The bytes per second that each link between two nodes carries, in each direction."""
+
+    buffer: Annotated[int, 16 << 10, 256 << 10, 4 << 20]
+    """How many bytes the kernel accepts for a connection before the sender must wait."""
+
+    disk_rate: Annotated[int, 1_000_000, 2_000_000]
+    """The bytes per second that each disk writes."""
+
+
+@dataclass(frozen=True, slots=True)
+class Overload:
+    """The last phase of a run, in which clients offer more than the hardware can carry."""
+
+    value_bytes: Annotated[int, 8 << 10, 32 << 10, 100_000, 256 << 10]
+    factor: Annotated[int, 2, 10]
+    """The offered load, as a multiple of the capacity."""
+
+    writers: Annotated[int, 1, 3, 8]
+
+
 PlanPart: TypeAlias = swarm.Period | swarm.Injection | Turn
 
 
@@ -146,6 +191,11 @@ class LogPlan(swarm.AnyPlan):
     profile: ClientProfile
     sharing: Sharing | None = None
     """None if the log has no shared objects."""
+
+    hardware: Hardware | None = None
+    """None if throughput is unlimited, and messages are lost and reordered individually."""
+
+    overload: Overload | None = None
 
     @property
     def node_ids(self) -> tuple[str, ...]:
@@ -183,6 +233,8 @@ def draw_log_plan(seed: int, options: LogSimOptions, mutants: Breakage = UNBROKE
     rng = swarm.rng_for(seed, "sharing")
     if rng.random() <= SHARE_WITH_OBJECTS:
         plan = _with_objects(rng, plan)
+    plan = _with_identity(swarm.rng_for(seed, "identity"), plan)
+    plan = _with_hardware(swarm.rng_for(seed, "throughput"), plan)
     if options.parts is None:
         return plan
     return _with_parts(plan, [part for n, part in enumerate(plan.parts, 1) if n in options.parts])
@@ -211,6 +263,47 @@ def _with_objects(rng: random.Random, plan: LogPlan) -> LogPlan:
         profile=replace(plan.profile, pace=PACE_WITH_OBJECTS),
         lasts=swarm.instant(longer * plan.lasts),
         sharing=sharing,
+    )
+
+
+def _with_identity(rng: random.Random, plan: LogPlan) -> LogPlan:
+    """Let some clusters record a cluster ID, and let more of them detect stale data directories."""
+    origins = int(rng.random() < SHARE_WITH_ORIGINS)
+    notes = plan.cluster.notes
+    if rng.random() < SHARE_WITH_REPORTS and not notes:
+        notes = 1.0
+    cluster = replace(plan.cluster, origins=origins, notes=notes, lineages=int(notes > 0))
+    return replace(plan, cluster=cluster)
+
+
+def _with_hardware(rng: random.Random, plan: LogPlan) -> LogPlan:
+    """Limit the throughput in some runs, and add large values and an overload to a few."""
+    hardware = _draw(Hardware, rng)
+    if plan.sharing is None or rng.random() >= SHARE_WITH_OVERLOAD:
+        return replace(plan, hardware=hardware) if rng.random() < SHARE_WITH_HARDWARE else plan
+    overload = _draw(Overload, rng)
+    smallest_value = min(hardware.link_rate, hardware.disk_rate) // MAX_CAPACITY
+    overload = replace(overload, value_bytes=max(overload.value_bytes, smallest_value))
+    cluster = with_default_limits(plan.cluster)
+    return replace(plan, cluster=cluster, hardware=hardware, overload=overload)
+
+
+def with_default_limits(cluster: LogCluster) -> LogCluster:
+    """Return the same cluster with the limits of a real server."""
+    limits = Limits[bytes]()
+    return replace(
+        cluster,
+        full_size=1,
+        window=limits.window,
+        batch=limits.batch,
+        queue=limits.queue,
+        page=limits.page,
+        page_weight=limits.page_weight,
+        sessions=DEFAULT_LIMITS.sessions,
+        snapshot=1000,
+        piece=CHUNK_BYTES,
+        waiting=MAX_WAITING,
+        thrifty=THRIFTY_DELAY,
     )
 
 

@@ -23,7 +23,7 @@ from paxos.proof.sim.clock import Clock
 from paxos.proof.sim.log.activity import Activity
 from paxos.proof.sim.log.calls import Calls, ClientTransport
 from paxos.proof.sim.log.locks import LockChecker
-from paxos.proof.sim.log.plan import Sharing
+from paxos.proof.sim.log.plan import ClientProfile, Sharing
 from paxos.proof.sim.log.workloads import DICT, RETRY, TASKS, operation_of
 from paxos.proof.sim.swarm import rng_for
 from paxos.proof.sim.timeline import Timeline
@@ -82,6 +82,9 @@ class Program:
     _calls: Calls
     _checker: LockChecker
     _activities: Sequence[Activity]
+    _profile: ClientProfile | None = None
+    _members: Sequence[str] = ()
+    """The process's behavior as a client, and the nodes that it knows: see `ClientTransport`."""
 
     def __post_init__(self) -> None:
         self._plan, self._time = self._calls.plan, self._calls.time
@@ -98,7 +101,7 @@ class Program:
     def _start(self) -> None:
         """Start a process that holds no locks. Each process has its own `holder`."""
         self.holder = self._plan.cluster.breakage.part(Holder)(self._sharing.length, self._rng)
-        self.line = ClientTransport(self._calls, self._rng)
+        self.line = ClientTransport(self._calls, self._rng, self._profile, self._members)
         self._blocks: list[LockedBlock] = []
         self._tokens = b""
         """The last result of the holder's `tokens` query."""

@@ -50,7 +50,7 @@ class SharedObjectsWorkload:
         run, plan, calls = driver.run, driver.plan, driver.calls
         self._run, self._sharing = run, sharing
         self._time = Tickers(run, calls)
-        self._checker = LockChecker(run.time, run.verdicts)
+        self.checker = LockChecker(run.time, run.verdicts)
         rngs = {kind: rng_for(plan.seed, kind.__name__) for kind in ACTIVITIES}
         self.activities = [
             kind(run.time, run.verdicts, rng) for kind, rng in rngs.items() if rng.random() < 0.5
@@ -61,12 +61,12 @@ class SharedObjectsWorkload:
         """The objects of the node that has applied the most slots."""
 
         self.programs = [
-            Program(number, sharing, calls, self._checker, self.activities)
+            Program(number, sharing, calls, self.checker, self.activities)
             for number in range(sharing.programs)
         ]
         rng = rng_for(plan.seed, "users")
         driver.clients += [ObjectClient(n, rng, calls, driver.histories) for n in range(2)]
-        driver.observers += [self, self._checker, *self.activities]
+        driver.observers += [self, self.checker, *self.activities]
 
     def begin(self) -> None:
         """Start the tickers and the client processes."""
@@ -118,6 +118,6 @@ class SharedObjectsWorkload:
             if isinstance(request, ClientRequest) and request.command[:1] == MARK:
                 name, *arguments = msgpack.decode(request.command[1:])
                 calls.append(AppliedCall(name, arguments, outcome))
-        self._checker.applied(calls)
+        self.checker.applied(calls)
         for activity in self.activities:
             activity.applied(calls, self._objects)

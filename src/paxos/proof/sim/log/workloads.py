@@ -18,6 +18,7 @@ from paxos.engine.client import PendingOperation, Problem
 from paxos.engine.rpc import Answered, Ask, Submit
 from paxos.objects._machine.store import ONLY
 from paxos.objects.combined import MARK
+from paxos.objects.lease_client import priority_of
 from paxos.objects.machine import Objects
 from paxos.objects.records import Retry
 from paxos.proof.histories.history import Event, Json
@@ -198,7 +199,9 @@ class ObjectClient(SimulatedClient):
 
 def operation_of(call: Call[Any]) -> PendingOperation:
     """Return the client operation that performs a call on the shared objects."""
-    return _operation(MARK + call.payload, call.kind == "query")
+    operation = _operation(MARK + call.payload, call.kind == "query")
+    operation.priority = priority_of(call)
+    return operation
 
 
 def _operation(payload: bytes, is_query: bool) -> PendingOperation:

@@ -1,0 +1,187 @@
+"""The overload phase of a run: clients offer more than the links or the disks can carry.
+
+The phase starts once the log has recovered from its faults. Each writer holds a lock, and submits
+large values at a fixed rate, whether or not they succeed. One more client holds a lock too, but
+writes little. Their connections are fast and reliable, and their clocks are exact.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from functools import lru_cache
+from typing import TYPE_CHECKING
+
+from paxos.engine.client import PendingOperation
+from paxos.engine.rpc import Answered, Submit
+from paxos.heartbeat import NEVER
+from paxos.proof.sim.log.calls import ClientTransport
+from paxos.proof.sim.log.key_value import KeyValueAsk, encode_ask
+from paxos.proof.sim.log.nodes import FULL_SIZES
+from paxos.proof.sim.log.plan import ClientProfile, Hardware, LogPlan, Overload, Sharing
+from paxos.proof.sim.log.programs import LockedBlock, Program
+from paxos.proof.sim.log.sharing import WINDOWS_TO_LOCK
+from paxos.proof.sim.swarm import CALM, WINDOW, draw_time, rng_for
+from paxos.runtime.log_client import DEFAULT_TIMEOUT, SILENCE_TIMEOUTS
+from paxos.state_machine.sessions import Verdict
+
+if TYPE_CHECKING:
+    from paxos.proof.sim.log.life import LogWorkload
+
+MIN_GOODPUT = 0.8
+"""The share of the capacity that must be acknowledged in time."""
+
+MIN_TIMEOUT = 4.0
+VALUES_PER_TIMEOUT = 20
+"""Timeouts and leases last as long as this many values take, from `MIN_TIMEOUT` seconds up to the
+default of real clients. Shorter ones are harder to meet, and make a run cheaper.
+"""
+
+TIMEOUTS_MEASURED = 1.5
+"""For how many timeouts goodput is measured. That starts after one, when the queues are full."""
+
+QUIET_INTERVAL = 0.5
+"""The seconds between two writes of the quiet client."""
+
+
+@lru_cache(maxsize=8)
+def _put_of(size: int) -> bytes:
+    overhead = len(encode_ask(KeyValueAsk("put", "bulk", "")))
+    return encode_ask(KeyValueAsk("put", "bulk", "." * (size - overhead)))
+
+
+def write_of(size: int) -> PendingOperation:
+    """Return a command of this size. All of them overwrite one key, so the state stays small."""
+    return PendingOperation(Submit(0, b""), _put_of(size))
+
+
+def write_largest_value(driver: LogWorkload) -> None:
+    """Schedule one write of the largest possible value, at a random time among the faults."""
+    rng = rng_for(driver.plan.seed, "largest value")
+    line = ClientTransport(driver.calls, rng, real_profile(driver.plan, DEFAULT_TIMEOUT))
+    write = write_of(FULL_SIZES.value)
+    driver.time.put(draw_time(rng, driver.plan.lasts), line.begin, write, lambda: None)
+
+
+def seconds_per_value(hardware: Hardware, size: int) -> float:
+    """Return how long one value occupies the bottleneck: a link, or a disk with its sync."""
+    mean_sync = sum(CALM.sync) / 2
+    return max(size / hardware.link_rate, size / hardware.disk_rate + mean_sync)
+
+
+def real_profile(plan: LogPlan, timeout: float) -> ClientProfile:
+    """Return the profile of a real client on a reliable network."""
+    silence = SILENCE_TIMEOUTS * WINDOW
+    return replace(plan.profile, silence=silence, timeout=timeout, loss=0.0, unread=0.0)
+
+
+def _has_succeeded(write: PendingOperation) -> bool:
+    reply = write.reply
+    return isinstance(reply, Answered) and reply.outcome.verdict is Verdict.ANSWERED
+
+
+class OverloadPhase:
+    """Overloads a healthy cluster, and checks that it stays productive and keeps its locks."""
+
+    def __init__(self, driver: LogWorkload, overload: Overload, members: Sequence[str]) -> None:
+        """`members` are the healthy members, whose addresses the clients are given."""
+        plan = driver.plan
+        assert plan.hardware is not None  # noqa: S101 - every plan with an overload has both
+        assert driver.sharing is not None  # noqa: S101 - see above
+        self._run = driver.run
+        self._time = driver.time
+        self._overload = overload
+        self._rng = rng_for(plan.seed, "overload")
+        self._value_time = seconds_per_value(plan.hardware, overload.value_bytes)
+        timeout = max(VALUES_PER_TIMEOUT * self._value_time, MIN_TIMEOUT)
+        self._timeout = min(timeout, DEFAULT_TIMEOUT)
+        self._acknowledged = 0
+        self._is_over = False
+
+        first = len(driver.sharing.programs)
+        numbers = range(first, first + overload.writers + 1)
+        rates = (1.0,) * numbers.stop
+        sharing = Sharing(len(numbers), 0, self._timeout, rates, pauses=0.0, deaths=0.0)
+        profile = real_profile(plan, self._timeout)
+        self._programs = [
+            Program(number, sharing, driver.calls, driver.sharing.checker, (), profile, members)
+            for number in numbers
+        ]
+        self._blocks: list[LockedBlock] = []
+
+    def run(self) -> None:
+        """Acquire the locks, apply the load, and report the goals that are missed."""
+        if self._acquire_locks():
+            quiet, *writers = self._programs
+            self._write_little(quiet)
+            for writer in writers:
+                self._write_much(writer)
+            self._measure()
+            self._check_locks()
+        self._is_over = True
+
+    def _acquire_locks(self) -> bool:
+        for program in self._programs:
+            program.stop()  # it requests only this lock
+            self._blocks.append(program.want(f"own lock {program.number}", NEVER))
+            program.act()
+        blocks = self._blocks
+        if self._run.within("own lock", WINDOWS_TO_LOCK, lambda: all(it.token for it in blocks)):
+            return True
+        sentence = f"cannot acquire a new lock within {WINDOWS_TO_LOCK:.0f} election timeouts"
+        self._run.verdicts.report("locks-come-free", sentence)
+        return False
+
+    def _measure(self) -> None:
+        verdicts = self._run.verdicts
+        self._time.run_until(self._time.now + self._timeout)
+        self._acknowledged = 0
+        seconds = TIMEOUTS_MEASURED * self._timeout
+        self._time.run_until(self._time.now + seconds)
+        capacity = int(seconds / self._value_time)
+        # The measurement may begin and end in the middle of a value.
+        if self._acknowledged < MIN_GOODPUT * (capacity - 1):
+            sentence = (
+                f"{self._acknowledged} writes are acknowledged in {seconds:.1f} s, although the "
+                f"hardware can carry {capacity}: {self._overload}"
+            )
+            verdicts.report("goodput-under-overload", sentence)
+        verdicts.reach("goodput-under-overload")
+
+    def _write_much(self, writer: Program) -> None:
+        """Submit a large value, and schedule the next one without waiting for a reply."""
+        if self._is_over:
+            return
+        interval = self._value_time * self._overload.writers / self._overload.factor
+        self._time.put_in(interval * self._rng.uniform(0.5, 1.5), self._write_much, writer)
+        write = write_of(self._overload.value_bytes)
+
+        def ended() -> None:
+            if _has_succeeded(write):
+                self._acknowledged += 1
+
+        writer.line.begin(write, ended)
+
+    def _write_little(self, quiet: Program) -> None:
+        """Submit a small value, which must succeed, and schedule the next one."""
+        if self._is_over:
+            return
+        self._time.put_in(QUIET_INTERVAL, self._write_little, quiet)
+        write = write_of(100)
+
+        def ended() -> None:
+            if not _has_succeeded(write):
+                sentence = f"a small write fails ({write.reason}): {self._overload}"
+                self._run.verdicts.report("goodput-under-overload", sentence)
+
+        quiet.line.begin(write, ended)
+
+    def _check_locks(self) -> None:
+        """Check that each lock is still held. A block that has lost its lock never resumes."""
+        if self._run.verdicts.broken:
+            return
+        for block in self._blocks:
+            if not block.is_held():
+                sentence = f"{block.lock!r} is lost without any fault: {self._overload}"
+                self._run.verdicts.report("locks-are-kept", sentence)
+        self._run.verdicts.reach("locks-are-kept")

@@ -1,0 +1,139 @@
+"""Limited links and disks, large values, and more load than a cluster can carry."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from paxos.proof.rules.table import rule_of
+from paxos.proof.scenario.transcript import write
+from paxos.proof.sim.log.calls import ClientTransport
+from paxos.proof.sim.log.cluster import LogCluster
+from paxos.proof.sim.log.key_value import WITH_OBJECTS
+from paxos.proof.sim.log.life import LogWorkload
+from paxos.proof.sim.log.nodes import FULL_SIZES
+from paxos.proof.sim.log.overload import OverloadPhase, real_profile, write_of
+from paxos.proof.sim.log.pipes import FRAME_OVERHEAD, Pipe
+from paxos.proof.sim.log.plan import (
+    Hardware,
+    LogSimOptions,
+    Overload,
+    Sharing,
+    draw_log_plan,
+    with_default_limits,
+)
+from paxos.proof.sim.outcome import simulate
+from paxos.proof.sim.player import play
+from paxos.proof.sim.run import Run
+from paxos.proof.sim.swarm import rng_for
+
+SLOW_LINKS = Hardware(link_rate=125_000, buffer=256 << 10, disk_rate=100_000_000)
+SLOW_DISKS = Hardware(link_rate=100_000_000, buffer=256 << 10, disk_rate=500_000)
+TEN_TIMES = Overload(value_bytes=25_000, factor=10, writers=3)
+
+
+def idle_cluster(
+    hardware: Hardware, members: str = "ABC", breaks: str | None = None
+) -> LogWorkload:
+    """Return a run of a cluster with the default limits and a leader, but no faults or clients."""
+    plan = draw_log_plan(0, LogSimOptions(faults=()))
+    cluster = LogCluster(tuple(members), typed=WITH_OBJECTS, origins=1, breaks=breaks)
+    plan = replace(
+        plan,
+        cluster=with_default_limits(cluster),
+        periods=(),
+        turns=(),
+        turn=0.0,
+        hang_ups=0.0,
+        profile=replace(plan.profile, clients=0),
+        sharing=Sharing(programs=0, locks=0, length=1.0, rates=(), pauses=0.0, deaths=0.0),
+        hardware=hardware,
+        overload=None,
+    )
+    run = Run(plan)
+    driver = LogWorkload(run, plan)
+    for client in driver.clients:
+        client.is_stopped = True
+    run.begin(driver)
+    run.time.run_until(1.0)
+    return driver
+
+
+def missed_goals(hardware: Hardware, breaks: str | None = None) -> list[str]:
+    """Return the goals that a cluster misses at ten times its capacity."""
+    driver = idle_cluster(hardware, breaks=breaks)
+    OverloadPhase(driver, TEN_TIMES, "ABC").run()
+    verdicts = driver.run.verdicts
+    assert verdicts.broken or {"goodput-under-overload", "locks-are-kept"} <= verdicts.reached
+    return [broke.invariant for broke in verdicts.broken]
+
+
+def seconds_to_write(driver: LogWorkload, size: int) -> float:
+    """Write one value, and return how long that took."""
+    time, began, ended = driver.time, driver.time.now, []
+    client = ClientTransport(driver.calls, rng_for(0, "client"), real_profile(driver.plan, 10.0))
+    operation = write_of(size)
+    client.begin(operation, lambda: ended.append(time.now))
+    while not ended:
+        time.run_until(time.now + 0.1)
+        assert driver.run.verdicts.broken == []
+    assert operation.reply is not None, operation.reason
+    return ended[0] - began
+
+
+def test_a_pipe_transmits_frames_one_after_another() -> None:
+    pipe = Pipe(Hardware(link_rate=1000, buffer=500, disk_rate=1))
+    body = bytes(1000 - FRAME_OVERHEAD)
+    assert pipe.write(body, latency=0.5, now=0.0) == 1.5
+    assert pipe.write(body, latency=0.1, now=0.0) == 2.1
+    assert pipe.writable_at == 1.5
+
+
+def test_a_slow_frame_holds_up_later_ones() -> None:
+    pipe = Pipe(SLOW_LINKS)
+    arrival = pipe.write(b"first", latency=0.2, now=0.0)
+    assert pipe.write(b"second", latency=0.001, now=0.01) == arrival
+
+
+def test_a_write_takes_as_long_as_the_disk_needs_for_its_bytes() -> None:
+    assert 0.1 < seconds_to_write(idle_cluster(SLOW_DISKS), 50_000) < 0.4
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("members", ["ABC", "ABCDE"])
+def test_the_largest_value_commits_at_1_mbit_without_an_election(members: str) -> None:
+    driver = idle_cluster(SLOW_LINKS, members)
+    ballots = [driver.run.node(node_id).log.promised for node_id in members]
+    transmission = FULL_SIZES.value / SLOW_LINKS.link_rate
+    assert transmission < seconds_to_write(driver, FULL_SIZES.value) < 1.5 * transmission
+    assert [driver.run.node(node_id).log.promised for node_id in members] == ballots
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("hardware", [SLOW_LINKS, SLOW_DISKS], ids=["links", "disks"])
+def test_goodput_and_locks_survive_ten_times_the_capacity(hardware: Hardware) -> None:
+    assert missed_goals(hardware) == []
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("rule", ["admits-by-delay", "renewals-overtake"])
+def test_each_goal_catches_the_mutant_of_its_rule(rule: str) -> None:
+    assert missed_goals(SLOW_LINKS, breaks=rule)[:1] == [rule_of(rule).breaks]
+
+
+@pytest.mark.long
+def test_a_run_over_pipes_can_be_played_as_a_scenario() -> None:
+    driver = idle_cluster(SLOW_LINKS)
+    seconds_to_write(driver, 20_000)
+    played = play(write(driver.plan.cluster, driver.run.commands))
+    assert played.broken == []
+    assert played.commands == driver.run.commands
+    assert "acknowledge" in played.text
+    assert played.servers["A"].machine.node == driver.run.node("A")
+
+
+@pytest.mark.long
+def test_seed_7044_passes_at_full_load() -> None:
+    """Four clients saturate a leader that admits two calls. None of them may starve."""
+    assert simulate(7044, LogSimOptions()).broken is None
