@@ -83,6 +83,11 @@ class LogCluster:
     origins: int = 0
     """1 if the first leader records a cluster ID in the log, as a real one does."""
 
+    adaptive: int = 0
+    """1 if timeouts and admission adapt to measured delays, as in a real server. With 0, they are
+    fixed as in releases up to 0.4.0, whose recorded scenarios depend on each timer.
+    """
+
     full_size: int = 0
     """1 for a real server's limits on the bytes in values, batches, queues and pages."""
 

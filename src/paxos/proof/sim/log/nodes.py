@@ -295,7 +295,9 @@ class LogMemory:
             self.identity, store.state, limits=limits, timing=cluster.timing, now=now,
             lease=cluster.terms,
         )  # fmt: skip
-        return broken.part(LogService[KeyValueMachine])(
+        service: Any = broken.part(LogService[KeyValueMachine])
+        make: type[LogService[Any]] = service if cluster.adaptive else _fixed(service)
+        return make(
             broken.part(LogMachine[bytes])(log_node_without(broken, node), now),
             replica,
             store,
@@ -363,6 +365,26 @@ def _watched(mutant: Any) -> type[WatchedReplica]:
     """Return the `WatchedReplica` class for this mutant."""
     is_none = mutant is Replica[KeyValueMachine]
     return WatchedReplica if is_none else type("Watched", (WatchedReplica, mutant), {})
+
+
+class FixedService(LogService[KeyValueMachine]):
+    """A service that measures no delays: its election timeout is fixed, and it admits by size."""
+
+    def _measure(self, peer: str, sent_at: float) -> None:
+        pass
+
+    def _propose(self, client: outbox.Client, call: calls.Submit) -> None:
+        if self._requests.waiting >= self._max_waiting:
+            self._reply(client, calls.Overloaded(call.number))
+        elif self._requests.wait_for(call.request, client, call.number):
+            self._proposing.waiting.append(call.request)
+
+
+@lru_cache
+def _fixed(mutant: Any) -> type[FixedService]:
+    """Return the `FixedService` class for this mutant."""
+    is_none = mutant is LogService[KeyValueMachine]
+    return FixedService if is_none else type("Fixed", (mutant, FixedService), {})
 
 
 def _draw(*seed: object) -> float:

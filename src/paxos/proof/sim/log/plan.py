@@ -293,6 +293,7 @@ def with_default_limits(cluster: LogCluster) -> LogCluster:
     limits = Limits[bytes]()
     return replace(
         cluster,
+        adaptive=1,
         full_size=1,
         window=limits.window,
         batch=limits.batch,
@@ -352,6 +353,7 @@ def _draw_cluster(
         typed=swarm.rng_for(seed, "machine").randint(0, 1),
         notes=0.1 if Fault.STALE_DATA_DIR in faults else 0.0,
         thrifty=swarm.rng_for(seed, "thrifty").choice((0.0, 0.0, 0.01, 0.04)),
+        adaptive=1,
         mutants=mutants,
     )
 
