@@ -47,6 +47,9 @@ class Leaders:
     def __init__(self, stage: Stage, window: float, verdicts: Verdicts) -> None:
         """Start with no leaders. `window` is the election timeout, in seconds."""
         self._stage, self._window, self._verdicts = stage, window, verdicts
+        self.bulk_time = 0.0
+        """How much longer a persist may take because it has large values, in seconds."""
+
         self._nodes: defaultdict[str, _Leading] = defaultdict(_Leading)
 
     def on_ended(self, ended: happenings.Crashed | happenings.Ended) -> None:
@@ -107,7 +110,8 @@ class Leaders:
         if deadline is not None and deadline <= reading:
             return  # it will step down at its next tick
         began, leads = self._persist_began(node_id), f"{node_id} leads with {leading.ballot}"
-        if began is not None and began + self._window + leading.disk_lag <= reading:
+        allowed = self._window + leading.disk_lag + self.bulk_time
+        if began is not None and began + allowed <= reading:
             sentence = f"{leads}, and its persist began {reading - began:.3f} s ago"
             self._verdicts.report("leader-can-commit", sentence)
         timeout = leading.timeout

@@ -11,6 +11,7 @@ from typing import Any, cast
 from paxos.durable.errors import StorageError
 from paxos.engine import rpc as calls
 from paxos.engine.long_poll import MARK as WATCHED
+from paxos.heartbeat import MAX_LAG
 from paxos.log.entries import Commands
 from paxos.log.events import EntryChosen, LogEvent, Removed
 from paxos.log.messages import TakeOver
@@ -66,6 +67,8 @@ class LogChecker(Checker):
         super().__init__(stage, leaders, verdicts)
         self._cluster = cast("LogCluster", stage.nodes.cluster)
         self.witness = Witness(self._cluster.initial, self._cluster.window, self._report_violation)
+        if self._cluster.full_size:
+            leaders.bulk_time = MAX_LAG * self._cluster.timing.window
         self.ledger = Ledger(verdicts)
         self.observers = [self, self.ledger]
         if self._cluster.origins:

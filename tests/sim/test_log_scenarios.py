@@ -1,0 +1,58 @@
+"""The scenario commands of a log: their text, and runs that earlier releases recorded."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from paxos.errors import MisuseError
+from paxos.proof.scenario.commands import parse
+from paxos.proof.sim.log.commands import FORMS
+from paxos.proof.sim.player import play
+
+RECORDED = Path(__file__).parent / "fixtures" / "recorded-by-0.4.0.scenario"
+"""The start of seed 8. With adaptive timeouts, one of its elections would not take place."""
+
+
+def test_a_run_that_an_earlier_release_recorded_can_be_played() -> None:
+    assert play(RECORDED.read_text()).broken == []
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "ask A put k v",
+        "ask A client=3 get k",
+        "ask A timeout=inf put k v",
+        "ask A client=3 timeout=2.5 urgent=1 put k v in 1.0 4 2",
+        "ask A fill k 100000",
+        "acknowledge B>A 1.25",
+        "move-promise A",
+    ],
+)
+def test_a_command_is_written_as_it_was_read(line: str) -> None:
+    assert str(parse(line, FORMS)) == line
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "ask A color=red put k v",
+        "ask A timeout=1 get k",
+        "ask A timeout=soon put k v",
+        "ask A client=1",
+        "ask A fill k 9999999999",
+    ],
+)
+def test_an_invalid_call_is_refused(line: str) -> None:
+    with pytest.raises(MisuseError):
+        parse(line, FORMS)
+
+
+def test_calls_that_share_a_connection_get_their_own_replies() -> None:
+    calls = "ask A client=1 put a 1\nask A client=1 cas a 2 0\nask A client=1 put b 3"
+    played = play(f"cluster log A B C adaptive=1\ntimeout A\nrun\n{calls}\nrun\n")
+    assert "A answers put a 1: done" in played.text
+    assert "A answers cas a 2 0: False" in played.text
+    assert played.broken == []
