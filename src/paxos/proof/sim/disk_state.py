@@ -131,6 +131,14 @@ class SimulatedFile(NamedTuple):
         """The contents that a read returns."""
         return b"".join([sector.cached for sector in self.sectors])[: self.size.cached]
 
+    def read(self, offset: int, length: int) -> bytes:
+        """Return a slice of `content`, without joining the sectors outside it."""
+        end = min(offset + length, self.size.cached)
+        first, skipped = divmod(offset, SECTOR_BYTES)
+        sectors = self.sectors[first : end // SECTOR_BYTES + 1]
+        data = b"".join([sector.cached for sector in sectors])
+        return data[skipped : skipped + max(0, end - offset)]
+
     def write(self, offset: int, data: bytes) -> SimulatedFile:
         """Return the file after an unsynced write at a byte offset, which may extend it."""
         if not data:

@@ -251,7 +251,7 @@ class SimulatedDisk:
         """Read up to `length` bytes at an offset."""
         handle = self._held(file)
         self._call("read_at", handle.path)
-        return self._file(handle).content[offset : offset + length][: self.given_by_a_read]
+        return self._file(handle).read(offset, length)[: self.given_by_a_read]
 
     def write_at(self, file: int, offset: int, data: bytes) -> int:
         """Write at an offset, and return the number of bytes written."""
