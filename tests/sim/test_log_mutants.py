@@ -2,40 +2,71 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterator
+from itertools import chain, count, islice
+
 import pytest
 
 from paxos.proof.rules.mutants import LOG_MUTANTS
 from paxos.proof.rules.rule import FoundBy
 from paxos.proof.rules.table import RULES
-from paxos.proof.sim.log.plan import LogSimOptions
+from paxos.proof.sim.faults import Fault
+from paxos.proof.sim.log.plan import LogPlan, LogSimOptions, draw_log_plan
 from paxos.proof.sim.outcome import simulate
 
 pytestmark = pytest.mark.long
 
 SEEDS = 400
-"""Each mutant is found within this many seeds, and most within ten."""
+"""Each mutant is found within this many promising seeds, and most within ten."""
 
 NOT_FOUND = {rule.id for rule in RULES if rule.is_of_a_log and rule.found_by is FoundBy.TEST}
 """Their entries in the table of rules say why."""
 
 
-SHOWN_BY = {
-    "clients-learn-the-members": 45,
-    "ephemeral-keys-end": 10,
-    "ephemeral-keys-return": 10,
-    "holder-watches-its-own-clock": 1207,
-    "hung-disk-is-silence": 143,
-    "old-tokens-write-nothing": 300,
-    "outdated-nodes-never-vote": 335,
-    "read-asks-a-quorum": 289,
-    "restart-makes-no-difference": 36,
-    "watchers-learn-of-gaps": 41,
+def has_turn(plan: LogPlan, what: str) -> bool:
+    return any(turn.what == what for turn in plan.turns)
+
+
+def has_paused_holders(plan: LogPlan) -> bool:
+    """Whether processes pause while they hold locks, and no fast node clock excuses the result."""
+    has_bad_clocks = Fault.DRIFT in plan.faults or Fault.JUMP in plan.faults
+    return plan.sharing is not None and plan.sharing.pauses > 0 and not has_bad_clocks
+
+
+PROMISING: dict[str, Callable[[LogPlan], bool]] = {
+    "clients-learn-the-members": lambda plan: plan.retires and has_turn(plan, "renew"),
+    "ephemeral-keys-end": lambda plan: plan.sharing is not None,
+    "ephemeral-keys-return": lambda plan: plan.sharing is not None,
+    "holder-watches-its-own-clock": has_paused_holders,
+    "hung-disk-is-silence": lambda plan: Fault.HANG in plan.faults,
+    "old-tokens-write-nothing": has_paused_holders,
+    "outdated-nodes-never-vote": lambda plan: (
+        has_turn(plan, "put-two-back") and len(plan.cluster.members) == 3 and len(plan.faults) < 9
+    ),
+    "read-asks-a-quorum": lambda plan: Fault.PAUSE in plan.faults and not plan.cluster.lease,
+    "watchers-learn-of-gaps": lambda plan: plan.cluster.changes > 0,
+    "admits-by-delay": lambda plan: plan.overload is not None,
+    "renewals-overtake": lambda plan: plan.overload is not None,
 }
-"""A seed for each of those that few seeds find. It is tried first, which saves minutes."""
+"""For the mutants that few seeds find, the plans that are worth running. This saves minutes."""
+
+SHOWN_BY = {
+    "ephemeral-keys-return": 17,
+    "hung-disk-is-silence": 143,
+    "outdated-nodes-never-vote": 373,
+    "restart-makes-no-difference": 36,
+}
+"""Seeds to try first. Any change in timing may make them pass, and then the search takes longer."""
+
+
+def promising_seeds(rule: str) -> Iterator[int]:
+    is_promising = PROMISING.get(rule, lambda _: True)
+    return (seed for seed in count() if is_promising(draw_log_plan(seed, LogSimOptions())))
 
 
 @pytest.mark.parametrize("rule", [each for each in LOG_MUTANTS if each not in NOT_FOUND])
 def test_a_log_without_this_rule_is_found(rule: str) -> None:
     options = LogSimOptions(breaks=rule)
-    seeds = [SHOWN_BY.get(rule, 0), *range(SEEDS)]
+    first = [SHOWN_BY[rule]] if rule in SHOWN_BY else []
+    seeds = chain(first, islice(promising_seeds(rule), SEEDS))
     assert any(simulate(seed, options).broken for seed in seeds), f"{SEEDS} seeds show nothing"
