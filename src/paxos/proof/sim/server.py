@@ -328,9 +328,11 @@ class Server(World[State]):
     def answer(self, client: Any, reply: Any) -> None:
         """Report a reply. `client` is the call itself, or the number of its connection."""
         self._count()
+        question: happenings.Question[Any] = client
         if isinstance(client, int) and self.process is not None:
-            client = self.process.questions[reply.number]
-        self.watch(happenings.Replied(client, reply))
+            number: int = reply.number
+            question = self.process.questions[number]
+        self.watch(happenings.Replied(question, reply))
 
     def tell(self, event: Any) -> None:
         self._count()
