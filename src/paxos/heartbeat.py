@@ -89,6 +89,10 @@ a slow but healthy disk may take longer than one window.
 MAX_LAG = 12
 """The extra election timeouts allowed after one slow persist. More slow ones may raise it."""
 
+SMALL_PERSIST_BYTES = 64 << 10
+MIN_DISK_RATE = 1_000_000
+"""A persist gets one more second per this many bytes beyond `SMALL_PERSIST_BYTES`."""
+
 
 @dataclass(frozen=True, slots=True)
 class Timing:
@@ -374,6 +378,13 @@ class Heartbeats(Immutable):
     def persist_began(self, now: float) -> Self:
         """Set the deadline for a disk write: one election timeout, or more on a slow disk."""
         return replace(self, persist_due=now + self.timing.window + self.disk_lag)
+
+    def allow_for_size(self, size: int) -> Self:
+        """Extend the deadline of the current disk write, if it has this many bytes."""
+        if size <= SMALL_PERSIST_BYTES:
+            return self
+        seconds = min((size - SMALL_PERSIST_BYTES) / MIN_DISK_RATE, MAX_LAG * self.timing.window)
+        return replace(self, persist_due=self.persist_due + seconds)
 
     def persist_ended(self, now: float = -NEVER) -> Self:
         """Record that the persist has finished, and whether it was slow.

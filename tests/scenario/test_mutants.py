@@ -17,6 +17,7 @@ import pytest
 
 from paxos.engine.bootstrap import Bootstrapper
 from paxos.engine.client import Caller
+from paxos.engine.log_service import LogService
 from paxos.engine.rollback_detection import PeerDisks
 from paxos.engine.thrifty import Thrifty
 from paxos.heartbeat import HeartbeatNode, Heartbeats, Timing
@@ -67,6 +68,7 @@ REAL = (
     Log,
     LogNode,
     LogProposer,
+    LogService,
     Machine,
     Node,
     Objects,

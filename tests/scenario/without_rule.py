@@ -23,6 +23,7 @@ import pytest
 from paxos.durable.disk import Directory
 from paxos.engine.bootstrap import Bootstrapper
 from paxos.engine.client import Caller
+from paxos.engine.log_service import LogService
 from paxos.engine.rollback_detection import PeerDisks
 from paxos.engine.thrifty import Thrifty
 from paxos.heartbeat import HeartbeatNode, Heartbeats, Timing
@@ -48,7 +49,7 @@ from paxos.state_machine.replica import Replica
 REAL: tuple[type[Any], ...] = (
     Acceptor, Proposer, Learner, Node, HeartbeatNode, Heartbeats, Timing, Machine, Quorums,
     Log, LogProposer, LogNode, LogMachine, Leases, Replica, KeyValueMachine, Changes,
-    PeerDisks, Caller, Holder, Ticker, Objects, Bootstrapper, Thrifty,
+    PeerDisks, Caller, Holder, Ticker, Objects, Bootstrapper, Thrifty, LogService,
 )  # fmt: skip
 
 

@@ -78,7 +78,8 @@ class DelayWindow:
 
     def halve(self, load: int) -> None:
         """Record that work was refused or lost, with `load` in flight once it was sent."""
-        self._size = max(self._minimum, min(self._size, load / 2))
+        # No minimum applies, or the same small burst could be refused forever.
+        self._size = min(self._size, load / 2)
 
     def _review(self, now: float) -> None:
         is_recent = now < self._measured_at + REVIEW_INTERVAL

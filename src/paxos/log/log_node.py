@@ -176,7 +176,7 @@ class LogNode(Immutable, Generic[C]):
     ) -> LogStep[Self, C]:
         match what:
             case PersistBegan():
-                beats = self.heartbeats.persist_began(now)
+                beats = self.heartbeats.persist_began(now).allow_for_size(self.log.slots.weight)
                 return LogStep(replace(self, log=self.log.persist_began(), heartbeats=beats))
             case PersistEnded():
                 beats = self.heartbeats.persist_ended(now)

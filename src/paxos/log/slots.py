@@ -150,6 +150,12 @@ class Slots(Immutable, Generic[C]):
     """The value of `chosen_below` when the persist in flight started, or None."""
 
     @property
+    def weight(self) -> int:
+        """The total weight of the votes in these slots, which bounds the size of a persist."""
+        votes = map(vote_of, self.nodes)
+        return sum(self.limits.weight(it.value) for it in votes if it is not NOTHING_ACCEPTED)
+
+    @property
     def end(self) -> int:
         """The slot after the last one in memory."""
         return self.first + len(self.nodes)

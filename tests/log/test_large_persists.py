@@ -1,0 +1,33 @@
+"""A persist with large values may take longer than the election timeout."""
+
+import pytest
+
+from paxos.heartbeat import MAX_LAG, MIN_DISK_RATE, SMALL_PERSIST_BYTES, Timing
+from paxos.log.entries import Commands, Configuration, Configurations, Limits, Member
+from paxos.log.log_node import LogMachine, LogNode
+from paxos.log.messages import AcceptIn
+from paxos.log.slots import LogState
+from paxos.messages import Envelope, Identity, Proposal, ProposalID
+
+WINDOW = Timing().window
+
+
+@pytest.mark.parametrize(
+    ("sizes", "extra"),
+    [
+        ([SMALL_PERSIST_BYTES // 2], 0.0),
+        ([SMALL_PERSIST_BYTES, MIN_DISK_RATE // 4], 0.25),
+        ([MIN_DISK_RATE] * 5, MAX_LAG * WINDOW),
+    ],
+)
+def test_the_deadline_of_a_persist_grows_with_its_size(sizes: list[int], extra: float) -> None:
+    members = Configurations.fixed(Configuration((Member("A", "1"), Member("B", "1"))))
+    own, leader = Identity("test", "A", "1"), Identity("test", "B", "1")
+    state = LogState(configurations=members)
+    node = LogNode[bytes].recover(own, state, limits=Limits(), timing=Timing(), now=0.0)
+    machine = LogMachine[bytes](node, 0.0)
+    for slot, size in enumerate(sizes, start=1):  # slot 0 has no vote
+        proposal = Proposal(ProposalID(1, "B"), Commands((bytes(size),)))
+        machine.receive(Envelope(leader, "A", AcceptIn(slot, proposal)), 0.0)
+    assert machine.ready().persist is not None
+    assert machine.node.heartbeats.persist_due == pytest.approx(WINDOW + extra, abs=0.001)
