@@ -14,6 +14,7 @@ import pytest
 from paxos.engine import rpc
 from paxos.engine.events import Outbox
 from paxos.engine.membership import MemberChanges
+from paxos.heartbeat import Heartbeats, Timing
 from paxos.log.entries import Configuration, Member
 from paxos.log.events import ChangeMembers
 from paxos.runtime import (
@@ -273,9 +274,10 @@ async def test_a_second_node_of_a_name_does_not_cut_off_the_first(
 
 
 PRESENT = Configuration.of([Member(name, f"of {name}", f"{name}:1") for name in "ABC"])
+HEARTBEATS = Heartbeats.begin("A", PRESENT.quorums, Timing(), 0.0)
 
 
-def asked(*asked: rpc.AskForMembers) -> tuple[MemberChanges, Outbox]:
+def asked(*asked: rpc.ForceMembers) -> tuple[MemberChanges, Outbox]:
     """Changes that wait, each asked for by the client of its number."""
     out = Outbox()
     changes = MemberChanges(out)
@@ -286,12 +288,12 @@ def asked(*asked: rpc.AskForMembers) -> tuple[MemberChanges, Outbox]:
 def test_a_change_that_is_asked_for_again_is_made_once() -> None:
     """Also if the newcomer has lost its connection meanwhile."""
     wanted = tuple((name, f"of {name}", f"{name}:1") for name in "ABCD")
-    changes, out = asked(rpc.AskForMembers(1, wanted), rpc.AskForMembers(2, wanted))
-    changes.begin_next(PRESENT, "D")
+    changes, out = asked(rpc.ForceMembers(1, wanted), rpc.ForceMembers(2, wanted))
+    changes.begin_next(PRESENT, "D", HEARTBEATS, 0.0)
     (proposed,) = out.orders
     assert isinstance(proposed, ChangeMembers)
     changes.answer(proposed.configuration, rpc.Done)
-    changes.begin_next(proposed.configuration, "")
+    changes.begin_next(proposed.configuration, "", HEARTBEATS, 0.0)
     assert out.replies == [(1, rpc.Done(1)), (2, rpc.Done(2))]
     assert out.orders == [proposed]
 
@@ -299,12 +301,12 @@ def test_a_change_that_is_asked_for_again_is_made_once() -> None:
 def test_a_change_that_names_no_quorums_keeps_those_of_the_change_before_it() -> None:
     now = tuple((name, f"of {name}", f"{name}:1") for name in "ABC")
     moved = (("A", "of A", "A:2"), *now[1:])
-    changes, out = asked(rpc.AskForMembers(1, now, now, 1, 3), rpc.AskForMembers(2, moved, now))
-    changes.begin_next(PRESENT, "")
+    changes, out = asked(rpc.ForceMembers(1, now, now, 1, 3), rpc.ForceMembers(2, moved, now))
+    changes.begin_next(PRESENT, "", HEARTBEATS, 0.0)
     (first,) = out.orders
     assert isinstance(first, ChangeMembers)
     changes.answer(first.configuration, rpc.Done)
-    changes.begin_next(first.configuration, "")
+    changes.begin_next(first.configuration, "", HEARTBEATS, 0.0)
     (_, second) = out.orders
     assert isinstance(second, ChangeMembers)
     assert (second.configuration.phase1, second.configuration.phase2) == (1, 3)

@@ -4,11 +4,19 @@ from collections import deque
 from collections.abc import Callable, Container, Iterable, Mapping
 
 from paxos.engine.events import Client, Outbox
-from paxos.engine.rpc import AskForMembers, Declined, Done, LogReply
+from paxos.engine.rpc import AskForMembers, Declined, Done, ForceMembers, LogReply
 from paxos.errors import MisuseError
+from paxos.heartbeat import NEVER, Heartbeats
 from paxos.log.entries import Configuration, Member
 from paxos.log.events import ChangeMembers
 from paxos.state_machine._typed.versions import knows, version_text
+
+CHECK_TIMEOUTS = 2.0
+"""How long a change waits for a quorum to answer, in election timeouts.
+
+It is long enough for a member that is busy or reconnecting, but ends before a client gives up on a
+silent leader.
+"""
 
 
 def why_not_activate(version: int, members: Iterable[str], connected: Mapping[str, int]) -> str:
@@ -29,52 +37,75 @@ def why_not_activate(version: int, members: Iterable[str], connected: Mapping[st
     return (reason + ", ".join(lacking))[:1000] if lacking else ""
 
 
+def why_no_quorum(wanted: Configuration, reachable: Container[str]) -> str:
+    """Return why the reachable nodes could not run this configuration, or an empty string.
+
+    They need the quorums of both phases: one to elect a leader, and one to choose entries.
+    """
+    names = [member.node_id for member in wanted.members]
+    missing = [name for name in names if name not in reachable]
+    available = len(names) - len(missing)
+    needed = max(wanted.quorums.phase1, wanted.quorums.phase2)
+    if available >= needed:
+        return ""
+    return (
+        f"the cluster would lose its quorum: it would need {needed} of {len(names)} members, but "
+        f"the leader can reach only {available}. Nothing was changed. Check the node IDs, start or "
+        "remove the unreachable members, or force the change (--force, or force=True). "
+        f"Unreachable: {', '.join(missing)}"
+    )
+
+
 class MemberChanges:
-    """The membership change in progress, and the requests queued behind it."""
+    """The membership change in progress, and the requests queued behind it.
+
+    A change that leaves no quorum of running members cannot be undone, because undoing it needs a
+    quorum. So unless it is forced, a change waits until such a quorum has answered a new heartbeat.
+    An open connection is not enough, because a host that hangs or loses power does not close it.
+    """
 
     def __init__(self, out: Outbox) -> None:
         self.waiting: deque[tuple[Client, AskForMembers]] = deque()
         self._out = out
         self._pending: tuple[Configuration, Client, int] | None = None
+        self._checking_since = NEVER
+        """When the first request in the queue began to wait for heartbeat replies."""
 
-    def begin_next(self, present: Configuration, connected: Container[str]) -> None:
+    def begin_next(
+        self, present: Configuration, connected: Container[str], heartbeats: Heartbeats, now: float
+    ) -> None:
         """Start the next change once `present` is in effect. No-op changes succeed immediately.
 
-        New members must be connected to this node, because they may have stopped since they caught
-        up.
+        Call this after each input for as long as requests are waiting.
         """
         while self.waiting and self._pending is None:
-            self._begin(*self.waiting.popleft(), present, connected)
-
-    def _begin(
-        self, client: Client, call: AskForMembers, present: Configuration, connected: Container[str]
-    ) -> None:
-        members = [Member(*member) for member in call.members]
-        before = [Member(*member) for member in call.instead_of]
-        absent = [
-            f"{member.node_id} is not connected"
-            for member in members
-            if present.incarnation_of(member.node_id) is None and member.node_id not in connected
-        ]
-        reply: LogReply | None = None
-        try:
-            wanted = present.with_members(members, phase1=call.phase1, phase2=call.phase2)
-        except MisuseError as error:
-            reply = Declined(call.number, str(error)[:1000])
-        else:
-            if present.names_same_as(wanted.members) and wanted.quorums == present.quorums:
-                reply = Done(call.number)  # probably a retry
-            elif before and not present.names_same_as(before):
-                reason = "the members were changed concurrently: check them, and try again"
-                reply = Declined(call.number, reason)
-            elif absent:
-                reason = f"start the new members first: {', '.join(absent)}"
-                reply = Declined(call.number, reason[:1000])
+            client, call = self.waiting[0]
+            self._checking_since = min(self._checking_since, now)
+            outcome = _validate(call, present, connected)
+            if isinstance(outcome, Configuration) and not isinstance(call, ForceMembers):
+                reachable = self._reachable(present, outcome, heartbeats)
+                if reason := why_no_quorum(outcome, reachable):
+                    if now < self._checking_since + CHECK_TIMEOUTS * heartbeats.timeout:
+                        return
+                    outcome = Declined(call.number, reason[:1000])
+            self.waiting.popleft()
+            self._checking_since = NEVER
+            if isinstance(outcome, Configuration):
+                self._pending = outcome, client, call.number
+                self._out.orders.append(ChangeMembers(outcome))
             else:
-                self._pending = wanted, client, call.number
-                self._out.orders.append(ChangeMembers(wanted))
-        if reply is not None:
-            self._out.replies.append((client, reply))
+                self._out.replies.append((client, outcome))
+
+    def _reachable(
+        self, present: Configuration, wanted: Configuration, heartbeats: Heartbeats
+    ) -> set[str]:
+        """Return the leader, the members that answered since the check began, and the new members.
+
+        New members get no heartbeats. The log accepts them only while they keep up with it.
+        """
+        oldest_expiry = self._checking_since + heartbeats.timeout
+        answered = {name for name, expiry in heartbeats.answers if expiry > oldest_expiry}
+        return {heartbeats.node_id, *answered, *_new_members(present, wanted)}
 
     def answer(self, change: Configuration, reply: Callable[[int], LogReply]) -> None:
         """Reply to the client that requested this change, once it is chosen or refused."""
@@ -91,3 +122,32 @@ class MemberChanges:
             self.answer(self._pending[0], started)
         self._out.replies += [(client, waiting(call.number)) for client, call in self.waiting]
         self.waiting.clear()
+        self._checking_since = NEVER
+
+
+def _validate(
+    call: AskForMembers, present: Configuration, connected: Container[str]
+) -> Configuration | Done | Declined:
+    """Return the requested configuration, or the reply if the request is redundant or invalid."""
+    members = [Member(*member) for member in call.members]
+    expected = [Member(*member) for member in call.instead_of]
+    try:
+        wanted = present.with_members(members, phase1=call.phase1, phase2=call.phase2)
+    except MisuseError as error:
+        return Declined(call.number, str(error)[:1000])
+    if present.names_same_as(wanted.members) and wanted.quorums == present.quorums:
+        return Done(call.number)  # probably a retry
+    if expected and not present.names_same_as(expected):
+        reason = "the members were changed concurrently: check them, and try again"
+        return Declined(call.number, reason)
+    # A new member may have stopped since it caught up.
+    absent = [name for name in _new_members(present, wanted) if name not in connected]
+    if absent:
+        details = ", ".join(f"{name} is not connected" for name in absent)
+        return Declined(call.number, f"start the new members first: {details}"[:1000])
+    return wanted
+
+
+def _new_members(present: Configuration, wanted: Configuration) -> list[str]:
+    names = [member.node_id for member in wanted.members]
+    return [name for name in names if present.incarnation_of(name) is None]
