@@ -14,6 +14,7 @@ from collections.abc import Callable, Coroutine
 from concurrent.futures import Executor
 from contextvars import Context, copy_context
 from functools import partial
+from itertools import count
 from typing import Any, TypeVar, TypeVarTuple
 
 from paxos.testing.virtual_network import VirtualNetwork
@@ -62,6 +63,21 @@ class _Selector(selectors.DefaultSelector):
         return events
 
 
+class _NumberedTask(asyncio.Task[T]):
+    """A task whose hash is its serial number instead of its memory address.
+
+    `asyncio.TaskGroup` and many programs cancel a set of tasks in the order of their hashes, which
+    must be the same in every run.
+    """
+
+    def __init__(self, number: int, coroutine: Coroutine[Any, Any, T], **options: Any) -> None:
+        self._number = number  # first, because the base class adds the task to a set
+        super().__init__(coroutine, **options)
+
+    def __hash__(self) -> int:
+        return self._number
+
+
 class VirtualLoop(SelectorEventLoop):
     """An event loop with a virtual clock and an in-memory network.
 
@@ -78,12 +94,19 @@ class VirtualLoop(SelectorEventLoop):
 
         self._jobs = 0
         super().__init__(self._virtual)
+        self._task_numbers = count()
+        self.set_task_factory(self._new_task)
         self.network = VirtualNetwork(self).attach()
         self._own_sockets = len(self._virtual.get_map())
 
     def time(self) -> float:
         """Return the virtual time, which starts at 0."""
         return self._virtual.now
+
+    def _new_task(
+        self, loop: asyncio.AbstractEventLoop, coroutine: Any, /, **options: Any
+    ) -> asyncio.Task[Any]:
+        return _NumberedTask(next(self._task_numbers), coroutine, loop=loop, **options)
 
     def _pace(self) -> Pace:
         is_isolated = not self._jobs and len(self._virtual.get_map()) == self._own_sockets

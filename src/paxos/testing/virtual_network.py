@@ -75,7 +75,9 @@ class VirtualNetwork:
     dialed: dict[socket.socket, int] = field(default_factory=dict[socket.socket, int])
     """Sockets that are being connected, with the remote port of each."""
 
-    pipes: set[Pipe] = field(default_factory=set["Pipe"])
+    pipes: dict[Pipe, None] = field(default_factory=dict["Pipe", None])
+    """The open pipes, oldest first. The order of a set would depend on memory addresses."""
+
     cuts: set[frozenset[str]] = field(default_factory=set[frozenset[str]])
     """Cut links, as pairs of names. A single name is cut off from all others."""
 
@@ -215,7 +217,7 @@ class Pipe(asyncio.Transport):
         self._high_water = 64 << 10
         self._loss_timer: asyncio.TimerHandle | None = None
         self._free_at = 0.0
-        network.pipes.add(self)
+        network.pipes[self] = None
 
     # Sending.
 
@@ -300,7 +302,7 @@ class Pipe(asyncio.Transport):
         if self._is_closing:
             return
         self._is_closing = True
-        self._network.pipes.discard(self)
+        del self._network.pipes[self]
         if self._loss_timer is not None:
             self._loss_timer.cancel()
         self._network.loop.call_soon(self._protocol.connection_lost, error, context=self._context)
