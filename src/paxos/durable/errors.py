@@ -38,8 +38,9 @@ class CorruptError(StorageError):
     """Acknowledged data may be lost. `offset` is the byte offset of the first bad sector."""
 
     advice = (
-        "This node may have forgotten what it promised: keep the file, and replace the node. A copy"
-        " that was made while its node ran may be incomplete: copy the folder of a stopped node"
+        "This node may have forgotten what it promised: keep the file, and replace the node. Never"
+        " start a node from a copy of its data directory: an old one lacks promises, and one that"
+        " was made while its node ran may be incomplete"
     )
 
     def __init__(self, path: Path, offset: int, what: str) -> None:
