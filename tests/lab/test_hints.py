@@ -143,3 +143,16 @@ def test_a_promise_and_a_no_are_explained_as_they_were_meant(seed: int) -> None:
 def test_a_leader_that_asks_for_votes_at_once_has_old_promises() -> None:
     reader = Reader().click("Write a log").do("act ask A put KEY", "tea hot")
     assert reader.hint.startswith("B and C promised 1.A before, once for all slots.")
+
+
+@pytest.mark.parametrize(("phase1", "phase2"), [(3, 1), (2, 2), (1, 3)])
+def test_one_vote_is_said_to_decide_nothing_only_if_it_is_no_quorum(
+    phase1: int, phase2: int
+) -> None:
+    lines = [f"cluster node A B C phase1={phase1} phase2={phase2}", "propose A tea"]
+    lines += [f"deliver A>{name} prepare 1.A" for name in "ABC"]
+    lines += [f"deliver {name}>A promise 1.A nothing" for name in "ABC"]
+    run = played("\n".join([*lines, "deliver A>A accept 1.A=tea", ""]))
+    hint = new_word(run, run.words["votes"])
+    assert ("One vote decides nothing" in hint) == (phase2 > 1)
+    assert ("one vote can be a quorum" in hint) == (phase2 == 1)

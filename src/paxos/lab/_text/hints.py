@@ -34,6 +34,11 @@ WORDS = {
 }
 """Explanations of the picture's labels. Each is shown when its label first appears."""
 
+ONE_VOTE_WORDS = {
+    "votes": "A value is chosen once a quorum votes for it. Here, one vote can be a quorum.",
+}
+"""Replaces explanations that are false if a single node is a phase 2 quorum."""
+
 LOG_WORDS = {
     "asks": "Each place in the log is a slot. A ballot is one attempt to agree, on all slots.",
     "votes": "A slot is chosen once a quorum has voted for it in the same ballot.",
@@ -50,7 +55,11 @@ def new_word(run: Recording, at: int) -> str:
     if at and [*run.tally.ballots.values()][1:2] == [at]:
         lower, higher = sorted(ballots[:2])
         return f"{higher} is higher than {lower}: the number counts first, then the name."
-    words = WORDS | (LOG_WORDS if run.is_log else {})
+    words = WORDS.copy()
+    if run.is_log:
+        words |= LOG_WORDS
+    elif missing(run.cluster.real_quorums, (), is_phase1=False) == 1:
+        words |= ONE_VOTE_WORDS
     if ballots:
         ballot = ballots[0]
         begun = f"{ballot} is attempt {ballot.number}, started by {ballot.node_id}."
