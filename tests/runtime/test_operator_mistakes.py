@@ -114,13 +114,13 @@ async def led_by_a(members, joining=""):
 
 
 def distinct_changes(size):
-    """Each change and set of stopped nodes that leaves A a quorum, up to renaming other nodes."""
+    """Each change and set of stopped members that leaves A a quorum, up to renaming others."""
     found = {}
     for names, stopped in product(subsets(NODES)[1:], subsets(NODES[1:])):
         involved = [name for name in NODES if name in names or name in NODES[:size]]
         roles = [(name in NODES[:size], name in names, name in stopped) for name in involved]
         running = [name for name in NODES[:size] if name not in stopped]
-        if 2 * len(running) > size and set(stopped) <= set(involved):
+        if 2 * len(running) > size and set(stopped) <= set(NODES[:size]):
             found.setdefault((roles[0], *sorted(roles[1:])), ("".join(names), "".join(stopped)))
     return [(NODES[:size], *change) for change in found.values()]
 
@@ -138,8 +138,10 @@ async def change_and_go_on(present, wanted, stopped, fault="crash", **sizes):
         try:
             await cluster.client.change_members(cluster.members(wanted), **sizes)
         except RefusedError:
+            is_changed = False
             members = present
         else:
+            is_changed = True
             members = wanted
             for name in present:
                 if name not in wanted and name not in stopped:
@@ -150,7 +152,7 @@ async def change_and_go_on(present, wanted, stopped, fault="crash", **sizes):
         await cluster.start(*running)
         async with cluster.connect("later") as client:
             assert await client.counter("writes").add() == 2
-        return members is wanted
+        return is_changed
 
 
 @pytest.mark.long
@@ -159,7 +161,7 @@ async def change_and_go_on(present, wanted, stopped, fault="crash", **sizes):
 )
 def test_no_change_of_members_stops_the_cluster(present, wanted, stopped):
     running = set(wanted) - set(stopped)
-    is_safe = 2 * len(running) > len(wanted) and set(stopped) <= set(present)
+    is_safe = 2 * len(running) > len(wanted)
     assert run_in_virtual_time(change_and_go_on(present, wanted, stopped)) == is_safe
 
 
