@@ -40,6 +40,7 @@ COMMANDS = {
     "watch": "tea --cluster {root}/log.toml",
     "members": "--cluster {root}/log.toml",
     "activate": "1 --cluster {root}/log.toml",
+    "transfer": "A --cluster {root}/log.toml",
     "objects": "--cluster {root}/log.toml",
     "locks": "--cluster {root}/log.toml",
     "lock": "report --cluster {root}/log.toml",

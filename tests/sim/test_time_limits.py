@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from paxos.engine.rpc import AskForMembers
+from paxos.engine.rpc import ForceMembers
 from paxos.proof.sim.log.life import LogWorkload
 from paxos.proof.sim.log.plan import LogSimOptions, draw_log_plan
 from paxos.proof.sim.player import play
@@ -47,7 +47,7 @@ def broken_for_cut_off_clients(*new_members: str) -> list[str]:
     run.time.run_until(1.0)
     if new_members:
         leader = run.stage.leaders.newest or ""
-        driver.calls.ask(leader, AskForMembers(0, tuple((each, "1", "") for each in new_members)))
+        driver.calls.ask(leader, ForceMembers(0, tuple((each, "1", "") for each in new_members)))
     driver.check_progress()
     assert run.lost == ({*plan.cluster.members} if new_members else set())
     return [broke.invariant for broke in run.verdicts.broken]

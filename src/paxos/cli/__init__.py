@@ -1,8 +1,8 @@
 """The `paxos` command.
 
-Run a cluster: init, node, certs, inspect, status, decide, put, get, watch, members, activate,
-objects, locks, lock, backup, restore. Learn: demo, lab, rules, replay. Verify: sim, explore, prove,
-check.
+Run a cluster: init, node, certs, inspect, status, decide, put, get, watch, members, transfer,
+activate, objects, locks, lock, backup, restore. Learn: demo, lab, rules, replay. Verify: sim,
+explore, prove, check.
 
 With `--json`, a command prints one JSON document to standard output, and no text. Its `ok` field is
 true if the exit code is 0. (`rules` prints a list, and `status --watch` a stream of documents.) If

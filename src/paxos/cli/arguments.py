@@ -244,14 +244,19 @@ def _add_client_commands(commands: Any) -> None:
         _add(members, name, f"{text} (repeatable)", action="append", default=[])
     _add_number(members, "--phase1", 1, "promises that form a quorum (default: unchanged)")
     _add_number(members, "--phase2", 1, "votes that form a quorum (default: unchanged)")
+    _add_flag(members, "--force", "make the change even if it leaves no quorum of running members")
+
+    text = "transfer the leadership to another member (log mode)"
+    transfer = _command(commands, "transfer", "transfer:transfer", text, "B")
+    _add(transfer, "ID", "the member that should become the leader")
 
     text = "activate a new version of the commands, after a rolling upgrade"
     activate = _command(commands, "activate", "client:activate", text, "2")
     _add(activate, "VERSION", "a version that every member's code supports", type=whole_number(1))
     for command in (decide, put, get, watch):
         command.takes_text = True
-    _add_connection(status, decide, put, get, watch, members, activate)
-    for command in (decide, put, get, members, activate):
+    _add_connection(status, decide, put, get, watch, members, transfer, activate)
+    for command in (decide, put, get, members, transfer, activate):
         _add(command, "--timeout SECONDS", TIMEOUT_HELP, type=positive_duration, default=10.0)
 
 

@@ -200,7 +200,7 @@ def members(options: argparse.Namespace, out: Output) -> Answer:
     """Apply any requested membership change, then list the members."""
     cluster = with_node_ids(read_log_cluster(options))
     change = options.add, options.remove, options.move, options.phase1 or 0, options.phase2 or 0
-    current = run_request(change_members(cluster, options.timeout, *change))
+    current = run_request(change_members(cluster, options.timeout, *change, force=options.force))
     for member in current:
         out.print(f"{member.node_id}  {member.address}")
         if cluster.source and member.address != str(cluster.addresses.get(member.node_id, "")):
@@ -219,6 +219,8 @@ async def change_members(
     move: Sequence[str] = (),
     phase1: int = 0,
     phase2: int = 0,
+    *,
+    force: bool = False,
 ) -> tuple[Member, ...]:
     """Change the membership within `seconds`, and return the new members.
 
@@ -249,6 +251,7 @@ async def change_members(
                     expected=current,
                     phase1=phase1,
                     phase2=phase2,
+                    force=force,
                     timeout=max(deadline - now(), RETRY_DELAY),
                 )
             except UnknownOutcomeError as error:

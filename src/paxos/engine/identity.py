@@ -61,6 +61,9 @@ class NodeInfo(Struct, frozen=True):
     knows_timed_submit: bool = False
     """Whether the node accepts `TimedSubmit`. Earlier releases would close the connection."""
 
+    knows_force_members: bool = False
+    """Whether the node accepts `ForceMembers`. Earlier releases treat every change as forced."""
+
 
 def identify(expected: str) -> Ask:
     """Return the query for a `NodeInfo`. A node of another cluster then closes the connection."""

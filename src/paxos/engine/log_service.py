@@ -592,7 +592,8 @@ class LogService(Generic[M]):
             if (read := self._reads.next_read(now)) is not None:
                 machine.receive(read, now)
         if self._members.waiting and log.may_change_members:
-            self._members.begin_next(log.configurations.newest, self._connected)
+            present = log.configurations.newest
+            self._members.begin_next(present, self._connected, self.node.heartbeats, now)
         while self._out.orders:
             machine.receive(self._out.orders.pop(0), now)
 

@@ -69,6 +69,10 @@ class AskForMembers(Wire, tag="members", frozen=True):
     """The new size of a phase 2 quorum."""
 
 
+class ForceMembers(AskForMembers, tag="force members", frozen=True):
+    """Request: like `AskForMembers`, even if the reachable members would not form a quorum."""
+
+
 class AskForTransfer(Wire, tag="transfer", frozen=True):
     """Request: transfer leadership to this member."""
 
@@ -209,6 +213,7 @@ LogCall: TypeAlias = (
     | TimedSubmit
     | Ask
     | AskForMembers
+    | ForceMembers
     | AskForTransfer
     | AskToActivate
     | AskLogStatus

@@ -350,6 +350,7 @@ class LogClient:
         expected: Iterable[Member] = (),
         phase1: int = 0,
         phase2: int = 0,
+        force: bool = False,
         timeout: float = DEFAULT_TIMEOUT,
     ) -> None:
         """Change the membership, and return once the change is chosen.
@@ -366,15 +367,26 @@ class LogClient:
             expected: If given, make the change only if these are the current members.
             phase1: The new size of a phase 1 quorum.
             phase2: The new size of a phase 2 quorum.
+            force: Make the change even if the members that the leader can reach would not form a
+                quorum. The cluster is then unavailable until enough of the others are running.
             timeout: Seconds to keep trying.
 
         Raises:
-            RefusedError: `expected` does not match, or a new member is not running or has not
-                caught up.
+            RefusedError: `expected` does not match, a new member is not running or has not caught
+                up, or the cluster would lose its quorum.
             UnknownOutcomeError: The change may have been made, or may still be.
         """
         wanted, before = _member_fields(members), _member_fields(expected)
-        await self._request(rpc.AskForMembers(0, wanted, before, phase1, phase2), timeout)
+        now = asyncio.get_running_loop().time
+        deadline = now() + timeout
+        try:
+            await self._request(rpc.AskForMembers(0, wanted, before, phase1, phase2), timeout)
+        except RefusedError:
+            # Only now is the client connected to the leader, which may run an earlier release.
+            if not force or not (await self.node_info(timeout=timeout)).knows_force_members:
+                raise
+            forced = rpc.ForceMembers(0, wanted, before, phase1, phase2)
+            await self._request(forced, deadline - now())
 
     async def transfer_leadership(self, node_id: str, *, timeout: float = DEFAULT_TIMEOUT) -> None:
         """Ask the leader to transfer leadership to this member.

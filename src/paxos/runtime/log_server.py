@@ -54,7 +54,7 @@ from paxos.engine.rollback_detection import is_report
 from paxos.engine.rpc import LogStatus
 from paxos.engine.stats import NODE_METRICS, Stats
 from paxos.engine.thrifty import Thrifty
-from paxos.errors import MisuseError
+from paxos.errors import FaultError, MisuseError
 from paxos.log.events import LogEvent, MembersChanged, Removed
 from paxos.log.log_node import LogMachine, LogNode
 from paxos.log.slots import LogState
@@ -513,12 +513,21 @@ class LogServer:
         return self._why_invalid(call) if isinstance(call, rpc.AskForMembers) else ""
 
     def _identify(self, client: Connection, call: rpc.Ask) -> None:
-        """Describe this node. Raises `MalformedError` if the client expects another cluster."""
-        info = NodeInfo(self.cluster_id, __version__, self._store.machine, knows_timed_submit=True)
+        """Describe this node. Raises `FaultError` unless it has the expected cluster ID."""
+        info = NodeInfo(
+            self.cluster_id,
+            __version__,
+            self._store.machine,
+            knows_timed_submit=True,
+            knows_force_members=True,
+        )
         _answer_locally(client, call, info)
-        if call.query.removeprefix(IDENTIFY) not in {b"", info.cluster_id.encode()}:
-            own = info.cluster_id or "not known yet"
-            raise MalformedError(f"cluster ID mismatch: the ID of this node is {own}")
+        if call.query.removeprefix(IDENTIFY) in {b"", info.cluster_id.encode()}:
+            return
+        if not info.cluster_id:  # normal in a new cluster, so disconnect without a warning
+            client.flush()
+            raise FaultError("a client expects a cluster ID, but this node has not learned it yet")
+        raise MalformedError(f"cluster ID mismatch: the ID of this node is {info.cluster_id}")
 
     def _dispute(self) -> str:
         disputes = self._disputes

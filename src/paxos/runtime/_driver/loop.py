@@ -116,7 +116,7 @@ class AsyncioWorld(World[D], Generic[D, E]):
         self.late_failure: BaseException | None = None
         """The error of a save that failed after the node had stopped."""
 
-        self.watchers: set[Callable[[E], object]] = set()
+        self.watchers: dict[Callable[[E], object], None] = {}  # ordered, unlike a set
         self._performing = self._will_perform = self.is_closed = False
         self._closed: asyncio.Future[None] = self._loop.create_future()
         self._answered = self._answered_last = 0
@@ -215,8 +215,8 @@ class AsyncioWorld(World[D], Generic[D, E]):
         self.raise_if_failed()
         if self.is_closed:
             raise StoppedError("the node was stopped, so it has no more events")
-        self.watchers.add(callback)
-        return lambda: self.watchers.discard(callback)
+        self.watchers[callback] = None
+        return lambda: self.watchers.pop(callback, None)
 
     def accept(self) -> asyncio.Protocol:
         """Return this node's side of a new connection."""

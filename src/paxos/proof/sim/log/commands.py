@@ -178,6 +178,8 @@ def words_of_call(call: LogCall) -> list[str]:
             return words_of_request(request)
         case calls.AskForMembers(_, members, instead_of, phase1, phase2):
             sizes = [f"phase1={phase1}", f"phase2={phase2}"] if phase1 or phase2 else []
+            if not isinstance(call, calls.ForceMembers):
+                sizes.append("check=quorum")
             before = ["instead-of", *map(_name, instead_of)] if instead_of else []
             return ["members", *map(_name, members), *sizes, *before]
         case calls.AskForTransfer(_, node_id):
@@ -286,7 +288,8 @@ def _parse_members(words: Sequence[str]) -> LogCall:
     at = names.index("instead-of") if "instead-of" in names else len(names)
     found: Any = tuple((*f"{name}:".split(":")[:2], "") for name in names if name != "instead-of")
     phase1, phase2 = int(sizes.get("phase1", 0)), int(sizes.get("phase2", 0))
-    return calls.AskForMembers(0, found[:at], found[at:], phase1, phase2)
+    request = calls.AskForMembers if sizes.get("check") == "quorum" else calls.ForceMembers
+    return request(0, found[:at], found[at:], phase1, phase2)
 
 
 def _session(word: str) -> sessions.SessionID:

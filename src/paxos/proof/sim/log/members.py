@@ -145,7 +145,7 @@ class Administrator:
         seen = self._rng.choice((latest, node.log.configurations.newest, None))
         before = () if seen is None else seen.members
         instead_of = tuple((m.node_id, m.incarnation, m.address) for m in before)
-        self._ask(node_id, calls.AskForMembers(0, members, instead_of, phase1, phase2))
+        self._ask(node_id, calls.ForceMembers(0, members, instead_of, phase1, phase2))
 
     def _draw(self, present: list[str], what: str) -> list[str]:
         rng = self._rng
