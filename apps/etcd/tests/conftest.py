@@ -1,8 +1,10 @@
 """All tests here belong to `make test-long`."""
 
+from contextlib import ExitStack, closing
+
 import pytest
 
-from etcd_cluster import RealCluster
+from etcd_cluster import RealCluster, StaticCluster
 
 
 def pytest_itemcollected(item):
@@ -21,3 +23,15 @@ def new_cluster(tmp_path):
     yield make
     for cluster in clusters:
         cluster.close()
+
+
+@pytest.fixture
+def static_cluster(tmp_path):
+    """A factory for clusters that start with etcd's flags. Each gets a directory of this name."""
+    with ExitStack() as stack:
+
+        def make(name, *arguments, **options):
+            cluster = StaticCluster(tmp_path / name, *arguments, **options)
+            return stack.enter_context(closing(cluster)).start_all()
+
+        yield make

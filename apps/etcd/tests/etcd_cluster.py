@@ -3,6 +3,8 @@
 import base64
 import http.client
 import json
+import os
+import queue
 import socket
 import ssl
 import subprocess
@@ -15,6 +17,7 @@ import psutil
 
 from runtime.loopback import free_addresses
 
+PAXOS_ETCD = sys.executable, "-m", "paxos_etcd"
 BROKEN = OSError, http.client.HTTPException
 TLS = '[tls]\nauthority = "ca.pem"\ncertificate = "{node}.pem"\nkey = "{node}.key"\n'
 
@@ -68,6 +71,20 @@ class Endpoint:
             raise RequestError(document)
         return document
 
+    def page(self, path):
+        """Return the status and the text of a GET."""
+        with closing(self.connect()) as connection:
+            connection.request("GET", path)
+            response = connection.getresponse()
+            return response.status, response.read().decode()
+
+    def fill(self, count, value="v"):
+        """Put the keys k000000, k000001 and so on."""
+        for start in range(0, count, 100):
+            keys = (f"k{number:06}" for number in range(start, min(count, start + 100)))
+            puts = [{"request_put": {"key": b64(key), "value": b64(value)}} for key in keys]
+            self("kv/txn", success=puts)
+
     def put(self, key, value, **options):
         return int(self("kv/put", key=b64(key), value=b64(value), **options)["header"]["revision"])
 
@@ -85,10 +102,14 @@ class Endpoint:
 
 
 class RealCluster:
-    """With `proxied`, all peer traffic passes through proxies that can isolate a node."""
+    """With `proxied`, all peer traffic passes through proxies that can isolate a node.
 
-    def __init__(self, root, names="ABC", *, options=(), tls=False, proxied=False, window=1.0):
-        self.root, self.options, self.has_tls, self.window = root, options, tls, window
+    They hold it back for `delay` seconds. `files` is the limit of open files.
+    """
+
+    def __init__(self, root, names="ABC", *, options=(), tls=False, proxied=False, files=None):
+        self.root, self.options, self.has_tls, self.files = root, options, tls, files
+        self.delay = 0
         self.name, self.members, self.joining = "etcd", list(names), []
         self.processes, self.isolated = {}, None
         self._reserved = ExitStack()
@@ -98,7 +119,7 @@ class RealCluster:
         self.write_file()
 
     def write_file(self):
-        lines = [f'cluster = "{self.name}"\nmode = "log"\n[timing]\nwindow = {self.window}\n']
+        lines = [f'cluster = "{self.name}"\nmode = "log"\n']
         for name in self.members + self.joining:
             _, public, private = self.ports[name]
             lines.append(f'[nodes.{name}]\naddress = "127.0.0.1:{public}"\n')
@@ -122,7 +143,7 @@ class RealCluster:
         return Endpoint(self.ports[name][0], context)
 
     def start(self, name):
-        command = [sys.executable, "-m", "paxos_etcd", "--cluster=cluster.toml", f"--node={name}"]
+        command = [*PAXOS_ETCD, "--cluster=cluster.toml", f"--node={name}"]
         command += [f"--listen=127.0.0.1:{self.ports[name][0]}", *self.options]
         if self.has_tls:
             command += [
@@ -130,6 +151,8 @@ class RealCluster:
                 f"--key-file={name}.key",
                 "--trusted-ca-file=ca.pem",
             ]
+        if self.files:
+            command = ["sh", "-c", f'ulimit -n {self.files} && exec "$@"', "sh", *command]
         with (self.root / f"{name}.log").open("ab") as log:
             self.processes[name] = subprocess.Popen(command, cwd=self.root, stderr=log)
 
@@ -148,6 +171,9 @@ class RealCluster:
         process = self.processes.pop(name)
         process.kill()
         process.wait()
+
+    def log(self, name):
+        return (self.root / f"{name}.log").read_text()
 
     def leader(self):
         def find():
@@ -186,10 +212,21 @@ class RealCluster:
 
     def _relay(self, name, near, port):
         def copy(source, target):
+            waiting = queue.SimpleQueue()
+            delivery = threading.Thread(target=deliver, args=(waiting, target), daemon=True)
+            delivery.start()
             with suppress(OSError):
                 while data := source.recv(1 << 16):
                     if self.isolated in ends:
                         break
+                    waiting.put((time.monotonic() + self.delay, data))
+            waiting.put(None)
+            delivery.join()
+
+        def deliver(waiting, target):
+            with suppress(OSError):
+                for due, data in iter(waiting.get, None):
+                    time.sleep(max(0, due - time.monotonic()))
                     target.sendall(data)
             with suppress(OSError):
                 target.shutdown(socket.SHUT_RDWR)
@@ -213,3 +250,73 @@ class RealCluster:
                 if any(c.laddr.port == port for c in psutil.Process(process.pid).net_connections()):
                     return name
         return "another process"
+
+
+class StaticCluster:
+    """Nodes that start with the flags in etcd's guide to static clustering, or with its variables.
+
+    `program` is etcd or paxos-etcd.
+    """
+
+    def __init__(self, root, program, count=3, *, use_variables=False):
+        self.root, self.program, self.use_variables = root, program, use_variables
+        self.members = [f"infra{number}" for number in range(count)]
+        self.processes = {}
+        self._reserved = ExitStack()
+        ports = (address.port for address in self._reserved.enter_context(free_addresses(8)))
+        self.ports = {f"infra{number}": (next(ports), next(ports)) for number in range(4)}
+        root.mkdir(exist_ok=True)
+
+    def __getitem__(self, name):
+        return Endpoint(self.ports[name][0])
+
+    def peer_url(self, name):
+        return f"http://127.0.0.1:{self.ports[name][1]}"
+
+    def start(self, name, state="new"):
+        flags = {
+            "name": name,
+            "initial-advertise-peer-urls": self.peer_url(name),
+            "listen-peer-urls": self.peer_url(name),
+            "listen-client-urls": self[name].url,
+            "advertise-client-urls": self[name].url,
+            "initial-cluster-token": "etcd-cluster-1",
+            "initial-cluster": ",".join(f"{it}={self.peer_url(it)}" for it in self.members),
+            "initial-cluster-state": state,
+        }
+        command, environment = list(self.program), {"PATH": os.environ["PATH"]}
+        for flag, value in flags.items():
+            if self.use_variables:
+                environment[f"ETCD_{flag.upper().replace('-', '_')}"] = value
+            else:
+                command += [f"--{flag}", value]
+        with (self.root / f"{name}.log").open("ab") as log:
+            process = subprocess.Popen(command, cwd=self.root, env=environment, stderr=log)
+        self.processes[name] = process
+
+    def start_all(self):
+        for name in self.members:
+            self.start(name)
+        for name in self.members:
+            eventually(lambda name=name: self[name].page("/health")[0] == 200)
+        return self
+
+    def kill(self, name):
+        process = self.processes.pop(name)
+        process.kill()
+        process.wait()
+
+    def close(self):
+        for name in list(self.processes):
+            self.kill(name)
+        self._reserved.close()
+        logs = "".join(path.read_text() for path in self.root.glob("*.log"))
+        print(logs[-5000:])  # noqa: T201 - pytest shows it after a failure
+        assert "Traceback" not in logs
+
+
+def run(*command, **options):
+    """Run a command to its end, and return its status and all its output."""
+    output = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+    done = subprocess.run(command, **output, text=True, check=False, timeout=120, **options)
+    return done.returncode, done.stdout

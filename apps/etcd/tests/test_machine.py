@@ -1,6 +1,7 @@
 """The state machine, the watches and the lease clock, without I/O."""
 
 import ast
+import hashlib
 import random
 from importlib import import_module
 from pathlib import Path
@@ -11,9 +12,11 @@ import paxos_etcd
 from paxos.state_machine import CommandError, MalformedCommandError
 from paxos_etcd import machine, watches
 from paxos_etcd.commands import (
+    Alarm,
     Compact,
     Delete,
     Grant,
+    Import,
     Lead,
     Piece,
     Put,
@@ -24,9 +27,11 @@ from paxos_etcd.commands import (
     decode_result,
     encode,
 )
+from paxos_etcd.compaction import Compactor
 from paxos_etcd.leases import LeaseClock
+from paxos_etcd.limits import Limits
 from paxos_etcd.machine import Lease, Store
-from paxos_etcd.mvcc import KeyRange, after
+from paxos_etcd.mvcc import KeyRange, Record, after
 from paxos_etcd.schema import messages
 from paxos_etcd.watches import WatchHub, WatchStream
 
@@ -217,6 +222,135 @@ def test_the_term_grows_once_for_each_leader():
 def test_a_malformed_command_is_refused(command):
     with pytest.raises(MalformedCommandError):
         Store().apply(command)
+
+
+def test_a_log_of_version_1_gives_the_snapshots_that_release_0_4_0_wrote():
+    digest, store = hashlib.sha256(), Store()
+    for _ in random_history(1, store):
+        digest.update(b"".join(store.snapshot()))
+    assert digest.hexdigest()[:16] == "d3174bd5b359750c"
+
+
+@SEEDS
+def test_the_live_size_is_that_of_the_current_keys(seed):
+    store = Store()
+    for _ in random_history(seed, store, steps=100):
+        live = store.keys.live(EVERYTHING)
+        expected = sum(record.size for record in live), len(live)
+        for keys in store.keys, restored(store).keys:
+            assert (keys.live_size, keys.live_count) == expected
+
+
+def compact_as_the_leader_does(store, compactor, now=0.0):
+    while (revision := compactor.due(store, now)) is not None:
+        run(store, Compact(revision))
+        while store.keys.oldest < revision:
+            run(store, Sweep(revision))
+
+
+@SEEDS
+def test_compaction_keeps_the_history_within_the_quota(seed):
+    rng, store = random.Random(seed), Store()
+    compactor = Compactor(Limits(quota_bytes=100_000))
+    for _ in range(200):
+        key = rng.choice(KEYS)
+        value = bytes(rng.randrange(10_000))
+        run(store, rng.choice([put(key, value), put(key, value), Txn(success=(Delete(key),))]))
+        compact_as_the_leader_does(store, compactor)
+        assert store.size <= 100_000
+        assert store.state.compacted < store.state.revision
+
+
+def test_periodic_compaction_keeps_the_revisions_of_one_period():
+    store, compactor = Store(), Compactor(Limits(keep_revisions=0, keep_seconds=100))
+    for second in range(300):
+        run(store, put(b"a"))
+        compact_as_the_leader_does(store, compactor, second)
+        assert min(second, 100) <= store.state.revision - store.state.compacted <= 110
+
+
+def test_nothing_is_compacted_if_that_is_left_to_clients():
+    store = Store()
+    for _ in range(10):
+        run(store, put(b"a", bytes(1000)))
+    assert Compactor(Limits(quota_bytes=2000, keep_revisions=0)).due(store, 0.0) is None
+
+
+def version_2(store):
+    store.active_version = 2
+    return store
+
+
+def batch(*records, id=1, first=False, last=False, revision=9, compacted=5, leases=()):
+    return Import(id, first, last, revision, compacted, 3, tuple(leases), records)
+
+
+def record(revision, key, version=1, lease=0):
+    return Record(revision, 0, key, revision, version, b"", lease)
+
+
+@SEEDS
+def test_an_import_reproduces_a_store_even_across_snapshots(seed):
+    source = Store()
+    list(random_history(seed, source, steps=100))
+    about = {"revision": source.state.revision, "compacted": source.keys.oldest}
+    leases = [(id, lease.ttl) for id, lease in source.state.leases.items()]
+    target = version_2(Store())
+    run(target, batch(first=True, leases=leases, **about))
+    for each in source.keys.records():
+        run(target, batch(each._replace(step=0), **about))
+        target = version_2(restored(target))
+    run(target, batch(last=True, **about))
+    assert target.attached == source.attached
+    for revision in range(source.keys.oldest, source.state.revision + 1):
+        assert contents(target, revision) == contents(source, revision)
+    assert run(target, put(b"a")).revision == source.state.revision + 1
+
+
+def test_a_key_whose_lease_ended_during_the_import_still_expires():
+    store = version_2(Store())
+    run(store, batch(record(2, b"a", lease=7), first=True, last=True))
+    assert store.state.leases[7].ttl == machine.MIN_TTL
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        put(b"b"),
+        Grant(1, 5),
+        Compact(1),
+        batch(id=2),
+        batch(compacted=6),
+        batch(record(3, b"a")),
+        batch(record(3, b"b"), record(4, b"b")),
+        batch(record(3, b"b", version=0)),
+        batch(record(6, b"b"), record(3, b"c")),
+        batch(record(7, b"b"), record(6, b"c")),
+        batch(record(10, b"b")),
+        batch(first=True, revision=4),
+        batch(first=True, id=0),
+    ],
+)
+def test_an_import_in_progress_refuses_what_does_not_continue_it(command):
+    store = version_2(Store())
+    run(store, batch(record(2, b"a"), first=True))
+    before = list(store.snapshot())
+    with pytest.raises(CommandError):
+        run(store, command)
+    assert list(store.snapshot()) == before
+
+
+def test_a_new_import_replaces_an_unfinished_one():
+    store = version_2(Store())
+    run(store, batch(record(2, b"a", lease=7), first=True, leases=[(7, 60)]))
+    run(store, batch(record(2, b"b"), id=2, first=True, last=True))
+    assert (list(contents(store, 9)), store.state.leases) == ([b"b"], {})
+
+
+@pytest.mark.parametrize("command", [Alarm(1, True), batch(first=True)])
+def test_a_new_command_is_refused_until_its_version_is_active(command):
+    with pytest.raises(MalformedCommandError):
+        run(Store(), command)
 
 
 def test_only_the_public_api_of_the_library_is_imported():

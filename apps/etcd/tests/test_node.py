@@ -13,8 +13,10 @@ from paxos.state_machine import RequestError
 from paxos_etcd import errors
 from paxos_etcd.commands import Renew
 from paxos_etcd.errors import EtcdError
+from paxos_etcd.leases import LeaseClock
+from paxos_etcd.limits import Limits
 from paxos_etcd.machine import Store
-from paxos_etcd.node import Limits, StoreNode
+from paxos_etcd.node import StoreNode
 from paxos_etcd.server import serve_store
 from runtime.event_loop import until
 from runtime.log_loopback import leader_of, log_loopback
@@ -50,12 +52,13 @@ def test_a_node_stops_if_its_chores_fail(cluster, addresses, tmp_path, monkeypat
 
 def test_a_lost_result_is_reported_as_an_unknown_outcome(cluster, tmp_path, monkeypatch):
     async def write():
-        async with (
-            serve_log(cluster, tmp_path / "A", Store, node_id="A") as server,
-            server.client() as client,
-        ):
+        async with serve_log(cluster, tmp_path / "A", Store, node_id="A") as server:
             monkeypatch.setattr(LogClient, "command", failing(RequestError("too large")))
-            await StoreNode(server, client, "", Limits()).write(Renew(1))
+            node = StoreNode(server, LeaseClock(), "", Limits())
+            try:
+                await node.write(Renew(1))
+            finally:
+                await node.sessions.close()
 
     with pytest.raises(EtcdError, match=errors.TIMED_OUT):
         asyncio.run(write())
@@ -63,11 +66,8 @@ def test_a_lost_result_is_reported_as_an_unknown_outcome(cluster, tmp_path, monk
 
 def test_a_barrier_that_fails_after_its_reader_left_logs_nothing(cluster, tmp_path, caplog):
     async def read():
-        async with (
-            serve_log(cluster, tmp_path / "A", Store, node_id="A") as server,
-            server.client() as client,
-        ):
-            store = StoreNode(server, client, "", Limits())
+        async with serve_log(cluster, tmp_path / "A", Store, node_id="A") as server:
+            store = StoreNode(server, LeaseClock(), "", Limits())
         failed, barrier = asyncio.Event(), server.read_barrier
 
         async def barrier_of_a_stopped_node(timeout):
@@ -96,14 +96,13 @@ def test_a_follower_with_a_watcher_keeps_reading_so_that_no_entry_is_delayed(tmp
             }
             await until(lambda: leader_of(servers))
             follower = next(server for server in servers.values() if not server.leads)
-            node = StoreNode(
-                follower, await stack.enter_async_context(follower.client()), "", Limits()
-            )
+            node = StoreNode(follower, LeaseClock(), "", Limits())
+            stack.push_async_callback(node.sessions.close)
             events = []
             follower.watch(events.append)
             node.hub.watchers.add("a watcher")
             running = asyncio.create_task(node.run())
-            await until(lambda: sum(isinstance(event, ReadReady) for event in events) >= 2)
+            await until(lambda: sum(isinstance(event, ReadReady) for event in events) >= 4)
             running.cancel()
             await asyncio.wait([running])
 

@@ -13,7 +13,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from etcd_cluster import eventually
+from etcd_cluster import PAXOS_ETCD, eventually, run
 from runtime.loopback import free_addresses
 
 POSTGRES = max(Path("/usr/lib/postgresql").glob("*/bin"), default=None)
@@ -59,11 +59,24 @@ class Server:
 
     def __init__(self, name, root, hosts, addresses):
         self.port, api_port = (address.port for address in addresses)
-        self.data_dir, file = root / name, root / f"{name}.yml"
-        file.write_text(json.dumps(configuration(name, root, hosts, self.port, api_port)))
-        environment = {"PATH": "/usr/bin:/bin", "HOME": str(root)}
-        command = [shutil.which("patroni"), file]
-        self.patroni = subprocess.Popen(command, cwd=root, env=environment, user=USER)
+        self.data_dir, self.file = root / name, root / f"{name}.yml"
+        self._configuration = configuration(name, root, hosts, self.port, api_port)
+        self._options = {"cwd": root, "env": {"PATH": "/usr/bin:/bin", "HOME": str(root)}}
+        self.start(hosts)
+
+    def start(self, hosts):
+        self._configuration["etcd3"] = {"hosts": hosts}
+        self.file.write_text(json.dumps(self._configuration))
+        command = [shutil.which("patroni"), self.file]
+        self.patroni = subprocess.Popen(command, **self._options, user=USER)
+
+    def stop(self):
+        self.patroni.terminate()
+        self.patroni.wait(60)
+
+    def patronictl(self, *arguments):
+        status, output = run("patronictl", "-c", self.file, *arguments)
+        assert status == 0, output
 
     def sql(self, statement):
         """Return the output of a statement, or None if it fails."""
@@ -124,3 +137,36 @@ def test_no_committed_row_is_lost_when_the_primary_and_the_leader_die(new_cluste
     eventually(lambda: insert(standby) >= 60, 120)
     assert set(committed) <= set(standby.sql("select id from orders").split())
     assert store[store.leader()].get("/service/shop/leader") == "two"
+
+
+@pytest.mark.skipif(shutil.which("etcd") is None, reason="needs etcd")
+def test_the_guide_moves_patroni_from_etcd_without_a_restart(static_cluster, start_server):
+    """The steps are those of moving-from-etcd.md."""
+    old = static_cluster("old", ["etcd"], 1)
+    old_hosts = f"127.0.0.1:{old['infra0'].port}"
+    primary = start_server("one", old_hosts)
+    eventually(lambda: primary.sql("create table orders (id int)"), 120)
+    standby = start_server("two", old_hosts)
+    eventually(lambda: '"two"' in (old["infra0"].get("/service/shop/sync") or ""), 120)
+    started = primary.sql("select pg_postmaster_start_time()")
+
+    new = static_cluster("new", PAXOS_ETCD)
+    primary.patronictl("pause", "--wait")
+    primary.stop()
+    standby.stop()
+    urls = f"--from={old['infra0'].url}", f"--to={new['infra0'].url}"
+    status, output = run(*PAXOS_ETCD, "import", *urls)
+    assert (status, "warning" in output) == (0, False), output
+    old.kill("infra0")
+    assert primary.sql("insert into orders values (1)")
+    for server in primary, standby:
+        server.start(",".join(f"127.0.0.1:{new[name].port}" for name in new.members))
+    eventually(lambda: new["infra1"].get("/service/shop/leader") == "one")
+    eventually(lambda: new["infra1"].get("/service/shop/members/two"))
+    primary.patronictl("resume", "--wait")
+
+    assert primary.sql("select pg_postmaster_start_time()") == started
+    eventually(lambda: '"two"' in new["infra1"].get("/service/shop/sync"))
+    primary.patronictl("switchover", "--candidate=two", "--force")
+    eventually(lambda: standby.sql("insert into orders values (2)"))
+    assert standby.sql("select id from orders order by id").split() == ["1", "2"]

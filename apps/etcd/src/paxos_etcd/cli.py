@@ -3,19 +3,23 @@
 import argparse
 import asyncio
 import logging
+import os
 import signal
 import ssl
 import sys
-from dataclasses import fields
+import textwrap
+from contextlib import closing, suppress
 from pathlib import Path
 
 from paxos import MisuseError, PaxosError
-from paxos.runtime import Address, read_cluster_file
-from paxos_etcd.node import Limits
-from paxos_etcd.server import serve_store
+from paxos_etcd.flags import SUPPORTED, Flag, Flags, read_flags
+from paxos_etcd.importer import Gateway, import_store
+from paxos_etcd.limits import Limits
+from paxos_etcd.maintenance import ETCD_VERSION
+from paxos_etcd.server import Settings, serve
+from paxos_etcd.settings import DEFAULT_CLUSTER, DEFAULT_LISTEN, settings_from
 from paxos_etcd.tasks import race
-
-DEFAULT_CLUSTER = Path("paxos-etcd.toml")
+from paxos_etcd.urls import parse_urls
 
 LIMIT_HELP = {
     "quota_bytes": "refuse puts while keys, history and leases exceed this",
@@ -26,48 +30,115 @@ LIMIT_HELP = {
     "max_watchers": "watchers on this node",
 }
 
-log = logging.getLogger("paxos_etcd")
+LOG_LEVELS = {
+    "debug": logging.DEBUG,
+    "info": logging.INFO,
+    "warn": logging.WARNING,
+    "error": logging.ERROR,
+    "panic": logging.CRITICAL,
+    "fatal": logging.CRITICAL,
+}
 
 
 def parser() -> argparse.ArgumentParser:
-    """Return the parser of the command line."""
+    """Return the parser of a node's own options. `flags` reads those of etcd."""
+    flags = ", ".join(f"--{name}" for name in SUPPORTED)
+    flags = textwrap.fill(flags, 78, break_on_hyphens=False)
     command = argparse.ArgumentParser(
         prog="paxos-etcd",
         description="Run a node of an etcd-compatible store. Without options: a one-node cluster.",
+        epilog=f"These flags of etcd, and their ETCD_* variables, work too:\n{flags}\n\n"
+        "To copy a running etcd into a new cluster, see `paxos-etcd import --help`.",
+        formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     add = command.add_argument
+    add("--version", action="version", version=f"etcd Version: {ETCD_VERSION} (paxos-etcd)")
     add("--cluster", type=Path, metavar="FILE", help=f"(default: create {DEFAULT_CLUSTER})")
     add("--node", metavar="ID", help="this node's ID (default: the only one in the file)")
     add("--data-dir", type=Path, metavar="DIR", help="(default: CLUSTER-ID beside the file)")
-    add("--listen", default="127.0.0.1:2379", metavar="HOST:PORT", help="(default: %(default)s)")
-    add("--advertise", metavar="URL", help="the URL in the member list (default: from --listen)")
+    add("--listen", metavar="HOST:PORT", help=f"(default: {DEFAULT_LISTEN})")
+    add("--advertise", metavar="URL,...", help="for the member list (default: from --listen)")
     add = command.add_argument_group("TLS for clients").add_argument
-    add("--cert-file", type=Path, metavar="FILE", help="the server's certificate")
-    add("--key-file", type=Path, metavar="FILE", help="its private key")
+    add("--cert-file", type=_file, metavar="FILE", help="the server's certificate")
+    add("--key-file", type=_file, metavar="FILE", help="its private key")
     add(
         "--trusted-ca-file",
-        type=Path,
+        type=_file,
         metavar="FILE",
         help="require client certificates signed by this CA",
     )
     add = command.add_argument_group("limits").add_argument
-    for field in fields(Limits):
-        option, what = f"--{field.name.replace('_', '-')}", LIMIT_HELP[field.name]
-        add(option, type=_count, default=field.default, metavar="N", help=f"{what} (%(default)s)")
+    for field, what in LIMIT_HELP.items():
+        option, default = f"--{field.replace('_', '-')}", getattr(Limits, field)
+        add(option, type=_count, metavar="N", help=f"{what} ({default})")
+    return command
+
+
+def import_parser() -> argparse.ArgumentParser:
+    """Return the parser of `paxos-etcd import`."""
+    command = argparse.ArgumentParser(
+        prog="paxos-etcd import",
+        description="Copy a running etcd, with its revisions and leases, into a running cluster "
+        "that has never been written to. The source is only read.",
+    )
+    add = command.add_argument
+    add("--from", dest="source", required=True, metavar="URL", help="a client URL of etcd")
+    add("--to", dest="target", required=True, metavar="URL", help="a client URL of paxos-etcd")
+    add(
+        "--keep-revisions",
+        type=_count,
+        default=Limits.keep_revisions,
+        metavar="N",
+        help="how much of the history to copy (%(default)s)",
+    )
+    for prefix, title in ("", "TLS, as for etcdctl"), ("to-", "TLS for --to, if it differs"):
+        add = command.add_argument_group(title).add_argument
+        add(f"--{prefix}cacert", type=Path, metavar="FILE", help="the CA of the server")
+        add(f"--{prefix}cert", type=Path, metavar="FILE", help="the client's certificate")
+        add(f"--{prefix}key", type=Path, metavar="FILE", help="its private key")
     return command
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Run a node until SIGTERM or SIGINT, and return the exit status."""
-    options = parser().parse_args(arguments)
+    """Run a node until SIGTERM or SIGINT, or run an import. Return the exit status."""
+    arguments = sys.argv[1:] if arguments is None else arguments
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
     try:
-        with asyncio.Runner(loop_factory=_event_loop) as runner:
-            runner.run(_run_until_signal(options))
+        if arguments[:1] == ["import"]:
+            _import(import_parser().parse_args(arguments[1:]))
+        else:
+            _run_node(arguments)
     except (PaxosError, OSError) as error:
         print(f"paxos-etcd: {error}", file=sys.stderr)
         return 2 if isinstance(error, MisuseError) else 1
     return 0
+
+
+def _run_node(arguments: list[str]) -> None:
+    flags, others = read_flags(arguments, os.environ)
+    options = parser().parse_args(others)
+    _raise_file_limit()
+    settings = settings_from(options, flags)
+    _set_log_level(flags)  # only now, so that it hides no warning about the flags
+    with asyncio.Runner(loop_factory=_event_loop) as runner:
+        runner.run(_run_until_signal(settings))
+
+
+def _set_log_level(flags: Flags) -> None:
+    level = flags.get("log-level", Flag("info", ""))
+    if level.value.lower() not in LOG_LEVELS:
+        raise MisuseError(f"{level.source} must be one of {', '.join(LOG_LEVELS)}")
+    logging.getLogger().setLevel(LOG_LEVELS[level.value.lower()])
+    logging.getLogger("hpack").setLevel(logging.WARNING)  # it would log every header
+
+
+def _raise_file_limit() -> None:
+    """Use all the descriptors that the system allows, as etcd does."""
+    import resource  # noqa: PLC0415 - only a node needs it, and Windows lacks it
+
+    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    with suppress(ValueError, OSError):  # macOS refuses an unlimited number
+        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
 
 
 def _event_loop() -> asyncio.AbstractEventLoop:
@@ -78,64 +149,52 @@ def _event_loop() -> asyncio.AbstractEventLoop:
     return uvloop.new_event_loop()
 
 
-async def _run_until_signal(options: argparse.Namespace) -> None:
+async def _run_until_signal(settings: Settings) -> None:
     stop = asyncio.Event()
     for number in signal.SIGTERM, signal.SIGINT:
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
-    await race(_run(options), stop.wait())
+    await race(serve(settings), stop.wait())
 
 
-async def _run(options: argparse.Namespace) -> None:
-    listen, tls = Address.parse(options.listen), _tls_context(options)
-    if listen.host in ("0.0.0.0", "::") and not options.advertise:  # noqa: S104 - only compared
-        raise MisuseError(f"clients cannot connect to {listen}: pass their URL with --advertise")
-    is_loopback = listen.host.startswith("127.") or listen.host in ("::1", "localhost")
-    if not (is_loopback or options.trusted_ca_file):
-        log.warning("anyone who reaches %s can read and write: see --trusted-ca-file", listen)
-    file = options.cluster or _default_cluster_file(listen)
-    cluster = read_cluster_file(file)
-    if options.node is None and len(cluster.addresses) > 1:
-        raise MisuseError(f"pass --node with one of {', '.join(cluster.addresses)}")
-    node_id = cluster.require(options.node or next(iter(cluster.addresses)))
-    await serve_store(
-        cluster,
-        node_id,
-        options.data_dir or file.parent / f"{cluster.name}-{node_id}",
-        listen,
-        url=(options.advertise or f"{'https' if tls else 'http'}://{listen}").rstrip("/"),
-        tls=tls,
-        limits=Limits(**{field.name: getattr(options, field.name) for field in fields(Limits)}),
+def _import(options: argparse.Namespace) -> None:
+    source_tls = _client_tls(options.cacert, options.cert, options.key)
+    target_tls = _client_tls(
+        options.to_cacert or options.cacert,
+        options.to_cert or options.cert,
+        options.to_key if options.to_cert else options.key,
     )
-
-
-def _default_cluster_file(listen: Address) -> Path:
-    """Write the file of a one-node cluster, so that `paxos status` and others can find the node."""
-    if not DEFAULT_CLUSTER.exists():
-        DEFAULT_CLUSTER.write_text(
-            'cluster = "paxos-etcd"\nmode = "log"\n\n'
-            f'[nodes.A]\naddress = "127.0.0.1:{listen.port + 1}"\n'
+    source_url = parse_urls(options.source, "--from", "https" if options.cacert else "http")[0]
+    target_url = parse_urls(options.target, "--to", source_url.scheme)[0]
+    with (
+        closing(Gateway(source_url, source_tls)) as source,
+        closing(Gateway(target_url, target_tls)) as target,
+    ):
+        summary = import_store(source, target, options.keep_revisions)
+    print(
+        f"Imported {summary.keys} keys and {summary.leases} leases at revision {summary.revision}, "
+        f"with the history from revision {summary.compacted}"
+    )
+    if summary.missed:
+        print(
+            f"paxos-etcd: warning: {summary.missed} later revisions of the source were not copied. "
+            "If they matter, stop its writers, and import into a new cluster again",
+            file=sys.stderr,
         )
-    return DEFAULT_CLUSTER
 
 
-def _tls_context(options: argparse.Namespace) -> ssl.SSLContext | None:
-    if not (options.cert_file or options.key_file or options.trusted_ca_file):
-        return None
-    if not (options.cert_file and options.key_file):
-        raise MisuseError("TLS needs both --cert-file and --key-file")
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.set_alpn_protocols(["h2", "http/1.1"])
+def _client_tls(cacert: Path | None, cert: Path | None, key: Path | None) -> ssl.SSLContext:
     try:
-        context.load_cert_chain(options.cert_file, options.key_file)
-        if options.trusted_ca_file:
-            context.load_verify_locations(options.trusted_ca_file)
-            context.verify_mode = ssl.CERT_REQUIRED
+        context = ssl.create_default_context(cafile=cacert)
+        if cert is not None:
+            context.load_cert_chain(cert, key)
     except OSError as error:
-        raise MisuseError(
-            f"cannot load the TLS files: {error}. Check that they exist, are in PEM format, and "
-            "that the key matches the certificate"
-        ) from error
+        raise MisuseError(f"cannot load the TLS files: {error}") from error
     return context
+
+
+def _file(argument: str) -> Path | None:
+    """Templates for etcd pass an empty value for a file that is not used."""
+    return Path(argument) if argument else None
 
 
 def _count(argument: str) -> int:

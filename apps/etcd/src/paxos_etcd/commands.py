@@ -13,6 +13,8 @@ from typing import Annotated, TypeAlias
 import msgspec
 from msgspec import Meta, Struct
 
+from paxos_etcd.mvcc import Record
+
 Int64: TypeAlias = Annotated[int, Meta(ge=-(1 << 63), le=(1 << 63) - 1)]
 
 
@@ -129,6 +131,32 @@ class Piece(Message, tag="piece", frozen=True):
     is_last: bool
 
 
+class Alarm(Message, tag="alarm", frozen=True):
+    """An operator raises or clears a NOSPACE alarm. Since version 2."""
+
+    member_id: int
+    is_active: bool
+
+
+class Import(Message, tag="import", frozen=True):
+    """A batch of another store's data, for a store that was never written to. Since version 2.
+
+    The records are the keys that are older than `compacted`, and then all changes from that
+    revision on, in order. Clients are locked out from the first batch until the last.
+    """
+
+    import_id: int
+    is_first: bool
+    is_last: bool
+    revision: Int64
+    compacted: Int64
+    term: int
+    leases: tuple[tuple[Int64, Int64], ...]
+    """Pairs of an ID and a TTL."""
+
+    records: tuple[Record, ...]
+
+
 class Step(Message, frozen=True):
     """What one operation of a transaction did."""
 
@@ -151,8 +179,11 @@ class Result(Message, frozen=True):
 
 
 Operation: TypeAlias = Get | Put | Delete | Txn
-Command: TypeAlias = Txn | Grant | Renew | Revoke | Compact | Sweep | Lead | Advertise | Piece
+Command: TypeAlias = (
+    Txn | Grant | Renew | Revoke | Compact | Sweep | Lead | Advertise | Piece | Alarm | Import
+)
 
 encode = msgspec.msgpack.Encoder().encode
 decode_command: Callable[[bytes], Command] = msgspec.msgpack.Decoder(Command).decode
 decode_result = msgspec.msgpack.Decoder(Result).decode
+decode_seconds: Callable[[bytes], float | None] = msgspec.msgpack.Decoder(float | None).decode

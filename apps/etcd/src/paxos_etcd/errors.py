@@ -1,12 +1,16 @@
 """The errors of the etcd API. Clients compare these texts literally, so never reword them."""
 
+import logging
 from enum import IntEnum
+
+log = logging.getLogger("paxos_etcd")
 
 
 class Code(IntEnum):
     """The gRPC status codes that this server uses."""
 
     OK = 0
+    CANCELED = 1
     INVALID_ARGUMENT = 3
     NOT_FOUND = 5
     RESOURCE_EXHAUSTED = 8
@@ -35,6 +39,13 @@ LEASE_TTL_TOO_LARGE = "etcdserver: too large lease TTL"
 AUTH_NOT_ENABLED = "etcdserver: authentication is not enabled"
 NO_LEADER = "etcdserver: no leader"
 TIMED_OUT = "etcdserver: request timed out"
+SESSION_EXPIRED = "mutex: session is expired"
+
+# These are not etcd's. The state machine returns them, so they are a stored format.
+IMPORTING = "an import is in progress: wait for it, or run `paxos-etcd import` again"
+NOT_EMPTY = "the cluster has been written to: import into a new one"
+IMPORT_REPLACED = "another import has replaced this one"
+IMPORT_INVALID = "malformed import: its revisions are out of order"
 
 _CODES = {
     COMPACTED: Code.OUT_OF_RANGE,
@@ -47,6 +58,10 @@ _CODES = {
     AUTH_NOT_ENABLED: Code.FAILED_PRECONDITION,
     NO_LEADER: Code.UNAVAILABLE,
     TIMED_OUT: Code.UNAVAILABLE,
+    SESSION_EXPIRED: Code.FAILED_PRECONDITION,
+    IMPORTING: Code.UNAVAILABLE,
+    NOT_EMPTY: Code.FAILED_PRECONDITION,
+    IMPORT_REPLACED: Code.FAILED_PRECONDITION,
 }
 
 
@@ -56,3 +71,16 @@ class EtcdError(Exception):
     def __init__(self, text: str, code: Code | None = None) -> None:
         super().__init__(text)
         self.code = code or _CODES.get(text, Code.INVALID_ARGUMENT)
+
+
+def unimplemented(what: str) -> EtcdError:
+    """Return the error for a method or a feature that is left out."""
+    return EtcdError(f"paxos-etcd does not implement {what:.100}", Code.UNIMPLEMENTED)
+
+
+def as_etcd_error(error: Exception) -> EtcdError:
+    """Return what a client is told about an exception. An unexpected one is logged."""
+    if isinstance(error, EtcdError):
+        return error
+    log.error("a call failed", exc_info=error)
+    return EtcdError("internal error: see the server's log", Code.INTERNAL)

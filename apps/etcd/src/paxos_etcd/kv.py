@@ -5,7 +5,6 @@ and previous values from its own history, at the position of each operation. So 
 read is done on one node, in steps, and never passes through the log.
 """
 
-import asyncio
 from collections.abc import Iterator
 from operator import attrgetter
 from typing import Any
@@ -19,29 +18,27 @@ from paxos_etcd.commands import (
     Operator,
     Put,
     Result,
-    Step,
     Target,
     Txn,
 )
 from paxos_etcd.errors import EtcdError
 from paxos_etcd.mvcc import KeyRange, KeySpace, Position, Record, after
+from paxos_etcd.replies import Records, Reply
 from paxos_etcd.schema import key_value, messages
-
-MAX_OPERATIONS = 128
-"""Along one path of nested transactions, as in etcd."""
+from paxos_etcd.tasks import Pacer
 
 MAX_TOTAL_OPERATIONS = 2048
 """In a whole request. It bounds the work of validation, and the size of the `Result`."""
 
 SCAN_STEP = 1000
-"""How many keys a read visits before it yields to the event loop."""
+"""How many keys a read visits in one step."""
 
 SORT_FIELDS = ("key", "version", "create_revision", "mod_revision", "value")
 COMPARED_FIELDS = ("version", "create_revision", "mod_revision", "version", "lease")
 DESCEND = 2
 
 
-def to_command(request: Any) -> Txn:
+def to_command(request: Any, max_operations: int) -> Txn:
     """Validate a `TxnRequest`, and return its command."""
     pending, total = [request], 0
     while pending:
@@ -51,7 +48,7 @@ def to_command(request: Any) -> Txn:
             raise EtcdError(errors.TOO_MANY_OPS)
         operations = *txn.success, *txn.failure
         pending += (op.request_txn for op in operations if op.HasField("request_txn"))
-    return _to_txn(request, MAX_OPERATIONS)
+    return _to_txn(request, max_operations)
 
 
 def _to_txn(request: Any, budget: int) -> Txn:
@@ -145,48 +142,55 @@ def _check_duplicates(branch: tuple[Operation, ...]) -> None:
 class Responder:
     """Builds the response to a transaction from its result and the local history."""
 
-    def __init__(self, keys: KeySpace, result: Result) -> None:
+    def __init__(self, keys: KeySpace, result: Result, pacer: Pacer) -> None:
         """`keys` must contain the result's revision if the transaction has any `reads`."""
         self._keys = keys
         self._result = result
+        self._pacer = pacer
         self._branches = iter(result.branches)
         self._steps = enumerate(result.steps)
 
-    async def fill(self, request: Any, response: Any) -> None:
-        """Fill in the `TxnResponse` for a `TxnRequest`."""
+    async def txn(self, request: Any) -> Reply:
+        """Return the response to a `TxnRequest`."""
+        response = messages.TxnResponse(succeeded=next(self._branches))
         response.header.SetInParent()
-        response.succeeded = next(self._branches)
-        for inner in map(_unwrap, request.success if response.succeeded else request.failure):
-            op = response.responses.add()
-            if isinstance(inner, messages.TxnRequest):
-                await self.fill(inner, op.response_txn)
-            else:
-                await self._fill_operation(inner, op, *next(self._steps))
+        responses: list[Reply] = []
+        for op in request.success if response.succeeded else request.failure:
+            ((field, inner),) = op.ListFields()
+            await self._pacer.step()
+            reply = await self.operation(inner)
+            name = field.name.replace("request", "response")
+            responses.append(Reply(messages.ResponseOp(), name, reply))
+        return Reply(response, "responses", responses)
 
-    async def _fill_operation(self, request: Any, op: Any, index: int, step: Step) -> None:
+    async def operation(self, request: Any) -> Reply:
+        """Return the response to the next operation of the transaction."""
+        if isinstance(request, messages.TxnRequest):
+            return await self.txn(request)
+        index, step = next(self._steps)
         revision = self._result.revision
         at = (revision, index) if self._result.changed else after(revision)
         if isinstance(request, messages.RangeRequest):
-            op.response_range.header.revision = step.revision
             at = after(request.revision) if request.revision > 0 else at
-            await self._fill_range(request, op.response_range, at)
+            reply = await self._range(request, at)
         elif isinstance(request, messages.PutRequest):
-            op.response_put.header.revision = step.revision
+            reply = Reply(messages.PutResponse())
             if request.prev_kv:
                 for record in await self._scan(KeyRange.of(request.key, b""), at):
-                    op.response_put.prev_kv.CopyFrom(key_value(record))
+                    reply.message.prev_kv.CopyFrom(key_value(record))
         else:
-            op.response_delete_range.header.revision = step.revision
-            op.response_delete_range.deleted = step.deleted
+            reply = Reply(messages.DeleteRangeResponse(deleted=step.deleted))
             if request.prev_kv:
                 records = await self._scan(KeyRange.of(request.key, request.range_end), at)
-                await _extend(op.response_delete_range.prev_kvs, records, keys_only=False)
+                reply = Reply(reply.message, "prev_kvs", Records(records))
+        reply.message.header.revision = step.revision
+        return reply
 
-    async def _fill_range(self, request: Any, response: Any, at: Position) -> None:
+    async def _range(self, request: Any, at: Position) -> Reply:
         records = await self._scan(KeyRange.of(request.key, request.range_end), at)
-        response.count = len(records)
+        response = messages.RangeResponse(count=len(records))
         if request.count_only:
-            return
+            return Reply(response)
         if request.min_mod_revision or request.max_mod_revision:
             records = _between(records, "mod_revision", request)
         if request.min_create_revision or request.max_create_revision:
@@ -197,7 +201,7 @@ class Responder:
         if 0 < request.limit < len(records):
             response.more = True
             del records[request.limit :]
-        await _extend(response.kvs, records, keys_only=request.keys_only)
+        return Reply(response, "kvs", Records(records, request.keys_only))
 
     async def _scan(self, keys: KeyRange, at: Position) -> list[Record]:
         records: list[Record] = []
@@ -207,17 +211,10 @@ class Responder:
                 raise EtcdError(errors.TIMED_OUT if self._result.changed else errors.COMPACTED)
             records += page
             if number:
-                await asyncio.sleep(0)
+                await self._pacer.bulk_step()
         return records
 
 
 def _between(records: list[Record], field: str, request: Any) -> list[Record]:
     low, high = getattr(request, f"min_{field}"), getattr(request, f"max_{field}") or 1 << 63
     return [record for record in records if low <= getattr(record, field) <= high]
-
-
-async def _extend(kvs: Any, records: list[Record], *, keys_only: bool) -> None:
-    for number, record in enumerate(records, 1):
-        kvs.append(key_value(record, keys_only=keys_only))
-        if number % SCAN_STEP == 0:
-            await asyncio.sleep(0)

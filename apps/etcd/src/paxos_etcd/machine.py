@@ -5,7 +5,7 @@ needs no undo.
 """
 
 import operator
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import assert_never
 
 import msgspec
@@ -15,12 +15,14 @@ from paxos.state_machine import CommandError, MalformedCommandError, StateMachin
 from paxos_etcd import errors
 from paxos_etcd.commands import (
     Advertise,
+    Alarm,
     Command,
     Compact,
     Compare,
     Delete,
     Get,
     Grant,
+    Import,
     Lead,
     Piece,
     Put,
@@ -40,6 +42,10 @@ SWEEP_LIMIT = 2000
 """How many changes one `Sweep` frees. Replicas must agree on it, so it is part of the format."""
 
 CHUNK_BYTES = 256 << 10
+MIN_TTL = 2
+MAX_ALARMS = 100
+MAX_IMPORTED = 1 << 62
+"""Imported revisions and terms are below this, so that they cannot overflow."""
 
 OPERATORS = (operator.eq, operator.gt, operator.lt, operator.ne)
 FIELDS = ("version", "create_revision", "mod_revision", "value", "lease")
@@ -68,15 +74,29 @@ class State(Struct):
     )
 
 
+class Extras(Struct):
+    """The state of version 2. Snapshots omit it while it is empty, so version 1 can read them."""
+
+    import_id: int = 0
+    """Not 0 while an import is in progress."""
+
+    alarms: list[int] = msgspec.field(default_factory=list[int])
+    """The member IDs of the alarms that operators have raised."""
+
+
 class Store(StateMachine):
     """One replica of the store."""
 
     machine_name = "paxos-etcd"
+    version = 2
     undoes_failures = True
     snapshot_stays = True
 
-    def __init__(self) -> None:
+    def __init__(self, seconds_left: Callable[[Lease], float] | None = None) -> None:
+        """`seconds_left` reads this node's countdown of a lease. Only `query` calls it."""
+        self._seconds_left = seconds_left
         self.state = State()
+        self.extras = Extras()
         self.keys = KeySpace()
         self.attached: dict[int, set[bytes]] = {}
         """The keys of each lease. Derived from `keys`, so it is not in snapshots."""
@@ -86,11 +106,27 @@ class Store(StateMachine):
         """What the store counts toward the quota, in bytes."""
         return self.keys.size + RECORD_OVERHEAD * len(self.state.leases)
 
+    @property
+    def live_size(self) -> int:
+        """The part of `size` that no compaction frees."""
+        return self.keys.live_size + RECORD_OVERHEAD * len(self.state.leases)
+
+    def query(self, query: bytes) -> bytes:
+        """Return the seconds that the lease with this ID has left on this node, or None."""
+        try:
+            lease = self.state.leases.get(msgspec.msgpack.decode(query, type=int))
+        except msgspec.DecodeError as error:
+            raise MalformedCommandError(f"not a query of paxos-etcd: {error}") from error
+        if lease is None or self._seconds_left is None:
+            return encode(None)
+        return encode(self._seconds_left(lease))
+
     def apply(self, command: bytes) -> bytes:
         """Apply an encoded `Command`, and return its encoded `Result`."""
         return encode(self._run(_decoded(command)) or Result(self.state.revision))
 
     def _run(self, command: Command) -> Result | None:
+        self._check_allowed(command)
         state = self.state
         match command:
             case Txn():
@@ -98,10 +134,7 @@ class Store(StateMachine):
             case Grant() | Renew() | Revoke():
                 return self._run_lease(command)
             case Compact(revision):
-                if revision <= state.compacted:
-                    raise CommandError(errors.COMPACTED)
-                self.check_revision(revision)
-                state.compacted = revision
+                self._compact(revision)
             case Sweep(revision):
                 self.keys.sweep(min(revision, state.compacted), SWEEP_LIMIT)
             case Lead(ballot):
@@ -111,9 +144,34 @@ class Store(StateMachine):
                 state.urls[node_id] = url
             case Piece():
                 return self._assemble(command)
+            case Alarm() | Import():
+                self._run_version_2(command)
             case _:
                 assert_never(command)
         return None
+
+    def _check_allowed(self, command: Command) -> None:
+        if self.extras.import_id and not isinstance(command, Import | Piece | Lead | Advertise):
+            raise CommandError(errors.IMPORTING)
+
+    def _run_version_2(self, command: Alarm | Import) -> None:
+        if self.active_version < 2:
+            raise MalformedCommandError("this command needs version 2")
+        if isinstance(command, Import):
+            self._import(command)
+            return
+        alarms = set(self.extras.alarms) - {command.member_id}
+        if command.is_active:
+            alarms.add(command.member_id)
+        if len(alarms) > MAX_ALARMS:
+            raise CommandError(errors.TOO_MANY_REQUESTS)
+        self.extras.alarms = sorted(alarms)
+
+    def _compact(self, revision: int) -> None:
+        if revision <= self.state.compacted:
+            raise CommandError(errors.COMPACTED)
+        self.check_revision(revision)
+        self.state.compacted = revision
 
     def check_revision(self, revision: int) -> None:
         """Raise `CommandError` unless this revision can be read. 0 means the current one."""
@@ -212,6 +270,59 @@ class Store(StateMachine):
         self.transact(Txn(success=tuple(map(Delete, sorted(self.attached[lease])))))
         del self.attached[lease], self.state.leases[lease]
 
+    # Imports.
+
+    @property
+    def accepts_import(self) -> bool:
+        """Whether an import may begin. It replaces one that did not finish."""
+        is_unused = self.state.revision == 1 and not self.state.leases
+        return is_unused or bool(self.extras.import_id)
+
+    def _import(self, batch: Import) -> None:
+        if batch.is_first and not self.accepts_import:
+            raise CommandError(errors.NOT_EMPTY)
+        if not batch.is_first and batch.import_id != self.extras.import_id:
+            raise CommandError(errors.IMPORT_REPLACED)
+        keys = KeySpace(max(batch.compacted, 1)) if batch.is_first else self.keys
+        if not _is_in_order(batch, keys):
+            raise CommandError(errors.IMPORT_INVALID)
+        if batch.is_first:
+            self.extras.import_id = batch.import_id
+            self.keys = keys
+            self.attached = {}
+            self.state.leases = {}
+        for lease, ttl in batch.leases:
+            self.attached.setdefault(lease, set())
+            self._start_countdown(lease, ttl)
+        for record in batch.records:
+            self._import_record(record)
+        if batch.is_last:
+            self._finish_import(batch)
+
+    def _import_record(self, record: Record) -> None:
+        newest, old = self.keys.newest, self.keys.get(record.key)
+        if newest is not None and newest.mod_revision == record.mod_revision:
+            record = record._replace(step=newest.step + 1)
+        if old is not None and old.lease:
+            self.attached[old.lease].remove(old.key)
+        if record.version and record.lease:
+            self.attached.setdefault(record.lease, set()).add(record.key)
+        self.keys.append(record)
+
+    def _finish_import(self, batch: Import) -> None:
+        state = self.state
+        for lease, keys in sorted(self.attached.items()):
+            if lease in state.leases:
+                self._start_countdown(lease, state.leases[lease].ttl)
+            elif keys:  # it ended while it was being copied
+                self._start_countdown(lease, MIN_TTL)
+            else:
+                del self.attached[lease]
+        state.revision = batch.revision
+        state.compacted = batch.compacted
+        state.term = max(state.term, batch.term + 1)  # clients distrust a term that goes back
+        self.extras.import_id = 0
+
     # Large commands.
 
     def _assemble(self, piece: Piece) -> Result | None:
@@ -234,6 +345,8 @@ class Store(StateMachine):
     def snapshot(self) -> Iterable[bytes]:
         """Copy the state now, and encode the records only as the chunks are read."""
         header = encode((self.state, self.keys.oldest))
+        if self.extras != Extras():
+            header = encode((self.state, self.keys.oldest, self.extras))
         return _chunks(header, self.keys.records())
 
     def restore(self, chunks: Iterable[bytes]) -> None:
@@ -244,23 +357,53 @@ class Store(StateMachine):
                 header += chunk[1:]
             else:
                 records += msgspec.msgpack.decode(chunk[1:], type=list[Record])
-        self.state, oldest = msgspec.msgpack.decode(header, type=tuple[State, int])
+        self.state, oldest, self.extras = msgspec.structs.astuple(_decode_header(header))
         self.keys = KeySpace(oldest, records)
         self.attached = {lease: set() for lease in self.state.leases}
         for record in self.keys.live(KeyRange(b"", None)):
             if record.lease:
-                self.attached[record.lease].add(record.key)
+                self.attached.setdefault(record.lease, set()).add(record.key)
 
     def begin_anew(self, position: int) -> None:
         """After a restore from a backup: end all leases, and invalidate every client's cache."""
         state = self.state
         if not state.ballot and state.revision == 1:  # a new cluster, not a restored one
             return
+        if self.extras.import_id:  # no client has seen this data
+            return
         for lease in list(state.leases):
             self._revoke(lease)
         state.revision = state.compacted = max(state.revision + 1, position)
         state.term = max(state.term, position)
         state.ballot, state.uploads = "", {}
+
+
+class _Header(Struct, array_like=True):
+    """The start of a snapshot."""
+
+    state: State
+    oldest: int
+    extras: Extras = msgspec.field(default_factory=Extras)
+
+
+_decode_header = msgspec.msgpack.Decoder(_Header).decode
+
+
+def _is_in_order(batch: Import, keys: KeySpace) -> bool:
+    """Return whether a batch continues this key space, and stays within its own revisions."""
+    if not batch.import_id or max(batch.revision, batch.term) >= MAX_IMPORTED:
+        return False
+    if batch.compacted < 0 or max(batch.compacted, 1) != keys.oldest:
+        return False
+    previous = keys.newest.mod_revision if keys.newest else 0
+    seen = set[bytes]()
+    for record in batch.records:
+        if record.mod_revision >= max(previous, keys.oldest):
+            previous = record.mod_revision
+        elif previous or not record.version or record.key in seen or keys.get(record.key):
+            return False
+        seen.add(record.key)
+    return max(previous, keys.oldest) <= batch.revision
 
 
 def _decoded(command: bytes) -> Command:

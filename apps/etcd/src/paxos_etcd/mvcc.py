@@ -70,31 +70,47 @@ class KeySpace:
         self.size = 0
         """The total size of all records, in bytes."""
 
+        self.live_size = 0
+        """The part of `size` that the current keys take, and that no compaction frees."""
+
+        self.live_count = 0
         self._history: list[Record] = []
         self._base: dict[bytes, Record] = {}
         """For each key that existed before `oldest`, its record at that time."""
 
         self._versions: dict[bytes, list[Record]] = {}
         for record in records:
-            if record.mod_revision < oldest:
-                self._base[record.key] = record
-            else:
-                self._history.append(record)
-            self._versions.setdefault(record.key, []).append(record)
-            self.size += record.size
+            self._add(record)
         self._keys = sorted(self._versions)
 
     def records(self) -> list[Record]:
         """Return everything, in the order that the constructor expects."""
         return [*self._base.values(), *self._history]
 
+    @property
+    def newest(self) -> Record | None:
+        """The last change in the history."""
+        return self._history[-1] if self._history else None
+
     def append(self, record: Record) -> None:
-        """Record a change that is later than all others."""
+        """Record a change that is later than all others, or a key from before `oldest`."""
         if record.key not in self._versions:
-            self._versions[record.key] = []
             insort(self._keys, record.key)
-        self._versions[record.key].append(record)
-        self._history.append(record)
+        self._add(record)
+
+    def _add(self, record: Record) -> None:
+        if record.mod_revision < self.oldest:
+            self._base[record.key] = record
+        else:
+            self._history.append(record)
+        versions = self._versions.setdefault(record.key, [])
+        if versions and versions[-1].version:
+            self.live_size -= versions[-1].size
+            self.live_count -= 1
+        if record.version:
+            self.live_size += record.size
+            self.live_count += 1
+        versions.append(record)
         self.size += record.size
 
     def get(self, key: bytes, at: Position | None = None) -> Record | None:

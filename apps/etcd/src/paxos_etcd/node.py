@@ -1,86 +1,202 @@
-"""The store on one node of the log: writes, linearizable reads, and the leader's chores.
-
-It builds on three calls of `LogServer`: `client`, `read_barrier` and `on_applied`.
-"""
+"""The store on one node of the log: writes, linearizable reads, and the leader's chores."""
 
 import asyncio
+import hashlib
+import logging
 import secrets
+import ssl
+from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass
-from typing import NoReturn, cast
+from typing import Any, NoReturn, cast
 
 from paxos import PaxosError
-from paxos.runtime import LogClient, LogServer, OverloadedError
-from paxos.state_machine import CommandError
+from paxos.runtime import LogServer
 from paxos_etcd import errors
 from paxos_etcd.commands import (
     Advertise,
+    Alarm,
     Command,
     Compact,
+    Import,
     Lead,
     Piece,
     Result,
     Sweep,
     decode_result,
+    decode_seconds,
     encode,
 )
+from paxos_etcd.compaction import Compactor
 from paxos_etcd.errors import EtcdError
 from paxos_etcd.leases import LeaseClock
+from paxos_etcd.limits import Limits
 from paxos_etcd.machine import Store
+from paxos_etcd.sessions import REQUEST_TIMEOUT, Sessions
+from paxos_etcd.tasks import Pacer, race
 from paxos_etcd.watches import WatchHub
 
-REQUEST_TIMEOUT = 5.0
 TICK = 0.25
 """Seconds between two rounds of chores."""
+
+MAX_TICK = 1.5
+"""A node whose rounds are further apart has been paused, and has served no renewals meanwhile."""
 
 MAX_REVOKES = 500
 """How many expired leases one round revokes."""
 
+MAX_DEFERRED = 10_000
+"""How many commands may wait for the next round."""
+
+SWEEP_TIMEOUT = 300.0
 PIECE_OVERHEAD = 512
 
+log = logging.getLogger("paxos_etcd")
 
-@dataclass(frozen=True)
-class Limits:
-    """What a node allows. The command line has an option for each field."""
 
-    quota_bytes: int = 256 << 20
-    keep_revisions: int = 10_000
-    max_request_bytes: int = 1536 << 10
-    max_connections: int = 1000
-    max_streams: int = 1000
-    max_watchers: int = 10_000
+def numeric_id(name: str) -> int:
+    """Return the member ID of the node with this name."""
+    return int.from_bytes(hashlib.sha256(name.encode()).digest()[:8])
 
 
 class StoreNode:
     """A running replica of the store."""
 
-    def __init__(self, server: LogServer, client: LogClient, url: str, limits: Limits) -> None:
-        """`client` comes from `server.client()`. Clients reach this node at `url`."""
+    def __init__(
+        self,
+        server: LogServer,
+        lease_clock: LeaseClock,
+        url: str,
+        limits: Limits,
+        peer_tls: ssl.SSLContext | None = None,
+    ) -> None:
+        """Clients reach this node at `url`, which may be a list with commas."""
         self.server = server
         self.limits = limits
-        self.lease_clock = LeaseClock()
+        self.peer_tls = peer_tls
+        self.node_id = server.identity.node_id
+        self.member_id = numeric_id(self.node_id)
+        self.pacer = Pacer(server.work_budget)
+        self.sessions = Sessions(server, peer_tls)
         self.hub = WatchHub(lambda: self.store, limits.max_watchers)
-        self._client = client
-        self._advertisement = Advertise(server.identity.node_id, url)
+        self.is_leaderless = asyncio.Event()
+        """Set once the node has been without a leader for three election timeouts."""
+
+        self._lease_clock = lease_clock
+        self._compactor = Compactor(limits)
+        self._advertisement = Advertise(self.node_id, url)
         self._uploading = asyncio.Lock()
         self._next_barrier: asyncio.Task[bool] | None = None
         self._acknowledged = 0
         """The latest revision that a write through this node has returned."""
 
+        self._has_caught_up = False
+        self._changed = asyncio.Event()
+        self._deferred: list[Command] = []
         self._sweep_below = 0
-        self._leader_seen_at = asyncio.get_running_loop().time()
-        server.on_applied(lambda _: self.hub.notify())
+        self._had_alarm = False
+        self._leaderless_for = 0.0
+        server.on_applied(self._on_applied)
 
     @property
     def store(self) -> Store:
         """The local replica. Never keep it across an `await`: a snapshot may replace it."""
         return cast("Store", self.server.replica.machine)
 
+    def stamped(self, response: Any, revision: int | None = None) -> Any:
+        """Complete the header of a response, and return the response."""
+        header, state = response.header, self.store.state
+        header.cluster_id = int(self.server.cluster_id or "0", 16)
+        header.member_id = self.member_id
+        header.revision = revision or header.revision or state.revision
+        header.raft_term = state.term
+        return response
+
+    def _on_applied(self, _: int) -> None:
+        self.hub.notify()
+        self._wake()
+
+    def _wake(self) -> None:
+        self._changed.set()
+        self._changed.clear()
+
+    async def _until(self, holds: Callable[[], bool], timeout: float = REQUEST_TIMEOUT) -> bool:
+        """Wait for a condition on the local replica, and return whether it holds."""
+        if holds():
+            return True
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout):
+                while not holds():
+                    await self._changed.wait()
+        return holds()
+
+    # Readiness.
+
+    def no_data_reason(self) -> str:
+        """Return why the local replica must not be shown to clients, or an empty string."""
+        if not self._has_caught_up:
+            return "the node has not caught up with the cluster since it started"
+        return errors.IMPORTING if self.store.extras.import_id else ""
+
+    def not_ready_reason(self) -> str:
+        """Return why clients should use another node, or an empty string."""
+        return self.server.not_ready_reason() or self.no_data_reason()
+
+    async def require_data(self) -> None:
+        """Wait until the replica is at least as new as this process, or raise `EtcdError`."""
+        if not await self._until(lambda: self._has_caught_up):
+            raise EtcdError(errors.TIMED_OUT)
+        if self.store.extras.import_id:
+            await self.linearize()  # the import may have ended
+            if self.store.extras.import_id:
+                raise EtcdError(errors.IMPORTING)
+
+    async def require_leader(self) -> NoReturn:
+        """Raise an error as soon as this node has no leader, so that the client tries another."""
+        await self.is_leaderless.wait()
+        await self.pacer.step()
+        raise EtcdError(errors.NO_LEADER)
+
+    # The quota.
+
     @property
-    def has_leader(self) -> bool:
-        """False once the node has been without a leader for three election timeouts."""
-        absence = asyncio.get_running_loop().time() - self._leader_seen_at
-        return absence < TICK + 3 * self.server.cluster.timing.window
+    def is_over_quota(self) -> bool:
+        """Whether the store is too large, apart from history that will go away by itself."""
+        store = self.store
+        # The deletions of the compacted revision stay until a later write, so they must allow one.
+        is_swept = store.keys.oldest >= store.state.revision
+        size = store.live_size if self.limits.compacts or is_swept else store.size
+        return size > self.limits.quota_bytes
+
+    def alarms(self) -> list[int]:
+        """Return the member IDs of the NOSPACE alarms. Any alarm stops puts on all nodes."""
+        members = self.store.extras.alarms
+        if self.is_over_quota and self.member_id not in members:
+            return [*members, self.member_id]
+        return list(members)
+
+    async def require_room(self) -> None:
+        """Raise `EtcdError` if the store is full. Wait if only compaction lags behind."""
+
+        def is_decided() -> bool:
+            store = self.store
+            if store.size <= self.limits.quota_bytes or self.alarms():
+                return True
+            return store.keys.oldest >= store.state.revision - 1
+
+        if not await self._until(is_decided):
+            raise EtcdError(errors.NO_SPACE)
+        if self.alarms():
+            await self.catch_up()  # the client may just have made room
+            if self.alarms():
+                raise EtcdError(errors.NO_SPACE)
+
+    async def swept(self) -> None:
+        """Wait until the memory of the history that is compacted now has been freed."""
+        compacted = self.store.state.compacted
+        if not await self._until(lambda: self.store.keys.oldest >= compacted, SWEEP_TIMEOUT):
+            raise EtcdError(errors.TIMED_OUT)
+
+    # Writes and reads.
 
     async def write(self, command: Command) -> Result:
         """Have every replica apply this command exactly once, and return its result."""
@@ -88,14 +204,31 @@ class StoreNode:
         if len(payload) <= size:
             return await self._submit(payload)
         size -= PIECE_OVERHEAD
-        node_id, upload = self.server.identity.node_id, secrets.randbits(62) + 1
+        upload = secrets.randbits(62) + 1
         async with self._uploading:
             result = Result(0)
             for start in range(0, len(payload), size):
                 end = start + size
-                piece = Piece(node_id, upload, payload[start:end], start == 0, end >= len(payload))
+                is_last = end >= len(payload)
+                piece = Piece(self.node_id, upload, payload[start:end], start == 0, is_last)
                 result = await self._submit(encode(piece))
             return result
+
+    async def write_versioned(self, command: Alarm | Import) -> Result:
+        """Write a command that earlier releases do not know, once all members know it."""
+        if self.store.active_version < Store.version:
+            await self.sessions.activate(Store.version)
+        return await self.write(command)
+
+    def write_later(self, command: Command) -> None:
+        """Attempt a write with the next round of chores, for a caller that cannot wait."""
+        if len(self._deferred) < MAX_DEFERRED:
+            self._deferred.append(command)
+
+    async def _submit(self, payload: bytes) -> Result:
+        result = decode_result(await self.sessions.submit(payload))
+        self._acknowledged = max(self._acknowledged, result.revision)
+        return result
 
     async def linearize(self) -> None:
         """Wait until the local replica has every write that was acknowledged before this call.
@@ -106,6 +239,7 @@ class StoreNode:
             self._next_barrier = asyncio.create_task(self._barrier())
         if not await asyncio.shield(self._next_barrier):
             raise EtcdError(errors.TIMED_OUT)
+        await self.pacer.step()  # all of them wake up together
 
     async def catch_up(self) -> None:
         """Wait until the local replica has the writes that were made through this node.
@@ -128,56 +262,101 @@ class StoreNode:
             return False
         return True
 
-    async def _submit(self, payload: bytes) -> Result:
-        try:
-            result = decode_result(await self._client.command(payload, timeout=REQUEST_TIMEOUT))
-        except CommandError as error:
-            raise EtcdError(str(error)) from error
-        except OverloadedError as error:
-            raise EtcdError(errors.TOO_MANY_REQUESTS) from error
-        except PaxosError as error:  # this is how etcd reports an unknown outcome
-            raise EtcdError(errors.TIMED_OUT) from error
-        self._acknowledged = max(self._acknowledged, result.revision)
-        return result
+    async def seconds_left(self, lease_id: int) -> float:
+        """Return how long a lease has left, by the clock of the leader, which will end it.
+
+        This node's own countdown began late if the node has restarted, or was behind.
+        """
+        answer = await self.sessions.ask_leader(encode(lease_id))
+        seconds = decode_seconds(answer) if answer else None
+        if seconds is not None:
+            return seconds
+        lease = self.store.state.leases.get(lease_id)
+        return 0 if lease is None else self._lease_clock.left(lease)
 
     # Background work.
 
-    async def run(self) -> NoReturn:
-        """Count down the leases and do the chores, until canceled or until either fails."""
+    async def run(self) -> None:
+        """Catch up, and do the chores, until canceled or until either fails."""
+        await race(self._start(), self._do_chores())
+
+    async def _start(self) -> None:
+        while not await self._barrier():  # noqa: ASYNC110 - this is a retry
+            await asyncio.sleep(TICK)
+        await self._attempt(self._own_chores())  # so that the member list includes this node
+        await self._barrier()
+        self._has_caught_up = True
+        self._wake()
+        await asyncio.Future[None]()
+
+    async def _do_chores(self) -> NoReturn:
         loop = asyncio.get_running_loop()
         writing: asyncio.Future[None] = loop.create_future()
         writing.set_result(None)
+        before = loop.time()
         try:
             while True:
-                status = self.server.status()
-                if status.leader:
-                    self._leader_seen_at = loop.time()
-                    if self.hub.watchers and not status.leads and self._next_barrier is None:
-                        # The leader delays no entry for a follower that has read recently.
-                        self._next_barrier = asyncio.create_task(self._barrier())
-                leases = self.store.state.leases
-                expired = self.lease_clock.tick(leases, loop.time(), status.leader)
+                status, now = self.server.status(), loop.time()
+                self._note_leader(status.leader)
+                if self.hub.watchers and status.leader and not status.leads:
+                    # The leader delays no entry for a follower that has read recently.
+                    self._next_barrier = self._next_barrier or asyncio.create_task(self._barrier())
+                serving = status.leader if now - before < MAX_TICK else ""
+                before = now
+                expired = self._lease_clock.tick(self.store.state.leases, now, serving)
+                compaction = self._compactor.due(self.store, now)
+                self._log_alarm()
                 if writing.done():
                     writing.result()
-                    chores: list[Command] = [*expired[:MAX_REVOKES]] if status.leads else []
-                    chores += self._chores(status.promised if status.leads else None)
+                    chores = self._own_chores() if self._has_caught_up else []
+                    if status.leads:
+                        chores += expired[:MAX_REVOKES]
+                        chores += self._leader_chores(status.promised, compaction)
                     writing = asyncio.create_task(self._attempt(chores))
                 await asyncio.sleep(TICK)
         finally:
             writing.cancel()
 
-    def _chores(self, ballot: str | None) -> list[Command]:
-        """Return the commands that are due. `ballot` is None unless this node leads."""
-        state, chores = self.store.state, list[Command]()
-        if state.urls.get(self._advertisement.node_id) != self._advertisement.url:
+    def _note_leader(self, leader: str) -> None:
+        """Count rounds, not time: a node that was paused has had no chance to find a leader."""
+        self._leaderless_for = 0.0 if leader else self._leaderless_for + TICK
+        if self._leaderless_for > TICK + 3 * self.server.cluster.timing.window:
+            self.is_leaderless.set()
+        else:
+            self.is_leaderless.clear()
+
+    def _log_alarm(self) -> None:
+        has_alarm = bool(self.alarms())
+        if has_alarm == self._had_alarm or not self._has_caught_up:
+            return
+        self._had_alarm = has_alarm
+        if not has_alarm:
+            log.info("alarm NOSPACE is cleared: puts are accepted again")
+        elif self.is_over_quota:
+            log.warning(
+                "alarm NOSPACE: the store has %d bytes, but the quota is %d, so puts are refused. "
+                "Delete keys and compact, or raise --quota-bytes",
+                self.store.size,
+                self.limits.quota_bytes,
+            )
+        else:
+            log.warning("alarm NOSPACE: a client raised it. Clear it with `etcdctl alarm disarm`")
+
+    def _own_chores(self) -> list[Command]:
+        """Return the commands that are due on any node."""
+        chores = self._deferred
+        self._deferred = []
+        if self.store.state.urls.get(self.node_id) != self._advertisement.url:
             chores.append(self._advertisement)
-        if ballot is None:
-            return chores
+        return chores
+
+    def _leader_chores(self, ballot: str, compaction: int | None) -> list[Command]:
+        """Return the commands that are due on the leader."""
+        state, chores = self.store.state, list[Command]()
         if state.ballot != ballot:
             chores.append(Lead(ballot))
-        keep = self.limits.keep_revisions
-        if keep and state.revision - state.compacted > keep + keep // 10:
-            chores.append(Compact(state.revision - keep))
+        if compaction is not None:
+            chores.append(Compact(compaction))
         if self.store.keys.oldest < self._sweep_below:
             chores.append(Sweep(self._sweep_below))
         # The sweep lags one round behind, so that reads and watches in progress can finish.
@@ -185,9 +364,10 @@ class StoreNode:
         return chores
 
     async def _attempt(self, chores: list[Command]) -> None:
-        """Write these commands. Whatever fails is due again in the next round."""
+        """Write these commands. A chore that fails is due again in the next round."""
 
         async def attempt(command: Command) -> None:
+            await self.pacer.step()
             with suppress(EtcdError):
                 await self.write(command)
 

@@ -1,12 +1,12 @@
 """The protobuf messages of the etcd v3 API, built at import time from one table.
 
-The `protobuf` package then provides both the binary encoding and the JSON mapping. The messages
-have a descriptor pool of their own, so they cannot clash with a client library's.
+The `protobuf` package provides the binary encoding, and `json_mapping` the JSON. The messages have
+a descriptor pool of their own, so they cannot clash with a client library's.
 """
 
 import re
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, NamedTuple
 
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 
@@ -39,7 +39,7 @@ FIELDS = {
     "TxnRequest": "1 Compare[] compare, 2 RequestOp[] success, 3 RequestOp[] failure",
     "TxnResponse": "1 ResponseHeader header, 2 bool succeeded, 3 ResponseOp[] responses",
     "CompactionRequest": "1 int64 revision, 2 bool physical",
-    "CompactionResponse": "1 ResponseHeader header",
+    "HeaderResponse": "1 ResponseHeader header",
     "WatchRequest": "1 WatchCreateRequest create_request, 2 WatchCancelRequest cancel_request, "
     "3 Empty progress_request",
     "WatchCreateRequest": "1 bytes key, 2 bytes range_end, 3 int64 start_revision, "
@@ -60,9 +60,19 @@ FIELDS = {
     "StatusResponse": "1 ResponseHeader header, 2 string version, 3 int64 dbSize, "
     "4 uint64 leader, 5 uint64 raftIndex, 6 uint64 raftTerm, 7 uint64 raftAppliedIndex, "
     "8 string[] errors, 9 int64 dbSizeInUse",
-    "AlarmRequest": "1 GET|ACTIVATE|DEACTIVATE action",
+    "AlarmRequest": "1 GET|ACTIVATE|DEACTIVATE action, 2 uint64 memberID, "
+    "3 NONE|NOSPACE|CORRUPT alarm",
     "AlarmMember": "1 uint64 memberID, 2 NONE|NOSPACE|CORRUPT alarm",
     "AlarmResponse": "1 ResponseHeader header, 2 AlarmMember[] alarms",
+    "SnapshotResponse": "1 ResponseHeader header, 2 uint64 remaining_bytes, 3 bytes blob",
+    "AuthStatusResponse": "1 ResponseHeader header, 2 bool enabled, 3 uint64 authRevision",
+    "LockRequest": "1 bytes name, 2 int64 lease",
+    "LockResponse": "1 ResponseHeader header, 2 bytes key",
+    "UnlockRequest": "1 bytes key",
+    "HealthCheckRequest": "1 string service",
+    "HealthCheckResponse": "1 UNKNOWN|SERVING|NOT_SERVING|SERVICE_UNKNOWN status",
+    "ImportRequest": "1 int64 ID, 2 bool is_first, 3 bool is_last, 4 int64 revision, "
+    "5 int64 compact_revision, 6 uint64 raft_term, 7 LeaseGrantRequest[] leases, 8 KeyValue[] kvs",
     "Empty": "",
 }
 """For each message: number, type and name of its fields. `[]` repeats, and `A|B` is an enum.
@@ -71,25 +81,52 @@ Message names are never sent, so messages with compatible fields share one entry
 """
 
 
-def _add_field(message: Any, number: str, kind: str, is_repeated: str, name: str) -> None:
-    label = "LABEL_REPEATED" if is_repeated else "LABEL_OPTIONAL"
-    field = message.field.add(name=name, number=int(number), label=label)
-    if "|" in kind:
-        values = [{"name": value, "number": index} for index, value in enumerate(kind.split("|"))]
-        enum = message.enum_type.add(name=f"{name.title()}Enum", value=values)
-        field.type, field.type_name = "TYPE_ENUM", f".{PACKAGE}.{message.name}.{enum.name}"
-    elif kind in FIELDS:
-        field.type, field.type_name = "TYPE_MESSAGE", f".{PACKAGE}.{kind}"
+class Field(NamedTuple):
+    """A field of a message."""
+
+    number: int
+    name: str
+    camel_name: str
+    kind: str
+    is_repeated: bool
+    choices: tuple[str, ...]
+    """The values of an enum, in the order of their numbers."""
+
+
+def _parse(text: str) -> dict[str, Field]:
+    fields: dict[str, Field] = {}
+    for number, kind, brackets, name in re.findall(r"(\d+) ([\w|]+)(\[\])? (\w+)", text):
+        camel_name = re.sub(r"_(.)", lambda found: found[1].upper(), name)
+        choices = tuple(kind.split("|")) if "|" in kind else ()
+        fields[name] = Field(int(number), name, camel_name, kind, bool(brackets), choices)
+    return fields
+
+
+SCHEMA = {name: _parse(text) for name, text in FIELDS.items()}
+"""For each message, its fields by name."""
+
+
+def _add_field(message: Any, field: Field) -> None:
+    label = "LABEL_REPEATED" if field.is_repeated else "LABEL_OPTIONAL"
+    added = message.field.add(name=field.name, number=field.number, label=label)
+    if field.choices:
+        values = [{"name": value, "number": index} for index, value in enumerate(field.choices)]
+        enum = message.enum_type.add(name=f"{field.name.title()}Enum", value=values)
+        added.type = "TYPE_ENUM"
+        added.type_name = f".{PACKAGE}.{message.name}.{enum.name}"
+    elif field.kind in FIELDS:
+        added.type = "TYPE_MESSAGE"
+        added.type_name = f".{PACKAGE}.{field.kind}"
     else:
-        field.type = f"TYPE_{kind.upper()}"
+        added.type = f"TYPE_{field.kind.upper()}"
 
 
 def _build() -> Any:
     file = descriptor_pb2.FileDescriptorProto(name="etcd.proto", package=PACKAGE, syntax="proto3")
-    for name, fields in FIELDS.items():
+    for name, fields in SCHEMA.items():
         message = file.message_type.add(name=name)
-        for field in re.findall(r"(\d+) ([\w|]+)(\[\])? (\w+)", fields):
-            _add_field(message, *field)
+        for field in fields.values():
+            _add_field(message, field)
     classes = message_factory.GetMessages([file], descriptor_pool.DescriptorPool())
     return SimpleNamespace(**{name: classes[f"{PACKAGE}.{name}"] for name in FIELDS})
 

@@ -1,7 +1,28 @@
-"""A helper for work that must stop as soon as something else happens."""
+"""Helpers for tasks: stopping them together, and keeping them from delaying heartbeats."""
 
 import asyncio
 from collections.abc import Awaitable
+
+from paxos.runtime import WorkBudget
+
+MAX_BULK_WAITERS = 4
+
+
+class Pacer:
+    """Shares the node's work budget, so that small requests do not queue behind large ones."""
+
+    def __init__(self, budget: WorkBudget) -> None:
+        self._budget = budget
+        self._bulk = asyncio.Semaphore(MAX_BULK_WAITERS)
+
+    async def step(self) -> None:
+        """Wait for the turn to do a small piece of work."""
+        await self._budget.wait()
+
+    async def bulk_step(self) -> None:
+        """Wait for the turn to do one of many pieces. Only a few of these are in line at once."""
+        async with self._bulk:
+            await self._budget.wait()
 
 
 async def race(*awaitables: Awaitable[object]) -> None:

@@ -1,0 +1,171 @@
+"""The table of all methods, and what every call goes through."""
+
+import asyncio
+from collections import Counter
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from contextlib import aclosing
+from enum import Enum, auto
+from typing import Any, NamedTuple
+
+from paxos_etcd import errors
+from paxos_etcd.errors import Code, EtcdError
+from paxos_etcd.locks import Locks
+from paxos_etcd.maintenance import Maintenance
+from paxos_etcd.node import StoreNode
+from paxos_etcd.schema import messages
+from paxos_etcd.service import Send, Service
+from paxos_etcd.tasks import race
+
+
+class Kind(Enum):
+    """How a method is called."""
+
+    UNARY = auto()
+    """The handler takes a request, and returns the response."""
+
+    BLOCKING = auto()
+    """Like `UNARY`, but it may wait indefinitely."""
+
+    SERVER_STREAM = auto()
+    """The handler takes a request and a `Send`."""
+
+    BIDI_STREAM = auto()
+    """The handler takes an iterator of requests and a `Send`."""
+
+
+class Method(NamedTuple):
+    """A method of the API."""
+
+    grpc_path: str
+    json_paths: str
+    """Its paths below `/v3/`, separated by spaces."""
+
+    request: Any
+    """The class of its requests."""
+
+    handler: Callable[..., Awaitable[Any]]
+    kind: Kind = Kind.UNARY
+    needs_data: bool = True
+    """Whether it is refused while the local replica may be outdated or incomplete."""
+
+
+class Api:
+    """The API of one node."""
+
+    def __init__(self, node: StoreNode, maintenance: Maintenance) -> None:
+        self.node = node
+        service = Service(node)
+        methods = _data_methods(service) + _lock_methods(Locks(service))
+        methods += _maintenance_methods(maintenance)
+        self.by_grpc_path = {method.grpc_path: method for method in methods}
+        self.by_json_path = {
+            path: method for method in methods for path in method.json_paths.split()
+        }
+        self.started = Counter[str]()
+        """How many calls have started, by gRPC path."""
+
+        self.handled = Counter[tuple[str, Code]]()
+        """How many calls have ended, by gRPC path and status."""
+
+    async def call(
+        self, method: Method, requests: AsyncGenerator[Any], send: Send, needs_leader: bool
+    ) -> None:
+        """Run a call. If it `needs_leader`, it fails without one, so that the client moves on."""
+        self.started[method.grpc_path] += 1
+        code = Code.INTERNAL
+        try:
+            async with aclosing(requests):
+                await self._run(method, requests, send, needs_leader)
+            code = Code.OK
+        except EtcdError as error:
+            code = error.code
+            raise
+        except (OSError, asyncio.CancelledError):
+            code = Code.CANCELED
+            raise
+        finally:
+            self.handled[method.grpc_path, code] += 1
+
+    async def _run(
+        self, method: Method, requests: AsyncGenerator[Any], send: Send, needs_leader: bool
+    ) -> None:
+        node = self.node
+        if needs_leader and node.is_leaderless.is_set():
+            raise EtcdError(errors.NO_LEADER)
+        if method.needs_data:
+            await node.require_data()
+        await node.pacer.step()
+        if method.kind is Kind.BIDI_STREAM:
+            running = method.handler(requests, send)
+        else:
+            request = await anext(requests, None)
+            if request is None:
+                raise EtcdError("malformed request: it is empty")
+            if method.kind is not Kind.SERVER_STREAM:
+                await send(await method.handler(request))
+                return
+            running = method.handler(request, send)
+        if needs_leader:
+            await race(running, node.require_leader())
+        else:
+            await running
+
+
+def _data_methods(service: Service) -> list[Method]:
+    m = messages
+    kv, lease = "/etcdserverpb.KV", "/etcdserverpb.Lease"
+    stream = Kind.BIDI_STREAM
+    return [
+        Method(f"{kv}/Range", "kv/range", m.RangeRequest, service.range),
+        Method(f"{kv}/Put", "kv/put", m.PutRequest, service.put),
+        Method(f"{kv}/DeleteRange", "kv/deleterange", m.DeleteRangeRequest, service.delete_range),
+        Method(f"{kv}/Txn", "kv/txn", m.TxnRequest, service.txn),
+        Method(f"{kv}/Compact", "kv/compaction", m.CompactionRequest, service.compact),
+        Method("/etcdserverpb.Watch/Watch", "watch", m.WatchRequest, service.watch, stream),
+        Method(f"{lease}/LeaseGrant", "lease/grant", m.LeaseGrantRequest, service.grant),
+        Method(f"{lease}/LeaseRevoke", "lease/revoke kv/lease/revoke", m.LeaseID, service.revoke),
+        Method(f"{lease}/LeaseKeepAlive", "lease/keepalive", m.LeaseID, service.keep_alive, stream),
+        Method(
+            f"{lease}/LeaseTimeToLive",
+            "lease/timetolive kv/lease/timetolive",
+            m.LeaseTimeToLiveRequest,
+            service.time_to_live,
+        ),
+        Method(f"{lease}/LeaseLeases", "lease/leases kv/lease/leases", m.Empty, service.leases),
+    ]
+
+
+def _lock_methods(locks: Locks) -> list[Method]:
+    m = messages
+    return [
+        Method("/v3lockpb.Lock/Lock", "lock/lock", m.LockRequest, locks.lock, Kind.BLOCKING),
+        Method("/v3lockpb.Lock/Unlock", "lock/unlock", m.UnlockRequest, locks.unlock),
+    ]
+
+
+def _maintenance_methods(service: Maintenance) -> list[Method]:
+    m = messages
+    maintenance, auth = "/etcdserverpb.Maintenance", "/etcdserverpb.Auth"
+    health, stream = "/grpc.health.v1.Health", Kind.SERVER_STREAM
+    with_data = [
+        Method(
+            "/etcdserverpb.Cluster/MemberList",
+            "cluster/member/list",
+            m.MemberListRequest,
+            service.member_list,
+        ),
+        Method(f"{maintenance}/Alarm", "maintenance/alarm", m.AlarmRequest, service.alarm),
+        Method(f"{maintenance}/Defragment", "maintenance/defragment", m.Empty, service.defragment),
+        Method(
+            f"{maintenance}/Snapshot", "maintenance/snapshot", m.Empty, service.snapshot, stream
+        ),
+    ]
+    without_data = [
+        Method(f"{maintenance}/Status", "maintenance/status", m.Empty, service.status),
+        Method(f"{auth}/Authenticate", "auth/authenticate", m.Empty, service.authenticate),
+        Method(f"{auth}/AuthStatus", "auth/status", m.Empty, service.auth_status),
+        Method(f"{health}/Check", "", m.HealthCheckRequest, service.check_health),
+        Method(f"{health}/Watch", "", m.HealthCheckRequest, service.watch_health, stream),
+        Method("/paxosetcd.Import/Import", "paxos/import", m.ImportRequest, service.import_batch),
+    ]
+    return with_data + [method._replace(needs_data=False) for method in without_data]

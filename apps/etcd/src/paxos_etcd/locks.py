@@ -1,0 +1,82 @@
+"""The Lock service. It uses the same keys as `etcdctl lock`, so the two exclude each other.
+
+Each contender puts `NAME/LEASE` with its lease. The oldest of these keys holds the lock, and each
+of the others waits for the one before it.
+"""
+
+import asyncio
+from operator import attrgetter
+from typing import Any
+
+from paxos_etcd import errors
+from paxos_etcd.commands import Compare, Delete, Operator, Put, Target, Txn
+from paxos_etcd.errors import Code, EtcdError
+from paxos_etcd.mvcc import KeyRange, Record
+from paxos_etcd.schema import messages
+from paxos_etcd.service import Service
+from paxos_etcd.watches import WatchStream
+
+DEFAULT_TTL = 60
+"""As in etcd, a request without a lease gets one of this many seconds, which nobody renews."""
+
+
+class Locks:
+    """The locks of one node's clients."""
+
+    def __init__(self, service: Service) -> None:
+        self._service = service
+        self._node = service.node
+
+    async def lock(self, request: Any) -> Any:
+        """Wait for a lock, and return the key that holds it."""
+        node, lease = self._node, request.lease
+        if not lease:
+            lease = (await self._service.grant(messages.LeaseGrantRequest(TTL=DEFAULT_TTL))).ID
+        key = b"%s/%x" % (request.name, lease)
+        await node.require_room()
+        result = await node.write(Txn(success=(Put(key, lease=lease),)))
+        await node.linearize()
+        ahead = self._ahead_of(key, request.name)
+        try:
+            while ahead is not None:
+                await self._change_of(ahead.key, key)
+                await node.linearize()
+                ahead = self._ahead_of(key, request.name)
+        except BaseException:
+            # Leave the queue, unless a retry with the same lease has taken over this place.
+            is_own = Compare(key, b"", Target.MOD, Operator.EQUAL, result.revision)
+            node.write_later(Txn((is_own,), (Delete(key),)))
+            raise
+        return node.stamped(messages.LockResponse(key=key))
+
+    async def unlock(self, request: Any) -> Any:
+        """Release the lock that this key holds."""
+        reply = await self._service.delete_range(messages.DeleteRangeRequest(key=request.key))
+        return messages.HeaderResponse(header=reply.message.header)
+
+    def _ahead_of(self, key: bytes, name: bytes) -> Record | None:
+        """Return the contender just before this key, or None if the key holds the lock."""
+        keys = self._node.store.keys
+        own = keys.get(key)
+        if own is None:
+            raise EtcdError(errors.SESSION_EXPIRED)
+        contenders = keys.live(KeyRange(name + b"/", name + b"0"))
+        earlier = [other for other in contenders if other.create_revision < own.create_revision]
+        return max(earlier, key=attrgetter("create_revision"), default=None)
+
+    async def _change_of(self, *keys: bytes) -> None:
+        """Wait until one of these keys changes."""
+        has_work = asyncio.Event()
+        stream = WatchStream(self._node.hub, has_work.set)
+        try:
+            for key in keys:
+                (created,) = stream.handle(messages.WatchRequest(create_request={"key": key}))
+                if created.canceled:
+                    raise EtcdError(created.cancel_reason, Code.RESOURCE_EXHAUSTED)
+            while not stream.pull():
+                if not stream.has_work:
+                    has_work.clear()
+                    await has_work.wait()
+                await self._node.pacer.step()
+        finally:
+            stream.close()

@@ -1,0 +1,192 @@
+"""The methods that operators and their scripts call."""
+
+import asyncio
+import hashlib
+import tempfile
+from pathlib import Path
+from typing import IO, Any, NoReturn
+
+from paxos import PaxosError
+from paxos.runtime import create_backup
+from paxos_etcd import errors
+from paxos_etcd.commands import Alarm, Import
+from paxos_etcd.errors import Code, EtcdError, unimplemented
+from paxos_etcd.mvcc import Record
+from paxos_etcd.node import StoreNode, numeric_id
+from paxos_etcd.schema import messages
+from paxos_etcd.service import Send
+
+ETCD_VERSION = "3.5.13"
+"""The version whose API this is. Kubernetes enables watch progress requests from this one on."""
+
+CLUSTER_VERSION = "3.5.0"
+
+GET, ACTIVATE, DEACTIVATE = range(3)
+NO_ALARM, NOSPACE = range(2)
+
+MAX_SNAPSHOTS = 4
+"""How many snapshots a node sends at once. Each takes a temporary file."""
+
+BLOB_BYTES = 64 << 10
+SECTOR_BYTES = 512
+HEALTH_INTERVAL = 1.0
+
+
+class Maintenance:
+    """Members, status, alarms, snapshots, health and imports."""
+
+    def __init__(self, node: StoreNode, data_dir: Path, peer_scheme: str) -> None:
+        """`peer_scheme` is the scheme of the peer URLs in the member list."""
+        self._node = node
+        self._data_dir = data_dir
+        self._peer_scheme = peer_scheme
+        self._snapshots = asyncio.Semaphore(MAX_SNAPSHOTS)
+
+    async def member_list(self, request: Any) -> Any:
+        """List the members, with the client URLs that they have advertised."""
+        node = self._node
+        if request.linearizable:
+            await node.linearize()
+        response, urls = messages.MemberListResponse(), node.store.state.urls
+        for name, _, address in node.server.status().members:
+            member = response.members.add(ID=numeric_id(name), name=name)
+            member.peerURLs.append(f"{self._peer_scheme}://{address}")
+            if name in urls:
+                member.clientURLs.extend(urls[name].split(","))
+        return node.stamped(response)
+
+    async def status(self, _: Any) -> Any:
+        """Report the state of this node."""
+        node = self._node
+        status, store = node.server.status(), node.store
+        response = messages.StatusResponse(
+            version=ETCD_VERSION,
+            dbSize=store.size,
+            dbSizeInUse=store.size,
+            leader=numeric_id(status.leader) if status.leader else 0,
+            raftIndex=status.chosen_below,
+            raftTerm=store.state.term,
+            raftAppliedIndex=status.applied_below,
+        )
+        if not status.leader:
+            response.errors.append(errors.NO_LEADER)
+        elif reason := node.no_data_reason():
+            response.errors.append(reason)
+        response.errors.extend(f"memberID:{member} alarm:NOSPACE " for member in node.alarms())
+        return node.stamped(response)
+
+    async def alarm(self, request: Any) -> Any:
+        """List, raise or clear NOSPACE alarms. The alarm of the quota only clears itself."""
+        node, member = self._node, request.memberID
+        if request.action not in (GET, ACTIVATE, DEACTIVATE):
+            raise EtcdError(f"unknown alarm action {request.action}")
+        if request.action == ACTIVATE and request.alarm not in (NO_ALARM, NOSPACE):
+            raise unimplemented("alarms other than NOSPACE")
+        members: list[int] = []
+        if request.action == GET:
+            await node.catch_up()
+            if request.alarm in (NO_ALARM, NOSPACE):
+                members = node.alarms()
+        elif request.alarm == NOSPACE:
+            await node.linearize()
+            is_active = request.action == ACTIVATE
+            if is_active or member in node.store.extras.alarms:
+                await node.write_versioned(Alarm(member, is_active))
+                await node.linearize()
+                members = [member]
+        alarms = [{"memberID": member, "alarm": NOSPACE} for member in members]
+        return node.stamped(messages.AlarmResponse(alarms=alarms))
+
+    async def defragment(self, _: Any) -> Any:
+        """Wait until the compacted history is freed. Nothing else is ever fragmented."""
+        await self._node.catch_up()
+        await self._node.swept()
+        return self._node.stamped(messages.HeaderResponse())
+
+    async def snapshot(self, _: Any, send: Send) -> None:
+        """Send a backup for `paxos restore`, with the padding and the hash that etcdctl expects."""
+        if self._snapshots.locked():
+            raise EtcdError(errors.TOO_MANY_REQUESTS)
+        async with self._snapshots:
+            with await self._backup() as file:
+                remaining = file.tell()
+                file.seek(0)
+                digest = hashlib.sha256()
+                while blob := await asyncio.to_thread(file.read, BLOB_BYTES):
+                    digest.update(blob)
+                    remaining -= len(blob)
+                    await send(messages.SnapshotResponse(remaining_bytes=remaining, blob=blob))
+        await send(messages.SnapshotResponse(blob=digest.digest()))
+
+    async def _backup(self) -> IO[bytes]:
+        """Return a temporary file with a padded backup, positioned at its end."""
+        node = self._node
+        file: IO[bytes] | None = None
+        try:
+            file = await asyncio.to_thread(tempfile.TemporaryFile, "w+b", dir=self._data_dir)
+            cluster = node.server.cluster
+            await create_backup(cluster, file, node_id=node.node_id, tls=node.peer_tls)
+            file.write(b"\x80")
+            file.write(bytes(-file.tell() % SECTOR_BYTES))
+            return file
+        except BaseException as error:
+            if file is not None:
+                file.close()
+            if isinstance(error, PaxosError | OSError):
+                raise EtcdError(f"cannot take a snapshot: {error}", Code.UNAVAILABLE) from error
+            raise
+
+    async def authenticate(self, _: Any) -> NoReturn:
+        """Reply as etcd does when authentication is off. Clients then continue without it."""
+        raise EtcdError(errors.AUTH_NOT_ENABLED)
+
+    async def auth_status(self, _: Any) -> Any:
+        """Report that authentication is off."""
+        return self._node.stamped(messages.AuthStatusResponse(authRevision=1))
+
+    async def check_health(self, request: Any) -> Any:
+        """Answer gRPC's standard health check, as `/readyz` does."""
+        if request.service:
+            raise EtcdError("unknown service", Code.NOT_FOUND)
+        return self._health(request)
+
+    async def watch_health(self, request: Any, send: Send) -> NoReturn:
+        """Send the health now, and whenever it has changed."""
+        last = None
+        while True:
+            response = self._health(request)
+            if response.status != last:
+                last = response.status
+                await send(response)
+            await asyncio.sleep(HEALTH_INTERVAL)
+
+    def _health(self, request: Any) -> Any:
+        if request.service:
+            return messages.HealthCheckResponse(status="SERVICE_UNKNOWN")
+        status = "NOT_SERVING" if self._node.not_ready_reason() else "SERVING"
+        return messages.HealthCheckResponse(status=status)
+
+    async def import_batch(self, request: Any) -> Any:
+        """Load a batch that `paxos-etcd import` has read from etcd."""
+        node = self._node
+        await node.linearize()
+        if request.is_first and not node.store.accepts_import:
+            raise EtcdError(errors.NOT_EMPTY)  # before a version is activated for nothing
+        if not request.is_first and node.is_over_quota:
+            raise EtcdError(errors.NO_SPACE)
+        records = tuple(
+            Record(kv.mod_revision, 0, kv.key, kv.create_revision, kv.version, kv.value, kv.lease)
+            for kv in request.kvs
+        )
+        command = Import(
+            request.ID,
+            request.is_first,
+            request.is_last,
+            request.revision,
+            request.compact_revision,
+            request.raft_term,
+            tuple((lease.ID, lease.TTL) for lease in request.leases),
+            records,
+        )
+        result = await node.write_versioned(command)
+        return node.stamped(messages.HeaderResponse(), result.revision)

@@ -1,0 +1,107 @@
+"""The node's clients of the log."""
+
+import asyncio
+import ssl
+from contextlib import AsyncExitStack
+from dataclasses import replace
+
+from paxos import PaxosError
+from paxos.runtime import Address, LogClient, LogServer, OverloadedError
+from paxos.state_machine import CommandError, SessionLimits
+from paxos_etcd import errors
+from paxos_etcd.errors import Code, EtcdError
+
+REQUEST_TIMEOUT = 5.0
+
+MAX_SESSIONS = 8
+"""A session has a fixed window of commands in flight, so more sessions allow more per round trip.
+"""
+
+WINDOW = SessionLimits().window
+LEADER_TIMEOUT = 1.0
+
+
+class Sessions:
+    """Submits commands through as many sessions as the load needs, and queries the leader."""
+
+    def __init__(self, server: LogServer, tls: ssl.SSLContext | None) -> None:
+        """`tls` is the context with which this node connects to its peers."""
+        self.failed = 0
+        """How many commands have timed out or were shed."""
+
+        self._server = server
+        self._tls = tls
+        self._clients = AsyncExitStack()
+        self._load: dict[LogClient, int] = {}
+        self._leader: tuple[Address, LogClient] | None = None
+        self._leader_client = AsyncExitStack()
+        self._opening = asyncio.Lock()
+
+    @property
+    def pending(self) -> int:
+        """How many commands are in progress."""
+        return sum(self._load.values())
+
+    async def close(self) -> None:
+        """Close all clients."""
+        await self._leader_client.aclose()
+        await self._clients.aclose()
+
+    async def submit(self, command: bytes) -> bytes:
+        """Have a command applied exactly once. Raises `EtcdError` if that fails or is unknown."""
+        client = await self._client()
+        self._load[client] += 1
+        try:
+            return await client.command(command, timeout=REQUEST_TIMEOUT)
+        except CommandError as error:
+            raise EtcdError(str(error)) from error
+        except OverloadedError as error:
+            self.failed += 1
+            raise EtcdError(errors.TOO_MANY_REQUESTS) from error
+        except PaxosError as error:  # this is how etcd reports an unknown outcome
+            self.failed += 1
+            raise EtcdError(errors.TIMED_OUT) from error
+        finally:
+            self._load[client] -= 1
+
+    async def activate(self, version: int) -> None:
+        """Activate a version of the commands. Raises `EtcdError` unless all members support it."""
+        client = await self._client()
+        try:
+            await client.activate_version(version, timeout=REQUEST_TIMEOUT)
+        except PaxosError as error:
+            reason = f"this needs all members to be running and up to date: {error}"
+            raise EtcdError(reason, Code.FAILED_PRECONDITION) from error
+
+    async def ask_leader(self, query: bytes) -> bytes | None:
+        """Run a query on the leader. Return None if this node leads, or if there is no answer."""
+        status = self._server.status()
+        addresses = {name: address for name, _, address in status.members}
+        if status.leads or status.leader not in addresses:
+            return None
+        try:
+            client = await self._client_of(status.leader, Address.parse(addresses[status.leader]))
+            return await client.query(query, stale=True, timeout=LEADER_TIMEOUT)
+        except PaxosError:  # this includes a leader of a release without queries
+            return None
+
+    async def _client(self) -> LogClient:
+        for client, load in self._load.items():
+            if load < WINDOW:
+                return client
+        if len(self._load) >= MAX_SESSIONS:
+            return min(self._load, key=self._load.__getitem__)
+        client = await self._clients.enter_async_context(self._server.client())
+        self._load[client] = 0
+        return client
+
+    async def _client_of(self, leader: str, address: Address) -> LogClient:
+        async with self._opening:
+            if self._leader is None or self._leader[0] != address:
+                self._leader = None
+                await self._leader_client.aclose()
+                cluster = self._server.cluster  # its file may be older than the leader
+                cluster = replace(cluster, addresses=cluster.addresses | {leader: address})
+                client = LogClient(cluster, node_id=leader, pinned=True, tls=self._tls)
+                self._leader = address, await self._leader_client.enter_async_context(client)
+            return self._leader[1]

@@ -1,0 +1,81 @@
+"""`paxos-etcd import`, from a real etcd."""
+
+import itertools
+import shutil
+from contextlib import closing
+
+import pytest
+
+from etcd_cluster import PAXOS_ETCD, RequestError, b64, eventually, run
+from paxos_etcd import errors
+
+pytestmark = pytest.mark.skipif(shutil.which("etcd") is None, reason="needs etcd")
+
+ALL = {"key": b64("\0"), "range_end": b64("\0")}
+
+
+@pytest.fixture
+def source(static_cluster):
+    return static_cluster("source", ["etcd"], 1)["infra0"]
+
+
+def run_import(source, target, *options):
+    return run(*PAXOS_ETCD, "import", "--from", source.url, "--to", target.url, *options)
+
+
+def events(node, first, last):
+    with closing(node.watch(**ALL, start_revision=first)) as watch:
+        found = []
+        while not found or int(found[-1]["kv"]["mod_revision"]) < last:
+            found += next(watch)["result"].get("events", ())
+        return found
+
+
+@pytest.mark.parametrize("compaction", ["none", "earlier", "at the last revision"])
+def test_an_import_keeps_keys_revisions_history_and_leases(source, new_cluster, compaction):
+    lease = source("lease/grant", TTL=600)["ID"]
+    source.fill(500)
+    source.put("large", "x" * 1_000_000)
+    first = source.put("leased", "1", lease=lease)
+    for key, value in itertools.product("ab", "12"):
+        source.put(key, value)
+    source("kv/deleterange", key=b64("k000100"), range_end=b64("k000200"))
+    last = source.put("b", "3")
+    first = {"none": 1, "earlier": first, "at the last revision": last}[compaction]
+    if first > 1:
+        source("kv/compaction", revision=first, physical=True)
+    cluster = new_cluster("AB" if compaction == "none" else "A")
+    status, output = run_import(source, cluster["A"])
+    assert (status, "404 keys and 1 leases" in output) == (0, True), output
+
+    cluster.kill("A")
+    cluster.start("A")
+    target = cluster["A"]
+    assert int(eventually(lambda: target("kv/range", **ALL))["header"]["revision"]) == last
+    for revision in range(first, last + 1):
+        copy, original = (node("kv/range", **ALL, revision=revision) for node in (target, source))
+        assert copy.get("kvs") == original.get("kvs")
+    assert events(target, first, last) == events(source, first, last)
+    copy = target("lease/timetolive", ID=lease, keys=True)
+    assert (copy["grantedTTL"], copy["keys"]) == ("600", [b64("leased")])
+    assert target.put("next", "1") == last + 1
+
+
+def test_a_cluster_with_data_refuses_an_import(source, new_cluster):
+    target = new_cluster("A")["A"]
+    target.put("key", "kept")
+    status, output = run_import(source, target)
+    assert (status, errors.NOT_EMPTY in output, target.get("key")) == (1, True, "kept")
+
+
+def test_a_failed_import_shows_no_data_and_can_be_repeated(source, new_cluster):
+    for _ in range(10):
+        source.put("key", "x" * 100_000)
+    options = ["--quota-bytes=400000", "--keep-revisions=0"]
+    target = new_cluster("A", options=options)["A"]
+    status, output = run_import(source, target)
+    assert (status, "lower --keep-revisions" in output) == (1, True), output
+    with pytest.raises(RequestError, match="import is in progress"):
+        target.get("key")
+    assert run_import(source, target, "--keep-revisions=0")[0] == 0
+    assert target.get("key") == "x" * 100_000
