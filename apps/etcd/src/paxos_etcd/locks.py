@@ -5,11 +5,12 @@ of the others waits for the one before it.
 """
 
 import asyncio
+from functools import partial
 from operator import attrgetter
 from typing import Any
 
 from paxos_etcd import errors
-from paxos_etcd.commands import Compare, Delete, Operator, Put, Target, Txn
+from paxos_etcd.commands import Compare, Delete, Operator, Put, Result, Target, Txn
 from paxos_etcd.errors import Code, EtcdError
 from paxos_etcd.mvcc import KeyRange, Record
 from paxos_etcd.schema import messages
@@ -34,18 +35,20 @@ class Locks:
             lease = (await self._service.grant(messages.LeaseGrantRequest(TTL=DEFAULT_TTL))).ID
         key = b"%s/%x" % (request.name, lease)
         await node.require_room()
-        result = await node.write(Txn(success=(Put(key, lease=lease),)))
-        await node.linearize()
-        ahead = self._ahead_of(key, request.name)
+        is_absent = Compare(key, b"", Target.CREATE, Operator.EQUAL, 0)
+        put = Put(key, lease=lease)
+        # Shielded, because a caller that leaves needs the result to remove its key.
+        entering = asyncio.create_task(node.write(Txn((is_absent,), (put,), (put,))))
+        has_waited = False
         try:
-            while ahead is not None:
+            await asyncio.shield(entering)
+            await node.linearize()
+            while (ahead := self._ahead_of(key, request.name)) is not None:
+                has_waited = True
                 await self._change_of(ahead.key, key)
                 await node.linearize()
-                ahead = self._ahead_of(key, request.name)
         except BaseException:
-            # Leave the queue, unless a retry with the same lease has taken over this place.
-            is_own = Compare(key, b"", Target.MOD, Operator.EQUAL, result.revision)
-            node.write_later(Txn((is_own,), (Delete(key),)))
+            entering.add_done_callback(partial(self._leave, key, has_waited))
             raise
         return node.stamped(messages.LockResponse(key=key))
 
@@ -53,6 +56,16 @@ class Locks:
         """Release the lock that this key holds."""
         reply = await self._service.delete_range(messages.DeleteRangeRequest(key=request.key))
         return messages.HeaderResponse(header=reply.message.header)
+
+    def _leave(self, key: bytes, has_waited: bool, entering: asyncio.Task[Result]) -> None:
+        """Remove the key of a call that failed, unless another call with its lease relies on it."""
+        if entering.cancelled() or entering.exception() is not None:
+            return
+        result = entering.result()
+        is_new = result.branches[0]
+        if is_new or has_waited:  # otherwise, an earlier call may hold the lock with this key
+            is_latest = Compare(key, b"", Target.MOD, Operator.EQUAL, result.revision)
+            self._node.write_later(Txn((is_latest,), (Delete(key),)))
 
     def _ahead_of(self, key: bytes, name: bytes) -> Record | None:
         """Return the contender just before this key, or None if the key holds the lock."""
