@@ -12,6 +12,7 @@ import sys
 import threading
 import time
 from contextlib import ExitStack, closing, suppress
+from functools import cache
 
 import psutil
 
@@ -217,7 +218,7 @@ class RealCluster:
             delivery.start()
             with suppress(OSError):
                 while data := source.recv(1 << 16):
-                    if self.isolated in ends:
+                    if self.isolated and self.isolated in ends():
                         break
                     waiting.put((time.monotonic() + self.delay, data))
             waiting.put(None)
@@ -231,7 +232,10 @@ class RealCluster:
             with suppress(OSError):
                 target.shutdown(socket.SHUT_RDWR)
 
-        ends = {name, self._owner_of(port)}
+        @cache
+        def ends():  # finding a socket's process is slow
+            return {name, self._owner_of(port)}
+
         with (
             near,
             suppress(OSError),
