@@ -163,7 +163,7 @@ class Maintenance:
     def _health(self, request: Any) -> Any:
         if request.service:
             return messages.HealthCheckResponse(status="SERVICE_UNKNOWN")
-        status = "NOT_SERVING" if self._node.not_ready_reason() else "SERVING"
+        status = "NOT_SERVING" if self._node.server.not_ready_reason() else "SERVING"
         return messages.HealthCheckResponse(status=status)
 
     async def import_batch(self, request: Any) -> Any:
@@ -172,7 +172,7 @@ class Maintenance:
         await node.linearize()
         if request.is_first and not node.store.accepts_import:
             raise EtcdError(errors.NOT_EMPTY)  # before a version is activated for nothing
-        if not request.is_first and node.is_over_quota:
+        if not request.is_first and node.store.size > node.limits.quota_bytes:
             raise EtcdError(errors.NO_SPACE)
         records = tuple(
             Record(kv.mod_revision, 0, kv.key, kv.create_revision, kv.version, kv.value, kv.lease)

@@ -7,7 +7,7 @@ import secrets
 import ssl
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, NoReturn, cast
+from typing import Any, NoReturn
 
 from paxos import PaxosError
 from paxos.runtime import LogServer
@@ -63,7 +63,7 @@ class StoreNode:
 
     def __init__(
         self,
-        server: LogServer,
+        server: LogServer[Store],
         lease_clock: LeaseClock,
         url: str,
         limits: Limits,
@@ -94,13 +94,16 @@ class StoreNode:
         self._deferred: list[Command] = []
         self._sweep_below = 0
         self._had_alarm = False
-        self._leaderless_for = 0.0
+        self._leader_timer: asyncio.TimerHandle | None = None
         server.on_applied(self._on_applied)
+        server.on_leader_changed(self._on_leader_changed)
+        server.add_readiness_check(self.no_data_reason)
+        self._on_leader_changed(server.leader)
 
     @property
     def store(self) -> Store:
         """The local replica. Never keep it across an `await`: a snapshot may replace it."""
-        return cast("Store", self.server.replica.machine)
+        return self.server.machine
 
     def stamped(self, response: Any, revision: int | None = None) -> Any:
         """Complete the header of a response, and return the response."""
@@ -114,6 +117,17 @@ class StoreNode:
     def _on_applied(self, _: int) -> None:
         self.hub.notify()
         self._wake()
+
+    def _on_leader_changed(self, leader: str) -> None:
+        loop = asyncio.get_running_loop()
+        self._lease_clock.tick(self.store.state.leases, loop.time(), leader)
+        if self._leader_timer is not None:
+            self._leader_timer.cancel()
+        if leader:
+            self.is_leaderless.clear()
+        else:
+            delay = 3 * self.server.cluster.timing.window
+            self._leader_timer = loop.call_later(delay, self.is_leaderless.set)
 
     def _wake(self) -> None:
         self._changed.set()
@@ -136,10 +150,6 @@ class StoreNode:
         if not self._has_caught_up:
             return "the node has not caught up with the cluster since it started"
         return errors.IMPORTING if self.store.extras.import_id else ""
-
-    def not_ready_reason(self) -> str:
-        """Return why clients should use another node, or an empty string."""
-        return self.server.not_ready_reason() or self.no_data_reason()
 
     async def require_data(self) -> None:
         """Wait until the replica is at least as new as this process, or raise `EtcdError`."""
@@ -281,8 +291,7 @@ class StoreNode:
         await race(self._start(), self._do_chores())
 
     async def _start(self) -> None:
-        while not await self._barrier():  # noqa: ASYNC110 - this is a retry
-            await asyncio.sleep(TICK)
+        await self.server.caught_up()
         await self._attempt(self._own_chores())  # so that the member list includes this node
         await self._barrier()
         self._has_caught_up = True
@@ -297,7 +306,6 @@ class StoreNode:
         try:
             while True:
                 status, now = self.server.status(), loop.time()
-                self._note_leader(status.leader)
                 if self.hub.watchers and status.leader and not status.leads:
                     # The leader delays no entry for a follower that has read recently.
                     self._next_barrier = self._next_barrier or asyncio.create_task(self._barrier())
@@ -316,14 +324,6 @@ class StoreNode:
                 await asyncio.sleep(TICK)
         finally:
             writing.cancel()
-
-    def _note_leader(self, leader: str) -> None:
-        """Count rounds, not time: a node that was paused has had no chance to find a leader."""
-        self._leaderless_for = 0.0 if leader else self._leaderless_for + TICK
-        if self._leaderless_for > TICK + 3 * self.server.cluster.timing.window:
-            self.is_leaderless.set()
-        else:
-            self.is_leaderless.clear()
 
     def _log_alarm(self) -> None:
         has_alarm = bool(self.alarms())

@@ -68,7 +68,7 @@ class Routes:
         if query.get("serializable") == ["true"]:
             reason = self._node.no_data_reason()
         else:
-            reason = self._node.not_ready_reason()
+            reason = self._node.server.not_ready_reason()
         if self._node.alarms() and "NOSPACE" not in query.get("exclude", ()):
             reason = reason or "ALARM NOSPACE"
         status = HTTPStatus.SERVICE_UNAVAILABLE if reason else HTTPStatus.OK
@@ -80,7 +80,7 @@ class Routes:
 
     async def _readyz(self, exchange: Exchange) -> None:
         """A full store is ready: its clients must be able to read and delete."""
-        reason = self._node.not_ready_reason()
+        reason = self._node.server.not_ready_reason()
         status = HTTPStatus.SERVICE_UNAVAILABLE if reason else HTTPStatus.OK
         await exchange.respond(status, TEXT, f"{reason or 'ok'}\n".encode())
 

@@ -59,7 +59,9 @@ async def serve(settings: Settings) -> None:
         url = ",".join(settings.urls)
         node = StoreNode(server, clock, url, limits, tls.connecting if tls else None)
         api = Api(node, Maintenance(node, settings.data_dir, settings.peer_scheme))
-        routes = Routes(api, Metrics(api))
+        metrics = Metrics(api)
+        server.add_metrics(metrics.collect)
+        routes = Routes(api, metrics)
         max_connections = connection_limit(limits.max_connections)
         port = Port(routes.serve_client, node.pacer, max_connections, limits.max_streams)
         # If the chores fail, the node stops: a leader without them would never expire a lease.

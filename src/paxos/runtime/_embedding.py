@@ -1,0 +1,116 @@
+"""The part of `LogServer` for applications that serve their own clients from its replica."""
+
+from __future__ import annotations
+
+import asyncio
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Generic, cast
+
+from paxos.runtime._callbacks import ChangeCallbacks
+from paxos.runtime.client import UnreachableError
+from paxos.runtime.log_client import OverloadedError
+from paxos.state_machine.application import StateMachine
+from paxos.state_machine.replica import Replica
+
+if TYPE_CHECKING:  # before Python 3.13, only type checkers know the default of a type variable
+    from prometheus_client.core import Metric
+    from typing_extensions import TypeVar
+
+    M_co = TypeVar("M_co", bound=StateMachine, covariant=True, default=StateMachine)
+else:
+    from typing import TypeVar
+
+    M_co = TypeVar("M_co", bound=StateMachine, covariant=True)
+
+RETRY_DELAY = 0.25
+"""Seconds between two attempts to catch up."""
+
+
+class Embedding(ABC, Generic[M_co]):
+    """Typed access to the state machine, notifications, and the application's own health."""
+
+    def __init__(self) -> None:
+        self._leader_changes = ChangeCallbacks("on_leader_changed", lambda: self.leader)
+        self._has_caught_up = False
+        self._readiness_checks: list[Callable[[], str]] = []
+        self._collectors: list[Callable[[], Iterable[Metric]]] = []
+
+    @property
+    @abstractmethod
+    def replica(self) -> Replica[StateMachine]:
+        """This node's copy of the application state."""
+
+    @property
+    @abstractmethod
+    def leader(self) -> str:
+        """The ID of the leader, or an empty string."""
+
+    @abstractmethod
+    async def read_barrier(self) -> None:
+        """Wait until this replica has applied every command acknowledged before the call."""
+
+    @property
+    def machine(self) -> M_co:
+        """This node's state machine. Read-only, and only for the event loop.
+
+        Never keep it across an `await`: installing a snapshot replaces it.
+        """
+        return cast("M_co", self.replica.machine)
+
+    async def caught_up(self) -> None:
+        """Wait until this replica has every command that was acknowledged before the node started.
+
+        Until then, `machine` may be empty or arbitrarily old. This waits for a quorum as long as it
+        takes. After it has returned once, it always returns immediately.
+
+        Raises:
+            StoppedError: The node has stopped.
+        """
+        while not self._has_caught_up:
+            try:
+                await self.read_barrier()
+            except (UnreachableError, OverloadedError):
+                await asyncio.sleep(RETRY_DELAY)
+            else:
+                self._has_caught_up = True
+
+    def on_leader_changed(self, callback: Callable[[str], object]) -> Callable[[], None]:
+        """Call a function whenever `leader` has changed.
+
+        Args:
+            callback: Gets the new `leader`, which is empty if there is none. An exception in it
+                goes to the event loop's exception handler, and the node keeps running.
+
+        Returns:
+            A function that unregisters the callback.
+        """
+        return self._leader_changes.add(callback)
+
+    def add_readiness_check(self, check: Callable[[], str]) -> None:
+        """Make `not_ready_reason`, and therefore `/readyz`, depend on the application too.
+
+        Args:
+            check: Returns why the application is not ready, or an empty string. It runs on the
+                event loop, so it must not block.
+        """
+        self._readiness_checks.append(check)
+
+    def add_metrics(self, collect: Callable[[], Iterable[Metric]]) -> None:
+        """Publish the application's metrics at the node's `/metrics`.
+
+        Args:
+            collect: Returns metric families of prometheus-client, as the `collect` method of its
+                collectors and registries does. It runs on the event loop, for every scrape.
+        """
+        self._collectors.append(collect)
+
+    def application_metrics(self) -> list[Metric]:
+        """Return the current values of the metrics from `add_metrics`."""
+        return [metric for collect in self._collectors for metric in collect()]
+
+    def _application_not_ready_reason(self) -> str:
+        for check in self._readiness_checks:
+            if reason := check():
+                return reason
+        return ""
