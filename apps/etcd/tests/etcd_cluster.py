@@ -262,7 +262,8 @@ class StaticCluster:
     `program` is etcd or paxos-etcd.
     """
 
-    def __init__(self, root, program, count=3, *, use_variables=False):
+    def __init__(self, root, program, count=3, *, use_variables=False, peer_scheme="http"):
+        self.peer_scheme = peer_scheme
         self.root, self.program, self.use_variables = root, program, use_variables
         self.members = [f"infra{number}" for number in range(count)]
         self.processes = {}
@@ -275,7 +276,7 @@ class StaticCluster:
         return Endpoint(self.ports[name][0])
 
     def peer_url(self, name):
-        return f"http://127.0.0.1:{self.ports[name][1]}"
+        return f"{self.peer_scheme}://127.0.0.1:{self.ports[name][1]}"
 
     def start(self, name, state="new"):
         flags = {

@@ -8,11 +8,12 @@ import sys
 
 import pytest
 
-from etcd_cluster import PAXOS_ETCD, RealCluster, eventually, run
+from etcd_cluster import PAXOS_ETCD, Endpoint, RealCluster, RequestError, eventually, run
 from paxos import MisuseError
 from paxos_etcd import flags
 from paxos_etcd.cli import parser
 from paxos_etcd.settings import settings_from
+from runtime.loopback import free_addresses
 
 CERTIFICATES = "--cert-file=A.pem --key-file=A.key"
 PEER_CERTIFICATES = "--peer-cert-file=A.pem --peer-key-file=A.key --peer-trusted-ca-file=ca.pem"
@@ -153,6 +154,16 @@ def test_leftover_variables_do_not_move_a_node_that_has_a_cluster_file():
     assert (found.node_id, str(found.data_dir)) == ("A", "etcd-A")
 
 
+def test_leftover_variables_do_not_hide_the_data_of_a_node_without_options():
+    before = settings()
+    after = settings(ETCD_NAME="old", ETCD_DATA_DIR="old.etcd")
+    assert (after.cluster, after.data_dir) == (before.cluster, before.data_dir)
+
+
+def test_the_variable_for_the_data_directory_applies_to_every_start():
+    assert [str(settings(ETCD_DATA_DIR="data").data_dir) for _ in range(2)] == ["data", "data"]
+
+
 def test_a_data_directory_of_etcd_is_left_alone(tmp_path):
     (tmp_path / "default.etcd/member").mkdir(parents=True)
     with pytest.raises(MisuseError, match="paxos-etcd import"):
@@ -170,6 +181,22 @@ def test_three_nodes_start_as_in_the_guide_of_etcd(static_cluster, use_variables
     cluster.kill("infra2")
     cluster.start("infra2", "existing")
     assert eventually(lambda: cluster["infra2"].get("key")) == "value"
+
+
+def test_peers_can_share_a_certificate_that_names_none_of_them(static_cluster, certificates):
+    options = PEER_CERTIFICATES.replace("=", f"={certificates}/").split()
+    cluster = static_cluster("tls", [*PAXOS_ETCD, *options], 2, peer_scheme="https")
+    cluster["infra0"].put("key", "value")
+    assert cluster["infra1"].get("key") == "value"
+
+
+def test_the_metrics_urls_serve_no_data(new_cluster):
+    with free_addresses(1) as (address,):
+        new_cluster("A", options=[f"--listen-metrics-urls=http://{address}"])
+        monitor = Endpoint(address.port)
+        assert "etcd_server_has_leader" in monitor.page("/metrics")[1]
+        with pytest.raises(RequestError, match="not found"):
+            monitor.get("key")
 
 
 def test_a_node_joins_with_the_state_existing(static_cluster):

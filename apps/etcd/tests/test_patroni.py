@@ -13,7 +13,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from etcd_cluster import PAXOS_ETCD, eventually, run
+from etcd_cluster import PAXOS_ETCD, Endpoint, eventually, run
 from runtime.loopback import free_addresses
 
 POSTGRES = max(Path("/usr/lib/postgresql").glob("*/bin"), default=None)
@@ -61,6 +61,7 @@ class Server:
         self.port, api_port = (address.port for address in addresses)
         self.data_dir, self.file = root / name, root / f"{name}.yml"
         self._configuration = configuration(name, root, hosts, self.port, api_port)
+        self.api = Endpoint(api_port)
         self._options = {"cwd": root, "env": {"PATH": "/usr/bin:/bin", "HOME": str(root)}}
         self.start(hosts)
 
@@ -161,8 +162,8 @@ def test_the_guide_moves_patroni_from_etcd_without_a_restart(static_cluster, sta
     assert primary.sql("insert into orders values (1)")
     for server in primary, standby:
         server.start(",".join(f"127.0.0.1:{new[name].port}" for name in new.members))
-    eventually(lambda: new["infra1"].get("/service/shop/leader") == "one")
-    eventually(lambda: new["infra1"].get("/service/shop/members/two"))
+    eventually(lambda: primary.api.page("/leader")[0] == standby.api.page("/replica")[0] == 200)
+    assert new["infra1"].get("/service/shop/leader") == "one"
     primary.patronictl("resume", "--wait")
 
     assert primary.sql("select pg_postmaster_start_time()") == started

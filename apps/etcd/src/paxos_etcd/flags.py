@@ -123,6 +123,11 @@ class Flag(NamedTuple):
     source: str
     """The flag or the variable that set it, for messages."""
 
+    @property
+    def is_variable(self) -> bool:
+        """Whether it comes from the environment."""
+        return self.source.startswith("ETCD_")
+
 
 Flags = dict[str, Flag]
 

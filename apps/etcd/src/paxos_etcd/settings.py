@@ -49,7 +49,7 @@ def settings_from(options: argparse.Namespace, flags: Flags) -> Settings:
     limits = _limits(options, flags)
     peer_files = peer_tls_files(flags)
     data_dir = Path(flags["data-dir"].value) if "data-dir" in flags else None
-    if any(name in flags for name in CLUSTER_FLAGS):
+    if options.cluster is None and _starts_as_etcd(flags):
         node_id = options.node or flags.get("name", Flag("default", "")).value
         data_dir = _checked(data_dir or Path(f"{node_id}.etcd"))
         cluster = cluster_from_flags(flags, node_id, data_dir)
@@ -73,6 +73,9 @@ def _merged(options: argparse.Namespace, flags: Flags) -> Flags:
         if read_cluster_file(options.cluster).tls is not None:
             overridden += [name for name in flags if name.startswith("peer-")]
         _drop(flags, overridden, "--cluster")
+    elif DEFAULT_CLUSTER.exists() and not _starts_as_etcd(_without_variables(flags)):
+        # A node has run here with that file. A leftover variable must not hide its data.
+        _drop(flags, [*CLUSTER_FLAGS, "data-dir", "listen-client-urls"], str(DEFAULT_CLUSTER))
     if options.listen is not None:
         _drop(
             flags, ["listen-client-urls", "advertise-client-urls"], "--listen", only_variables=True
@@ -84,14 +87,25 @@ def _merged(options: argparse.Namespace, flags: Flags) -> Flags:
     return flags
 
 
+def _starts_as_etcd(flags: Flags) -> bool:
+    """Return whether the flags ask for etcd's defaults, instead of a cluster file."""
+    if "data-dir" in flags and flags["data-dir"].is_variable:
+        return True
+    return any(name in flags for name in (*CLUSTER_FLAGS, "listen-client-urls"))
+
+
+def _without_variables(flags: Flags) -> Flags:
+    return {name: flag for name, flag in flags.items() if not flag.is_variable}
+
+
 def _drop(flags: Flags, names: list[str], option: str, *, only_variables: bool = False) -> None:
     """Ignore the variables that an option overrides. Such a flag is a mistake."""
     for name in names:
         if name not in flags:
             continue
         source = flags[name].source
-        if not source.startswith("--"):
-            log.warning("ignoring %s, because %s is given", source, option)
+        if flags[name].is_variable:
+            log.warning("ignoring %s, because %s takes precedence", source, option)
             del flags[name]
         elif not only_variables:
             raise MisuseError(f"{source} conflicts with {option}: remove one of them")

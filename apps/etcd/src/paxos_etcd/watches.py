@@ -19,8 +19,8 @@ from paxos_etcd.schema import key_value, messages
 STEP = 500
 """How many changes one step examines."""
 
-MAX_RESPONSE_BYTES = 1 << 20
-"""A response ends with the first revision that exceeds this."""
+MAX_RESPONSE_BYTES = 64 << 10
+"""A response ends with the first revision that exceeds this. An unread stream holds one."""
 
 ALL_WATCHERS = -1
 """The watch ID of a response that is not about one watcher."""
