@@ -10,7 +10,7 @@ from contextlib import closing, suppress
 
 import pytest
 
-from etcd_cluster import BROKEN, RequestError, b64, eventually, text
+from etcd_cluster import BROKEN, RequestError, assert_no_election, b64, eventually, text
 from paxos_etcd import errors
 
 FAILURES = (*BROKEN, RequestError, json.JSONDecodeError)
@@ -193,4 +193,4 @@ def test_a_range_over_100_000_keys_and_its_compaction_keep_the_leader(new_cluste
     eventually(
         lambda: int(node("maintenance/status")["dbSize"]) < 0.84 * int(before["dbSize"]), 120
     )
-    assert node("maintenance/status")["raftTerm"] == before["raftTerm"]
+    assert_no_election(before["raftTerm"], node("maintenance/status")["raftTerm"])

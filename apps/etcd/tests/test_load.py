@@ -7,7 +7,7 @@ from contextlib import ExitStack, closing
 
 import psutil
 
-from etcd_cluster import b64, eventually
+from etcd_cluster import assert_no_election, b64, eventually
 from http2_client import Http2
 from paxos_etcd.schema import messages
 
@@ -23,8 +23,7 @@ def term(node):
 def test_200_clients_that_list_2000_keys_at_once_keep_the_leader(new_cluster):
     cluster = new_cluster()
     cluster["A"].fill(2000)
-    name = cluster.leader()
-    leader = cluster[name]
+    leader = cluster[cluster.leader()]
     before = term(leader)
     with ExitStack() as stack:
         grpc = [stack.enter_context(Http2(leader)) for _ in range(100)]
@@ -39,7 +38,7 @@ def test_200_clients_that_list_2000_keys_at_once_keep_the_leader(new_cluster):
             assert client.status(1) == 0
             assert len(client.messages(1, messages.RangeResponse)[0].kvs) == 2000
             assert connection.getresponse().read().count(b'"key"') == 2000
-    assert (cluster.leader(), term(leader)) == (name, before)
+    assert_no_election(before, term(leader))
 
 
 def test_1000_leases_on_one_stream_survive_with_the_nodes_50_ms_apart(new_cluster):

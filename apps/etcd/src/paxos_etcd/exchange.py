@@ -48,6 +48,7 @@ class Exchange(ABC):
     @abstractmethod
     async def disconnected(self) -> NoReturn:
         """Raise `OSError`, or be canceled, when the client leaves. Read the whole body first."""
+        raise NotImplementedError
 
     async def respond(self, status: int, content_type: bytes, body: bytes) -> None:
         """Send a whole response."""

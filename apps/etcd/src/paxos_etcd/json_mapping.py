@@ -169,7 +169,7 @@ def _to_json(field: Field, value: Any) -> object:
     if field.kind in ("int64", "uint64"):
         return str(value)
     if field.choices:
-        return field.choices[value]
+        return field.choices[int(value)]
     if field.kind not in SCHEMA:
         return value
     document: dict[str, object] = {}
