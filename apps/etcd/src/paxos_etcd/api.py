@@ -113,7 +113,8 @@ class Api:
 
 def _data_methods(service: Service) -> list[Method]:
     m = messages
-    kv, lease = "/etcdserverpb.KV", "/etcdserverpb.Lease"
+    kv = "/etcdserverpb.KV"
+    lease = "/etcdserverpb.Lease"
     stream = Kind.BIDI_STREAM
     return [
         Method(f"{kv}/Range", "kv/range", m.RangeRequest, service.range),
@@ -145,8 +146,10 @@ def _lock_methods(locks: Locks) -> list[Method]:
 
 def _maintenance_methods(service: Maintenance) -> list[Method]:
     m = messages
-    maintenance, auth = "/etcdserverpb.Maintenance", "/etcdserverpb.Auth"
-    health, stream = "/grpc.health.v1.Health", Kind.SERVER_STREAM
+    maintenance = "/etcdserverpb.Maintenance"
+    auth = "/etcdserverpb.Auth"
+    health = "/grpc.health.v1.Health"
+    stream = Kind.SERVER_STREAM
     with_data = [
         Method(
             "/etcdserverpb.Cluster/MemberList",

@@ -69,7 +69,8 @@ def parser() -> argparse.ArgumentParser:
     )
     add = command.add_argument_group("limits").add_argument
     for field, what in LIMIT_HELP.items():
-        option, default = f"--{field.replace('_', '-')}", getattr(Limits, field)
+        option = f"--{field.replace('_', '-')}"
+        default = getattr(Limits, field)
         add(option, type=_count, metavar="N", help=f"{what} ({default})")
     return command
 

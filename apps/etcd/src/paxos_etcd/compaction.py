@@ -28,13 +28,15 @@ class Compactor:
         return revision if revision > max(store.state.compacted, 1) else None
 
     def _by_count(self, store: Store) -> int:
-        state, keep = store.state, self._limits.keep_revisions
+        state = store.state
+        keep = self._limits.keep_revisions
         if keep and state.revision - state.compacted > keep + keep // 10:
             return state.revision - keep
         return 0
 
     def _by_age(self, store: Store, now: float) -> int:
-        period, samples = self._limits.keep_seconds, self._samples
+        period = self._limits.keep_seconds
+        samples = self._samples
         if not period:
             return 0
         if not samples or now >= samples[-1][0] + period / SAMPLES:
@@ -51,7 +53,7 @@ class Compactor:
         keys = store.keys
         room = max(0, self._limits.quota_bytes - store.live_size)
         history = store.size - store.live_size
-        if history <= room // 2 or keys.oldest < store.state.compacted:  # a sweep is under way
+        if history <= room // 2 or keys.oldest < store.state.compacted:  # a sweep is in progress
             return 0
         revision = 0
         for record in keys.changes(keys.oldest + 1, SWEEP_LIMIT):

@@ -139,7 +139,8 @@ def read_flags(arguments: Sequence[str], environment: Mapping[str, str]) -> tupl
         if variable.startswith("ETCD_") and value:
             name = variable.removeprefix("ETCD_").lower().replace("_", "-")
             flags[name] = _flag(name, value, variable)
-    pending, others = list(arguments), list[str]()
+    pending = list(arguments)
+    others = list[str]()
     while pending:
         argument = pending.pop(0)
         found = FLAG.fullmatch(argument)

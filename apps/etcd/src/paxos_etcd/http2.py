@@ -21,7 +21,8 @@ from paxos_etcd.tasks import Pacer
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 FRAME_HEADER_BYTES = 9
-HEADERS, GOAWAY = 1, 7
+HEADERS = 1
+GOAWAY = 7
 """Types of frames."""
 
 WINDOW_BYTES = 1 << 20
@@ -175,7 +176,8 @@ class Http2Connection:
 
 
 def _is_graceful_goaway(frame: bytes) -> bool:
-    stream_id, error_code = frame[5:9], frame[13:17]
+    stream_id = frame[5:9]
+    error_code = frame[13:17]
     return frame[3] == GOAWAY and stream_id == error_code == bytes(4)
 
 

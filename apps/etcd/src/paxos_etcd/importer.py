@@ -78,7 +78,8 @@ class Gateway:
         raise GatewayError(self._url, "the watch ended early. Import again")
 
     def _connect(self) -> http.client.HTTPConnection:
-        host, port = self._url.address.host, self._url.address.port
+        host = self._url.address.host
+        port = self._url.address.port
         if self._url.has_tls:
             return http.client.HTTPSConnection(host, port, timeout=TIMEOUT, context=self._tls)
         return http.client.HTTPConnection(host, port, timeout=TIMEOUT)

@@ -40,7 +40,8 @@ DESCEND = 2
 
 def to_command(request: Any, max_operations: int) -> Txn:
     """Validate a `TxnRequest`, and return its command."""
-    pending, total = [request], 0
+    pending = [request]
+    total = 0
     while pending:
         txn = pending.pop()
         total += len(txn.compare) + len(txn.success) + len(txn.failure)
@@ -97,7 +98,8 @@ def _to_compare(compare: Any) -> Compare:
     if not compare.key:
         raise EtcdError(errors.EMPTY_KEY)
     try:
-        target, operator = Target(compare.target), Operator(compare.result)
+        target = Target(compare.target)
+        operator = Operator(compare.result)
     except ValueError as error:
         raise EtcdError(f"invalid comparison: {error}") from error
     number = getattr(compare, COMPARED_FIELDS[target])
@@ -216,5 +218,6 @@ class Responder:
 
 
 def _between(records: list[Record], field: str, request: Any) -> list[Record]:
-    low, high = getattr(request, f"min_{field}"), getattr(request, f"max_{field}") or 1 << 63
+    low = getattr(request, f"min_{field}")
+    high = getattr(request, f"max_{field}") or 1 << 63
     return [record for record in records if low <= getattr(record, field) <= high]

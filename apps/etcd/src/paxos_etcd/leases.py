@@ -34,7 +34,8 @@ class LeaseClock:
         if leader and self._leader:
             self._elapsed += now - self._last_tick
         earliest = self._elapsed + GRACE if leader != self._leader else 0.0
-        self._last_tick, self._leader = now, leader
+        self._last_tick = now
+        self._leader = leader
         self._deadlines = {
             lease.serial: max(self._deadline(lease), earliest) for lease in leases.values()
         }

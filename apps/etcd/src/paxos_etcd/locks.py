@@ -30,7 +30,8 @@ class Locks:
 
     async def lock(self, request: Any) -> Any:
         """Wait for a lock, and return the key that holds it."""
-        node, lease = self._node, request.lease
+        node = self._node
+        lease = request.lease
         if not lease:
             lease = (await self._service.grant(messages.LeaseGrantRequest(TTL=DEFAULT_TTL))).ID
         key = b"%s/%x" % (request.name, lease)

@@ -138,8 +138,7 @@ class Store(StateMachine):
             case Sweep(revision):
                 self.keys.sweep(min(revision, state.compacted), SWEEP_LIMIT)
             case Lead(ballot):
-                state.term += ballot != state.ballot
-                state.ballot = ballot
+                self._lead(ballot)
             case Advertise(node_id, url):
                 state.urls[node_id] = url
             case Piece():
@@ -167,6 +166,11 @@ class Store(StateMachine):
             raise CommandError(errors.TOO_MANY_REQUESTS)
         self.extras.alarms = sorted(alarms)
 
+    def _lead(self, ballot: str) -> None:
+        if ballot != self.state.ballot:
+            self.state.term += 1
+        self.state.ballot = ballot
+
     def _compact(self, revision: int) -> None:
         if revision <= self.state.compacted:
             raise CommandError(errors.COMPACTED)
@@ -193,7 +197,9 @@ class Store(StateMachine):
             if isinstance(operation, Get):
                 self.check_revision(operation.revision)
 
-        state, before, steps = self.state, self.state.revision, list[Step]()
+        state = self.state
+        before = self.state.revision
+        steps = list[Step]()
         for step, operation in enumerate(operations):
             deleted: list[Record] = []
             if isinstance(operation, Put):
@@ -219,7 +225,8 @@ class Store(StateMachine):
         if compare.target is Target.VALUE and not records:
             return False
         expected = compare.value if compare.target is Target.VALUE else compare.number
-        holds, field = OPERATORS[compare.operator], FIELDS[compare.target]
+        holds = OPERATORS[compare.operator]
+        field = FIELDS[compare.target]
         return all(holds(getattr(record, field), expected) for record in records or [ABSENT])
 
     def _check_put(self, put: Put) -> None:
@@ -300,7 +307,8 @@ class Store(StateMachine):
             self._finish_import(batch)
 
     def _import_record(self, record: Record) -> None:
-        newest, old = self.keys.newest, self.keys.get(record.key)
+        newest = self.keys.newest
+        old = self.keys.get(record.key)
         if newest is not None and newest.mod_revision == record.mod_revision:
             record = record._replace(step=newest.step + 1)
         if old is not None and old.lease:
@@ -351,7 +359,8 @@ class Store(StateMachine):
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Load the chunks of a snapshot."""
-        header, records = bytearray(), list[Record]()
+        header = bytearray()
+        records = list[Record]()
         for chunk in chunks:
             if chunk.startswith(b"h"):
                 header += chunk[1:]
@@ -375,7 +384,8 @@ class Store(StateMachine):
             self._revoke(lease)
         state.revision = state.compacted = max(state.revision + 1, position)
         state.term = max(state.term, position)
-        state.ballot, state.uploads = "", {}
+        state.ballot = ""
+        state.uploads = {}
 
 
 class _Header(Struct, array_like=True):
@@ -416,11 +426,13 @@ def _decoded(command: bytes) -> Command:
 def _chunks(header: bytes, records: list[Record]) -> Iterator[bytes]:
     starts = range(0, len(header), CHUNK_BYTES)
     yield from (b"h" + header[start : start + CHUNK_BYTES] for start in starts)
-    batch, size = list[Record](), 0
+    batch = list[Record]()
+    size = 0
     for record in records:
         batch.append(record)
         size += record.size
         if size >= CHUNK_BYTES:
             yield b"r" + encode(batch)
-            batch, size = [], 0
+            batch = []
+            size = 0
     yield b"r" + encode(batch)

@@ -47,7 +47,8 @@ class Maintenance:
         node = self._node
         if request.linearizable:
             await node.linearize()
-        response, urls = messages.MemberListResponse(), node.store.state.urls
+        response = messages.MemberListResponse()
+        urls = node.store.state.urls
         for name, _, address in node.server.status().members:
             member = response.members.add(ID=numeric_id(name), name=name)
             member.peerURLs.append(f"{self._peer_scheme}://{address}")
@@ -58,7 +59,8 @@ class Maintenance:
     async def status(self, _: Any) -> Any:
         """Report the state of this node."""
         node = self._node
-        status, store = node.server.status(), node.store
+        status = node.server.status()
+        store = node.store
         response = messages.StatusResponse(
             version=ETCD_VERSION,
             dbSize=store.size,
@@ -77,7 +79,8 @@ class Maintenance:
 
     async def alarm(self, request: Any) -> Any:
         """List, raise or clear NOSPACE alarms. The alarm of the quota only clears itself."""
-        node, member = self._node, request.memberID
+        node = self._node
+        member = request.memberID
         if request.action not in (GET, ACTIVATE, DEACTIVATE):
             raise EtcdError(f"unknown alarm action {request.action}")
         if request.action == ACTIVATE and request.alarm not in (NO_ALARM, NOSPACE):

@@ -44,7 +44,8 @@ class Metrics(Collector):
 
     def _server(self) -> Iterator[Metric]:
         node = self._node
-        status, stats = node.server.status(), node.server.stats
+        status = node.server.status()
+        stats = node.server.stats
         yield _info("etcd_server_version", "server_version", ETCD_VERSION)
         yield _info("etcd_cluster_version", "cluster_version", CLUSTER_VERSION.rpartition(".")[0])
         yield _info("etcd_server_id", "server_id", f"{node.member_id:x}")
@@ -72,7 +73,8 @@ class Metrics(Collector):
         )
 
     def _store(self) -> Iterator[Metric]:
-        store, watchers = self._node.store, self._node.hub.watchers
+        store = self._node.store
+        watchers = self._node.hub.watchers
         gauges = [
             ("mvcc_db_total_size_in_bytes", "Keys, history and leases.", store.size),
             ("mvcc_db_total_size_in_use_in_bytes", "Keys, history and leases.", store.size),

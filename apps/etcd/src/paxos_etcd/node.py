@@ -107,7 +107,8 @@ class StoreNode:
 
     def stamped(self, response: Any, revision: int | None = None) -> Any:
         """Complete the header of a response, and return the response."""
-        header, state = response.header, self.store.state
+        header = response.header
+        state = self.store.state
         header.cluster_id = int(self.server.cluster_id or "0", 16)
         header.member_id = self.member_id
         header.revision = revision or header.revision or state.revision
@@ -210,7 +211,8 @@ class StoreNode:
 
     async def write(self, command: Command) -> Result:
         """Have every replica apply this command exactly once, and return its result."""
-        payload, size = encode(command), self.server.cluster.value_bytes
+        payload = encode(command)
+        size = self.server.cluster.value_bytes
         if len(payload) <= size:
             return await self._submit(payload)
         size -= PIECE_OVERHEAD
@@ -305,7 +307,8 @@ class StoreNode:
         before = loop.time()
         try:
             while True:
-                status, now = self.server.status(), loop.time()
+                status = self.server.status()
+                now = loop.time()
                 if self.hub.watchers and status.leader and not status.leads:
                     # The leader delays no entry for a follower that has read recently.
                     self._next_barrier = self._next_barrier or asyncio.create_task(self._barrier())
@@ -352,7 +355,8 @@ class StoreNode:
 
     def _leader_chores(self, ballot: str, compaction: int | None) -> list[Command]:
         """Return the commands that are due on the leader."""
-        state, chores = self.store.state, list[Command]()
+        state = self.store.state
+        chores = list[Command]()
         if state.ballot != ballot:
             chores.append(Lead(ballot))
         if compaction is not None:

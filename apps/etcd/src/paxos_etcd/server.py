@@ -50,7 +50,8 @@ class Settings:
 async def serve(settings: Settings) -> None:
     """Run a node until it is removed from the cluster."""
     cluster = replace(settings.cluster, value_bytes=COMMAND_BYTES)
-    node_id, limits = settings.node_id, settings.limits
+    node_id = settings.node_id
+    limits = settings.limits
     tls = settings.peer_tls or cluster.load_tls(node_id)
     clock = LeaseClock()
     async with serve_log(

@@ -65,7 +65,8 @@ class Service:
         """A transaction that cannot write runs on the local replica, without the log."""
         node = self.node
         command = kv.to_command(request, node.limits.max_txn_ops)
-        writes, reads = list(kv.writes(command)), kv.reads(request)
+        writes = list(kv.writes(command))
+        reads = kv.reads(request)
         if writes:
             if any(isinstance(write, Put) for write in writes):
                 await node.require_room()

@@ -70,7 +70,8 @@ class WatchHub:
 
     def notify(self) -> None:
         """Mark the watchers whose keys have changed since the last call."""
-        store, first = self.store(), self._revision + 1
+        store = self.store()
+        first = self._revision + 1
         self._revision = store.state.revision
         if not self.watchers or first > self._revision:
             return
@@ -126,7 +127,8 @@ class WatchStream:
             watcher = next(iter(self._behind))
             del self._behind[watcher]
             return self._catch_up(watcher)
-        wants_progress, self._wants_progress = self._wants_progress, False
+        wants_progress = self._wants_progress
+        self._wants_progress = False
         if wants_progress and all(map(self._is_current, self._watchers.values())):
             return [self._response(ALL_WATCHERS)]
         return []
@@ -165,7 +167,8 @@ class WatchStream:
         if not id:
             while self._next_id in self._watchers:
                 self._next_id += 1
-            id, self._next_id = self._next_id, self._next_id + 1
+            id = self._next_id
+            self._next_id = self._next_id + 1
         start = request.start_revision or state.revision + 1
         watcher = self._watchers[id] = Watcher(self, id, keys, start, request)
         self._hub.add(watcher)
@@ -194,7 +197,8 @@ class WatchStream:
         store = self._hub.store()
         if watcher.next_revision < store.keys.oldest:
             return [self._cancel(watcher, compact_revision=store.state.compacted)]
-        response, size = self._response(watcher.id), 0
+        response = self._response(watcher.id)
+        size = 0
         changes = store.keys.changes(watcher.next_revision, STEP)
         for record in changes:
             if size > MAX_RESPONSE_BYTES and record.mod_revision >= watcher.next_revision:
