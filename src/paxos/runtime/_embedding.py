@@ -31,6 +31,7 @@ class Embedding(ABC, Generic[M_co]):
     """Typed access to the state machine, notifications, and the application's own health."""
 
     def __init__(self) -> None:
+        self._applied = ChangeCallbacks("on_applied", lambda: self.replica.applied_below)
         self._leader_changes = ChangeCallbacks("on_leader_changed", lambda: self.leader)
         self._has_caught_up = False
         self._readiness_checks: list[Callable[[], str]] = []
@@ -75,6 +76,22 @@ class Embedding(ABC, Generic[M_co]):
             else:
                 self._has_caught_up = True
 
+    def on_applied(self, callback: Callable[[int], object]) -> Callable[[], None]:
+        """Call a function after entries were applied, or a snapshot was installed.
+
+        A follower gets entries up to 25 ms late, unless it has served a linearizable read within
+        three election timeouts. To avoid that delay, call `read_barrier` regularly.
+
+        Args:
+            callback: Gets `replica.applied_below`, at most once per event loop iteration. After a
+                snapshot, `replica.machine` is a new object. An exception in the callback goes to
+                the event loop's exception handler, and the node keeps running.
+
+        Returns:
+            A function that unregisters the callback.
+        """
+        return self._applied.add(callback)
+
     def on_leader_changed(self, callback: Callable[[str], object]) -> Callable[[], None]:
         """Call a function whenever `leader` has changed.
 
@@ -108,6 +125,10 @@ class Embedding(ABC, Generic[M_co]):
     def application_metrics(self) -> list[Metric]:
         """Return the current values of the metrics from `add_metrics`."""
         return [metric for collect in self._collectors for metric in collect()]
+
+    def _check_changes(self) -> None:
+        self._applied.check()
+        self._leader_changes.check()
 
     def _application_not_ready_reason(self) -> str:
         for check in self._readiness_checks:
