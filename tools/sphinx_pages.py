@@ -23,7 +23,7 @@ from paxos.cli.arguments import program
 
 ROOT = Path(__file__).parents[1]
 API = ROOT / "docs" / "api"
-INHERITING = ("paxos.objects", "paxos.blocking")
+INHERITING = ("paxos.objects", "paxos.blocking", "paxos.runtime")
 """The packages whose classes get public methods from private base classes."""
 
 

@@ -66,7 +66,7 @@ def test_every_option_of_a_scenarios_cluster_is_listed() -> None:
 
 def public(thing: type) -> set[str]:
     """The methods and properties that it offers."""
-    return {name for name in vars(thing) if not name.startswith("_")} - {*ATTRIBUTES.values()}
+    return {name for name in dir(thing) if not name.startswith("_")} - {*ATTRIBUTES.values()}
 
 
 def names_in(heading: str) -> set[str]:

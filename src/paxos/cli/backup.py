@@ -4,6 +4,7 @@ import argparse
 import asyncio
 import re
 import time
+from importlib.metadata import entry_points
 from pathlib import Path
 from typing import Any
 
@@ -112,6 +113,9 @@ def _machine_named(name: str, data_dir: Path, own: str | None) -> Make[StateMach
     for known in (KeyValues, Nothing):
         if name in {"", name_of(known())}:
             return with_objects(known)
+    for installed in entry_points(group="plain_paxos.state_machines", name=name):
+        make: Make[StateMachine] = installed.load()
+        return make
     raise MisuseError(
         f"{data_dir} holds the state of your class {name}: specify its file, as in --with "
         f"my.py:{name}"

@@ -223,6 +223,11 @@ class LogService(Generic[M]):
         """Whether this node is the leader, as far as it knows."""
         return self.node.log.leads and self.node.heartbeats.leads
 
+    @property
+    def leader(self) -> str:
+        """The ID of the leader as of the last input, or an empty string."""
+        return self._leader(self._now)
+
     def is_connected(self, node_id: str) -> bool:
         """Return whether that peer is connected to this node."""
         return node_id in self._connected

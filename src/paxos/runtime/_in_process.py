@@ -1,47 +1,14 @@
-"""A client and change notifications for an application that runs in its node's process."""
+"""A client for an application that runs in its node's process."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
 from random import Random
 from typing import Any
 
 from paxos.runtime._driver.loop import AsyncioWorld
 from paxos.runtime.cluster_file import Address, Cluster
 from paxos.runtime.log_client import LogClient, NodeConnection
-
-
-class AppliedCallbacks:
-    """Notifies the application when the replica has advanced."""
-
-    def __init__(self, applied_below: Callable[[], int]) -> None:
-        self._applied_below = applied_below
-        self._callbacks: list[Callable[[int], object]] = []
-        self._reported = 0
-        self._is_scheduled = False
-
-    def add(self, callback: Callable[[int], object]) -> Callable[[], None]:
-        """Register a callback, and return the function that unregisters it."""
-        if not self._callbacks:
-            self._reported = self._applied_below()
-        self._callbacks.append(callback)
-        return lambda: self._callbacks.remove(callback) if callback in self._callbacks else None
-
-    def check(self) -> None:
-        """Schedule the callbacks for the next loop iteration if the replica has advanced."""
-        if self._callbacks and not self._is_scheduled and self._applied_below() != self._reported:
-            self._is_scheduled = True
-            asyncio.get_running_loop().call_soon(self._notify)
-
-    def _notify(self) -> None:
-        self._is_scheduled, self._reported = False, self._applied_below()
-        for callback in tuple(self._callbacks):
-            try:
-                callback(self._reported)
-            except Exception as error:  # noqa: BLE001 - the other callbacks must still run
-                context = {"message": "a callback of on_applied failed", "exception": error}
-                asyncio.get_running_loop().call_exception_handler(context)
 
 
 class InProcessClient(LogClient):

@@ -63,8 +63,9 @@ from paxos.runtime._bootstrap.first_start import bootstrap_log, machine_of_peers
 from paxos.runtime._data_dir.recover import Recovered, recover
 from paxos.runtime._driver.disk_thread import DiskThread
 from paxos.runtime._driver.loop import AsyncioWorld, StoppedError, running
+from paxos.runtime._embedding import Embedding, M_co
 from paxos.runtime._http.health import serve_health
-from paxos.runtime._in_process import AppliedCallbacks, InProcessClient
+from paxos.runtime._in_process import InProcessClient
 from paxos.runtime._net import log_protocol as wire
 from paxos.runtime._net.connection import Connection
 from paxos.runtime._net.hooks import PeerHandshake, ServerHooks
@@ -98,7 +99,7 @@ class StoppedLogStatus(LogStatus, tag="stopped log state", frozen=True):
 async def serve_log(
     cluster: Cluster,
     data_dir: Path | str,
-    make: Make[StateMachine],
+    make: Make[M_co],
     *,
     node_id: str | None = None,
     sessions: SessionLimits = DEFAULT_LIMITS,
@@ -107,7 +108,7 @@ async def serve_log(
     disk: durable.Disk | None = None,
     worker: type[DiskThread] = DiskThread,
     clock: Callable[[], float] = time.time,
-) -> AsyncGenerator[LogServer]:
+) -> AsyncGenerator[LogServer[M_co]]:
     """Run a node of a replicated log for the duration of the block.
 
     A fatal error is raised from the block. Exiting the block transfers leadership and stops the
@@ -154,8 +155,9 @@ async def serve_log(
         )
         disk_thread = worker(recovered.archive.close, data_dir)
         start = partial(
-            LogServer, cluster, recovered, disk_thread, clock=clock, may_bootstrap=may_bootstrap
-        )
+            LogServer[M_co], cluster, recovered, disk_thread,
+            clock=clock, may_bootstrap=may_bootstrap,
+        )  # fmt: skip
         async with running(disk_thread, lambda tasks: start(tasks, tls, jitter)) as server:
             health.serves(server, data_dir)
             async with server._helpers:  # pyright: ignore[reportPrivateUsage] - its own factory
@@ -163,7 +165,7 @@ async def serve_log(
 
 
 @compatible
-class LogServer:
+class LogServer(Embedding[M_co]):
     """A running log node, as yielded by `serve_log`."""
 
     def __init__(
@@ -178,6 +180,7 @@ class LogServer:
         may_bootstrap: bool = False,
     ) -> None:
         """Use `serve_log` instead of calling this directly."""
+        super().__init__()
         self.cluster = cluster
         self.work_budget = WorkBudget()
         """Keeps the application's tasks from delaying this node's heartbeats."""
@@ -212,7 +215,6 @@ class LogServer:
         self._note_timer: asyncio.TimerHandle | None = None
         self._known_to_clients = self._members()
         self._removed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._applied = AppliedCallbacks(lambda: self.replica.applied_below)
         self._reader: LogClient | None = None
         self._may_bootstrap = may_bootstrap
         self._helpers = AsyncExitStack()
@@ -243,7 +245,7 @@ class LogServer:
             members=self._members,
             on_event=self._on_event,
             finish=self._finish,
-            performed=self._applied.check,
+            performed=self._check_changes,
             refused=self._refused,
             step_down=lambda: self.world.feed(StepDown()),
         )
@@ -274,6 +276,11 @@ class LogServer:
         self.world.raise_if_failed()
         return not self.world.is_closed and self._service.leads
 
+    @property
+    def leader(self) -> str:
+        """The ID of the leader as far as this node knows, or an empty string."""
+        return "" if self.world.is_closed else self._service.leader
+
     async def removed(self) -> None:
         """Wait until this node has been removed from the cluster and is safe to stop.
 
@@ -299,11 +306,10 @@ class LogServer:
         chosen one election timeout ago. If the node has failed, this raises its error.
         """
         self.world.raise_if_failed()
-        return (
-            "the node has stopped"
-            if self.world.is_closed
-            else self._service.not_ready_reason(self.world.now()) or self._dispute()
-        )
+        if self.world.is_closed:
+            return "the node has stopped"
+        own = self._service.not_ready_reason(self.world.now()) or self._dispute()
+        return own or self._application_not_ready_reason()
 
     @property
     def stats(self) -> Stats:
@@ -334,22 +340,6 @@ class LogServer:
             StoppedError: The node was stopped.
         """
         return self.world.watch(told)
-
-    def on_applied(self, callback: Callable[[int], object]) -> Callable[[], None]:
-        """Call a function after entries were applied, or a snapshot was installed.
-
-        A follower gets entries up to 25 ms late, unless it has served a linearizable read within
-        three election timeouts. To avoid that delay, call `read_barrier` regularly.
-
-        Args:
-            callback: Gets `replica.applied_below`, at most once per event loop iteration. After a
-                snapshot, `replica.machine` is a new object. An exception in the callback goes to
-                the event loop's exception handler, and the node keeps running.
-
-        Returns:
-            A function that unregisters the callback.
-        """
-        return self._applied.add(callback)
 
     def client(self, *, pinned: bool = False, rng: Random | None = None) -> LogClient:
         """Return a client that reaches this node without a socket, for use with `async with`.

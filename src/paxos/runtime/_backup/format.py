@@ -26,6 +26,7 @@ from msgspec.structs import replace
 from paxos.codec.decision import UNREADABLE, Name, Number
 from paxos.errors import FaultError, MisuseError
 from paxos.immutable import Immutable
+from paxos.runtime._backup.padding import Padding
 from paxos.runtime._backup.scratch import scratch_dir
 from paxos.state_machine.sessions import SessionLimits
 from paxos.state_machine.snapshots import CHUNK_BYTES, DIGEST_BYTES, Digest, PartKind, chunks_of
@@ -259,12 +260,15 @@ def _read(path: object, file: IO[bytes], copy: IO[bytes] | None) -> LogBackup:
     if copy is not None:
         copy.write(head)
     digest, end = Digest(), b""
+    padding = Padding(head)
     while piece := file.read(_MAX_END_BYTES):
         if copy is not None:
             copy.write(piece)
+        padding.add(piece)
         end += piece
         digest.add(end[:-_MAX_END_BYTES])
         end = end[-_MAX_END_BYTES:]
+    end = padding.strip(end)
     end, checksum = end[:-DIGEST_BYTES], end[-DIGEST_BYTES:]
     length = int.from_bytes(end[-_LENGTH.size :], "big") + _LENGTH.size
     if _checksum(end[-length:]) != checksum:

@@ -79,6 +79,7 @@ class Metrics(Collector):
         yield from self._load()
         yield from self._durations()
         yield from self._resources()
+        yield from self._server.application_metrics()
 
     def _leadership(self) -> Iterator[Metric]:
         server = self._server
