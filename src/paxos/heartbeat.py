@@ -375,6 +375,15 @@ class Heartbeats(Immutable):
         """Become a follower, and wait for a leader until this time."""
         return self._turn(Stance.FOLLOWING, until, ballot=NO_PROPOSAL, **changes)
 
+    def with_link_lag(self, seconds: float) -> Self:
+        """Change the election timeout. A follower applies it to the latest heartbeat too."""
+        changed = replace(self, link_lag=seconds)
+        if self.stance is not Stance.FOLLOWING or self.followed == NOBODY:
+            return changed
+        shift = seconds - self.link_lag
+        followed = self.followed._replace(until=self.followed.until + shift)
+        return replace(changed, followed=followed, waits_until=self.waits_until + shift)
+
     def persist_began(self, now: float) -> Self:
         """Set the deadline for a disk write: one election timeout, or more on a slow disk."""
         return replace(self, persist_due=now + self.timing.window + self.disk_lag)
@@ -542,7 +551,7 @@ class HeartbeatNode(Immutable, Generic[V]):
                 reaction = self.heartbeats.end_ballot("its disk failed", now)
                 return self._react(reaction, Step(self.node))
             case SetLinkLag(seconds):
-                return Step(replace(self, heartbeats=replace(self.heartbeats, link_lag=seconds)))
+                return Step(replace(self, heartbeats=self.heartbeats.with_link_lag(seconds)))
             case Propose() | Tick() if self.chosen is not NOTHING_CHOSEN:
                 return Step(self)
             case Propose(value):

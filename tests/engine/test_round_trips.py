@@ -46,6 +46,13 @@ def test_the_timeout_returns_to_the_window_after_a_slow_period():
     assert timeout_after(LEADER, {"B": 5.0}, {"B": 0.001}) == WINDOW
 
 
+def test_a_follower_stops_waiting_longer_for_a_leader_that_has_disconnected():
+    round_trips = RoundTrips()
+    change = round_trips.observe(FOLLOWER_OF_B, "B", 0.0, 1.0)
+    slow = FOLLOWER_OF_B.with_link_lag(change.seconds)
+    assert round_trips.forget(slow, "B").seconds == 0
+
+
 @pytest.mark.parametrize(("peer", "sent_at"), [("A", 0.0), ("stranger", 0.0), ("B", 9.0)])
 def test_only_a_members_reply_to_this_run_is_measured(peer, sent_at):
     round_trips = RoundTrips()

@@ -22,7 +22,7 @@ from paxos.messages import (
 from paxos.node import Acceptor, Learner, Node, Proposer
 from paxos.proof.induction.audit import Audit
 from paxos.proof.induction.prover import Cause, Settings, prove
-from paxos.proof.induction.symbols import SymbolicValue, UnsupportedError, all_paths
+from paxos.proof.induction.symbols import NotModeledError, SymbolicValue, all_paths
 from paxos.proof.rules.breakage import UNBROKEN, Breakage
 from paxos.quorum import Quorums
 
@@ -80,7 +80,7 @@ OPERATIONS = {
 @pytest.mark.parametrize("name", OPERATIONS)
 def test_an_operation_on_a_value_taints_the_path_even_if_its_error_is_caught(name):
     def run(path):
-        with contextlib.suppress(UnsupportedError):
+        with contextlib.suppress(NotModeledError):
             OPERATIONS[name](SymbolicValue(path, "value.test"))
         return path
 
@@ -311,7 +311,7 @@ def audit(*classes):
 
 @pytest.mark.parametrize("name", HELPERS)
 def test_code_that_a_symbol_cannot_observe_is_refused(name):
-    with pytest.raises(UnsupportedError):
+    with pytest.raises(NotModeledError):
         audit(type("Mine", (Acceptor,), {"_helper": HELPERS[name]}))
 
 
@@ -324,19 +324,19 @@ def test_a_harmless_helper_passes_the_same_audit():
 
 def test_the_library_classes_are_audited_too(monkeypatch):
     monkeypatch.setattr(Acceptor, "receive_prepare", HELPERS["is on IDs"])
-    with pytest.raises(UnsupportedError, match="uses `is`"):
+    with pytest.raises(NotModeledError, match="uses `is`"):
         Audit(UNBROKEN)
 
 
 def test_a_new_method_of_a_library_role_needs_a_step(monkeypatch):
     monkeypatch.setattr(Learner, "forget", lambda self: self, raising=False)
-    with pytest.raises(UnsupportedError, match=r"no step calls Learner\.forget"):
+    with pytest.raises(NotModeledError, match=r"no step calls Learner\.forget"):
         Audit(UNBROKEN)
 
 
 def test_a_new_field_of_a_library_role_is_not_modeled(monkeypatch):
     monkeypatch.setattr("paxos.proof.induction.audit.FIELDS", {Acceptor: ("promised",)})
-    with pytest.raises(UnsupportedError, match=r"Acceptor\.accepted is not modeled"):
+    with pytest.raises(NotModeledError, match=r"Acceptor\.accepted is not modeled"):
         Audit(UNBROKEN)
 
 
@@ -401,5 +401,5 @@ def test_a_class_with_a_part_that_is_not_modeled_is_not_proved(kind, reason):
 
 
 def test_two_replacements_of_one_class_are_refused():
-    with pytest.raises(UnsupportedError, match="replace the same class"):
+    with pytest.raises(NotModeledError, match="replace the same class"):
         audit(ReturnsNoPair, LosesItsClass)

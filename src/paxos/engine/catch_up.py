@@ -27,7 +27,7 @@ from paxos.engine.rpc import (
 )
 from paxos.errors import FaultError, MisuseError
 from paxos.heartbeat import NEVER
-from paxos.log.entries import NO_CONFIGURATIONS
+from paxos.log.entries import NO_CONFIGURATIONS, Commands, Entry
 from paxos.log.events import Installed
 from paxos.log.messages import Decisions
 from paxos.log.slots import LogState
@@ -73,6 +73,13 @@ STALL_TIMEOUT = 1.0
 """Seconds without a piece before a snapshot is requested again, perhaps from another node.
 
 A piece takes a fraction of that, and nodes repeat their offers.
+"""
+
+LARGE_PAGE_BYTES = 256 << 10
+REREAD_DELAY = 0.25
+"""Seconds before a large page of entries is read again for the same peer.
+
+A peer repeats its request with every heartbeat, although the page may still be on a slow link.
 """
 
 SLOT_BYTES = 1024
@@ -166,6 +173,9 @@ class CatchUp:
         self._reading_for: set[str] = set()
         """The peers for which a read of missed entries is in progress."""
 
+        self._large_pages: dict[str, tuple[int, float]] = {}
+        """For each peer whose latest page was large: its first slot, and when it was read."""
+
         self._started_at = -1
         """The number of applied slots when the last snapshot for a client's backup was started."""
 
@@ -182,7 +192,10 @@ class CatchUp:
 
     def read_for(self, recipient: str, slot: int, now: float) -> None:
         """Send a peer the entries from this slot on, unless a read for it is in progress."""
-        if recipient not in self._reading_for:
+        first, read_at = self._large_pages.get(recipient, (-1, now))
+        is_repeat = slot == first and now < read_at + REREAD_DELAY
+        if recipient not in self._reading_for and not is_repeat:
+            self._large_pages.pop(recipient, None)
             self._tasks.step(self._send_missed(recipient, slot, now))
 
     def receive(self, sender: str, part: Part, known_below: int, now: float) -> None:
@@ -225,6 +238,8 @@ class CatchUp:
         elif found.proposals:
             page = Decisions(found.slot, found.proposals, found.chosen_below)
             self._out.parts.append((recipient, page))
+            if sum(_size_of(proposal.value) for proposal in page.proposals) > LARGE_PAGE_BYTES:
+                self._large_pages[recipient] = slot, now
 
     def _send_piece(self, recipient: str, chosen_below: int, offset: int, now: float) -> Steps:
         data = yield ReadPiece(recipient, chosen_below, offset, self._piece_bytes, now)
@@ -546,6 +561,10 @@ class SnapshotFetching:
 
     def _request_piece(self, sender: str) -> None:
         self._tasks.out.parts.append((sender, Want(self._info.chosen_below, self._wanted)))
+
+
+def _size_of(entry: Entry[bytes]) -> int:
+    return sum(map(len, entry.commands)) if isinstance(entry, Commands) else 0
 
 
 def info_of(description: Description, encoded: bytes = b"") -> SnapshotInfo:

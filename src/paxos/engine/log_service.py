@@ -77,7 +77,7 @@ from paxos.log.events import (
 from paxos.log.log_node import LogMachine, LogNode
 from paxos.log.messages import AcceptedIn, AcceptIn, ChosenBelow, Confirmed, Decisions, LogMessage
 from paxos.log.slots import LogState
-from paxos.machine import Ready, Tick
+from paxos.machine import Ready, SetLinkLag, Tick
 from paxos.messages import (
     NO_PROPOSAL,
     Envelope,
@@ -365,7 +365,7 @@ class LogService(Generic[M]):
             case PeerLost(node_id):
                 self._connected.pop(node_id, None)
                 self._thrifty.quorum = ()
-                self.round_trips.forget(node_id)
+                self._set_timeout(self.round_trips.forget(self.node.heartbeats, node_id))
                 self._first_entry.peers.discard(node_id)
                 if node_id == self.node.heartbeats.follows(self._now).node_id:
                     self._leaderless_since = self._now
@@ -408,7 +408,9 @@ class LogService(Generic[M]):
 
     def _measure(self, peer: str, sent_at: float) -> None:
         """Adapt the election timeout to a peer's reply."""
-        change = self.round_trips.observe(self.node.heartbeats, peer, sent_at, self._now)
+        self._set_timeout(self.round_trips.observe(self.node.heartbeats, peer, sent_at, self._now))
+
+    def _set_timeout(self, change: SetLinkLag | None) -> None:
         if change is not None and self._machine.stopped is None:
             self._machine.receive(change, self._now)
 

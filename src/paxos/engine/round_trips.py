@@ -60,14 +60,18 @@ class RoundTrips:
         own_peak = self._peers[peer].peak
         if not heartbeats.link_lag and ROUND_TRIPS_PER_TIMEOUT * own_peak <= window:
             return None  # the usual case, on a fast network
+        return self._change(heartbeats)
+
+    def forget(self, heartbeats: Heartbeats, peer: str) -> SetLinkLag | None:
+        """Drop the measurements of a peer that has disconnected. The result is as for `observe`."""
+        self._peers.pop(peer, None)
+        return self._change(heartbeats)
+
+    def _change(self, heartbeats: Heartbeats) -> SetLinkLag | None:
         peaks = [self._peers.get(it, UNMEASURED).peak for it in self._needed_peers(heartbeats)]
         timeout = ROUND_TRIPS_PER_TIMEOUT * max(peaks, default=0.0)
-        lag = max(0.0, timeout - window)
+        lag = max(0.0, timeout - heartbeats.timing.window)
         return None if lag == heartbeats.link_lag else SetLinkLag(lag)
-
-    def forget(self, peer: str) -> None:
-        """Drop the measurements of a peer that has disconnected."""
-        self._peers.pop(peer, None)
 
     def _record(self, peer: str, sent_at: float, now: float, *, max_peak: float) -> None:
         earlier = self._peers.get(peer, UNMEASURED)

@@ -167,7 +167,7 @@ class LogNode(Immutable, Generic[C]):
             case Installed(chosen_below, configurations):
                 return self._follow_up(self.log.install(chosen_below, configurations), now)
             case SetLinkLag(seconds):
-                return LogStep(replace(self, heartbeats=replace(self.heartbeats, link_lag=seconds)))
+                return LogStep(replace(self, heartbeats=self.heartbeats.with_link_lag(seconds)))
             case _:
                 refuse_input(input)
 

@@ -28,7 +28,7 @@ from paxos.immutable import Immutable
 from paxos.messages import MESSAGES, Absent, Proposal, ProposalID, flaw_in
 from paxos.node import Acceptor, DurableState, Learner, Node, Phase, Proposer
 from paxos.proof.induction.steps import STEPS
-from paxos.proof.induction.symbols import UnsupportedError, has_type
+from paxos.proof.induction.symbols import NotModeledError, has_type
 from paxos.proof.rules.breakage import Breakage
 from paxos.quorum import Quorums
 
@@ -96,7 +96,7 @@ class Audit:
     """Checks the library's classes, and those that replace them.
 
     Raises:
-        UnsupportedError: The proof cannot follow one of them.
+        NotModeledError: The proof cannot follow one of them.
     """
 
     def __init__(self, breakage: Breakage) -> None:
@@ -119,7 +119,7 @@ class Audit:
             replacements = [kind for kind in breakage.classes if issubclass(kind, real)]
             if len(replacements) > 1:
                 names = " and ".join(kind.__name__ for kind in replacements)
-                raise UnsupportedError(f"{names} replace the same class: name one of them")
+                raise NotModeledError(f"{names} replace the same class: name one of them")
             for kind in replacements:
                 self._check_replacement(kind, real)
         for real in ROLES:
@@ -133,15 +133,15 @@ class Audit:
 
     def _check_replacement(self, kind: type, real: type) -> None:
         if type(kind) is not type(real):
-            raise UnsupportedError(f"the metaclass of {kind.__name__} is not modeled")
+            raise NotModeledError(f"the metaclass of {kind.__name__} is not modeled")
         for name, attribute in _own_attributes(kind, real):
             place = f"{kind.__name__}.{name}"
             if name in FIELDS[real]:
-                raise UnsupportedError(f"{place} hides a field")
+                raise NotModeledError(f"{place} hides a field")
             if not _is_special(name):
                 self._check_attribute(attribute, place)
             elif _is_code(attribute) and not name.startswith("__annotate"):  # added by 3.14
-                raise UnsupportedError(f"{place} is a special method, which is not modeled")
+                raise NotModeledError(f"{place} is a special method, which is not modeled")
         for default in getattr(kind, "__struct_defaults__", ()):
             if default is not NODEFAULT:
                 self._check_object(default, f"a default of {kind.__name__}")
@@ -171,7 +171,7 @@ class Audit:
         elif has_type(found, FunctionType) and not vars(found):
             self._check_function(found)
         else:
-            raise UnsupportedError(
+            raise NotModeledError(
                 f"{place} is not modeled: it could keep state, or tell a symbol from a value"
             )
 
@@ -253,7 +253,7 @@ def _check_steps(kind: type, real: type) -> None:
     for name in dir(kind):
         is_public_code = not name.startswith("_") and _is_code(getattr(kind, name))
         if is_public_code and f"{real.__name__}.{name}" not in STEPS:
-            raise UnsupportedError(
+            raise NotModeledError(
                 f"no step calls {kind.__name__}.{name}. If it is a helper, rename it to _{name}"
             )
 
@@ -272,7 +272,7 @@ def _check_fields(kind: Any, modeled: tuple[str, ...]) -> None:
         names = [field.name for field in dataclasses.fields(kind)]
     for name in names:
         if name not in modeled:
-            raise UnsupportedError(f"the field {kind.__name__}.{name} is not modeled")
+            raise NotModeledError(f"the field {kind.__name__}.{name} is not modeled")
 
 
 def _is_field(name: str) -> bool:
@@ -305,7 +305,7 @@ class _Source:
         text = "".join(linecache.getlines(code.co_filename))
         found = _functions_in(text).get((code.co_name, code.co_firstlineno), [])
         if len(found) != 1:
-            raise UnsupportedError(f"the source of {function.__qualname__} cannot be found")
+            raise NotModeledError(f"the source of {function.__qualname__} cannot be found")
         self.body = found[0]
 
         self._outside: dict[str, object] = {}
@@ -323,7 +323,7 @@ class _Source:
         nodes = [node for statement in self.body for node in ast.walk(statement)]
         written = {node.id for node in nodes if isinstance(node, ast.Name)}
         for name in sorted(self._outside.keys() - written - {"__class__"}):  # as by name mangling
-            raise UnsupportedError(f"{function.__qualname__} uses {name}, which its source hides")
+            raise NotModeledError(f"{function.__qualname__} uses {name}, which its source hides")
 
     def resolve(self, node: ast.AST) -> object:
         """Return the outside object that a name may refer to, also through modules and enums."""
@@ -350,8 +350,8 @@ class _Source:
         return f"({self.function.__code__.co_filename}:{getattr(node, 'lineno', 0)})"
 
     def refuse(self, node: ast.AST, reason: str) -> NoReturn:
-        """Raise `UnsupportedError` for a node."""
-        raise UnsupportedError(f"{self.function.__qualname__} {reason} {self.place(node)}")
+        """Raise `NotModeledError` for a node."""
+        raise NotModeledError(f"{self.function.__qualname__} {reason} {self.place(node)}")
 
 
 @cache

@@ -41,7 +41,7 @@ Formulas: TypeAlias = Callable[[State], Iterator[Term]]
 
 
 @dataclass(frozen=True)
-class Claim:
+class Proposition:
     """Something that must be proved."""
 
     name: str
@@ -50,7 +50,7 @@ class Claim:
 
 
 @dataclass(frozen=True)
-class StateClaim(Claim):
+class StateClaim(Proposition):
     """A theorem or a lemma: a claim about every state."""
 
     formulas: Formulas
@@ -300,20 +300,20 @@ def announced_is_chosen(state: State) -> Iterator[Term]:
 
 # Claims about a single step. `steps` checks them, and its model of a crash relies on the first two.
 
-DURABLE_STATE_ADVANCES = Claim(
+DURABLE_STATE_ADVANCES = Proposition(
     "durable-state-advances",
     "A ballot number or a promise never falls, and a new vote is for a proposal that was sent, at "
     "or above the promise.",
     "PMS 2.2, P1a, and 2.5",
 )
 
-PREPARE_NAMES_BALLOT = Claim(
+PREPARE_NAMES_BALLOT = Proposition(
     "prepare-names-ballot",
     "A Prepare carries its sender's ballot, so that saving the ballot saves its number.",
     "PMS 2.5",
 )
 
-NEVER_RAISES = Claim(
+NEVER_RAISES = Proposition(
     "never-raises",
     "No method raises ConflictError, or any other exception.",
     "PMS 2.2, P2a",

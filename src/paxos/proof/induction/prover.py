@@ -32,14 +32,14 @@ from paxos.proof.induction.invariant import (
     NEVER_RAISES,
     QUANTIFIED,
     THEOREMS,
-    Claim,
+    Proposition,
     StateClaim,
 )
 from paxos.proof.induction.roles import Roles
 from paxos.proof.induction.solver import Solver, UndecidedError
 from paxos.proof.induction.state import PHASES, State, arbitrary_state, initial_state, node_named
 from paxos.proof.induction.steps import NONMEMBER, STEPS, Transition
-from paxos.proof.induction.symbols import Path, UnsupportedError, all_paths
+from paxos.proof.induction.symbols import NotModeledError, Path, all_paths
 from paxos.proof.rules.breakage import UNBROKEN, Breakage
 from paxos.proof.rules.own_code import text_of_error
 from paxos.quorum import Quorums
@@ -72,7 +72,7 @@ class Failure:
 
     cause: Cause
     step: str | None = None
-    claim: Claim | None = None
+    claim: Proposition | None = None
     detail: str = ""
     example: Example | None = None
 
@@ -123,7 +123,7 @@ def prove(
         _prove(quorums, breakage, settings or Settings(), paths)
     except _NotProvedError as error:
         return Attempt(paths, error.failure)
-    except UnsupportedError as error:
+    except NotModeledError as error:
         return Attempt(paths, Failure(Cause.UNSUPPORTED, detail=str(error)))
     except UndecidedError as error:
         return Attempt(paths, Failure(Cause.UNDECIDED, detail=str(error)))
@@ -142,7 +142,7 @@ def _prove(quorums: Quorums, breakage: Breakage, settings: Settings, paths: dict
             if settings.on_step is not None:
                 settings.on_step(name, paths[name])
     if others:
-        raise UnsupportedError(
+        raise NotModeledError(
             f"{others[0].__name__} changes code that the proof does not cover. It covers the "
             "roles, Quorums, Node.durable and Node.recover"
         )
@@ -211,7 +211,7 @@ class _Induction:
             self._quorums = breakage.made_part(Quorums, quorums)
             self._state = arbitrary_state(self._quorums)
         except Exception as error:
-            raise UnsupportedError(f"its quorums raise {text_of_error(error)}") from error
+            raise NotModeledError(f"its quorums raise {text_of_error(error)}") from error
         self._solver = Solver(self._state.relations, settings.timeout)
         self._assumed: set[Term] = set()
 
@@ -271,7 +271,7 @@ class _Induction:
             transition = Transition(roles, self._state)
             try:
                 STEPS[name](transition)
-            except UnsupportedError as error:
+            except NotModeledError as error:
                 return _Run(path.facts, transition, path.unsupported or str(error), error)
             except (Exception, SystemExit) as error:  # noqa: BLE001 - the path must be impossible
                 return _Run(path.facts, transition, f"it raises {type(error).__name__}", error)
@@ -284,7 +284,7 @@ class _Induction:
         return runs
 
     def _check_obligations(self, name: str, runs: Iterable[_Run]) -> None:
-        goals: dict[Claim, _Goal] = {}
+        goals: dict[Proposition, _Goal] = {}
         for run in runs:
             for claim, formula in run.transition.obligations:
                 if claim not in goals:
@@ -298,7 +298,7 @@ class _Induction:
         unsupported = _Goal(Failure(Cause.UNSUPPORTED, name))
         raised = _Goal(Failure(Cause.VIOLATION, name, NEVER_RAISES))
         for run in runs:
-            if run.error is None or isinstance(run.error, UnsupportedError):
+            if run.error is None or isinstance(run.error, NotModeledError):
                 unsupported.require(FALSE, [run])
             else:
                 raised.require(FALSE, [run])

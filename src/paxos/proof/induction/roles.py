@@ -30,11 +30,11 @@ from paxos.proof.induction.state import (
     some,
 )
 from paxos.proof.induction.symbols import (
+    NotModeledError,
     Path,
     Symbol,
     SymbolicNodeID,
     SymbolicValue,
-    UnsupportedError,
     has_type,
     id_term,
     node_term,
@@ -76,7 +76,7 @@ def _deferring(kind: type) -> Any:
         return resolve(object.__getattribute__(role, name))
 
     def refuse(*_: object) -> NoReturn:
-        raise UnsupportedError("it compares or hashes a whole role")
+        raise NotModeledError("it compares or hashes a whole role")
 
     methods = {"__getattribute__": read, "__eq__": refuse, "__ne__": refuse, "__hash__": refuse}
     return type(kind.__name__, (kind,), methods)

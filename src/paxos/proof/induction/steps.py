@@ -30,7 +30,11 @@ from paxos.proof.induction.formulas import (
     or_,
     variable,
 )
-from paxos.proof.induction.invariant import DURABLE_STATE_ADVANCES, PREPARE_NAMES_BALLOT, Claim
+from paxos.proof.induction.invariant import (
+    DURABLE_STATE_ADVANCES,
+    PREPARE_NAMES_BALLOT,
+    Proposition,
+)
 from paxos.proof.induction.roles import Roles
 from paxos.proof.induction.state import AcceptorState, Maybe, ProposerState, State, node_named
 from paxos.proof.induction.symbols import (
@@ -61,7 +65,7 @@ class Transition:
         self._before = before
 
         self.after = before
-        self.obligations: list[tuple[Claim, Term]] = []
+        self.obligations: list[tuple[Proposition, Term]] = []
         """What must be proved about this step, in addition to the lemmas."""
 
         self.member: str | None = None

@@ -33,7 +33,7 @@ MAX_CHOICES = 200
 """The limit for one path. Only a loop whose length depends on a symbol comes near it."""
 
 
-class UnsupportedError(Exception):
+class NotModeledError(Exception):
     """The code does something that the proof cannot follow."""
 
 
@@ -85,7 +85,7 @@ class Path:
     def refuse(self, reason: str) -> NoReturn:
         """End the path. It stays tainted even if the code catches the exception."""
         self.taint(reason)
-        raise UnsupportedError(reason)
+        raise NotModeledError(reason)
 
 
 def all_paths(members: Sequence[str], run: Callable[[Path], T]) -> Iterator[T]:
