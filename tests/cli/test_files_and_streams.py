@@ -51,6 +51,7 @@ COMMANDS = {
     "lab": "{root}/scenario --no-browser --port {port}",
     "sim": "--seeds 1 --nodes 3 --workers 1",
     "explore": "--break adopts-the-highest",
+    "prove": "--nodes 1",
     "check": "{root}/history --model register",
 }
 """Arguments with which each command succeeds."""

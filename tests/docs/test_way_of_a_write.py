@@ -119,6 +119,6 @@ def test_the_page_lists_every_file_on_the_way(tmp_path: Path) -> None:
             write()
     always = set.intersection(*found)
     assert len(listed) == len(set(listed)), "a file is listed twice"
-    assert sorted(always - set(listed)) == [], "not listed"
+    assert not always - set(listed), f"not listed: {sorted(always - set(listed))}"
     assert sorted(set(listed) - set.union(*found)) == [], "listed, and not on the way"
     assert f"{len(listed)} files" in way

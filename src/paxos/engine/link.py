@@ -327,7 +327,7 @@ class SendQueue:
         return self._current
 
     def _has_fresh_entries(self, now: float) -> bool:
-        """Whether entries go before catch-up. A saturated link would starve it, so old ones yield."""
+        """Whether entries go before catch-up. Old ones yield, or a busy link would starve it."""
         return bool(self._entries) and now < self._entries[0].since + self._timing.window
 
     def _cut(self, message: Queued, max_bytes: int, now: float) -> bytes:
