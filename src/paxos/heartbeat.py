@@ -13,7 +13,7 @@ whether it may lead. At any time, a node has one stance:
     CHALLENGING  its Prepare          a quorum promises                            LEADING
                                       a quorum refuses, or none promises in time,  FOLLOWING
                                       or it sees a leader with a higher ID
-    LEADING      "do you follow me?"  no quorum has followed it for one window,    FOLLOWING
+    LEADING      "do you follow me?"  no quorum has followed it for one timeout,   FOLLOWING
                  and its Accept       a quorum refuses it, its disk hangs, or it
                                       sees a leader with a higher ID
                                       a member of a log cannot follow its ballot   CHALLENGING
@@ -82,7 +82,7 @@ MAX_DOUBLINGS = 6
 """The backoff stops growing at 64 times its initial length, longer than most partitions last."""
 
 MAX_CHALLENGE_WINDOWS = 7
-"""A challenge times out after one window, plus one for each failure, up to this many. Two syncs of
+"""A challenge lasts one election timeout, plus one for each failure, up to this many. Two syncs of
 a slow but healthy disk may take longer than one window.
 """
 
@@ -180,7 +180,7 @@ class Heartbeats(Immutable):
     """When to retransmit the heartbeat or Prepare of the current stance."""
 
     answers: tuple[tuple[str, float], ...] = ()
-    """The members that agreed (sorted), and when each reply expires. That is one window after the
+    """The members that agreed (sorted), and when each reply expires. That is one timeout after the
     *start* of the round, so a delayed or duplicated reply cannot extend it.
     """
 
@@ -196,6 +196,9 @@ class Heartbeats(Immutable):
 
     link_lag: float = 0.0
     """The extra time to wait for other nodes. It is 0 unless the round trip to them is long."""
+
+    size_allowance: float = 0.0
+    """The part of `persist_due` that the persist in flight gets for its size."""
 
     @classmethod
     def begin(cls, node_id: str, quorums: Quorums, timing: Timing, now: float) -> Self:
@@ -305,7 +308,7 @@ class Heartbeats(Immutable):
         return self.challenge(now) if self.stance is Stance.FOLLOWING else Reaction(self)
 
     def lead(self, now: float) -> Reaction:
-        """Become the leader and announce it. Followers have one window to reply."""
+        """Become the leader and announce it. Followers have one election timeout to reply."""
         leader = Leader(self.ballot, since=now, until=NEVER)
         leading = self._turn(Stance.LEADING, NEVER, followed=leader, attempt=0)
         followers = dict.fromkeys(self.quorums.members, now + self.timeout)
@@ -393,7 +396,7 @@ class Heartbeats(Immutable):
         if size <= SMALL_PERSIST_BYTES:
             return self
         seconds = min((size - SMALL_PERSIST_BYTES) / MIN_DISK_RATE, MAX_LAG * self.timing.window)
-        return replace(self, persist_due=self.persist_due + seconds)
+        return replace(self, persist_due=self.persist_due + seconds, size_allowance=seconds)
 
     def persist_ended(self, now: float = -NEVER) -> Self:
         """Record that the persist has finished, and whether it was slow.
@@ -403,11 +406,12 @@ class Heartbeats(Immutable):
         several slow persists in a row raise it above `MAX_LAG`, since a disk may hang just once.
         """
         window = self.timing.window
-        took = now - self.persist_due + window + self.disk_lag
+        took = now - self.persist_due + window + self.disk_lag + self.size_allowance
         is_slow, most = took > window, MAX_LAG * window
         known = self.disk_lag if is_slow else min(self.disk_lag, most)
         lag = max(min(3 * took, most + 2 * known) if is_slow else 0.0, 0.9 * known)
-        return replace(self, persist_due=NEVER, disk_lag=lag if lag > window else 0.0)
+        disk_lag = lag if lag > window else 0.0
+        return replace(self, persist_due=NEVER, disk_lag=disk_lag, size_allowance=0.0)
 
     def _turn(self, stance: Stance, waits_until: float, **changes: Any) -> Self:
         """Change the stance, discard earlier replies, and cancel the next heartbeat round."""

@@ -123,11 +123,18 @@ def test_without_a_rule_the_count_is_compared_with_that_of_the_specification(
     assert said.rstrip().endswith(": 81")
 
 
-@pytest.mark.parametrize("limit", ["--seconds 0", "--memory nan", "--seconds soon"])
-def test_an_invalid_limit_is_explained(limit: str, capsys: Capture) -> None:
+@pytest.mark.parametrize(
+    ("limit", "explanation"),
+    [
+        ("--seconds 0", "is not a number above 0, such as 0.5 or 60"),
+        ("--memory nan", "is not a size"),
+        ("--seconds soon", "is not a duration"),
+    ],
+)
+def test_an_invalid_limit_is_explained(limit: str, explanation: str, capsys: Capture) -> None:
     with pytest.raises(SystemExit):
         main(["explore", *limit.split()])
-    assert "is not a number above 0, such as 0.5 or 60" in capsys.readouterr().err
+    assert explanation in capsys.readouterr().err
 
 
 # A rule that is left out.

@@ -35,6 +35,7 @@ FOR_PROGRAMS = (
     "the node has failed: …",
     "the node was stopped, so it has no more events",
     "the node stopped before",
+    "the node has stopped",
     "the node is starting",
 )
 """Errors that go to the program that runs a node, or to its health checks."""

@@ -287,3 +287,22 @@ def test_a_client_remembers_a_limited_number_of_offers(monkeypatch):
     for poll in (b"a", b"b", b"c"):
         offers.add(poll, 1.0)
     assert [offers.take(poll, NEVER) for poll in (b"a", b"b", b"c")] == [0, 1, 1]
+
+
+def test_a_change_by_a_part_of_an_entry_is_not_hidden_by_a_shared_result():
+    node = Node()
+    node.begin("watcher")
+    node.value = b"1"  # the next entry has begun, so `applied_below` is unchanged
+    node.step()
+    assert not node.polls.withdraw()
+
+
+def test_a_node_whose_shared_read_has_failed_offers_no_hold():
+    node = Node()
+    for client in range(100):
+        node.begin(client, hold=MAX_HOLD)
+    node.step()
+    for number in range(2):
+        node.polls.start_shared_read(number, node.applied_below, WINDOW, node.now)
+    node.polls.poll(node.applied_below, WINDOW, node.now)
+    assert {offered_hold(reply) for _, reply in node.out.replies} == {0.0}

@@ -7,7 +7,7 @@ from dataclasses import asdict
 from string import ascii_uppercase
 from typing import Any
 
-from paxos.cli.arguments import positive_number, whole_number
+from paxos.cli.argument_types import positive_duration, whole_number
 from paxos.cli.output import FAILED, OK, UNKNOWN, Answer, Output, plural
 from paxos.cli.rules import rule_named
 from paxos.errors import MisuseError
@@ -45,7 +45,9 @@ def add_arguments(command: argparse.ArgumentParser) -> None:
     code.add_argument("--with", metavar="FILE.py:CLASS", dest="own", help=text)
 
     text = f"the solver's time limit for each question (default: {TIMEOUT:g})"
-    command.add_argument("--timeout", type=positive_number, metavar="S", default=TIMEOUT, help=text)
+    command.add_argument(
+        "--timeout", type=positive_duration, metavar="S", default=TIMEOUT, help=text
+    )
     text = "list the theorems and lemmas, and prove nothing"
     command.add_argument("--lemmas", action="store_true", help=text)
 

@@ -35,6 +35,9 @@ MAX_SLOW_QUEUE_DELAY: Final = 3.0
 USABLE_SHARE: Final = 0.9
 """The share of a caller's remaining time that the leader may use. The rest is for the network."""
 
+URGENT_HEADROOM: Final = 3
+"""Urgent commands are refused only at this many times `max_pending`."""
+
 SMALL_SHARE: Final = 1 / 8
 """Small commands may follow a large one that fills the window, up to this share of its size."""
 
@@ -85,7 +88,7 @@ class Admission:
     @property
     def expires_at(self) -> float:
         """When `expire` must be called."""
-        return self._queue.deadline
+        return self._queue.deadline if self._queue.cost else NEVER
 
     def queue_delay(self, now: float) -> float:
         """Return how long the oldest queued command has waited, in seconds."""
@@ -116,7 +119,10 @@ class Admission:
         if self._queue.cost:
             self.expire(now)
         # A client's admitted commands are older than its queued ones, so they go first.
-        while self._queue.cost and not self.batcher.waiting and (batch := self._dequeue(now)):
+        while self._queue.cost and not self.batcher.waiting:
+            batch = self._dequeue(now)
+            if not batch:
+                return
             yield self._track(batch, now)
 
     def applied(self, clients: int, now: float) -> None:
@@ -134,7 +140,7 @@ class Admission:
         """Refuse the commands that have waited too long."""
         self._requests.give_up(self._queue.expire(now), self._refusal)
 
-    def open_queue(self) -> None:
+    def admit_all(self) -> None:
         """Admit all queued commands. A node that does not lead then redirects their clients."""
         self.batcher.waiting += self._queue.expire(NEVER)
 
@@ -146,7 +152,7 @@ class Admission:
     def _is_full(self, request: bytes, *, is_urgent: bool) -> bool:
         """Whether memory forbids another command. Large ones cannot crowd out small ones."""
         if is_urgent:
-            return self._requests.waiting >= 3 * self._max_pending
+            return self._requests.waiting >= URGENT_HEADROOM * self._max_pending
         if len(request) < REQUEST_BYTES:
             return self._requests.count >= self._max_pending
         return self._requests.waiting >= self._max_pending
@@ -154,7 +160,7 @@ class Admission:
     def _max_wait(self, call: Submit) -> float:
         """Return how many seconds a command may spend in the queue."""
         latency = self._window.latency
-        # If a single command takes longer than the usual limit, the next one must outwait it.
+        # If a single command takes longer than the usual limit, the next must wait that long.
         limit = max(MAX_QUEUE_DELAY, min(latency, MAX_SLOW_QUEUE_DELAY))
         if not isinstance(call, TimedSubmit):
             return limit

@@ -26,23 +26,23 @@ class TimeBudget:
         self._clock = clock
         self._seconds = seconds
         self._left = seconds
-        self._entered_at: float | None = None
+        self._ends_at: float | None = None
+        """When the budget is spent, while a block runs."""
 
-    @property
     def is_spent(self) -> bool:
         """Whether further work must wait for the next tick."""
-        if self._entered_at is None:
+        if self._ends_at is None:
             return self._left <= 0
-        return self._clock() - self._entered_at >= self._left
+        return self._clock() >= self._ends_at
 
     def renew(self) -> None:
         """Start over, because the event loop has had its turn."""
         self._left = self._seconds
 
     def __enter__(self) -> None:
-        self._entered_at = self._clock()
+        self._ends_at = self._clock() + self._left
 
     def __exit__(self, *_: object) -> None:
-        if self._entered_at is not None:
-            self._left -= self._clock() - self._entered_at
-        self._entered_at = None
+        if self._ends_at is not None:
+            self._left = self._ends_at - self._clock()
+        self._ends_at = None

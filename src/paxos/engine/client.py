@@ -174,6 +174,8 @@ class Caller:
         """The time by which `ready` must be called, in seconds."""
         if not self._is_connected:
             return NEVER if self._is_connecting else self._connect_at
+        if not self._in_flight:
+            return min(self._retry_at, self._ask_at)
         return min(self._retry_at, self._liveness.fails_at, self._status_at)
 
     def begin(self, operation: PendingOperation) -> None:
@@ -232,7 +234,7 @@ class Caller:
 
     def turned_away(self, reason: str, now: float) -> None:
         """Try another node, because this one has ignored all requests on the connection."""
-        self._take_back_all(is_unclear=False)
+        self._retry_in_flight(is_unclear=False)
         self._fail_attempts(reason)
         self._redirected("", "", now)
 
@@ -245,7 +247,7 @@ class Caller:
             self._addresses.unreachable[self.target] = f": {reason}" if reason else ""
         for lane in self._lanes:
             lane.interrupted()
-        self._take_back_all(is_unclear=True)
+        self._retry_in_flight(is_unclear=True)
         if was_connected and reason:
             self._fail_attempts(f"{self.target} closed the connection: {reason}")
         if was_connected and reason and not self._pending:
@@ -269,7 +271,7 @@ class Caller:
             return
         operation, lane = sent
         if isinstance(reply, (NotLeader, Unclear)):
-            lane.landed(operation)
+            lane.remove_in_flight(operation)
         elif isinstance(reply, Overloaded):
             lane.overloaded(operation)
             self._is_served = True
@@ -281,13 +283,13 @@ class Caller:
 
     def ready(self, now: float) -> CallerReady:
         """Return the effects to perform at time `now`."""
-        if self._is_connected and now >= self._liveness.fails_at:
+        if self._in_flight and self._is_connected and now >= self._liveness.fails_at:
             self._liveness.failed()
             self._leave()
             self._try_another(now)
         hang_up, self._hangs_up = self._hangs_up, False
         if hang_up:
-            self._take_back_all(is_unclear=True)
+            self._retry_in_flight(is_unclear=True)
         connect = None
         if not (self._is_connected or self._is_connecting) and now >= self._connect_at:
             self._is_connecting, connect = True, self.target
@@ -322,9 +324,13 @@ class Caller:
             self._open_session()
         calls: list[LogCall] = []
         self._retry_at = NEVER
+        if not (self._pending or self._in_flight) and now < self._ask_at:
+            return calls
         for lane in self._lanes:
-            is_blocked = bool(lane.retries) and not self._send_retries(lane, calls, now)
-            if lane.unsent and not is_blocked:
+            may_send_new = True
+            if lane.retries:
+                may_send_new = self._send_retries(lane, calls, now)
+            if lane.unsent and may_send_new:
                 self._send_unsent(lane, calls, now)
         if self._ended and self._releases.unsent:  # the write that held them may have expired
             self._send_unsent(self._releases, calls, now)
@@ -343,7 +349,7 @@ class Caller:
         and makes the whole client back off, however many calls it has.
         """
         for operation in sorted(lane.retries, key=attrgetter("position")):
-            if lane.is_too_late(operation, now):
+            if self._is_served and lane.is_too_late(operation, now):
                 self._expire(operation)
             elif now < operation.again_at < NEVER:
                 self._retry_at = min(self._retry_at, operation.again_at)
@@ -361,7 +367,7 @@ class Caller:
             operation = next(iter(lane.unsent))
             if operation.position > first_held or not lane.has_room(now):
                 return
-            if lane.is_too_late(operation, now):
+            if self._is_served and lane.is_too_late(operation, now):
                 self._expire(operation)
             elif self._prepare(operation, lane):
                 del lane.unsent[operation]
@@ -416,7 +422,9 @@ class Caller:
     def _handle(self, operation: PendingOperation, reply: LogReply, now: float) -> None:
         """End an operation, or schedule its next attempt."""
         match reply:
-            case Answered(_, outcome) if outcome.verdict is Verdict.TOO_FAR_AHEAD:
+            case Answered() if reply.outcome.verdict is not Verdict.TOO_FAR_AHEAD:
+                self._served(operation, reply)  # first, because each case takes time
+            case Answered():
                 if operation.session is not None:  # acknowledge the results received so far
                     request = operation.session.encoded(operation.sequence)
                     operation.call = Submit(operation.call.number, request)
@@ -439,12 +447,15 @@ class Caller:
             case Declined(_, reason):
                 self._declined(operation, reason)
             case _:
-                self._retry_delay = RETRY_DELAY
-                self._moves = 0
-                self._last_failure = ""
-                is_query = self._pending[operation] is self._queries
-                self._liveness.served(self._queries.latency if is_query else 0.0)
-                self._answered(operation, reply)
+                self._served(operation, reply)
+
+    def _served(self, operation: PendingOperation, reply: LogReply) -> None:
+        self._retry_delay = RETRY_DELAY
+        self._moves = 0
+        self._last_failure = ""
+        is_query = self._pending[operation] is self._queries
+        self._liveness.served(self._queries.latency if is_query else 0.0)
+        self._answered(operation, reply)
 
     def _answered(self, operation: PendingOperation, reply: LogReply) -> None:
         if isinstance(operation.call, Ask) and (hold := offered_hold(reply)):
@@ -582,10 +593,10 @@ class Caller:
         if self._is_connected:
             self._is_connected, self._hangs_up = False, True
 
-    def _take_back_all(self, *, is_unclear: bool) -> None:
+    def _retry_in_flight(self, *, is_unclear: bool) -> None:
         """Retry the requests in flight, whose replies will not arrive."""
         for operation, lane in self._in_flight.values():
-            lane.landed(operation)
+            lane.remove_in_flight(operation)
             if operation in self._pending:
                 operation.is_unclear |= is_unclear
                 self._retry(operation)

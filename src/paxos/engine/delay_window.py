@@ -66,7 +66,7 @@ class DelayWindow:
         # The smallest load builds no queue. So it also reveals that the path has become longer.
         if load <= self._minimum or latency < self._base:
             self._base = latency
-        # The second base keeps a long path busy although work is acknowledged in large pieces.
+        # Doubling the base keeps a long path busy although work is acknowledged in large pieces.
         allowed = 2 * self._base + self._target
         if latency > allowed:
             fitting = load * allowed / latency

@@ -3,7 +3,7 @@
 A connection is a FIFO pipe. Once an entry is in it, a heartbeat must wait until that entry has been
 transmitted, which on a slow link takes longer than the election timeout. So entries wait here
 instead. They are cut into fragments, and a `DelayWindow` limits how many bytes are in the pipe. All
-other messages overtake them.
+other messages overtake them, except `ChosenBelow`.
 
 To measure the pipe, the sender adds *probes*, and the receiver acknowledges each one on the same
 connection. The first probe is a message that earlier releases ignore. A peer that does not
@@ -44,7 +44,7 @@ INITIAL_WINDOW: Final = 8 << 10
 """The bytes of entries that a link may have in flight. At 1 Mbit/s, 8 KiB take 66 ms."""
 
 TARGET_DELAY_WINDOWS: Final = 1 / 6
-"""How long a heartbeat may wait behind entries, in election timeouts."""
+"""How long a heartbeat may wait behind entries, as a fraction of `Timing.window`."""
 
 MIN_RATE: Final = 125_000
 """The bytes per second that a link is assumed to carry before it has been measured."""
@@ -75,7 +75,7 @@ MAX_REMEMBERED: Final = 1024
 """How many sent messages are remembered, to recognize their retransmissions."""
 
 MAX_REPEAT_DOUBLINGS: Final = 3
-"""The delay between retransmissions grows from one election timeout to eight."""
+"""The delay between retransmissions grows from `Timing.window` to eight times that."""
 
 
 Key: TypeAlias = tuple[Hashable, ...]
@@ -85,7 +85,7 @@ Key: TypeAlias = tuple[Hashable, ...]
 def entry_key(message: Any) -> Key | None:
     """Identify a message that carries entries or values. Return None for any other message.
 
-    A retransmission has the same key. A page of decisions may have grown, but it starts alike.
+    A retransmission has the same key. A page of decisions may have grown, but keeps its first slot.
     """
     kind: type = message.__class__
     if kind is AcceptIn:
@@ -259,7 +259,7 @@ class SendQueue:
         return probe.sent_at
 
     def _is_repeat(self, key: Key, now: float) -> bool:
-        """Whether this message is still queued, or was sent so recently that it need not be again.
+        """Whether this message is still queued, or was sent too recently to be retransmitted.
 
         The algorithm retransmits at every interval, because other networks lose messages. TCP does
         not, but the peer may have ignored a message, so retransmissions only slow down.

@@ -36,7 +36,7 @@ class Liveness:
         """When the outstanding status request was sent."""
 
         self._may_probe = True
-        """False if this silence has been probed in vain."""
+        """False if the latest probe showed that the node is not the leader."""
 
     @property
     def fails_at(self) -> float:
@@ -55,19 +55,21 @@ class Liveness:
         """Start over on a new connection."""
         self._silent_since = self._unanswered_since = self._probed_at = NEVER
 
-    def sent(self, now: float) -> None:
+    def sent(self, owed_from: float) -> None:
         """Record that the node owes a reply from this time on, which is later for a held poll."""
-        if now < self._silent_since:
-            self.progressed(now, owes_more=True)
+        if owed_from < self._silent_since:
+            self.progressed(owed_from, owes_more=True)
 
-    def progressed(self, now: float, *, owes_more: bool) -> None:
+    def progressed(self, owed_from: float, *, owes_more: bool) -> None:
         """Record a reply, or a part of one."""
-        self._silent_since = self._unanswered_since = now if owes_more else NEVER
+        self._silent_since = self._unanswered_since = owed_from if owes_more else NEVER
         self._may_probe = True
 
     def served(self, round_trip: float) -> None:
         """Let the timeout fall again after a successful request, but not below its round trip."""
-        self._set_timeout(max(0.9 * self._timeout, ROUND_TRIPS_PER_TIMEOUT * round_trip))
+        needed = ROUND_TRIPS_PER_TIMEOUT * round_trip
+        if self._timeout > self._shortest or needed > self._shortest:
+            self._set_timeout(max(0.9 * self._timeout, needed))
 
     def probed(self, now: float) -> None:
         """Record that a status request was sent."""

@@ -327,8 +327,8 @@ class LogService(Generic[M]):
         match input:
             case Envelope():
                 self._is_dirty = self._on_envelope(input) or was_dirty
-            case Called(client, call):
-                self._called(client, call)
+            case Called():
+                self._called(input.client, input.call)
             case Tick():
                 self._tick()
             case JobDone():
@@ -479,7 +479,7 @@ class LogService(Generic[M]):
     def give_up(self) -> None:
         """Reply to all waiting clients before stopping. Their commands have an unknown outcome."""
         self._is_dirty = True
-        self._admission.open_queue()
+        self._admission.admit_all()
         self._proposing.waiting.clear()
         self._requests.give_up_all(Unclear)
         self._members.give_up(Unclear, Unclear)
@@ -490,10 +490,10 @@ class LogService(Generic[M]):
 
     def _called(self, client: Client, call: Any) -> None:
         match call:
+            case Submit() if not self._disks.is_outdated:  # first, because each case takes time
+                self._submit(client, call)
             case Submit(number) | Ask(number, stale=False) if self.is_outdated:
                 self._reply(client, self._not_leader(number))
-            case Submit():
-                self._submit(client, call)
             case Ask(number, payload, stale):
                 self._ask(Query(client, number, payload), is_stale=stale)
             case AskLogStatus(number):
@@ -521,7 +521,7 @@ class LogService(Generic[M]):
     def _submit(self, client: Client, call: Submit) -> None:
         number = call.number
         request = call.request
-        if self.is_stopping:
+        if self._leader_transfer.is_stopping:
             self._reply(client, self._not_leader(number))
         elif len(request) > self._value_bytes + REQUEST_OVERHEAD:
             reason = (
@@ -592,7 +592,7 @@ class LogService(Generic[M]):
         if has_requests and not self._awaits_leader() and not is_held:
             in_flight = log.leads and log.proposer.next_slot > log.chosen_below
             if not log.leads:
-                self._admission.open_queue()
+                self._admission.admit_all()
             for commands in self._admission.batches(now, in_flight=in_flight):
                 self.stats.proposed(commands, now)
                 machine.receive(Append(tuple(commands)), now)
@@ -659,7 +659,7 @@ class LogService(Generic[M]):
         """
         self._lost_leadership = False
         self._admission.interrupted()
-        self._admission.open_queue()
+        self._admission.admit_all()
         self._requests.give_up_all(Unclear, but=self._proposing.waiting)
         self._members.give_up(Unclear, self._not_leader)
         self._leader_transfer.end()

@@ -147,8 +147,8 @@ def offered_hold(reply: LogReply) -> float:
 
 def _decode_poll(poll: Query) -> Waiting:
     if poll.payload.startswith(HELD):
-        hold = decode_hold(poll.payload[len(HELD) : len(HELD) + HOLD_BYTES])
         start = len(HELD) + HOLD_BYTES
+        hold = decode_hold(poll.payload[len(HELD) : start])
     else:
         hold = 0.0
         start = len(MARK)
@@ -171,8 +171,7 @@ class SharedResults:
         """Return the reply to a poll, or None if its client knows the current result."""
         if applied_below != self._applied_below or self._bytes > MAX_SHARED_BYTES:
             self._applied_below = applied_below
-            self._bytes = 0
-            self._results.clear()
+            self.clear()
         query = waiting.query
         if query.payload not in self._results:
             reply = self._ask(query)
@@ -181,6 +180,11 @@ class SharedResults:
             self._add(query.payload, reply.outcome)
         outcome, digest = self._results[query.payload]
         return None if digest == waiting.known else Answered(query.number, outcome)
+
+    def clear(self) -> None:
+        """Forget all results, because the state may have changed."""
+        self._bytes = 0
+        self._results.clear()
 
     def _add(self, query: bytes, outcome: Outcome) -> None:
         digest = _digest(outcome.answer) if outcome.verdict is Verdict.ANSWERED else None
@@ -301,6 +305,9 @@ class LongPolls:
         self._seen_below = 0
         """The subscriptions include the changes from all slots below this one."""
 
+        self._doubted_below = 0
+        """Polls with lower tickets were pending when a shared read failed, and get no offer."""
+
         self._now = -NEVER
         self._may_query = True
 
@@ -346,7 +353,7 @@ class LongPolls:
     ) -> None:
         """Reply to the polls whose result has changed or whose time is up.
 
-        `window` is the election timeout in seconds. If work is left over, `due` is `now`.
+        `window` is the configured election timeout. If work is left over, `due` is `now`.
         """
         if not self._waiting:
             return
@@ -359,11 +366,14 @@ class LongPolls:
             self._rerun_stale(applied_below, now)
         self._expire(short_poll, now)
 
-    def start_shared_read(self, number: int, applied_below: int, window: float, now: float) -> None:
+    def start_shared_read(
+        self, number: int, applied_below: int, election_timeout: float, now: float
+    ) -> None:
         """Record that the next shared read starts. If the previous one failed, end all holds."""
         if self.shared_read.has_failed(applied_below):
             self._deadlines = [(now, ticket) for ticket in self._waiting]  # sorted, so a heap
-        self.shared_read.start(number, now + LONG_POLL_WINDOWS * window)
+            self._doubted_below = next(self._tickets)
+        self.shared_read.start(number, now + LONG_POLL_WINDOWS * election_timeout)
 
     def withdraw(self) -> list[Query]:
         """Remove and return all pending polls."""
@@ -385,11 +395,12 @@ class LongPolls:
         subscriptions.end_throttles(now)
         if applied_below != self._seen_below:
             self._seen_below = applied_below
+            self._results.clear()  # a part of the next entry may have run since they were shared
             machine = self._machine()
             subscriptions.touch(machine.take_touched() if isinstance(machine, Topics) else None)
         answered = 0
         with self.budget:
-            while answered < MAX_REPLIES and not self.budget.is_spent:
+            while answered < MAX_REPLIES and not self.budget.is_spent():
                 ticket = subscriptions.next_stale(now)
                 if ticket is None:
                     return
@@ -417,7 +428,8 @@ class LongPolls:
             if waiting is None:
                 continue
             peers = self._urgent if waiting.is_urgent else len(self._waiting) - self._urgent
-            self._answer(ticket, _unchanged(waiting.query, hold_to_offer(peers, short_poll)))
+            hold = 0.0 if ticket < self._doubted_below else hold_to_offer(peers, short_poll)
+            self._answer(ticket, _unchanged(waiting.query, hold))
             answered += 1
 
     def _is_urgent(self, waiting: Waiting) -> bool:

@@ -107,7 +107,7 @@ class PendingOperation:
     """When the driver will call `Caller.give_up`. Shortly before, nothing is sent any more."""
 
     timeout: float = field(default=NEVER, kw_only=True)
-    """The seconds from the start to `deadline`. For the first half, it is always worth sending."""
+    """The seconds from the start to `deadline`. It never expires early in the first half."""
 
     refusals: int = field(default=0, kw_only=True)
     """How often a node has refused it as overloaded."""
@@ -205,7 +205,7 @@ class Lane:
 
     def answered(self, operation: PendingOperation, now: float) -> None:
         """Record that a node has served a request."""
-        burst = self.landed(operation)
+        burst = self.remove_in_flight(operation)
         burst.unanswered -= 1
         if not burst.unanswered:
             self._window.observe(burst.load, now - burst.sent_at, now)
@@ -213,7 +213,7 @@ class Lane:
 
     def overloaded(self, operation: PendingOperation) -> None:
         """Record that a node has refused a request, and send less from now on."""
-        burst = self.landed(operation)
+        burst = self.remove_in_flight(operation)
         self._window.halve(burst.load)
         # The node may need more time than this client has ever measured.
         margin = max(self._margin, MIN_REFUSAL_MARGIN)
@@ -225,7 +225,7 @@ class Lane:
         if self.in_flight:
             self._window.halve(self._load)
 
-    def landed(self, operation: PendingOperation) -> Burst:
+    def remove_in_flight(self, operation: PendingOperation) -> Burst:
         """Record that a request is no longer in flight, and return its burst."""
         operation.is_out = False
         self._load -= operation.size + REQUEST_COST

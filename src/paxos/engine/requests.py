@@ -124,7 +124,8 @@ class PendingRequests:
     @property
     def count(self) -> int:
         """The number of pending requests."""
-        return len(self._commands) + len(self._queries) + len(self._runnable)
+        count = len(self._commands) + len(self._queries)
+        return count + len(self._runnable) if self._runnable.cost else count
 
     @property
     def waiting(self) -> int:
@@ -240,7 +241,7 @@ class PendingRequests:
 
     def answer(self, query: Query) -> None:
         """Answer a query from the current or a later state, or start a long poll."""
-        if not self._runnable.cost and not self._query_budget.is_spent:
+        if not self._runnable.cost and not self._query_budget.is_spent():
             with self._query_budget:
                 self._run(query)
         elif self._runnable.has_standing_queue(query.client, self.now):
@@ -264,7 +265,7 @@ class PendingRequests:
         if self._is_held:
             return
         with self._query_budget:
-            while self._runnable.cost and not self._query_budget.is_spent:
+            while self._runnable.cost and not self._query_budget.is_spent():
                 self._run(self._runnable.pop().item)
         for query in self._runnable.expire(self.now):
             self._out.replies.append((query.client, Overloaded(query.number)))
@@ -272,18 +273,15 @@ class PendingRequests:
     def _apply_entries(self) -> None:
         """Apply chosen entries until the budget is spent, which may be within an entry."""
         budget = self._entry_budget
-        while self._unapplied and not self._is_held and not budget.is_spent:
+        while self._unapplied and not self._is_held and not budget.is_spent():
             slot, entry = self._unapplied[0]
             if slot < self.replica.applied_below:
                 self._unapplied.popleft()
                 continue
             with budget:
-                has_run = self.replica.apply_part(slot, entry, self._must_pause, self._finish_entry)
+                has_run = self.replica.apply_part(slot, entry, budget.is_spent, self._finish_entry)
             if has_run:
                 self._finish_entry()
-
-    def _must_pause(self) -> bool:
-        return self._entry_budget.is_spent
 
     def _answer_to(self, query: Query) -> LogReply:
         """Run a query against the current state.

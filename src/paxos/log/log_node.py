@@ -176,7 +176,7 @@ class LogNode(Immutable, Generic[C]):
     ) -> LogStep[Self, C]:
         match what:
             case PersistBegan():
-                beats = self.heartbeats.persist_began(now).allow_for_size(self.log.slots.weight)
+                beats = self.heartbeats.persist_began(now)
                 return LogStep(replace(self, log=self.log.persist_began(), heartbeats=beats))
             case PersistEnded():
                 beats = self.heartbeats.persist_ended(now)
@@ -273,7 +273,11 @@ class LogNode(Immutable, Generic[C]):
     def _receive_heartbeat(self, sender: str, message: Heartbeat, now: float) -> LogStep[Self, C]:
         """Reply to the leader's heartbeat, and retry this node's unanswered requests."""
         log = self.log.observe(message.leading)
-        reaction = self.heartbeats.receive_heartbeat(message, log.promised, now)
+        beats = self.heartbeats
+        if beats.persist_due < NEVER and not beats.size_allowance:
+            # Weighing takes time, so it is done only for a persist that lasts until a heartbeat.
+            beats = beats.allow_for_size(log.slots.weight)
+        reaction = beats.receive_heartbeat(message, log.promised, now)
         step = replace(self, log=log)._apply(reaction)
         if reaction.answer is not None:
             step = _and_send(step, log.to(sender, reaction.answer))
@@ -303,13 +307,13 @@ class LogNode(Immutable, Generic[C]):
         return _and_send(step, log.to(sender, Learn(log.chosen_below)))
 
     def _has_lost(self, member: str, nack: Nack, now: float) -> bool:
-        """Whether a member refuses this leader, and has not followed it for two windows.
+        """Whether a member refuses this leader, and has not followed it for two election timeouts.
 
         Such a member has promised a higher ballot that failed, perhaps its own. It cannot vote
         until there is an even higher one, and meanwhile the cluster tolerates one failure fewer.
         """
         beats = self.heartbeats
-        followed_until = dict(beats.answers).get(member, NEVER)  # one window after it last followed
+        followed_until = dict(beats.answers).get(member, NEVER)  # when its last reply expires
         is_refused = beats.leads and nack.id == beats.ballot
         return is_refused and followed_until + beats.timeout <= now < beats.persist_due
 

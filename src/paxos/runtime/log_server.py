@@ -475,20 +475,28 @@ class LogServer(Embedding[M_co]):
         call = wire.decode_call(body)
         if not client.admit_call(call):
             return
-        if isinstance(call, rpc.Ask) and call.query == NODE_METRICS.payload:
-            _answer_locally(client, call, self._figures())
-        elif isinstance(call, rpc.Ask) and call.query.startswith(IDENTIFY):
-            self._identify(client, call)
-        elif isinstance(call, rpc.Ask) and call.stale:
-            # Reply immediately, so that a client that does not read is detected early.
-            self.world.feed(Called(client, call))
-        elif problem := self._why_declined(call):
+        if isinstance(call, rpc.Ask) and self._answer_unconfirmed(client, call):
+            return
+        if problem := self._why_declined(call):
             client.reply(rpc.Declined(call.number, problem))
-        elif isinstance(call, rpc.Submit | rpc.Ask) and (dispute := self._dispute()):
+        elif (dispute := self._dispute()) and isinstance(call, rpc.Submit | rpc.Ask):
             elsewhere = rpc.NotLeader(call.number, "", "")
             client.reply(rpc.Declined(call.number, dispute) if self.leads else elsewhere)
         else:
             self.world.feed_soon(Called(client, call), is_alone=client.has_sent_one)
+
+    def _answer_unconfirmed(self, client: Connection, call: rpc.Ask) -> bool:
+        """Answer a query that needs no leader. Return False for any other query."""
+        if call.query == NODE_METRICS.payload:
+            _answer_locally(client, call, self._figures())
+        elif call.query.startswith(IDENTIFY):
+            self._identify(client, call)
+        elif call.stale:
+            # Reply immediately, so that a client that does not read is detected early.
+            self.world.feed(Called(client, call))
+        else:
+            return False
+        return True
 
     def _why_declined(self, call: rpc.LogCall) -> str:
         """Return why a call is invalid, or too large for an older member, or an empty string.

@@ -8,16 +8,16 @@ import asyncio
 import math
 import time
 from collections import OrderedDict
-from collections.abc import Callable
 from itertools import islice
 
+from paxos.engine.budget import Clock
 from paxos.errors import MisuseError
 
 MAX_WOKEN = 64
 """How many waiters are woken at once. Those that find no time left keep their place in line."""
 
 
-def running_clock() -> Callable[[], float]:
+def running_clock() -> Clock:
     """Return a clock for the running event loop that advances while a callback runs."""
     loop = asyncio.get_running_loop()
     # uvloop's clock stands still during an iteration. asyncio's may be a virtual one.

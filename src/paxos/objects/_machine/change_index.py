@@ -89,7 +89,7 @@ class ChangeIndex:
             _, forgotten = self._dropped.popitem(last=False)
             self._horizon = max(self._horizon, forgotten)
 
-    def may_forget(self, number: int) -> bool:
+    def should_advance(self, number: int) -> bool:
         """Whether the watcher of a missing object should advance, to stay above the horizon."""
         return len(self._dropped) > MAX_NAMES // 2 and number < self.last - MAX_NAMES // 2
 

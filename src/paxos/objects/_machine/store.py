@@ -273,7 +273,7 @@ class ObjectStore(TypedStateMachine):
         if found is not None:
             return self.since(name, kind, number, watched.prefix) if found.kind == kind else None
         changes = self.since(name, kind, number, watched.prefix)
-        if changes == [] and self._index.may_forget(number):
+        if changes == [] and self._index.should_advance(number):
             return [RawChange(self.last, name, None, None)]  # the object is still missing
         return changes
 

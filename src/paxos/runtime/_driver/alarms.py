@@ -30,7 +30,7 @@ MIN_FREE_BYTES = 100 << 20
 CHECK_INTERVAL = 60.0
 """Seconds between checks of the free disk space."""
 
-ELECTION_PATIENCE = 10.0
+LEADERLESS_TIMEOUT = 10.0
 """Seconds without a leader after which a node warns, if it is connected to a quorum."""
 
 LOSS_SPAN = 60.0
@@ -160,7 +160,7 @@ class ElectionWarnings:
             self._losses.append(now)
         if now < self._quiet_until:
             return
-        if now >= self._leaderless_since + max(ELECTION_PATIENCE, 5 * heartbeats.timeout):
+        if now >= self._leaderless_since + max(LEADERLESS_TIMEOUT, 5 * heartbeats.timeout):
             symptom = f"it has had none for {now - self._leaderless_since:.0f} s"
         elif len(self._losses) == TIMES and now < self._losses[0] + LOSS_SPAN:
             symptom = f"it has lost {TIMES} within {LOSS_SPAN:.0f} s"

@@ -136,7 +136,7 @@ class Metrics(Collector):
         )
         yield _gauge(
             "paxos_election_timeout_seconds",
-            "The election timeout, as adapted to the network and the disks.",
+            "The election timeout, as adapted to the network.",
             server.node.heartbeats.timeout,
         )
         round_trips = GaugeMetricFamily(

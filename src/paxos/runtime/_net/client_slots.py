@@ -89,9 +89,8 @@ class ClientSlots(Generic[C]):
         if need is Need.WAIT:
             return None
         if self._waiting:
-            return next(
-                reversed(self._waiting)
-            )  # it has just renewed, so it will stay away longest
+            # The newest waiter has just renewed its lease, so it will stay away longest.
+            return next(reversed(self._waiting))
         if longest_idle is not None:
             return longest_idle
         if need is Need.URGENT:

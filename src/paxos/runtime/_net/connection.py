@@ -131,7 +131,7 @@ class Connection(asyncio.Protocol):
                 self._on_peer_frames(self.peer, self._frames.cut(data))
                 return
             self._receive(data)
-            if self._is_log_client:
+            if self._is_log_client and not self.has_sent_one:
                 self._report_slow_upload()
         except protocol.OtherProtocolError as fault:
             advice = self._connections.advice_for(fault.name)
@@ -168,6 +168,8 @@ class Connection(asyncio.Protocol):
         At a full node, a new client's requests decide whether it gets a slot. If none of those that
         arrive together does, the connection is closed.
         """
+        if self._has_slot and not isinstance(call, rpc.Ask):
+            return True
         need = need_of(call)
         if not self._has_slot and not _is_identify(call) and not self._take_slot(need):
             self._is_turned_away = True
@@ -182,8 +184,8 @@ class Connection(asyncio.Protocol):
 
     def announce(self, frame: bytes) -> None:
         """Send an unsolicited reply, if this is a client."""
-        if self.is_client and self.transport is not None and not self.transport.is_closing():
-            self.transport.write(frame)
+        if self.is_client:
+            self._write(frame)
 
     def reply(self, reply: rpc.LogReply | decision_service.Reply) -> None:
         """Send a reply. While other requests are pending, buffer it to batch the writes."""
@@ -229,10 +231,14 @@ class Connection(asyncio.Protocol):
         """Send the buffered replies."""
         if self._replies:
             replies, self._replies = self._replies, bytearray()
-            if self.transport is not None and not self.transport.is_closing():
-                self.transport.write(replies)
+            self._write(replies)
         if self._paused:
             self._update_flow_control()
+
+    def _write(self, data: bytes | bytearray) -> None:
+        """Write unless the connection is closing, when uvloop would raise an error."""
+        if self.transport is not None and not self.transport.is_closing():
+            self.transport.write(data)
 
     def _receive(self, data: bytes) -> None:
         """Handle data from a client, or from a connection that has yet to send its handshake."""
@@ -242,7 +248,7 @@ class Connection(asyncio.Protocol):
             return
         only = self._frames.only(data)
         self.has_sent_one = only is not None
-        if only is not None and (self._connections.are_few or self._may_continue(0)):
+        if only is not None and (self._connections.may_skip_budget or self._may_continue(0)):
             self._on_frame(only)
         else:
             if data:
@@ -302,10 +308,10 @@ class Connection(asyncio.Protocol):
         if self._reassembler.is_receiving_promise:
             hooks.on_link_event(PromiseInTransit())
         acknowledgments = self._reassembler.take_acknowledgments()
-        if acknowledgments and self.transport is not None and not self.transport.is_closing():
+        if acknowledgments and self.is_open:
             if self._is_buffer_full:
                 raise MalformedError(f"{peer.node_id} does not read the replies to its probes")
-            self.transport.write(b"".join([protocol.frame(body) for body in acknowledgments]))
+            self._write(b"".join([protocol.frame(body) for body in acknowledgments]))
 
     def _on_call(self, body: bytes) -> None:
         self._waiting += 1

@@ -117,7 +117,7 @@ class Connections:
         )
 
     @property
-    def are_few(self) -> bool:
+    def may_skip_budget(self) -> bool:
         """Whether single requests may skip the budget, which costs an extra loop iteration."""
         return len(self._open) <= FEW_CONNECTIONS
 

@@ -283,13 +283,13 @@ class Link:
         self._peer = peer
         self._addresses = deque([address])
         self._handshake = handshake
-        self.first_messages: Callable[[], Sequence[bytes]] = tuple
+        self.first_messages: Callable[[], Sequence[bytes]] = lambda: ()
         """Returns the messages that follow the handshake on each connection."""
 
         self.refused: Callable[[str], object] = str
         """Called with the reason when the peer refuses the connection."""
 
-        self.report: Callable[[LinkEvent], object] = str
+        self.report: Callable[[LinkEvent], object] = lambda _event: None
         """Called with what the link has found out about the peer."""
 
         self._jitter = jitter
@@ -414,7 +414,10 @@ class Link:
     async def _listen(self, reader: asyncio.StreamReader, queue: SendQueue) -> None:
         """Handle acknowledgments, until the peer closes or refuses the connection."""
         try:
-            while (body := await protocol.read_frame(reader, ENVELOPE_OVERHEAD)) == ACKNOWLEDGMENT:
+            while True:
+                body = await protocol.read_frame(reader, ENVELOPE_OVERHEAD)
+                if body != ACKNOWLEDGMENT:
+                    break
                 sent_at = queue.acknowledged(self._loop.time())
                 if queue.is_sending_promise:
                     self.report(PromiseInTransit())
