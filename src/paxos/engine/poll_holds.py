@@ -21,10 +21,10 @@ from paxos.heartbeat import NEVER
 HOLD_PER_POLL: Final = 0.02
 """The seconds of hold for each pending poll. A node then ends about 50 idle polls per second."""
 
-MAX_HOLD: Final = 7.0
+MAX_HOLD: Final = 8.5
 """The longest hold, in seconds. It bounds how late a client notices a frozen node."""
 
-MAX_SHARE_OF_TIMEOUT: Final = 0.7
+MAX_SHARE_OF_TIMEOUT: Final = 0.85
 """A client asks for at most this share of its call's timeout. The rest is left for a retry."""
 
 HOLD_BYTES: Final = 2

@@ -322,7 +322,7 @@ class LogClient:
 
         Returns:
             The new result, or None if nothing changed for a while. In that case, call again. With
-            many watchers on the node, that can take up to 70% of `timeout`, and at most 7 seconds.
+            many watchers on the node, that can take up to 85% of `timeout`, and at most 8.5 s.
         """
         if len(query) > wire.MEMBERS_BYTES:  # any node accepts shorter queries
             self._cluster.require_value(query)

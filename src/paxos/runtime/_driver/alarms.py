@@ -15,8 +15,10 @@ from pathlib import Path
 from time import thread_time
 from typing import Never
 
+from paxos.engine.round_trips import RoundTrips
 from paxos.heartbeat import NEVER, Heartbeats
 from paxos.runtime._driver.disk_thread import DiskThread
+from paxos.runtime._net.outbound import Peers
 
 TIMES = 3
 """How many slow saves or stalls trigger a warning. A single one may be chance."""
@@ -141,18 +143,21 @@ class ElectionWarnings:
     def check(
         self,
         heartbeats: Heartbeats,
-        is_connected: Mapping[str, bool],
-        round_trips: Mapping[str, float],
+        peers: Peers,
+        round_trips: RoundTrips,
         now: float,
     ) -> None:
-        """Call this after each tick, with the state of each link and its round trip."""
+        """Call this after each tick."""
         previous = self._leader
         self._leader = heartbeats.follows(now).node_id
+        if self._leader:
+            self._leaderless_since = NEVER
+            return
         own = heartbeats.node_id
-        reachable = [own, *(peer for peer, is_up in is_connected.items() if is_up)]
+        reachable = [own, *(peer for peer, is_up in peers.connected.items() if is_up)]
         quorums = heartbeats.quorums
         may_elect = quorums.has_phase1(reachable) and quorums.has_phase2(reachable)
-        if self._leader or not may_elect or not quorums.is_member(own):
+        if not may_elect or not quorums.is_member(own):
             self._leaderless_since = NEVER
             return
         self._leaderless_since = min(self._leaderless_since, now)
@@ -167,7 +172,7 @@ class ElectionWarnings:
         else:
             return
         self._quiet_until = now + SPAN
-        cause = _why_elections_fail(heartbeats, round_trips, now)
+        cause = _why_elections_fail(heartbeats, round_trips.latest, now)
         log.warning("%s cannot keep a leader: %s, because %s", own, symptom, cause)
 
 

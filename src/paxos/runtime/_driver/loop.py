@@ -295,8 +295,7 @@ class AsyncioWorld(World[D], Generic[D, E]):
         self.peers.set_members(self._hooks.members())  # no event marks a member's final exit
         if not self.is_closed:
             heartbeats = self._service.node.heartbeats
-            round_trips = self._service.round_trips.latest
-            self._election_warnings.check(heartbeats, self.peers.connected, round_trips, now)
+            self._election_warnings.check(heartbeats, self.peers, self._service.round_trips, now)
 
     # Effects.
 
