@@ -244,7 +244,7 @@ def test_a_node_of_an_earlier_release_is_never_asked_for_a_hold():
     assert poll_of(client_with_offer(b""), 0.0).query == POLL
 
 
-@pytest.mark.parametrize(("timeout", "hold"), [(2.0, 1.4), (10.0, 5.0), (NEVER, 5.0)])
+@pytest.mark.parametrize(("timeout", "hold"), [(2.0, 1.7), (10.0, 5.0), (NEVER, 5.0)])
 def test_a_client_asks_for_the_offered_hold_within_its_timeout(timeout, hold):
     client = client_with_offer(encode_hold(5.0))
     assert poll_of(client, 0.0, timeout).query == with_hold(POLL, hold)
