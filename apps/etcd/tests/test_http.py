@@ -9,7 +9,7 @@ from h2 import events
 from h2.errors import ErrorCodes
 from h2.settings import SettingCodes
 
-from etcd_cluster import RealCluster, b64
+from etcd_cluster import RealCluster, b64, eventually
 from http2_client import Http2
 from paxos_etcd.schema import messages
 
@@ -58,6 +58,7 @@ def cluster(request, tmp_path_factory):
     root = tmp_path_factory.mktemp(request.param)
     with closing(RealCluster(root, "A", tls=request.param == "tls")) as cluster:
         cluster.start_all()["A"].fill(1000, "v" * 200)
+        eventually(lambda: cluster["A"].page("/readyz")[0] == 200)
         yield cluster
 
 
