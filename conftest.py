@@ -5,6 +5,7 @@ example copies all of it.
 """
 
 import signal
+from collections.abc import Iterator
 from inspect import unwrap
 
 import pytest
@@ -20,6 +21,13 @@ pytest_collect_file = Sybil(
     parsers=[ClearNamespaceParser(), PythonCodeBlockParser(), SkipParser()],
     patterns=["README.md", "docs/*.md"],
 ).pytest()
+
+
+@pytest.fixture(autouse=True)
+def unblocked_signals() -> Iterator[None]:
+    """Fail a test that leaves signals blocked. Later tests could not stop their processes."""
+    yield
+    assert not signal.pthread_sigmask(signal.SIG_SETMASK, [])
 
 
 @pytest.fixture(autouse=True)

@@ -43,11 +43,12 @@ def stop_on_signal(stop: asyncio.Event, disk: DiskThread) -> Generator[None]:
     watcher = threading.Thread(target=watch, name="paxos signals", daemon=True)
     watcher.start()
     wakeup_fd = signal.set_wakeup_fd(writer.fileno())
-    mask = signal.pthread_sigmask(signal.SIG_BLOCK, SIGNALS)
+    already_blocked = signal.pthread_sigmask(signal.SIG_BLOCK, SIGNALS)
     try:
         yield
     finally:
-        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+        # Restoring the whole mask would leave them blocked if two nodes stop out of order.
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, set(SIGNALS) - already_blocked)
         signal.set_wakeup_fd(wakeup_fd)
         ended.set()
         writer.close()

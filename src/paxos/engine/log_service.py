@@ -608,7 +608,7 @@ class LogService(Generic[M]):
         """Return whether to hold requests because a leader may be elected soon."""
         beats = self.node.heartbeats
         self._leaderless_since = min(self._leaderless_since, self._now)
-        due = self._leaderless_since + LEADER_WAIT_TIMEOUTS * beats.timeout
+        due = self._leaderless_since + LEADER_WAIT_TIMEOUTS * self._window
         is_known = beats.leads or beats.follows(self._now).node_id in self._connected
         waits = not is_known and not self.is_stopping and self._now < due
         self._leader_due = due if waits else NEVER
