@@ -26,8 +26,9 @@ pytest_collect_file = Sybil(
 @pytest.fixture(autouse=True)
 def unblocked_signals() -> Iterator[None]:
     """Fail a test that leaves signals blocked. Later tests could not stop their processes."""
+    before = signal.pthread_sigmask(signal.SIG_BLOCK, [])
     yield
-    assert not signal.pthread_sigmask(signal.SIG_SETMASK, [])
+    assert signal.pthread_sigmask(signal.SIG_SETMASK, before) == before
 
 
 @pytest.fixture(autouse=True)
