@@ -83,4 +83,15 @@ def test_a_large_item_gets_its_turn_although_it_keeps_expiring():
             add(queue, "large", "large", 50_000, now, wait=5)
         served.append(queue.pop().item)
         queue.expire(now)
-    assert served.count("large") == 4
+    assert served.count("large") == 3
+
+
+def test_a_small_item_need_not_wait_for_a_large_one_of_each_other_client():
+    queue = FairQueue()
+    for client in range(8):
+        add(queue, client, "large", 250_000)
+    queue.pop()
+    add(queue, "quiet", "small", 100)
+    assert queue.pop_small(99) is None
+    assert queue.pop_small(100).item == "small"
+    assert drain(queue) == ["large"] * 7

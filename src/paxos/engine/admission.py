@@ -39,7 +39,7 @@ URGENT_HEADROOM: Final = 3
 """Urgent commands are refused only at this many times `max_pending`."""
 
 SMALL_SHARE: Final = 1 / 8
-"""Small commands may follow a large one that fills the window, up to this share of its size."""
+"""Small commands may follow a large one ahead of their turn, up to this share of its size."""
 
 LATENCY_MARGIN: Final = 1.25
 """A queued command is proposed only if its caller will wait this many times the recent latency."""
@@ -55,6 +55,9 @@ class Batch(NamedTuple):
 
     largest: int
     """The cost of the largest of these commands."""
+
+    ahead_of_turn: int
+    """The cost of these commands if they have overtaken others because they are small, or 0."""
 
 
 class Admission:
@@ -120,10 +123,12 @@ class Admission:
             self.expire(now)
         # A client's admitted commands are older than its queued ones, so they go first.
         while self._queue.cost and not self.batcher.waiting:
-            batch = self._dequeue(now)
-            if not batch:
+            if batch := self._dequeue_small():
+                yield self._track(batch, now, is_ahead_of_turn=True)
+            elif batch := self._dequeue(now):
+                yield self._track(batch, now)
+            else:
                 return
-            yield self._track(batch, now)
 
     def applied(self, clients: int, now: float) -> None:
         """Record that this many clients were answered, and measure the finished batches."""
@@ -170,9 +175,10 @@ class Admission:
         """Take the next batch from the queue, if the window has room."""
         size = self._window.size(now)
         room = min(size - self._load, size / 2)  # two batches in flight keep all stages busy
+        # Without the second condition, urgent commands could starve all others.
         if room <= 0 and self._requests.is_pending(self._last_dequeued):
-            # Without the second condition, urgent commands could starve all others.
-            room = self._room_behind_largest()
+            # Commands that are larger than the window still need to overlap.
+            room = (self._window.min_requests + SMALL_SHARE) * self._largest - self._load
             if self._queue.peek().cost > room:
                 return []
         batch: list[bytes] = []
@@ -183,15 +189,29 @@ class Admission:
         self._last_dequeued = batch[-1]
         return batch
 
-    def _room_behind_largest(self) -> float:
-        """Return the room that remains if single commands are larger than the window.
+    def _dequeue_small(self) -> list[bytes]:
+        """Take small commands that may follow large ones, whether or not the window has room.
 
-        Such a command may take longer than `MAX_QUEUE_DELAY`, so small ones would always expire.
+        Waiting for several large commands could take longer than `MAX_QUEUE_DELAY`.
         """
-        largest = max((batch.largest for batch in self._batches), default=0)
-        return (self._window.min_requests + SMALL_SHARE) * largest - self._load
+        room = SMALL_SHARE * self._largest - sum(batch.ahead_of_turn for batch in self._batches)
+        batch: list[bytes] = []
+        while (waiting := self._queue.pop_small(room)) is not None:
+            batch.append(waiting.item)
+            room -= waiting.cost
+        return batch
 
-    def _track(self, batch: list[bytes], now: float) -> list[bytes]:
+    @property
+    def _largest(self) -> int:
+        """The cost of the largest command in flight."""
+        return max((batch.largest for batch in self._batches), default=0)
+
+    def _track(
+        self, batch: list[bytes], now: float, *, is_ahead_of_turn: bool = False
+    ) -> list[bytes]:
         largest = max(map(len, batch)) + REQUEST_COST
-        self._batches.append(Batch(batch[-1], now, self._load, largest))
+        ahead_of_turn = 0
+        if is_ahead_of_turn:
+            ahead_of_turn = sum(map(len, batch)) + REQUEST_COST * len(batch)
+        self._batches.append(Batch(batch[-1], now, self._load, largest, ahead_of_turn))
         return batch

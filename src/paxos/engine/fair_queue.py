@@ -1,7 +1,8 @@
 """A queue that shares a bottleneck fairly between clients, and refuses work that waits too long.
 
-Each client has a FIFO queue of its own. They take turns by start-time fair queuing (Goyal, Vin and
-Cheng, 1996): each gets the same number of bytes, so a client that sends little hardly waits.
+Each client has a FIFO queue of its own. They take turns by self-clocked fair queuing (Golestani,
+1994): each gets the same number of bytes, so a small item hardly waits. A large item may expire
+before its turn, so its client keeps the credit that it has earned, for the retry.
 """
 
 from collections import OrderedDict, deque
@@ -20,8 +21,11 @@ STANDING_QUEUE_DELAY: Final = 0.5
 MAX_QUEUE_DELAY: Final = 1.0
 """Seconds after which a waiting item is refused."""
 
-MAX_REMEMBERED: Final = 8192
-"""How many clients without waiting items are still charged for their last one."""
+MAX_REMEMBERED: Final = 1024
+"""For how many clients the credit of an expired item is remembered."""
+
+SMALL_COST: Final = 2 << 10
+"""The highest cost of an item that `pop_small` may return."""
 
 T = TypeVar("T")
 
@@ -30,7 +34,7 @@ class Waiting(NamedTuple, Generic[T]):
     """An item in the queue."""
 
     turn: int
-    """The virtual time at which its client has paid for its earlier items."""
+    """The virtual time at which its client has earned the credit for it."""
 
     cost: int
     ticket: int
@@ -48,14 +52,17 @@ class FairQueue(Generic[T]):
 
         self._by_client: dict[Hashable, deque[Waiting[T]]] = {}
         self._by_age: OrderedDict[int, Waiting[T]] = OrderedDict()
-        self._heads: list[tuple[int, int, int]] = []
-        """A heap with the turn, cost and ticket of each client's first item, or a removed one."""
+        self._heads: list[tuple[int, int]] = []
+        """A heap with the turn and ticket of each client's first item, or of a removed one."""
+
+        self._small_heads: OrderedDict[int, Waiting[T]] = OrderedDict()
+        """Those first items of clients that are small, by ticket."""
 
         self._deadlines: list[tuple[float, int]] = []
         """A heap with the deadline and ticket of each item, or of a removed one."""
 
-        self._next_turns: OrderedDict[Hashable, int] = OrderedDict()
-        """The turn of the next item, for clients that were served recently."""
+        self._earning_since: OrderedDict[Hashable, int] = OrderedDict()
+        """For clients whose first item has expired, the virtual time when it started to wait."""
 
         self._tickets = numbers_from(0)
         self._turn = 0
@@ -87,9 +94,10 @@ class FairQueue(Generic[T]):
         key = _key_of(client)
         queue = self._by_client.setdefault(key, deque())
         if queue:
-            turn = queue[-1].turn + queue[-1].cost
+            start = queue[-1].turn
         else:
-            turn = max(self._turn, self._next_turns.get(key, 0))
+            start = self._earning_since.pop(key, self._turn)
+        turn = max(start + cost, self._turn)
         waiting = Waiting(turn, cost, next(self._tickets), key, item, now)
         queue.append(waiting)
         if len(queue) == 1:
@@ -109,10 +117,19 @@ class FairQueue(Generic[T]):
         waiting = self.peek()
         heappop(self._heads)
         self._turn = waiting.turn
-        self._next_turns[waiting.client] = waiting.turn + waiting.cost
-        self._next_turns.move_to_end(waiting.client)
-        if len(self._next_turns) > MAX_REMEMBERED:
-            self._next_turns.popitem(last=False)
+        return self._remove_head(waiting)
+
+    def pop_small(self, max_cost: float) -> Waiting[T] | None:
+        """Remove and return a small item ahead of its turn, if one costs at most this much.
+
+        Many large items can have the same turn, and a small one would have to wait for them all.
+        """
+        waiting = next(iter(self._small_heads.values()), None)
+        if waiting is None or waiting.cost > max_cost:
+            return None
+        return self._remove_head(waiting)
+
+    def _remove_head(self, waiting: Waiting[T]) -> Waiting[T]:
         queue = self._by_client[waiting.client]
         queue.popleft()
         if queue:
@@ -129,24 +146,33 @@ class FairQueue(Generic[T]):
         while self._by_age and self.deadline <= now:
             due = self._by_age[self._deadlines[0][1]]
             queue = self._by_client[due.client]
+            if due is queue[0]:
+                self._keep_credit(due)
             while due.ticket in self._by_age:
                 expired.append(queue.pop())
                 self._forget(expired[-1])
         return [waiting.item for waiting in sorted(expired, key=attrgetter("ticket"))]
 
+    def _keep_credit(self, expired: Waiting[T]) -> None:
+        self._earning_since[expired.client] = expired.turn - expired.cost
+        if len(self._earning_since) > MAX_REMEMBERED:
+            self._earning_since.popitem(last=False)
+
     def _push_head(self, waiting: Waiting[T]) -> None:
-        heappush(self._heads, (waiting.turn, waiting.cost, waiting.ticket))
+        heappush(self._heads, (waiting.turn, waiting.ticket))
+        if waiting.cost <= SMALL_COST:
+            self._small_heads[waiting.ticket] = waiting
 
     def _forget(self, waiting: Waiting[T]) -> None:
         """Finish removing an item that has left its client's queue."""
         del self._by_age[waiting.ticket]
+        self._small_heads.pop(waiting.ticket, None)
         self.cost -= waiting.cost
         if not self._by_client[waiting.client]:
             del self._by_client[waiting.client]
-        if not self._by_age:  # without competition, no client owes anything
+        if not self._by_age:
             self._heads.clear()
             self._deadlines.clear()
-            self._next_turns.clear()
 
 
 def _key_of(client: Client) -> Hashable:
