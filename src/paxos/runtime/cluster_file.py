@@ -31,6 +31,7 @@ from msgspec.structs import asdict, astuple
 from paxos.codec.decision import STATE_OVERHEAD
 from paxos.codec.log import MAX_ENTRY_BYTES
 from paxos.durable.state_file import BLOCK_BYTES, MAX_SLOT_BYTES, capacity
+from paxos.engine import defaults
 from paxos.errors import MisuseError
 from paxos.heartbeat import Timing
 from paxos.log.entries import MAX_MEMBERS, Configuration, Limits, Member
@@ -48,11 +49,7 @@ MAX_DOTS = 1000
 LARGEST_VALUE_BYTES = capacity(MAX_SLOT_BYTES) - STATE_OVERHEAD
 """The largest value that fits in the largest slot of a store."""
 
-LARGEST_COMMAND_BYTES = (256 + 4) << 10
-"""Room for a value of 256 KiB, and for its key and the rest of its call.
-
-A vote is written and sent in one piece, so a much larger command would delay heartbeats.
-"""
+LARGEST_COMMAND_BYTES = defaults.LARGEST_COMMAND_BYTES
 
 
 class DefaultBytes(IntEnum):

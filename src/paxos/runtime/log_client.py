@@ -31,7 +31,7 @@ import msgspec
 from paxos._compat import compatible
 from paxos.codec.decision import MAX_NUMBER, UNREADABLE, MalformedError
 from paxos.codec.log import MAX_ENTRY_BYTES
-from paxos.engine import rpc
+from paxos.engine import defaults, rpc
 from paxos.engine.client import Caller, PendingOperation, Priority, Problem
 from paxos.engine.identity import NodeInfo, identify
 from paxos.engine.long_poll import CHANGED, UNCHANGED, when_changed
@@ -53,14 +53,8 @@ from paxos.runtime.tls import client_certificate_hint
 from paxos.state_machine.application import Call
 from paxos.state_machine.sessions import REQUEST_OVERHEAD, Outcome
 
-DEFAULT_TIMEOUT = 10.0
-"""The default timeout of a call, in seconds."""
-
-SILENCE_TIMEOUTS = 2.5
-"""How many election timeouts the client waits for a reply before it tries another node.
-
-By then, a hung leader has been replaced.
-"""
+DEFAULT_TIMEOUT = defaults.DEFAULT_TIMEOUT
+SILENCE_TIMEOUTS = defaults.SILENCE_TIMEOUTS
 
 POLL_INTERVAL = 0.1
 """Seconds between polls if the node does not support long polls."""

@@ -20,7 +20,7 @@ MAX_WOKEN = 64
 def running_clock() -> Clock:
     """Return a clock for the running event loop that advances while a callback runs."""
     loop = asyncio.get_running_loop()
-    # uvloop's clock stands still during an iteration. asyncio's may be a virtual one.
+    # uvloop's clock does not advance during an iteration. asyncio's may be a virtual one.
     return loop.time if isinstance(loop, asyncio.BaseEventLoop) else time.monotonic
 
 

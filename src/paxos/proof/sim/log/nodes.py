@@ -20,6 +20,7 @@ from paxos.durable.segments import SECRET_BYTES
 from paxos.engine import events as outbox
 from paxos.engine import rpc as calls
 from paxos.engine.catch_up import catch_up
+from paxos.engine.defaults import LARGEST_COMMAND_BYTES
 from paxos.engine.identity import KNOWS_ORIGINS, new_origin
 from paxos.engine.log_service import LogService
 from paxos.engine.rollback_detection import ACCUSATION, PeerDisks, encode_position
@@ -42,7 +43,6 @@ from paxos.proof.sim.log.key_value import KeyValueMachine, machine_of
 from paxos.proof.sim.process import Process
 from paxos.proof.sim.server import Nodes, Server
 from paxos.proof.sim.simulated_disk import SimulatedDisk
-from paxos.runtime.cluster_file import LARGEST_COMMAND_BYTES
 from paxos.state_machine.replica import Replica, Restored
 from paxos.state_machine.sessions import REQUEST_OVERHEAD, Outcome, SessionLimits
 from paxos.state_machine.snapshots import CHUNK_BYTES

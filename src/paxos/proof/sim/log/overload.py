@@ -13,6 +13,7 @@ from functools import lru_cache
 from typing import TYPE_CHECKING
 
 from paxos.engine.client import PendingOperation
+from paxos.engine.defaults import DEFAULT_TIMEOUT, SILENCE_TIMEOUTS
 from paxos.engine.rpc import Answered, Submit
 from paxos.heartbeat import NEVER
 from paxos.proof.sim.log.calls import ClientTransport
@@ -22,7 +23,6 @@ from paxos.proof.sim.log.plan import ClientProfile, Hardware, LogPlan, Overload,
 from paxos.proof.sim.log.programs import LockedBlock, Program
 from paxos.proof.sim.log.sharing import WINDOWS_TO_LOCK
 from paxos.proof.sim.swarm import CALM, WINDOW, draw_time, rng_for
-from paxos.runtime.log_client import DEFAULT_TIMEOUT, SILENCE_TIMEOUTS
 from paxos.state_machine.sessions import Verdict
 
 if TYPE_CHECKING:
