@@ -28,7 +28,9 @@ def unblocked_signals() -> Iterator[None]:
     """Fail a test that leaves signals blocked. Later tests could not stop their processes."""
     before = signal.pthread_sigmask(signal.SIG_BLOCK, [])
     yield
-    assert signal.pthread_sigmask(signal.SIG_SETMASK, before) == before
+    after = signal.pthread_sigmask(signal.SIG_SETMASK, before)
+    if after != before:
+        pytest.fail(f"the test has changed the blocked signals from {before} to {after}")
 
 
 @pytest.fixture(autouse=True)

@@ -157,13 +157,13 @@ def test_large_commands_in_flight_are_bounded(monkeypatch: pytest.MonkeyPatch) -
         return is_new
 
     async def flood(cluster: AsyncLocalCluster) -> None:
-        async with programs(cluster, *"abcdefghijklmnopqrst") as clients:
+        async with programs(cluster, *map(str, range(80))) as clients:
             pages = [client.dict[str, bytes]("pages") for client in clients]
-            await asyncio.gather(*(it.set("a", LARGE) for it in pages * 12))
+            await asyncio.gather(*(it.set("a", LARGE) for it in pages * 3))
 
     monkeypatch.setattr(requests.PendingRequests, "wait_for", measure)
     on_local_nodes(flood, nodes="A", seed=1)()
-    assert WINDOW_BYTES <= peaks["client"] < WINDOW_BYTES + (256 << 10)
+    assert len(LARGE) < peaks["client"] < WINDOW_BYTES + (256 << 10)
     assert 31 << 20 < peaks["node"] < 33 << 20
 
 

@@ -93,10 +93,7 @@ class FairQueue(Generic[T]):
         """Queue an item behind the others of its client, until `deadline` at the latest."""
         key = _key_of(client)
         queue = self._by_client.setdefault(key, deque())
-        if queue:
-            start = queue[-1].turn
-        else:
-            start = self._earning_since.pop(key, self._turn)
+        start = queue[-1].turn if queue else self._earning_since.pop(key, self._turn)
         turn = max(start + cost, self._turn)
         waiting = Waiting(turn, cost, next(self._tickets), key, item, now)
         queue.append(waiting)
