@@ -12,7 +12,7 @@ release = paxos.__version__
 project_copyright = "the Plain Paxos authors"
 
 root_doc = "README"
-include_patterns = ["*.md", "docs/**", "src/paxos/proof/rules/*.md", "apps/*/README.md"]
+include_patterns = ["*.md", "docs/**", "src/paxos/proof/rules/*.md", "apps/*/*.md"]
 exclude_patterns = [".*", "site"]
 extensions = [
     "myst_parser",
