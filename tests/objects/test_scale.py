@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import random
 import sys
 from collections.abc import Iterator
@@ -37,11 +38,13 @@ def counting(*skipped: Any) -> Iterator[list[int]]:
         steps[-1] = 0 if is_skipped else steps[-1] + 1
         return trace
 
+    gc.disable()  # a collection would run the finalizers of earlier tests' objects in some step
     sys.settrace(trace)
     try:
         yield steps
     finally:
         sys.settrace(before)
+        gc.enable()
 
 
 async def drain(items: Any, count: int) -> None:
