@@ -137,3 +137,8 @@ def test_a_run_over_pipes_can_be_played_as_a_scenario() -> None:
 def test_seed_7044_passes_at_full_load() -> None:
     """Four clients saturate a leader that admits two calls. None of them may starve."""
     assert simulate(7044, LogSimOptions()).broken is None
+
+
+def test_a_node_with_a_lengthened_election_timeout_has_longer_to_reply() -> None:
+    """In this run, a removed node holds a read until its election timeout of 3 s expires."""
+    assert simulate(30977, LogSimOptions()).broken is None

@@ -23,6 +23,7 @@ from paxos.proof.scenario.happenings import (
     Ended,
     JobBegan,
     JobEnded,
+    Question,
     SaveBegan,
     Told,
 )
@@ -57,7 +58,7 @@ WINDOWS_TO_APPLY = 20.0
 """The time limit for all healthy nodes to catch up, possibly by fetching a snapshot."""
 
 WINDOWS_TO_DRAIN = WINDOWS_TO_READ + 1.0
-"""The time limit for nodes to reply to all earlier calls."""
+"""The time limit for a node to reply to all earlier calls, in its own election timeouts."""
 
 
 class LogWorkload:
@@ -310,10 +311,22 @@ class LogHealing:
     def _check_answers(self) -> None:
         run, began = self._run, self._run.time.now
         run.time.run_until(began + WINDOWS_TO_DRAIN * self._window)
-        for question, (since, _, _) in self._checker.waiting.items():
-            if question.node_id in self.healthy and since < began:
-                sentence = f"{question.node_id} never replies to {question.call}"
-                run.verdicts.report("calls-are-answered", sentence)
+        # A node that has measured a slow link has lengthened its election timeout.
+        for question in self._unanswered(began):
+            if (node := run.node(question.node_id)) is not None and node.heartbeats.link_lag:
+                limit = began + WINDOWS_TO_DRAIN * node.heartbeats.timeout
+                run.time.run_until(max(limit, run.time.now))
+        for question in self._unanswered(began):
+            sentence = f"{question.node_id} never replies to {question.call}"
+            run.verdicts.report("calls-are-answered", sentence)
+
+    def _unanswered(self, before: float) -> list[Question[calls.LogCall]]:
+        """Return the calls that healthy nodes received before this time, and still hold."""
+        return [
+            question
+            for question, (since, _, _) in self._checker.waiting.items()
+            if question.node_id in self.healthy and since < before
+        ]
 
     def _compare(self) -> None:
         """Compare the full states of all healthy nodes that have applied the same slots."""
