@@ -100,8 +100,12 @@ class Touched:
             if len(self._topics) > MAX_TOUCHED:
                 self._topics = None
 
+    def add_all(self) -> None:
+        """Note that any topic may have changed."""
+        self._topics = None
+
     def take(self) -> list[Topic] | None:
-        """Return and clear the changed topics, or return None if the limit was exceeded."""
+        """Return and clear the changed topics, or return None if any may have changed."""
         topics, self._topics = self._topics, {}
         return None if topics is None else [*topics]
 

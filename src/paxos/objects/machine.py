@@ -57,6 +57,7 @@ class Objects(JobStore, ExpiryStore, ProcessStore, TransactionStore, Topics):
             self._remove_keys(self.max_removed)
         self.changes.clear()
         self.change_bytes = 0
+        self._touched.add_all()  # every watcher must read its object again, even a missing one
         self.last, self.token = max(self.last, position), max(self.token, position)
         for stored in self.objects.values():
             stored.changed = stored.dropped = self.last
