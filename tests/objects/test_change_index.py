@@ -174,3 +174,11 @@ def lines_of_calls(clients):
 def test_no_call_costs_more_because_of_other_clients_or_objects():
     few, many = lines_of_calls(10), lines_of_calls(300)
     assert {it: (few[it], many[it]) for it in CALLS if many[it] > 1.3 * few[it]} == {}
+
+
+def test_renumbering_the_changes_wakes_every_long_poll():
+    objects = Objects()
+    objects.take_touched()
+    assert objects.take_touched() == []
+    objects.run_kept(lambda: objects.begin_anew(1000))
+    assert objects.take_touched() is None
