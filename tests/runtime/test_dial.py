@@ -110,6 +110,8 @@ def test_a_look_up_that_hangs_holds_up_no_program(monkeypatch: pytest.MonkeyPatc
     def look_ups() -> list[threading.Thread]:
         return [each for each in threading.enumerate() if each.name == "paxos look-up"]
 
+    for earlier in look_ups():  # another test's thread could be mistaken for this one's
+        earlier.join(TOO_LONG)
     names(monkeypatch, hang)
     asyncio.run(main())
     (thread,) = look_ups()  # all three shared it, and it is still under way
