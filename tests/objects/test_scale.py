@@ -22,6 +22,9 @@ from paxos.testing import AsyncLocalCluster, run_in_virtual_time
 
 BATCH = 20
 
+SIMULATED_DISK = {"paxos.proof.sim.disk_state", "paxos.proof.sim.simulated_disk"}
+"""It models hardware sector by sector, so preallocating a file takes it thousands of lines."""
+
 
 @contextmanager
 def counting(*skipped: Any) -> Iterator[list[int]]:
@@ -31,6 +34,8 @@ def counting(*skipped: Any) -> Iterator[list[int]]:
 
     def trace(frame: Any, event: str, _: object) -> Any:
         nonlocal is_skipped
+        if frame.f_globals.get("__name__") in SIMULATED_DISK:
+            return None
         if event == "call" and frame.f_code is asyncio.Handle._run.__code__:
             steps.append(0)
             is_skipped = False
@@ -146,6 +151,7 @@ def test_no_step_of_any_operation_grows_with_the_state(monkeypatch: pytest.Monke
     monkeypatch.setattr(reader, "BATCH", BATCH)
     for limit in ("page_items", "max_removed", "max_changes"):
         monkeypatch.setattr(Objects, limit, BATCH)
+    run_in_virtual_time(steps_of_operations(BATCH))  # the cost of first calls would hide growth
     small, large = (run_in_virtual_time(steps_of_operations(size)) for size in (100, 1000))
     longest = {name: (max(small[name]), max(large[name])) for name in small}
     assert {name: pair for name, pair in longest.items() if pair[1] > 1.5 * pair[0]} == {}
