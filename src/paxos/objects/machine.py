@@ -21,7 +21,7 @@ class Objects(JobStore, ExpiryStore, ProcessStore, TransactionStore, Topics):
     A command with `since` requires that version on all nodes. Its first use activates the version.
     """
 
-    version: ClassVar[int] = 3
+    version: ClassVar[int] = 4
 
     def topics_of(self, query: bytes) -> list[Topic] | None:
         """Return the lease or the names on which a long poll depends."""
