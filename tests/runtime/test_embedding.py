@@ -82,3 +82,13 @@ async def test_metrics_include_those_of_the_application(log_of_one):
     async with log.serve("A") as server:
         server.add_metrics(registry.collect)
         assert (await figures(log))["orders_total"] == 3
+
+
+@pytest.mark.parametrize(("urgent", "position"), [(True, 1), (False, 51)])
+@in_event_loop
+async def test_only_an_urgent_command_overtakes_the_earlier_ones(log_of_three, urgent, position):
+    add = Ledger.add.call("x")
+    async with log_of_three.serving("AB") as servers, servers["A"].client() as client:
+        earlier = [client.call(add) for _ in range(50)]
+        *_, last = await asyncio.gather(*earlier, client.command(add.payload, urgent=urgent))
+    assert add.decode(last) == position

@@ -242,12 +242,17 @@ class LogClient:
         _check_call("query", call)
         return call.decode(await self.query(call.payload, stale=stale, timeout=timeout))
 
-    async def command(self, command: bytes, *, timeout: float = DEFAULT_TIMEOUT) -> bytes:
+    async def command(
+        self, command: bytes, *, timeout: float = DEFAULT_TIMEOUT, urgent: bool = False
+    ) -> bytes:
         """Apply an encoded command exactly once, and return the encoded result.
 
         Args:
             command: The bytes to pass to `StateMachine.apply`.
             timeout: Seconds to keep trying.
+            urgent: Overtake the commands that wait in a busy client or leader, including this
+                client's earlier ones. Use it only for small commands that must not be late, such
+                as lease renewals.
 
         Raises:
             CommandError: The state machine rejected the command.
@@ -259,7 +264,8 @@ class LogClient:
             MisuseError: The command is not bytes, or is too large.
         """
         self._cluster.require_value(command)
-        return await self.submit(command, timeout)
+        priority = Priority.RENEWAL if urgent else Priority.NORMAL
+        return await self.submit(command, timeout, priority)
 
     async def submit(
         self, command: bytes, timeout: float, priority: Priority = Priority.NORMAL
