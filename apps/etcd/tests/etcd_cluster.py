@@ -15,7 +15,6 @@ from contextlib import ExitStack, closing, suppress
 from functools import cache
 
 import psutil
-import pytest
 
 from runtime.loopback import free_addresses
 
@@ -49,13 +48,6 @@ def eventually(check, timeout=60):
             error = raised
         time.sleep(0.05)
     raise AssertionError(f"{check} did not hold within {timeout} s") from error
-
-
-def assert_no_election(term_before, term_after):
-    """A machine that keeps nodes from running for an election timeout causes one in any case."""
-    if term_after != term_before and os.getloadavg()[0] > 3 * os.cpu_count():
-        pytest.skip("there was an election, but the machine is overloaded")
-    assert term_after == term_before
 
 
 class Endpoint:

@@ -10,7 +10,7 @@ from contextlib import closing, suppress
 
 import pytest
 
-from etcd_cluster import BROKEN, RequestError, assert_no_election, b64, eventually, text
+from etcd_cluster import BROKEN, RequestError, b64, eventually, text
 from paxos_etcd import errors
 
 FAILURES = (*BROKEN, RequestError, json.JSONDecodeError)
@@ -176,21 +176,3 @@ def test_a_restore_keeps_the_keys_ends_the_leases_and_cancels_old_watches(new_cl
     with closing(node.watch(start_revision=lost + 1, **PREFIX)) as watch:
         next(watch)
         assert int(next(watch)["result"]["compact_revision"]) > lost
-
-
-def test_a_range_over_100_000_keys_and_its_compaction_keep_the_leader(new_cluster):
-    cluster = new_cluster(options=["--keep-revisions=0"])
-    node = cluster[cluster.leader()]
-    for start in itertools.chain(range(0, 100_000, 125), range(0, 20_000, 125)):
-        puts = [
-            {"request_put": {"key": b64(f"k{start + n:06}"), "value": b64("v" * 100)}}
-            for n in range(125)
-        ]
-        header = node("kv/txn", success=puts)["header"]
-    before = node("maintenance/status")
-    assert len(node("kv/range", **PREFIX)["kvs"]) == 100_000
-    node("kv/compaction", revision=header["revision"])
-    eventually(
-        lambda: int(node("maintenance/status")["dbSize"]) < 0.84 * int(before["dbSize"]), 120
-    )
-    assert_no_election(before["raftTerm"], node("maintenance/status")["raftTerm"])

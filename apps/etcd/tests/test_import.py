@@ -7,7 +7,10 @@ from contextlib import closing
 import pytest
 
 from etcd_cluster import PAXOS_ETCD, RequestError, b64, eventually, run
+from paxos import FaultError
 from paxos_etcd import errors
+from paxos_etcd.cli import main
+from paxos_etcd.importer import Gateway
 
 pytestmark = pytest.mark.skipif(shutil.which("etcd") is None, reason="needs etcd")
 
@@ -79,3 +82,27 @@ def test_a_failed_import_shows_no_data_and_can_be_repeated(source, new_cluster):
         target.get("key")
     assert run_import(source, target, "--keep-revisions=0")[0] == 0
     assert target.get("key") == "x" * 100_000
+
+
+@pytest.mark.parametrize("failure", [KeyboardInterrupt(), FaultError("the connection broke")])
+def test_an_import_that_stops_before_any_of_its_calls_can_be_repeated(
+    source, new_cluster, monkeypatch, capsys, failure
+):
+    source.put("key", "value", lease=source("lease/grant", TTL=600)["ID"])
+    target = new_cluster("A")["A"]
+    call = Gateway.call
+
+    def import_with(allowed):
+        calls = itertools.count()
+
+        def limited(*arguments, **request):
+            if next(calls) == allowed:
+                raise failure
+            return call(*arguments, **request)
+
+        monkeypatch.setattr(Gateway, "call", limited)
+        return main(["import", "--from", source.url, "--to", target.url])
+
+    assert any(import_with(allowed) == 0 for allowed in range(30))
+    assert errors.NOT_EMPTY not in capsys.readouterr().err
+    assert target.get("key") == "value"

@@ -11,7 +11,7 @@ import textwrap
 from contextlib import closing, suppress
 from pathlib import Path
 
-from paxos import MisuseError, PaxosError
+from paxos import FaultError, MisuseError, PaxosError
 from paxos_etcd.flags import SUPPORTED, Flag, Flags, read_flags
 from paxos_etcd.importer import Gateway, import_store
 from paxos_etcd.limits import Limits
@@ -29,6 +29,8 @@ LIMIT_HELP = {
     "max_streams": "concurrent gRPC calls on one connection",
     "max_watchers": "watchers on this node",
 }
+
+INTERRUPTED = "the import was interrupted: run it again. Until then, the target may refuse clients"
 
 LOG_LEVELS = {
     "debug": logging.DEBUG,
@@ -170,7 +172,10 @@ def _import(options: argparse.Namespace) -> None:
         closing(Gateway(source_url, source_tls)) as source,
         closing(Gateway(target_url, target_tls)) as target,
     ):
-        summary = import_store(source, target, options.keep_revisions)
+        try:
+            summary = import_store(source, target, options.keep_revisions)
+        except KeyboardInterrupt:
+            raise FaultError(INTERRUPTED) from None
     print(
         f"Imported {summary.keys} keys and {summary.leases} leases at revision {summary.revision}, "
         f"with the history from revision {summary.compacted}"

@@ -86,7 +86,7 @@ SWITCHES = frozenset(
     """
     auto-tls client-cert-auth debug enable-distributed-tracing enable-grpc-gateway
     enable-log-rotation enable-pprof enable-v2 force-new-cluster initial-election-tick-advance
-    peer-auto-tls peer-client-cert-auth peer-skip-client-san-verification pre-vote
+    memory-mlock peer-auto-tls peer-client-cert-auth peer-skip-client-san-verification pre-vote
     socket-reuse-address socket-reuse-port strict-reconfig-check unsafe-no-fsync
     """.split()  # noqa: SIM905 - a list would take a line for each
 )
@@ -94,18 +94,21 @@ SWITCHES = frozenset(
 
 IGNORED = frozenset(
     """
-    backend-batch-interval backend-batch-limit backend-bbolt-freelist-type compact-hash-check-time
-    compaction-batch-limit compaction-sleep-interval corrupt-check-time debug discovery-fallback
-    discovery-proxy discovery-srv-name downgrade-check-time enable-distributed-tracing
-    enable-grpc-gateway enable-log-rotation enable-pprof enable-v2 feature-gates
-    grpc-keepalive-interval grpc-keepalive-min-time grpc-keepalive-timeout
+    backend-batch-interval backend-batch-limit backend-bbolt-freelist-type
+    bootstrap-defrag-threshold-megabytes compact-hash-check-time compaction-batch-limit
+    compaction-sleep-interval corrupt-check-time debug discovery-fallback discovery-proxy
+    discovery-srv-name distributed-tracing-address distributed-tracing-instance-id
+    distributed-tracing-sampling-rate distributed-tracing-service-name downgrade-check-time
+    enable-distributed-tracing enable-grpc-gateway enable-log-rotation enable-pprof enable-v2
+    feature-gates grpc-keepalive-interval grpc-keepalive-min-time grpc-keepalive-timeout
     initial-election-tick-advance listen-client-http-urls log-format log-output log-outputs
-    log-package-levels log-rotation-config-json logger max-learners max-snapshots max-wals metrics
-    peer-skip-client-san-verification pre-vote proxy-dial-timeout proxy-failure-wait
-    proxy-read-timeout proxy-refresh-interval proxy-write-timeout raft-read-timeout
-    raft-write-timeout self-signed-cert-validity snapshot-catchup-entries snapshot-count
-    socket-reuse-address socket-reuse-port strict-reconfig-check unsafe-no-fsync v2-deprecation
-    wal-dir warning-apply-duration warning-unary-request-duration watch-progress-notify-interval
+    log-package-levels log-rotation-config-json logger max-learners max-snapshots max-wals
+    memory-mlock metrics peer-skip-client-san-verification pre-vote proxy-dial-timeout
+    proxy-failure-wait proxy-read-timeout proxy-refresh-interval proxy-write-timeout
+    raft-read-timeout raft-write-timeout self-signed-cert-validity snapshot-catchup-entries
+    snapshot-count socket-reuse-address socket-reuse-port strict-reconfig-check unsafe-no-fsync
+    v2-deprecation wal-dir warning-apply-duration warning-unary-request-duration
+    watch-progress-notify-interval
     """.split()  # noqa: SIM905 - a list would take a line for each
 )
 """These get a warning, as do all `experimental-` flags, and unknown variables."""

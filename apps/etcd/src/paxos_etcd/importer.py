@@ -141,8 +141,9 @@ def import_store(source: Gateway, target: Gateway, keep_revisions: int) -> Summa
         target.call("paxos/import", **about, leases=batch)
     for batch in _batches(_records(source, first, revision)):
         target.call("paxos/import", **about, kvs=batch)
-    target.call("paxos/import", **about, is_last=True)
     latest = int(source.call("kv/range", key="AA==")["header"]["revision"])
+    # This comes last, because a finished import cannot be repeated.
+    target.call("paxos/import", **about, is_last=True)
     return Summary(revision, first, int(head.get("count", 0)), len(leases), latest - revision)
 
 

@@ -42,12 +42,13 @@ class Locks:
         entering = asyncio.create_task(node.write(Txn((is_absent,), (put,), (put,))))
         has_waited = False
         try:
-            await asyncio.shield(entering)
+            entered = await asyncio.shield(entering)
             await node.linearize()
             while (ahead := self._ahead_of(key, request.name)) is not None:
                 has_waited = True
                 await self._change_of(ahead.key, key)
                 await node.linearize()
+            await self._secure(key, entered.revision)
         except BaseException:
             entering.add_done_callback(partial(self._leave, key, has_waited))
             raise
@@ -57,6 +58,22 @@ class Locks:
         """Release the lock that this key holds."""
         reply = await self._service.delete_range(messages.DeleteRangeRequest(key=request.key))
         return messages.HeaderResponse(header=reply.message.header)
+
+    async def _secure(self, key: bytes, entered_at: int) -> None:
+        """Put the key again if a later call has put it. That call may leave, and delete it."""
+        own = self._own(key)
+        if own.mod_revision == entered_at:
+            return
+        is_same = Compare(key, b"", Target.CREATE, Operator.EQUAL, own.create_revision)
+        result = await self._node.write(Txn((is_same,), (Put(key, lease=own.lease),)))
+        if not result.branches[0]:
+            raise EtcdError(errors.SESSION_EXPIRED)
+
+    def _own(self, key: bytes) -> Record:
+        own = self._node.store.keys.get(key)
+        if own is None:
+            raise EtcdError(errors.SESSION_EXPIRED)
+        return own
 
     def _leave(self, key: bytes, has_waited: bool, entering: asyncio.Task[Result]) -> None:
         """Remove the key of a call that failed, unless another call with its lease relies on it."""
@@ -70,11 +87,8 @@ class Locks:
 
     def _ahead_of(self, key: bytes, name: bytes) -> Record | None:
         """Return the contender just before this key, or None if the key holds the lock."""
-        keys = self._node.store.keys
-        own = keys.get(key)
-        if own is None:
-            raise EtcdError(errors.SESSION_EXPIRED)
-        contenders = keys.live(KeyRange(name + b"/", name + b"0"))
+        own = self._own(key)
+        contenders = self._node.store.keys.live(KeyRange(name + b"/", name + b"0"))
         earlier = [other for other in contenders if other.create_revision < own.create_revision]
         return max(earlier, key=attrgetter("create_revision"), default=None)
 

@@ -7,6 +7,7 @@ import secrets
 import ssl
 from collections.abc import Callable
 from contextlib import suppress
+from itertools import islice
 from typing import Any, NoReturn
 
 from paxos import PaxosError
@@ -20,7 +21,9 @@ from paxos_etcd.commands import (
     Import,
     Lead,
     Piece,
+    Renew,
     Result,
+    Revoke,
     Sweep,
     decode_result,
     decode_seconds,
@@ -45,7 +48,9 @@ MAX_REVOKES = 500
 """How many expired leases one round revokes."""
 
 MAX_DEFERRED = 10_000
-"""How many commands may wait for the next round."""
+"""How many commands `write_later` keeps."""
+
+MAX_DEFERRED_AT_ONCE = 500
 
 SWEEP_TIMEOUT = 300.0
 PIECE_OVERHEAD = 512
@@ -91,7 +96,7 @@ class StoreNode:
 
         self._has_caught_up = False
         self._changed = asyncio.Event()
-        self._deferred: list[Command] = []
+        self._deferred: dict[Command, None] = {}
         self._sweep_below = 0
         self._had_alarm = False
         self._leader_timer: asyncio.TimerHandle | None = None
@@ -158,8 +163,12 @@ class StoreNode:
             raise EtcdError(errors.TIMED_OUT)
         if self.store.extras.import_id:
             await self.linearize()  # the import may have ended
-            if self.store.extras.import_id:
-                raise EtcdError(errors.IMPORTING)
+            self.refuse_during_import()
+
+    def refuse_during_import(self) -> None:
+        """Raise `EtcdError` if the replica is a partial copy. That can change at any `await`."""
+        if self.store.extras.import_id:
+            raise EtcdError(errors.IMPORTING)
 
     async def require_leader(self) -> NoReturn:
         """Raise an error as soon as this node has no leader, so that the client tries another."""
@@ -214,7 +223,7 @@ class StoreNode:
         payload = encode(command)
         size = self.server.cluster.value_bytes
         if len(payload) <= size:
-            return await self._submit(payload)
+            return await self._submit(payload, urgent=isinstance(command, Renew))
         size -= PIECE_OVERHEAD
         upload = secrets.randbits(62) + 1
         async with self._uploading:
@@ -233,12 +242,12 @@ class StoreNode:
         return await self.write(command)
 
     def write_later(self, command: Command) -> None:
-        """Attempt a write with the next round of chores, for a caller that cannot wait."""
+        """Keep trying to write an idempotent command, for a caller that cannot wait."""
         if len(self._deferred) < MAX_DEFERRED:
-            self._deferred.append(command)
+            self._deferred[command] = None
 
-    async def _submit(self, payload: bytes) -> Result:
-        result = decode_result(await self.sessions.submit(payload))
+    async def _submit(self, payload: bytes, *, urgent: bool = False) -> Result:
+        result = decode_result(await self.sessions.submit(payload, urgent=urgent))
         self._acknowledged = max(self._acknowledged, result.revision)
         return result
 
@@ -321,8 +330,7 @@ class StoreNode:
                     writing.result()
                     chores = self._own_chores() if self._has_caught_up else []
                     if status.leads:
-                        chores += expired[:MAX_REVOKES]
-                        chores += self._leader_chores(status.promised, compaction)
+                        chores += self._leader_chores(status.promised, expired, compaction)
                     writing = asyncio.create_task(self._attempt(chores))
                 await asyncio.sleep(TICK)
         finally:
@@ -347,18 +355,22 @@ class StoreNode:
 
     def _own_chores(self) -> list[Command]:
         """Return the commands that are due on any node."""
-        chores = self._deferred
-        self._deferred = []
+        chores = list(islice(self._deferred, MAX_DEFERRED_AT_ONCE))
         if self.store.state.urls.get(self.node_id) != self._advertisement.url:
             chores.append(self._advertisement)
         return chores
 
-    def _leader_chores(self, ballot: str, compaction: int | None) -> list[Command]:
+    def _leader_chores(
+        self, ballot: str, expired: list[Revoke], compaction: int | None
+    ) -> list[Command]:
         """Return the commands that are due on the leader."""
         state = self.store.state
         chores = list[Command]()
         if state.ballot != ballot:
             chores.append(Lead(ballot))
+        if self.store.extras.import_id:  # the others would fail, in every round until it ends
+            return chores
+        chores += expired[:MAX_REVOKES]
         if compaction is not None:
             chores.append(Compact(compaction))
         if self.store.keys.oldest < self._sweep_below:
@@ -374,5 +386,6 @@ class StoreNode:
             await self.pacer.step()
             with suppress(EtcdError):
                 await self.write(command)
+                self._deferred.pop(command, None)
 
         await asyncio.gather(*map(attempt, chores))

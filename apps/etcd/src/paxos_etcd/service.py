@@ -78,8 +78,7 @@ class Service:
             return result
         is_serializable = reads and all(read.serializable for read in reads)
         await (node.catch_up() if is_serializable else node.linearize())
-        if node.store.extras.import_id:  # it began while this call waited
-            raise EtcdError(errors.IMPORTING)
+        node.refuse_during_import()
         try:
             return node.store.transact(command)
         except CommandError as error:
@@ -152,6 +151,7 @@ class Service:
         node = self.node
         await node.linearize()
         seconds = await node.seconds_left(request.ID)
+        node.refuse_during_import()
         response = messages.LeaseResponse(ID=request.ID, TTL=-1)
         lease = node.store.state.leases.get(request.ID)
         if lease is not None:
@@ -164,6 +164,7 @@ class Service:
     async def leases(self, _: Any) -> Any:
         """List all leases."""
         await self.node.linearize()
+        self.node.refuse_during_import()
         leases = [{"ID": lease} for lease in self.node.store.state.leases]
         return self.node.stamped(messages.LeaseLeasesResponse(leases=leases))
 
@@ -195,9 +196,14 @@ class WatchCall:
         async for request in requests:
             if request.HasField("create_request") and not request.create_request.start_revision:
                 await self._node.catch_up()  # or it would start with the client's earlier writes
-            await self._emit(self._stream.handle, request)
+            await self._emit(self._handle, request)
             self._has_work.set()
         await asyncio.Future[None]()  # the watches outlive the requests
+
+    def _handle(self, request: Any) -> list[Any]:
+        if request.HasField("create_request"):
+            self._node.refuse_during_import()
+        return self._stream.handle(request)
 
     async def _deliver(self) -> NoReturn:
         while True:

@@ -21,8 +21,30 @@ WINDOW = SessionLimits().window
 LEADER_TIMEOUT = 1.0
 
 
+class Pool:
+    """As many clients as the load needs. Each has a session."""
+
+    def __init__(self, server: LogServer, clients: AsyncExitStack) -> None:
+        self.load: dict[LogClient, int] = {}
+        """How many commands each client has in progress."""
+
+        self._server = server
+        self._clients = clients
+
+    async def client(self) -> LogClient:
+        """Return a client with room in its window, or else the one with the least load."""
+        for client, load in self.load.items():
+            if load < WINDOW:
+                return client
+        if len(self.load) >= MAX_SESSIONS:
+            return min(self.load, key=self.load.__getitem__)
+        client = await self._clients.enter_async_context(self._server.client())
+        self.load[client] = 0
+        return client
+
+
 class Sessions:
-    """Submits commands through as many sessions as the load needs, and queries the leader."""
+    """Submits commands, and queries the leader."""
 
     def __init__(self, server: LogServer, tls: ssl.SSLContext | None) -> None:
         """`tls` is the context with which this node connects to its peers."""
@@ -32,7 +54,10 @@ class Sessions:
         self._server = server
         self._tls = tls
         self._clients = AsyncExitStack()
-        self._load: dict[LogClient, int] = {}
+        self._normal = Pool(server, self._clients)
+        self._urgent = Pool(server, self._clients)
+        """These have their own sessions, because other commands could fill the windows."""
+
         self._leader: tuple[Address, LogClient] | None = None
         self._leader_client = AsyncExitStack()
         self._opening = asyncio.Lock()
@@ -40,19 +65,20 @@ class Sessions:
     @property
     def pending(self) -> int:
         """How many commands are in progress."""
-        return sum(self._load.values())
+        return sum(self._normal.load.values()) + sum(self._urgent.load.values())
 
     async def close(self) -> None:
         """Close all clients."""
         await self._leader_client.aclose()
         await self._clients.aclose()
 
-    async def submit(self, command: bytes) -> bytes:
+    async def submit(self, command: bytes, *, urgent: bool = False) -> bytes:
         """Have a command applied exactly once. Raises `EtcdError` if that fails or is unknown."""
-        client = await self._client()
-        self._load[client] += 1
+        pool = self._urgent if urgent else self._normal
+        client = await pool.client()
+        pool.load[client] += 1
         try:
-            return await client.command(command, timeout=REQUEST_TIMEOUT)
+            return await client.command(command, timeout=REQUEST_TIMEOUT, urgent=urgent)
         except CommandError as error:
             raise EtcdError(str(error)) from error
         except OverloadedError as error:
@@ -62,11 +88,11 @@ class Sessions:
             self.failed += 1
             raise EtcdError(errors.TIMED_OUT) from error
         finally:
-            self._load[client] -= 1
+            pool.load[client] -= 1
 
     async def activate(self, version: int) -> None:
         """Activate a version of the commands. Raises `EtcdError` unless all members support it."""
-        client = await self._client()
+        client = await self._normal.client()
         try:
             await client.activate_version(version, timeout=REQUEST_TIMEOUT)
         except PaxosError as error:
@@ -84,16 +110,6 @@ class Sessions:
             return await client.query(query, stale=True, timeout=LEADER_TIMEOUT)
         except PaxosError:  # this includes a leader of a release without queries
             return None
-
-    async def _client(self) -> LogClient:
-        for client, load in self._load.items():
-            if load < WINDOW:
-                return client
-        if len(self._load) >= MAX_SESSIONS:
-            return min(self._load, key=self._load.__getitem__)
-        client = await self._clients.enter_async_context(self._server.client())
-        self._load[client] = 0
-        return client
 
     async def _client_of(self, leader: str, address: Address) -> LogClient:
         async with self._opening:

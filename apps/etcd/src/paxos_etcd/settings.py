@@ -222,7 +222,8 @@ def _limits(options: argparse.Namespace, flags: Flags) -> Limits:
         if name in flags and whole_number(flags[name]):
             values[field] = whole_number(flags[name])
     for field in vars(Limits()):
-        if getattr(options, field, None) is not None:
+        is_merged = LIMIT_FLAGS.get(field) in SHARED
+        if not is_merged and getattr(options, field, None) is not None:
             values[field] = getattr(options, field)
     limits = replace(Limits(), **values)
     if limits.max_txn_ops > MAX_TOTAL_OPERATIONS:
