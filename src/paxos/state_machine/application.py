@@ -238,8 +238,8 @@ class MachineMethod(Generic[S, P, R]):
         @wraps(method)
         def run(*args: P.args, **kwargs: P.kwargs) -> R:
             """Run the method atomically, as a node does."""
-            function = self._function_of(machine)
-            answer: R = changes.run(vars(machine), function, machine, *args, **kwargs)
+            call = partial(self._function_of(machine), machine, *args, **kwargs)
+            answer: R = changes.run(vars(machine), call)
             return answer
 
         return run
@@ -272,10 +272,18 @@ class MachineMethod(Generic[S, P, R]):
 
     def run(self, machine: TypedStateMachine, arguments: Struct) -> bytes:
         """Call the method and return its encoded result. Add its name to any exception."""
-        changes: Changes = vars(machine)[Changes.KEY]
-        run = changes.run if self.kind == "command" else changes.run_and_undo
+        state = vars(machine)
+        changes: Changes = state[Changes.KEY]
+        journal = changes.journal
+        is_trusted = self.name in machine._trusted_methods
         try:
-            return run(vars(machine), self._answer, machine, arguments, changes.journal)
+            if self.kind == "command":
+                return changes.run(
+                    state, self._answer, machine, arguments, journal, is_trusted=is_trusted
+                )
+            if is_trusted:
+                return self._answer(machine, arguments, journal)
+            return changes.run_and_undo(state, self._answer, machine, arguments, journal)
         except BaseException as error:
             error.add_note(f"in {self.kind} {self.name}")
             raise
@@ -380,6 +388,9 @@ class TypedStateMachine(StateMachine):
 
     snapshot_stays: ClassVar[bool] = True
     undoes_failures: ClassVar[bool] = True
+
+    _trusted_methods: ClassVar[frozenset[str]] = frozenset()
+    """Commands whose values are stored without a check, and queries that change nothing."""
 
     _commands: ClassVar = _Operations(())
     _queries: ClassVar = _Operations(())
@@ -526,5 +537,6 @@ def _operations_of(cls: type) -> list[AnyMethod]:
                 f"{cls.__qualname__}.{name}: a {operation.kind} cannot be async: do the work "
                 "outside, and pass its result as an argument"
             )
-        operation.resolve()
+        if not hasattr(operation, "arguments"):  # otherwise, a base class has resolved it
+            operation.resolve()
     return list(found.values())

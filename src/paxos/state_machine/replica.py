@@ -189,7 +189,7 @@ class Replica(Generic[M]):
         self.is_blank = True
         """True until a command is applied after the cluster was created or restored."""
 
-        self._clock = clock
+        self._clock = clock or _stopped_clock
         self._unkept: dict[int, bytes] = {}
         """Results of the current entry that are too large to cache, by command index."""
 
@@ -236,7 +236,7 @@ class Replica(Generic[M]):
         if isinstance(entry, Commands):
             outcomes = self._outcomes
             if len(outcomes) < len(entry.commands):
-                self._run_commands(slot, entry.commands)
+                self._run_commands(entry.commands)
             self._outcomes = []
             self._finisher = None
             self.is_blank = False
@@ -273,26 +273,24 @@ class Replica(Generic[M]):
         if not isinstance(entry, Commands):
             return True
         self._finisher = finish
-        self._run_commands(slot, entry.commands, must_pause)
+        self._run_commands(entry.commands, must_pause)
         return len(self._outcomes) == len(entry.commands)
 
     def _run_commands(
-        self, slot: int, commands: tuple[bytes, ...], must_pause: Callable[[], bool] | None = None
+        self, commands: tuple[bytes, ...], must_pause: Callable[[], bool] | None = None
     ) -> None:
         """Run those commands of the current entry that have no outcome yet."""
         outcomes = self._outcomes
         clock = self._clock
-        started = 0.0 if clock is None else clock()
-        for place in range(len(outcomes), len(commands)):
-            command = commands[place]
-            outcomes.append(self._apply_command(SessionID(slot, place), command))
-            if clock is not None:
-                ended = clock()
-                if ended >= started + SLOW:
-                    call = getattr(decode_request(command), "command", command)
-                    where = f"slot {slot}, command {place}"
-                    self._report_slow(where, "command", call, ended - started)
-                started = ended
+        started = clock()
+        for command in commands[len(outcomes) :]:
+            outcome = self._apply_command(command)
+            ended = clock()
+            if ended >= started + SLOW:
+                call = getattr(decode_request(command), "command", command)
+                self._report_slow(self._where, "command", call, ended - started)
+            started = ended
+            outcomes.append(outcome)
             if must_pause is not None and must_pause():
                 return
 
@@ -317,10 +315,10 @@ class Replica(Generic[M]):
             return Outcome(None, 0, Verdict.ANSWERED, _encode(self._state_digests()))
         if query == APPLIED_BELOW.payload:
             return Outcome(None, 0, Verdict.ANSWERED, _encode(self.applied_below))
-        clock = self._clock or float
+        clock = self._clock
         started = clock()
         try:
-            return answered(None, 0, lambda it: _bytes(self.machine.query(it)), query, QUERY_LIMITS)
+            return answered(None, 0, self._run_query, query, QUERY_LIMITS)
         except BaseException as error:
             if is_from_signal(error):
                 raise
@@ -328,6 +326,9 @@ class Replica(Generic[M]):
         finally:
             if (took := clock() - started) >= SLOW:
                 self._report_slow(f"before slot {self.applied_below}", "query", query, took)
+
+    def _run_query(self, query: bytes) -> bytes:
+        return _bytes(self.machine.query(query))
 
     def snapshot(self) -> SnapshotStream:
         """Start a snapshot of the current state, and return an iterator over its chunks.
@@ -427,17 +428,28 @@ class Replica(Generic[M]):
         is_first = RESTORED_FROM <= self.applied_below == self.configurations.start
         self.is_blank = is_first and not self._sessions and self.origin is None
 
-    def _apply_command(self, here: SessionID, command: bytes) -> Outcome:
+    @property
+    def _position(self) -> SessionID:
+        """The slot of the running command, and its index in that slot's entry."""
+        return SessionID(self.applied_below, len(self._outcomes))
+
+    @property
+    def _where(self) -> str:
+        """The position of the running command, for messages."""
+        slot, place = self._position
+        return f"slot {slot}, command {place}"
+
+    def _apply_command(self, command: bytes) -> Outcome:
         try:
             request = decode_request(command)
         except MalformedError:
             # The result must not quote the error, whose text may change with msgspec.
             return Outcome(None, 0, Verdict.MALFORMED, b"this is no request")
+        if isinstance(request, ClientRequest):  # faster than a case
+            return self._sessions.apply(request, self._run, self._is_cached)
         match request:
-            case ClientRequest():
-                return self._sessions.apply(request, partial(self._run, here), self._is_cached)
             case OpenSession(number):
-                return self._sessions.open(here, number)
+                return self._sessions.open(self._position, number)
             case CloseSession(session):
                 return self._sessions.close(session)
             case ActivateVersion(version, number) if version >= BOOTSTRAP:
@@ -445,13 +457,13 @@ class Replica(Generic[M]):
                 self._sessions.origin = self.origin or Origin(number, position, objects)
                 return Outcome(None, number, Verdict.ACTIVATED)
             case _:
-                return self._activate(here, request)
+                return self._activate(request)
 
     def _is_cached(self, command: bytes) -> bool:
         """Whether a large result is cached anyway. Otherwise, a lost reply loses a popped value."""
         return command[:1] == b"\xc1" and parts_of(self.machine.active_version)[0] >= CACHES_ALL
 
-    def _run(self, here: SessionID, command: bytes, *, is_retry: bool = False) -> bytes:
+    def _run(self, command: bytes, *, is_retry: bool = False) -> bytes:
         """Apply a command to the machine. Errors that occur on all nodes become results."""
         try:
             answer = _bytes(self.machine.apply(command))
@@ -465,31 +477,31 @@ class Replica(Generic[M]):
             if self._savepoint is not None:
                 self._savepoint.steps.append(command)
             if self.limits.answer_bytes < len(answer) <= MAX_VALUE_BYTES:
-                self._unkept[here.place] = answer
+                self._unkept[self._position.place] = answer
             return answer
         causes = causes_of(error, before=being_handled())
         reach = max(map(reach_of, causes))
-        self._undo(here, causes)
+        self._undo(causes)
         if reach in {Reach.DEEP, Reach.SHORT} and not is_retry:
-            return with_deeper_stack(partial(self._run, here, command, is_retry=True))
+            return with_deeper_stack(partial(self._run, command, is_retry=True))
         is_exit = not is_retry and not all(isinstance(cause, Exception) for cause in causes)
-        if reach >= Reach.SHORT or (is_exit and not self._recurs(here, command, error)):
-            self._fail(here, error)
-        self._report_error(here, error)
+        if reach >= Reach.SHORT or (is_exit and not self._recurs(command, error)):
+            self._fail(error)
+        self._report_error(error)
         # Exception messages differ between Python releases, so the result has only the name.
         name = ENDLESS if type(error) is RecursionError else type(error).__name__
         raise CommandError(f"the state machine failed with {name}") from error
 
-    def _recurs(self, here: SessionID, command: bytes, error: BaseException) -> bool:
+    def _recurs(self, command: bytes, error: BaseException) -> bool:
         """Whether a command fails the same way when rerun. If not, a signal caused the failure."""
         try:
             with traceable_interrupts():
-                self._run(here, command, is_retry=True)
+                self._run(command, is_retry=True)
         except CommandError as again:
             return type(again.__cause__) is type(error)
         return False
 
-    def _undo(self, here: SessionID, errors: Iterable[BaseException]) -> None:
+    def _undo(self, errors: Iterable[BaseException]) -> None:
         """Undo the changes of a command that failed with these errors.
 
         Generators that the command left open are closed now, not when the garbage collector runs.
@@ -500,7 +512,7 @@ class Replica(Generic[M]):
             if self._savepoint is not None:
                 self.machine = self._savepoint.restored()
         except Exception as failure:  # noqa: BLE001 - half a change is left
-            self._fail(here, failure)
+            self._fail(failure)
         self._shorten_savepoint()
 
     def _shorten_savepoint(self, max_steps: int = 0) -> None:
@@ -510,11 +522,11 @@ class Replica(Generic[M]):
                 version = self.machine.active_version
                 self._savepoint = Savepoint(self._make, version, self._stream())
 
-    def _report_error(self, here: SessionID, error: BaseException) -> None:
+    def _report_error(self, error: BaseException) -> None:
         where = line_of(error)
         mistake = (type(error).__name__, where, *notes_of(error)[-1:])
         text = f"{words(error)} ({where})" if where else words(error)
-        self._report_once(f"slot {here.slot}, command {here.place}", mistake, text)
+        self._report_once(self._where, mistake, text)
 
     def _report_slow(self, where: str, kind: str, call: bytes, seconds: float) -> None:
         name = repr(call[:40])
@@ -544,12 +556,12 @@ class Replica(Generic[M]):
             self._reported.add(mistake)
             self.mistakes.append(kind(f"{where}: {text}"))
 
-    def _activate(self, here: SessionID, request: ActivateVersion) -> Outcome:
+    def _activate(self, request: ActivateVersion) -> Outcome:
         if not knows(self.machine.version, request.version):
             self._failure = OutdatedError(
-                f"slot {here.slot} activates version {version_text(request.version)}, but this "
-                f"node supports only {version_text(self.machine.version)}: install newer code, "
-                "and restart the node"
+                f"slot {self.applied_below} activates version {version_text(request.version)}, "
+                f"but this node supports only {version_text(self.machine.version)}: install "
+                "newer code, and restart the node"
             )
             raise self._failure
         self.machine.active_version = joined(request.version, self.machine.active_version)
@@ -560,11 +572,10 @@ class Replica(Generic[M]):
             machine.start_tokens_at(self.origin.position)
         return Outcome(None, request.number, Verdict.ACTIVATED)
 
-    def _fail(self, here: SessionID, error: BaseException) -> NoReturn:
+    def _fail(self, error: BaseException) -> NoReturn:
         self._failure = MachineError(
-            f"slot {here.slot}, command {here.place}: {words(error)}. This error may be specific "
-            "to this node, so the node is stopping to avoid divergence. Fix the cause, and "
-            "restart it"
+            f"{self._where}: {words(error)}. This error may be specific to this node, so the node "
+            "is stopping to avoid divergence. Fix the cause, and restart it"
         )
         if isinstance(error, Exception):
             raise self._failure from error
@@ -687,6 +698,11 @@ def _session_parts(chunks: Iterable[bytes]) -> Iterator[bytes]:
 
 def _hash(record: object) -> bytes:
     return blake2b(_encode(record), digest_size=DIGEST_BYTES).digest()
+
+
+def _stopped_clock() -> float:
+    """Return a constant time, by which no command is slow."""
+    return 0.0
 
 
 def _bytes(answer: object) -> bytes:

@@ -163,7 +163,7 @@ def decode_request(data: bytes) -> Request:
             f"unsupported request version {data[:1].hex()}, expected {REQUEST_VERSION.hex()}"
         )
     try:
-        request = _decoder.decode(memoryview(data)[1:])
+        request = _decoder.decode(data[1:])
     except UNREADABLE as error:
         raise MalformedError(f"{len(data)} bytes are not a valid request: {error}") from error
     if type(request) is ClientRequest and request.acknowledged_below > request.sequence:
@@ -187,7 +187,10 @@ class Verdict(Enum):
     ACTIVATED = 10
 
 
-class Outcome(Struct, frozen=True, array_like=True):
+_ANSWERED: Final = Verdict.ANSWERED  # before Python 3.12, looking up a member is slow
+
+
+class Outcome(Struct, frozen=True, array_like=True, gc=False):
     """The result of one chosen request."""
 
     session: SessionID | None
@@ -393,11 +396,16 @@ class Sessions:
         The range may be much larger than the number of results, because a client can skip numbers.
         """
         answers = session.answers
-        count = below - session.first
-        gone = range(session.first, below) if count <= len(answers) else list(answers)
+        gone: Iterable[int]
+        if session.first + 1 == below:  # most clients have one request at a time
+            gone = (session.first,)
+        elif below - session.first <= len(answers):
+            gone = range(session.first, below)
+        else:
+            gone = [sequence for sequence in answers if sequence < below]
         size = 0
         for sequence in gone:
-            if sequence < below and sequence in answers:
+            if sequence in answers:
                 size += len(answers.pop(sequence).answer) + ANSWER_OVERHEAD
         session.first = below
         session.kept -= size
@@ -532,7 +540,7 @@ def answered(
     if len(answer) > limits.answer_bytes and not (is_exempt and is_exempt(command)):
         text = f"done, but the answer has {len(answer)} bytes, of {limits.answer_bytes} allowed"
         return Outcome(session, sequence, Verdict.TOO_LARGE, text.encode())
-    return Outcome(session, sequence, Verdict.ANSWERED, answer)
+    return Outcome(session, sequence, _ANSWERED, answer)
 
 
 def _verdict_of(error: CommandError) -> Verdict:

@@ -5,7 +5,7 @@ forgotten, or never knew because the node loaded a snapshot, makes a watcher rer
 """
 
 from bisect import bisect
-from collections import OrderedDict
+from collections import OrderedDict, defaultdict
 from typing import Final
 
 from paxos.objects.records import RawChange
@@ -30,7 +30,7 @@ class ChangeIndex:
         self.count = 0
         """The number of changes in the history."""
 
-        self._numbers: dict[str, list[int]] = {}
+        self._numbers = defaultdict[str, list[int]](list)
         self._dropped: OrderedDict[str, int] = OrderedDict()
         """For each object, a number above which none of its changes has been dropped."""
 
@@ -44,7 +44,7 @@ class ChangeIndex:
         """Record the next change."""
         self.last += 1
         self.count += 1
-        self._numbers.setdefault(name, []).append(self.last)
+        self._numbers[name].append(self.last)
 
     def drop(self, change: RawChange) -> None:
         """Record that the oldest change has left the history."""
@@ -63,9 +63,9 @@ class ChangeIndex:
             self._horizon = dropped
         self.last = last
         self.count = len(history)
-        self._numbers = {}
+        self._numbers.clear()
         for change in history:
-            self._numbers.setdefault(change.name, []).append(change.number)
+            self._numbers[change.name].append(change.number)
 
     def numbers_after(self, name: str, number: int) -> list[int]:
         """Return the numbers of an object's changes in the history that come after this one."""

@@ -62,6 +62,11 @@ class ObjectStore(TypedStateMachine):
         uncounted: dict[int, int]
         """The log time that this node's ticker last saw, and the milliseconds since then."""
 
+    _trusted_methods: ClassVar[frozenset[str]] = frozenset(
+        {"put", "replace", "swap", "remove", "add", "get", "size"}
+    )
+    """They store only their arguments and change numbers, so no value can be invalid."""
+
     max_changes: ClassVar[int] = 4096
     """How many changes are kept. A watcher that falls further behind rereads the object."""
 
@@ -349,21 +354,25 @@ class ObjectStore(TypedStateMachine):
 
     def _record_change(self, name: str, key: bytes | None, value: bytes | None) -> int:
         index = self._current_index()
-        self.last += 1
+        changes = self.changes
+        number = self.last + 1
+        self.last = number
         index.add(name)
         self._touched.add(name)
-        if not self.last % VIEW_CHANGES:
+        if not number % VIEW_CHANGES:
             self._views.drop_idle()
-        change = self.changes[self.last] = RawChange(self.last, name, key, value)
-        self.change_bytes += _change_size(change)
+        changes[number] = RawChange(number, name, key, value)
+        self.change_bytes += size_of(name, key, value)
         max_bytes = self.max_change_bytes * (HISTORY_GROWTH if self.active_version >= 3 else 1)
-        while len(self.changes) > self.max_changes or self.change_bytes > max_bytes:
-            gone = self.changes.pop(self._dropped + 1)
-            self.change_bytes -= _change_size(gone)
-            index.drop(gone)
-            if gone.name in self.objects:
-                self.objects[gone.name].dropped = gone.number
-        return self.last
+        while len(changes) > self.max_changes or self.change_bytes > max_bytes:
+            oldest = changes[number - len(changes) + 1]
+            del changes[oldest.number]
+            self.change_bytes -= size_of(oldest.name, oldest.key, oldest.value)
+            index.drop(oldest)
+            stored = self.objects.get(oldest.name)
+            if stored is not None:
+                stored.dropped = oldest.number
+        return number
 
 
 def digest_of(value: bytes) -> bytes:

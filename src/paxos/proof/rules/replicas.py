@@ -5,25 +5,23 @@ The rules are described in the Markdown file of the same name.
 """
 
 from collections.abc import Iterable
-from functools import partial
 
 from paxos.engine.client import Caller
 from paxos.engine.rpc import LogStatus
 from paxos.proof.sim.log.key_value import KeyValueMachine, RecordMachine
 from paxos.state_machine._typed.undo import Changes, State
 from paxos.state_machine.replica import Replica
-from paxos.state_machine.sessions import ClientRequest, Outcome, SessionID, answered, decode_request
+from paxos.state_machine.sessions import ClientRequest, Outcome, answered, decode_request
 
 
 class AppliesRetries(Replica[KeyValueMachine]):
     """Applies a repeated request each time that it is chosen."""
 
-    def _apply_command(self, here: SessionID, command: bytes) -> Outcome:
+    def _apply_command(self, command: bytes) -> Outcome:
         request = decode_request(command)
         if not isinstance(request, ClientRequest):
-            return super()._apply_command(here, command)
-        run = partial(self._run, here)
-        return answered(request.session, request.sequence, run, request.command, self.limits)
+            return super()._apply_command(command)
+        return answered(request.session, request.sequence, self._run, request.command, self.limits)
 
 
 class NondeterministicMachine(KeyValueMachine):
@@ -44,10 +42,10 @@ class NondeterministicMachine(KeyValueMachine):
 class RollsBackToSnapshot(Replica[KeyValueMachine]):
     """Undoes not only the command that failed, but also all others since the last snapshot."""
 
-    def _undo(self, here: SessionID, errors: Iterable[BaseException]) -> None:
+    def _undo(self, errors: Iterable[BaseException]) -> None:
         if self._savepoint is not None:
             self._savepoint.steps.clear()
-        super()._undo(here, errors)
+        super()._undo(errors)
 
 
 class KeepsAliases(Changes):

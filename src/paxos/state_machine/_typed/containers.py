@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, SupportsIndex, TypeAlias, TypeVar
 from msgspec.msgpack import encode
 
 from paxos.errors import MisuseError
-from paxos.state_machine._typed.undo import MISSING, Journal
+from paxos.state_machine._typed.undo import MISSING, Journal, Step
 
 if TYPE_CHECKING:
     from paxos.state_machine._typed.shapes import CollectionShape
@@ -27,6 +27,10 @@ Place: TypeAlias = "SupportsIndex | slice[Any, Any, Any]"
 _DICT: Final[type[dict[Any, Any]]] = dict
 _LIST: Final[type[list[Any]]] = list
 
+_get_item: Final = _DICT.__getitem__
+_set_item: Final = _DICT.__setitem__
+_delete_item: Final = _DICT.__delitem__
+
 
 class _Logged:
     """The base class of `StateDict` and `StateList`."""
@@ -36,12 +40,11 @@ class _Logged:
     _journal: Journal
     _shape: CollectionShape
 
-    def _log(self, undo: Callable[..., object], *arguments: Any) -> None:
-        journal, shape = self._journal, self._shape
-        if journal.is_open:
-            journal.undo.append((undo, self, *arguments))
-        if shape.lengths is not None:
-            journal.unsettled.append((shape.check_length, self))
+    def _log(self, undo: Step) -> None:
+        if self._journal.is_open:
+            self._journal.undo.append(undo)
+        if self._shape.lengths is not None:
+            self._journal.unsettled.append((self._shape.check_length, self))
 
     def _add(self, settle: Callable[..., None], place: object, value: object) -> None:
         """Schedule a new mutable value to be replaced by a private copy when the command ends."""
@@ -50,7 +53,8 @@ class _Logged:
 
     def _read(self, place: object, value: Any) -> Any:
         """Save a value for undo before the command receives it, because it may be mutated."""
-        journal, inside = self._journal, self._shape.inside
+        journal = self._journal
+        inside = self._shape.inside
         if inside is None or id(value) in journal.seen:
             return value
         if inside.is_opaque and journal.is_open:
@@ -116,7 +120,7 @@ class StateDict(_Logged, dict[K, V]):
         if journal.is_open and id(self) not in journal.reduced:
             if keys is None or len(keys) > 2 * len(self) + 99:
                 keys = self._keys = list(self)
-            self._log(type(self)._rewind_keys, keys, len(keys))
+            self._log((type(self)._rewind_keys, self, keys, len(keys)))
             journal.reduced.add(id(self))
 
     def _rewind_keys(self, keys: list[K], length: int) -> None:
@@ -136,25 +140,26 @@ class StateDict(_Logged, dict[K, V]):
 
     def _store(self, key: K, value: V) -> None:
         if key in self:
-            self._log(_DICT.__setitem__, key, _DICT.__getitem__(self, key))
+            self._log((_set_item, self, key, _get_item(self, key)))
         else:
-            self._log(_DICT.__delitem__, key)
+            self._log((_delete_item, self, key))
             if self._keys is not None:
                 self._keys.append(key)
-        _DICT.__setitem__(self, key, value)
+        _set_item(self, key, value)
 
     def __setitem__(self, key: K, value: V) -> None:
         if self._shape.inside is None:
-            key, value = self._shape.check({key: value}, self._journal).popitem()
+            if not self._journal.is_trusted:
+                key, value = self._shape.check({key: value}, self._journal).popitem()
         elif _DICT.get(self, key, MISSING) is not value:  # `+=` reassigns the same list
             self._add(type(self)._settle, key, value)
         self._store(key, value)
 
     def __delitem__(self, key: K) -> None:
-        value = _DICT.__getitem__(self, key)
+        value = _get_item(self, key)
         self._keep_order()
-        self._log(_DICT.__setitem__, key, value)
-        _DICT.__delitem__(self, key)
+        self._log((_set_item, self, key, value))
+        _delete_item(self, key)
 
     def __ior__(self, others: Any) -> Any:  # type: ignore[misc]  # `|` gives a plain dict
         self.update(others)
@@ -187,7 +192,7 @@ class StateDict(_Logged, dict[K, V]):
 
     def clear(self) -> None:
         self._keep_order()
-        self._log(_DICT.update, [*_DICT.items(self)])
+        self._log((_DICT.update, self, [*_DICT.items(self)]))
         super().clear()
 
 
@@ -211,10 +216,12 @@ class NestedDict(StateDict[K, V]):
     __slots__ = ()
 
     def __getitem__(self, key: K) -> Any:
-        return self._read(key, _DICT.__getitem__(self, key))
+        return self._read(key, _get_item(self, key))
 
     def get(self, key: K, default: Any = None) -> Any:
-        return self._read(key, _DICT.__getitem__(self, key)) if key in self else default
+        if key not in self:
+            return default
+        return self._read(key, _get_item(self, key))
 
     def values(self) -> Any:
         return _Values(self)
@@ -277,11 +284,11 @@ class StateList(_Logged, list[V]):
     def _splice(self, place: slice[Any, Any, Any], new: list[V]) -> None:
         start, _, step = place.indices(len(self))
         changed = slice(start, start + len(new)) if step == 1 else place
-        self._log(_LIST.__setitem__, changed, _LIST.__getitem__(self, place))
+        self._log((_LIST.__setitem__, self, changed, _LIST.__getitem__(self, place)))
         _LIST.__setitem__(self, place, new)
 
     def _log_all(self) -> None:
-        self._log(_LIST.__setitem__, slice(None), _LIST.copy(self))
+        self._log((_LIST.__setitem__, self, slice(None), _LIST.copy(self)))
 
     def _slice_of(self, place: Place) -> slice[Any, Any, Any]:
         if isinstance(place, slice):

@@ -5,14 +5,17 @@ so their fields are saved when a command first accesses them. When the command f
 *settled*: each new value is replaced by a copy, as a snapshot would restore it. The state is
 therefore the same before and after a restart. A value that cannot be encoded fails one command,
 instead of failing the next snapshot on every node.
+
+The library's own most frequent commands are *trusted*: they store only values that are already in
+that form, so they skip these checks. They can still be undone.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from itertools import chain, repeat
+from itertools import chain, compress, repeat
 from math import inf
-from operator import is_
+from operator import is_, is_not
 from traceback import clear_frames
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
@@ -53,6 +56,9 @@ class Journal:
 
         self.version = NEWEST
         """The active version, while a command runs."""
+
+        self.is_trusted = False
+        """Whether the running command stores only immutable values that need no check."""
 
         self.undo: list[Step] = []
         """How to undo each change of a dict or list, oldest first."""
@@ -113,8 +119,12 @@ class Journal:
 
     def close(self) -> None:
         """Reset the journal after a command."""
-        self.is_open, self.version = False, NEWEST
-        self.undo, self.records, self.seen = [], [], {}
+        self.is_open = False
+        self.is_trusted = False
+        self.version = NEWEST
+        self.undo = []
+        self.records = []
+        self.seen = {}
         self.reduced.clear()
         self.after_settling = None
 
@@ -142,23 +152,32 @@ class Changes:
         """The records that the last command accessed, if it failed. Its generators may still run.
         """
 
-    def run(self, state: State, run: Callable[..., R], /, *args: Any, **kwargs: Any) -> R:
-        """Run a command, and undo its changes if it fails. Commands may call each other."""
+    def run(
+        self, state: State, run: Callable[..., R], *args: object, is_trusted: bool = False
+    ) -> R:
+        """Run a command, and undo its changes if it fails. Commands may call each other.
+
+        A trusted command must not assign a dict, list or record to an attribute or a field.
+        """
         journal = self.journal
         if journal.is_open:
-            return run(*args, **kwargs)
+            return run(*args)
         self._failed = []
         self._begin(state)
         is_settled = False
         try:
             journal.version = state["active_version"]
+            journal.is_trusted = is_trusted
             try:
-                answer = run(*args, **kwargs)
+                answer = run(*args)
             except CommandError:  # a normal answer: earlier changes stay
                 self.settle(state)
                 is_settled = True
                 raise
-            self.settle(state)
+            if is_trusted and not journal.unsettled:
+                self._settled = state.copy()
+            else:
+                self.settle(state)
             return answer
         except BaseException:
             if not is_settled:  # also after a `CommandError` from `__post_init__`
@@ -242,11 +261,12 @@ class Changes:
                 "annotated attributes: declare it with its type, as in "
                 "`names: dict[str, int]`"
             )
-        settled, journal = self._settled, self.journal
-        for name, shape in self._shapes.items():
-            value = state[name]
-            if value is not settled.get(name, MISSING):
-                state[name] = shape.adopt(value, journal)
+        settled = self._settled
+        journal = self.journal
+        values = map(state.__getitem__, self._shapes)
+        before = map(settled.get, self._shapes, repeat(MISSING))
+        for name in compress(self._shapes, map(is_not, values, before)):
+            state[name] = self._shapes[name].adopt(state[name], journal)
 
     def accept(self, state: State) -> None:
         """Accept the state without checks, because it comes from a snapshot."""
