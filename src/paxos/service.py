@@ -102,12 +102,16 @@ class World(Protocol[D]):
         These bypass the network. Override this method only to observe them, or to deliver them like
         all others.
         """
-        others = [each for each in envelopes if each.recipient != each.sender.node_id]
+        own: list[Envelope[Any]] = []
+        others: list[Envelope[Any]] = []
+        for envelope in envelopes:
+            if envelope.recipient == envelope.sender.node_id:
+                own.append(envelope)
+            else:
+                others.append(envelope)
         if others:
             self.send(others)
-        if len(others) == len(envelopes):
-            return ()
-        return [each for each in envelopes if each.recipient == each.sender.node_id]
+        return own or ()
 
     def save(self, save: Save[D]) -> bool:
         """Write a state to stable storage, and return whether the write has already finished.

@@ -29,6 +29,12 @@ class Called(Immutable, Generic[C], gc=True):
     call: C
 
 
+class CalledTogether(Immutable, gc=True):
+    """Input: clients sent these requests. It costs less than the same inputs one by one."""
+
+    calls: list[Called[LogCall]]
+
+
 class PartReceived(Immutable):
     """Input: a peer sent a snapshot message."""
 
@@ -110,6 +116,7 @@ class JobDone(Immutable, gc=True):
 ServiceInput: TypeAlias = (
     Envelope[LogMessage[bytes]]
     | Called[LogCall]
+    | CalledTogether
     | PartReceived
     | PeerConnected
     | PeerLost

@@ -16,6 +16,7 @@ from paxos.engine.budget import Clock, stopped_clock
 from paxos.engine.catch_up import CatchUp
 from paxos.engine.events import (
     Called,
+    CalledTogether,
     Client,
     JobDone,
     LinkEvent,
@@ -258,7 +259,7 @@ class LogService(Generic[M]):
         if requests == NEVER:
             requests = min(self._proposing.due, self._reading.due)
         others = self._leader_transfer.due, self._requests.due, self._thrifty.due
-        election = max(self.node.heartbeats.deadline, self._election_paused_until)
+        election = max(self._machine.node.heartbeats.deadline, self._election_paused_until)
         return min(election, requests, self._admission.expires_at, *others)
 
     @property
@@ -269,7 +270,7 @@ class LogService(Generic[M]):
     @property
     def stopped(self) -> FaultError | None:
         """The error that stopped the node, or None. A stale node still serves stale reads."""
-        return None if self.is_outdated else self._machine.stopped
+        return None if self._disks.is_outdated else self._machine.stopped
 
     def not_ready_reason(self, now: float) -> str:
         """Return why this node is not ready to serve clients, or an empty string."""
@@ -319,14 +320,20 @@ class LogService(Generic[M]):
         Any exception, such as a bug in the application or corrupt data, must stop the node. Once
         the machine has stopped, inputs are ignored, and `ready` reports the reason as an event.
         """
-        is_from_node = isinstance(input, (Envelope, PartReceived))
-        if self._machine.stopped is not None and (is_from_node or not self.is_outdated):
-            return
-        was_dirty, self._now, self._is_dirty = self._is_dirty, now, True
+        if self._machine.stopped is not None:
+            is_from_node = isinstance(input, (Envelope, PartReceived))
+            if is_from_node or not self.is_outdated:
+                return
+        was_dirty = self._is_dirty
+        self._is_dirty = True
+        self._now = now
         self._requests.now = now
         match input:
             case Envelope():
                 self._is_dirty = self._on_envelope(input) or was_dirty
+            case CalledTogether():
+                for called in input.calls:
+                    self._called(called.client, called.call)
             case Called():
                 self._called(input.client, input.call)
             case Tick():
@@ -426,7 +433,9 @@ class LogService(Generic[M]):
         self._flush_requests()
         ready: Ready[Any, Any] = self._machine.ready()
         events: Any = ready.events
-        if events and self.is_outdated:  # the machine has stopped, but the node keeps running
+        if (
+            events and self._disks.is_outdated
+        ):  # the machine has stopped, but the node keeps running
             events = tuple([event for event in events if not isinstance(event, Stopped)])
         for event in events:
             self._on_event(event)

@@ -109,7 +109,9 @@ class PendingRequests:
         self.polls = LongPolls(self._answer_to, out, lambda: self.replica.machine, clock)
         self._out = out
         self._commands: dict[bytes, list[tuple[Client, int]]] = {}
-        self._bytes = 0
+        self.command_cost = 0
+        """The cost of all pending commands, as a `DelayWindow` counts it."""
+
         self._queries: list[tuple[int, int, Query]] = []
         """A heap of the queries that wait for a slot to be applied."""
 
@@ -130,12 +132,8 @@ class PendingRequests:
     @property
     def waiting(self) -> int:
         """Like `count`, but large commands count several times."""
-        return self.count + self._bytes // REQUEST_BYTES
-
-    @property
-    def command_cost(self) -> int:
-        """The cost of all pending commands, as a `DelayWindow` counts it."""
-        return self._bytes + REQUEST_COST * len(self._commands)
+        command_bytes = self.command_cost - REQUEST_COST * len(self._commands)
+        return self.count + command_bytes // REQUEST_BYTES
 
     @property
     def is_behind(self) -> bool:
@@ -175,7 +173,7 @@ class PendingRequests:
         clients = self._commands.get(request)
         if clients is None:
             self._commands[request] = [(client, number)]
-            self._bytes += len(request)
+            self.command_cost += len(request) + REQUEST_COST
             return True
         clients.append((client, number))
         return False
@@ -317,15 +315,17 @@ class PendingRequests:
         replies = self._out.replies
         if self._commands and isinstance(entry, Commands):
             for request, outcome in zip(entry.commands, outcomes, strict=True):
-                if clients := self._pop(request):
-                    self.answered += len(clients)
-                    replies += [(client, Answered(number, outcome)) for client, number in clients]
+                for client, number in self._pop(request):
+                    self.answered += 1
+                    replies.append((client, Answered(number, outcome)))
         if self._queries:
             self._answer_queries()
 
     def _pop(self, request: bytes) -> list[tuple[Client, int]]:
-        clients = self._commands.pop(request, [])
-        self._bytes -= len(request) if clients else 0
+        clients = self._commands.pop(request, None)
+        if clients is None:
+            return []
+        self.command_cost -= len(request) + REQUEST_COST
         return clients
 
     def _answer_queries(self) -> None:

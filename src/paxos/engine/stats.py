@@ -105,12 +105,15 @@ class Stats:
 
     def chosen(self, entry: Entry[Any], now: float) -> None:
         """Count a chosen entry."""
-        if isinstance(entry, Commands):
-            self.commands += len(entry.commands)
-            for command in entry.commands if self._proposed else ():
-                started = self._proposed.pop(command, None)  # an entry may hold several batches
-                if started is not None:
-                    self.commits.add(now - started)
+        if not isinstance(entry, Commands):
+            return
+        self.commands += len(entry.commands)
+        for command in entry.commands:  # an entry may hold several batches
+            if not self._proposed:
+                return
+            started = self._proposed.pop(command, None)
+            if started is not None:
+                self.commits.add(now - started)
 
     def gave_up(self) -> None:
         """Forget the batches in flight, because some of them may never be chosen."""

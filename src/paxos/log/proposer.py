@@ -199,7 +199,7 @@ class LogProposer(Immutable, Generic[C]):
             )
         check_possible(commands)
         limits = slots.limits
-        weights = [limits.weigh(command) for command in commands]
+        weights = list(map(limits.weigh, commands))
         weight, reason = self.queue_weight + sum(weights), None
         if not self.leads:
             reason = "this node does not lead"

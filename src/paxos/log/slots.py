@@ -78,7 +78,10 @@ class Promises(Immutable):
 
     def holds_for_all_from(self, slot: int) -> bool:
         """Whether every promise covers this slot and all later ones."""
-        return len(self.for_all_from(slot)) == len(self.ranges)
+        for _, start, end in self.ranges:
+            if start > slot or end != EVERY_LATER_SLOT:
+                return False
+        return True
 
 
 class LogState(Immutable, Generic[C]):
@@ -117,7 +120,8 @@ class LogState(Immutable, Generic[C]):
 
     def votes_from(self, slot: int, count: int) -> tuple[object, ...]:
         """Return `vote` for this many slots. Comparing such tuples is much faster than a loop."""
-        blanks, index = (NOTHING_ACCEPTED,) * count, slot - self.first
+        blanks = (NOTHING_ACCEPTED,) * count
+        index = slot - self.first
         known = self.votes[index:] if index >= 0 else blanks[:-index] + self.votes
         return (known + blanks)[:count]
 
@@ -208,7 +212,8 @@ class Slots(Immutable, Generic[C]):
 
     def blank_at(self, slot: int) -> Node[Entry[C]]:
         """Return the node of a slot that no message has mentioned. Its members may be different."""
-        quorums, blank = self.configurations.at(slot).quorums, self.blank
+        quorums = self.configurations.at(slot).quorums
+        blank = self.blank
         is_alike = quorums is blank.quorums or quorums == blank.quorums
         if is_alike and (not self.has_ballot or self.promises.holds_for_all_from(slot)):
             return blank
@@ -249,7 +254,7 @@ class Slots(Immutable, Generic[C]):
             self.ballot.number,
             self.promised,
             self.first,
-            tuple(map(vote_of, self.nodes)),
+            self._votes(),
             self.chosen_below,
             self.configurations,
         )
@@ -271,7 +276,15 @@ class Slots(Immutable, Generic[C]):
             return False
         if saved.chosen_below < self.configurations.start:
             return False
-        return tuple(map(vote_of, self.nodes)) == saved.votes_from(self.first, len(self.nodes))
+        return self._votes() == saved.votes_from(self.first, len(self.nodes))
+
+    def _votes(self) -> tuple[Proposal[Entry[C]] | NothingAccepted, ...]:
+        """Return the `vote_of` each slot in memory. Most of them are open, and need no call."""
+        votes = [
+            node.acceptor.accepted if node.learner.chosen is NOTHING_CHOSEN else vote_of(node)
+            for node in self.nodes
+        ]
+        return tuple(votes)
 
     def persist_began(self) -> Self:
         """Record that the current state is being written to disk."""
@@ -480,9 +493,11 @@ def records_since(saved: LogState[C], state: LogState[C]) -> tuple[Record[C], ..
     if (state.ballot, state.promised) != (saved.ballot, saved.promised):
         records.append(PromiseRecord(state.ballot, state.promised))
     earlier = saved.votes_from(state.first, len(state.votes))
-    for slot, (vote, before) in enumerate(zip(state.votes, earlier, strict=True), state.first):
-        if vote is not NOTHING_ACCEPTED and vote is not before and vote != before:
-            records.append(VoteRecord(slot, vote))
+    for index, vote in enumerate(state.votes):
+        if vote is earlier[index] or vote is NOTHING_ACCEPTED:
+            continue
+        if vote != earlier[index]:
+            records.append(VoteRecord(state.first + index, vote))
     is_due = bool(records) or saved.chosen_below < state.configurations.start
     if is_due and state.chosen_below > saved.chosen_below:
         records.append(ChosenRecord(state.chosen_below))

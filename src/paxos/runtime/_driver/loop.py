@@ -14,9 +14,18 @@ from typing import Any, Generic, Protocol, TypeVar
 
 from paxos.durable.errors import NoHandleError
 from paxos.engine.decision_service import Reply
-from paxos.engine.events import AnyJob, CatchUpMessage, JobDone, Note, Restore, Stop
+from paxos.engine.events import (
+    AnyJob,
+    Called,
+    CalledTogether,
+    CatchUpMessage,
+    JobDone,
+    Note,
+    Restore,
+    Stop,
+)
 from paxos.engine.round_trips import RoundTrips
-from paxos.engine.rpc import LogReply
+from paxos.engine.rpc import LogCall, LogReply
 from paxos.errors import FaultError, MisuseError
 from paxos.heartbeat import NEVER, Heartbeats
 from paxos.log.events import CommandsRefused, EntriesWanted, EntryChosen, ReadFailed, ReadReady
@@ -123,6 +132,9 @@ class AsyncioWorld(World[D], Generic[D, E]):
         self.replies: Counter[type] = Counter()
         """The number of replies sent to clients, by type."""
 
+        self._calls: list[Called[LogCall]] = []
+        """The requests of this loop iteration that the service has not received yet."""
+
         self._to_save: Save[D] | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = NEVER
@@ -171,6 +183,7 @@ class AsyncioWorld(World[D], Generic[D, E]):
 
     def stop(self) -> None:
         """Stop accepting inputs and sending messages."""
+        self._receive()  # so that the last requests get a reply, too
         if not self.is_closed:
             self._hooks.finish()
         self._close()
@@ -234,14 +247,25 @@ class AsyncioWorld(World[D], Generic[D, E]):
 
         If `is_alone` is set and only one client is active, perform the effects immediately.
         """
-        self._receive(input)
         if is_alone and self._answered_last <= 1:
-            self._perform()
-        elif not (self._will_perform or self._performing):
+            self.feed(input)
+            return
+        if type(input) is Called and not self._performing:
+            self._calls.append(input)
+        else:
+            self._receive(input)
+        if not (self._will_perform or self._performing):
             self._will_perform = True
-            self._loop.call_soon(self._perform)
+            self._loop.call_soon(self._perform_batch)
+
+    def _perform_batch(self) -> None:
+        self._will_perform = False
+        self.feed()
 
     def _receive(self, *inputs: object) -> None:
+        if self._calls:  # they arrived first
+            inputs = (CalledTogether(self._calls), *inputs)
+            self._calls = []
         for input in inputs:
             if self.is_closed:
                 return
@@ -253,7 +277,6 @@ class AsyncioWorld(World[D], Generic[D, E]):
                 self.fail(error)
 
     def _perform(self, saved: Save[D] | None = None) -> None:
-        self._will_perform = False
         if self._performing:
             return  # the running `perform` will pick it up
         self._performing = True
