@@ -274,16 +274,14 @@ class MachineMethod(Generic[S, P, R]):
         """Call the method and return its encoded result. Add its name to any exception."""
         state = vars(machine)
         changes: Changes = state[Changes.KEY]
-        journal = changes.journal
-        is_trusted = self.name in machine._trusted_methods
         try:
+            if self.name not in machine._trusted_methods:
+                run = changes.run if self.kind == "command" else changes.run_and_undo
+                return run(state, self._answer, (machine, arguments, changes.journal))
+            values = (machine, *astuple(arguments))
             if self.kind == "command":
-                return changes.run(
-                    state, self._answer, machine, arguments, journal, is_trusted=is_trusted
-                )
-            if is_trusted:
-                return self._answer(machine, arguments, journal)
-            return changes.run_and_undo(state, self._answer, machine, arguments, journal)
+                return _encode(changes.run(state, self.function, values, is_trusted=True))
+            return _encode(self.function(*values))
         except BaseException as error:
             error.add_note(f"in {self.kind} {self.name}")
             raise
@@ -390,7 +388,10 @@ class TypedStateMachine(StateMachine):
     undoes_failures: ClassVar[bool] = True
 
     _trusted_methods: ClassVar[frozenset[str]] = frozenset()
-    """Commands whose values are stored without a check, and queries that change nothing."""
+    """Commands whose values are stored without a check, and queries that change nothing.
+
+    Their results must be scalars, which look the same in every version.
+    """
 
     _commands: ClassVar = _Operations(())
     _queries: ClassVar = _Operations(())

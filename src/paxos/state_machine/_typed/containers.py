@@ -27,6 +27,7 @@ Place: TypeAlias = "SupportsIndex | slice[Any, Any, Any]"
 _DICT: Final[type[dict[Any, Any]]] = dict
 _LIST: Final[type[list[Any]]] = list
 
+_get: Final = _DICT.get
 _get_item: Final = _DICT.__getitem__
 _set_item: Final = _DICT.__setitem__
 _delete_item: Final = _DICT.__delitem__
@@ -116,11 +117,13 @@ class StateDict(_Logged, dict[K, V]):
 
     def _keep_order(self) -> None:
         """Before keys are removed, log how to restore their order."""
-        journal, keys = self._journal, self._keys
+        journal = self._journal
         if journal.is_open and id(self) not in journal.reduced:
+            keys = self._keys
             if keys is None or len(keys) > 2 * len(self) + 99:
-                keys = self._keys = list(self)
-            self._log((type(self)._rewind_keys, self, keys, len(keys)))
+                keys = list(self)
+                self._keys = keys
+            journal.undo.append((StateDict._rewind_keys, self, keys, len(keys)))
             journal.reduced.add(id(self))
 
     def _rewind_keys(self, keys: list[K], length: int) -> None:
@@ -128,7 +131,7 @@ class StateDict(_Logged, dict[K, V]):
         self._journal.disordered[id(self)] = self
 
     def _settle(self, key: K, value: V, *, is_new_key: bool = True) -> None:
-        if self._shape.inside is not None and _DICT.get(self, key, MISSING) is value:
+        if self._shape.inside is not None and _get(self, key, MISSING) is value:
             ((own, copy),) = self._shape.check({key: value}, self._journal).items()
             if is_new_key and repr(own) != repr(key):  # 1 for 1.0: a dict would keep the old key
                 del self[key]
@@ -139,19 +142,20 @@ class StateDict(_Logged, dict[K, V]):
         self._store(place, copy)
 
     def _store(self, key: K, value: V) -> None:
-        if key in self:
-            self._log((_set_item, self, key, _get_item(self, key)))
-        else:
+        old = _get(self, key, MISSING)
+        if old is MISSING:
             self._log((_delete_item, self, key))
             if self._keys is not None:
                 self._keys.append(key)
+        else:
+            self._log((_set_item, self, key, old))
         _set_item(self, key, value)
 
     def __setitem__(self, key: K, value: V) -> None:
         if self._shape.inside is None:
             if not self._journal.is_trusted:
                 key, value = self._shape.check({key: value}, self._journal).popitem()
-        elif _DICT.get(self, key, MISSING) is not value:  # `+=` reassigns the same list
+        elif _get(self, key, MISSING) is not value:  # `+=` reassigns the same list
             self._add(type(self)._settle, key, value)
         self._store(key, value)
 
@@ -219,9 +223,10 @@ class NestedDict(StateDict[K, V]):
         return self._read(key, _get_item(self, key))
 
     def get(self, key: K, default: Any = None) -> Any:
-        if key not in self:
+        value = _get(self, key, MISSING)
+        if value is MISSING:
             return default
-        return self._read(key, _get_item(self, key))
+        return self._read(key, value)
 
     def values(self) -> Any:
         return _Values(self)

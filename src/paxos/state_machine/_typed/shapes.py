@@ -272,13 +272,18 @@ class RecordShape(Shape):
         return own
 
     def visit(self, value: Any, journal: Journal, parent: object, place: object) -> None:
-        before, attributes = self._values(value), value.__dict__.copy() if self.has_dict else None
-        for view in journal.views:
-            view.setdefault(id(value), (value, before))
+        before = self._values(value)
+        attributes = value.__dict__.copy() if self.has_dict else None
+        visited = self.tracked
+        if journal.views:
+            visited = self.mutable
+            for view in journal.views:
+                view.setdefault(id(value), (value, before))
         if journal.is_open:
             journal.records.append((self, value, before, attributes))
-        for name, shape in (self.mutable if journal.views else self.tracked).items():
-            shape.visit(getattr(value, name), journal, value, name)
+        if visited:
+            for name, shape in visited.items():
+                shape.visit(getattr(value, name), journal, value, name)
         if journal.is_open:
             if attributes and not attributes.keys() <= self.fields.keys():
                 self._recompute(value)  # undo cannot track attributes that are not fields

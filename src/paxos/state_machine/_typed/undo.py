@@ -153,7 +153,12 @@ class Changes:
         """
 
     def run(
-        self, state: State, run: Callable[..., R], *args: object, is_trusted: bool = False
+        self,
+        state: State,
+        run: Callable[..., R],
+        args: tuple[object, ...] = (),
+        *,
+        is_trusted: bool = False,
     ) -> R:
         """Run a command, and undo its changes if it fails. Commands may call each other.
 
@@ -187,7 +192,7 @@ class Changes:
         finally:
             journal.close()
 
-    def run_and_undo(self, state: State, run: Callable[..., R], /, *args: Any) -> R:
+    def run_and_undo(self, state: State, run: Callable[..., R], args: tuple[object, ...] = ()) -> R:
         """Run a query, and undo its changes, because the other nodes do not run it."""
         if self.journal.is_open:
             return run(*args)
