@@ -1,18 +1,30 @@
-"""Exports that a package imports on first use (PEP 562)."""
+"""Exports that a package imports on first use (PEP 562), so that a client loads no server."""
 
 import sys
 from collections.abc import Callable
 from importlib import import_module
+from importlib.util import find_spec
 
 
 def lazy_exports(package: str, *modules: str) -> Callable[[str], object]:
-    """Return a module `__getattr__` that looks up `__all__` in these submodules, in order."""
+    """Return a module `__getattr__` that looks up `__all__` in these submodules, in order.
+
+    It also finds the submodules themselves, and `dir` lists the exports before they are loaded.
+    """
+    namespace = vars(sys.modules[package])
 
     def find(name: str) -> object:
-        exports = vars(sys.modules[package])
-        for module in modules if name in exports["__all__"] else ():
-            if name in (found := vars(import_module(f"{package}.{module}"))):
-                return exports.setdefault(name, found[name])
+        if name in namespace["__all__"]:
+            for module in modules:
+                found = vars(import_module(f"{package}.{module}"))
+                if name in found:
+                    return namespace.setdefault(name, found[name])
+        if name.isidentifier() and not name.startswith("__") and find_spec(f"{package}.{name}"):
+            return import_module(f"{package}.{name}")
         raise AttributeError(f"module {package!r} has no attribute {name!r}")
 
+    def list_names() -> list[str]:
+        return sorted({*namespace, *namespace["__all__"]})
+
+    namespace["__dir__"] = list_names
     return find

@@ -174,8 +174,12 @@ class _OldPaths(InspectLoader):
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
         """Find the longest old path that equals `name` or is a parent package of it."""
-        old = max((old for old in MOVED if f"{name}.".startswith(f"{old}.")), key=len, default=None)
-        return None if old is None else ModuleSpec(name, self, origin=MOVED[old] + name[len(old) :])
+        old = name
+        while old and old not in MOVED:
+            old = old.rpartition(".")[0]
+        if not old:
+            return None
+        return ModuleSpec(name, self, origin=MOVED[old] + name.removeprefix(old))
 
     def create_module(self, spec: ModuleSpec) -> ModuleType:
         """Import the module by its new path, and register its submodules by their old paths, too.

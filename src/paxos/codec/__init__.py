@@ -1,5 +1,8 @@
 """Versioned, size-limited formats for everything that nodes send and store."""
 
+from typing import TYPE_CHECKING
+
+from paxos._lazy import lazy_exports
 from paxos.codec.decision import (
     ENVELOPE_OVERHEAD,
     MAX_NAME_LENGTH,
@@ -20,7 +23,11 @@ from paxos.codec.decision import (
     envelope_to_json,
 )
 from paxos.codec.decision import UNREADABLE as UNREADABLE
-from paxos.codec.recovery import NodeMachine, recover_machine
+
+if TYPE_CHECKING:
+    from paxos.codec.recovery import NodeMachine, recover_machine
+else:  # clients do not need these
+    __getattr__ = lazy_exports(__name__, "recovery")
 
 __all__ = [
     "ENVELOPE_OVERHEAD",

@@ -4,9 +4,11 @@
 storage; `paxos.runtime` drives them with asyncio, TCP and files.
 """
 
+from typing import TYPE_CHECKING
+
+from paxos._lazy import lazy_exports
 from paxos.engine.client import Caller, CallerReady, PendingOperation, Priority, Problem
 from paxos.engine.events import Called, JobDone, Note, PartReceived, PeerConnected, PeerLost, Stop
-from paxos.engine.log_service import LogService
 from paxos.engine.rpc import (
     Answered,
     Ask,
@@ -22,6 +24,11 @@ from paxos.engine.rpc import (
     Submit,
     Unclear,
 )
+
+if TYPE_CHECKING:
+    from paxos.engine.log_service import LogService
+else:  # clients do not need it
+    __getattr__ = lazy_exports(__name__, "log_service")
 
 __all__ = [
     "Answered",

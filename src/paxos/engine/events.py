@@ -1,7 +1,9 @@
 """The inputs and outputs of a service."""
 
+from __future__ import annotations
+
 from dataclasses import dataclass, field
-from typing import Any, Generic, NamedTuple, Protocol, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Protocol, TypeAlias, TypeVar
 
 from paxos.engine.rpc import LogCall, LogReply, Part
 from paxos.immutable import Immutable
@@ -10,10 +12,12 @@ from paxos.log.messages import Decisions, LogMessage
 from paxos.machine import Ready, Tick
 from paxos.messages import Envelope
 from paxos.state_machine.application import StateMachine
-from paxos.state_machine.replica import Replica, Restored
-from paxos.state_machine.snapshots import Description
 from paxos.store.jobs import Chunks, Job
 from paxos.store.snapshot_info import SnapshotInfo
+
+if TYPE_CHECKING:  # clients import this module, too
+    from paxos.state_machine.replica import Replica, Restored
+    from paxos.state_machine.snapshots import Description
 
 M = TypeVar("M", bound=StateMachine)
 C = TypeVar("C")
@@ -30,7 +34,7 @@ class Called(Immutable, Generic[C], gc=True):
 
 
 class CalledTogether(Immutable, gc=True):
-    """Input: clients sent these requests. It costs less than the same inputs one by one."""
+    """Input: clients sent these commands and queries. It costs less than one input for each."""
 
     calls: list[Called[LogCall]]
 
@@ -113,19 +117,12 @@ class JobDone(Immutable, gc=True):
     error: Exception | None = None
 
 
+RareInput: TypeAlias = (
+    PartReceived | PeerConnected | PeerLost | LinkEvent | RefusedByNode | JobDone | Stop | StepDown
+)
+
 ServiceInput: TypeAlias = (
-    Envelope[LogMessage[bytes]]
-    | Called[LogCall]
-    | CalledTogether
-    | PartReceived
-    | PeerConnected
-    | PeerLost
-    | LinkEvent
-    | RefusedByNode
-    | JobDone
-    | Tick
-    | Stop
-    | StepDown
+    Envelope[LogMessage[bytes]] | Called[LogCall] | CalledTogether | Tick | RareInput
 )
 
 LogOrder: TypeAlias = ChangeMembers | Installed

@@ -7,6 +7,7 @@ nodes catch up.
 """
 
 from collections import deque
+from collections.abc import Iterable
 from functools import partial
 from typing import Any, Generic, TypeVar, assert_never
 
@@ -27,6 +28,7 @@ from paxos.engine.events import (
     PeerLost,
     ProbeAcknowledged,
     PromiseInTransit,
+    RareInput,
     RefusedByNode,
     ServiceInput,
     StepDown,
@@ -51,6 +53,7 @@ from paxos.engine.rpc import (
     AskToActivate,
     Declined,
     Done,
+    LogCall,
     LogReply,
     LogStatus,
     NotLeader,
@@ -259,7 +262,7 @@ class LogService(Generic[M]):
         if requests == NEVER:
             requests = min(self._proposing.due, self._reading.due)
         others = self._leader_transfer.due, self._requests.due, self._thrifty.due
-        election = max(self._machine.node.heartbeats.deadline, self._election_paused_until)
+        election = max(self.node.heartbeats.deadline, self._election_paused_until)
         return min(election, requests, self._admission.expires_at, *others)
 
     @property
@@ -320,10 +323,8 @@ class LogService(Generic[M]):
         Any exception, such as a bug in the application or corrupt data, must stop the node. Once
         the machine has stopped, inputs are ignored, and `ready` reports the reason as an event.
         """
-        if self._machine.stopped is not None:
-            is_from_node = isinstance(input, (Envelope, PartReceived))
-            if is_from_node or not self.is_outdated:
-                return
+        if self._machine.stopped is not None and not self._is_for_stale_node(input):
+            return
         was_dirty = self._is_dirty
         self._is_dirty = True
         self._now = now
@@ -332,12 +333,21 @@ class LogService(Generic[M]):
             case Envelope():
                 self._is_dirty = self._on_envelope(input) or was_dirty
             case CalledTogether():
-                for called in input.calls:
-                    self._called(called.client, called.call)
+                self._on_calls(input.calls)
             case Called():
-                self._called(input.client, input.call)
+                self._on_calls((input,))
             case Tick():
                 self._tick()
+            case _:
+                self._on_rare_input(input)
+
+    def _is_for_stale_node(self, input: ServiceInput) -> bool:
+        """Whether to handle this input although the machine has stopped: see `is_outdated`."""
+        return self.is_outdated and not isinstance(input, (Envelope, PartReceived))
+
+    def _on_rare_input(self, input: RareInput) -> None:
+        now = self._now
+        match input:
             case JobDone():
                 self._catch_up.job_done(input, self.node.log.chosen_below, now)
             case PartReceived(sender, part):
@@ -497,14 +507,20 @@ class LogService(Generic[M]):
 
     # Clients.
 
+    def _on_calls(self, calls: Iterable[Called[LogCall]]) -> None:
+        for called in calls:
+            call = called.call
+            if isinstance(call, Submit) and not self._disks.is_outdated:  # faster than a case
+                self._submit(called.client, call)
+            else:
+                self._called(called.client, call)
+
     def _called(self, client: Client, call: Any) -> None:
         match call:
-            case Submit() if not self._disks.is_outdated:  # first, because each case takes time
-                self._submit(client, call)
-            case Submit(number) | Ask(number, stale=False) if self.is_outdated:
+            case Ask() if call.stale or not self._disks.is_outdated:
+                self._ask(Query(client, call.number, call.query), is_stale=call.stale)
+            case Submit(number) | Ask(number):  # the node is outdated
                 self._reply(client, self._not_leader(number))
-            case Ask(number, payload, stale):
-                self._ask(Query(client, number, payload), is_stale=stale)
             case AskLogStatus(number):
                 self._reply(client, self.status(number))
             case AskForSnapshot() if not (self.is_outdated or self.is_stopping):

@@ -1,5 +1,8 @@
 """Replicated state machines: the base classes for applications, and the replica that runs them."""
 
+from typing import TYPE_CHECKING
+
+from paxos._lazy import lazy_exports
 from paxos.state_machine.application import (
     MAX_REASON_LENGTH,
     Call,
@@ -19,7 +22,6 @@ from paxos.state_machine.application import (
 from paxos.state_machine.application import P as P
 from paxos.state_machine.application import R as R
 from paxos.state_machine.application import S as S
-from paxos.state_machine.replica import OutdatedError, Replica
 from paxos.state_machine.sessions import (
     ActivateVersion,
     ClientRequest,
@@ -30,7 +32,12 @@ from paxos.state_machine.sessions import (
     SessionLimits,
     encode_request,
 )
-from paxos.state_machine.snapshots import SnapshotError
+
+if TYPE_CHECKING:
+    from paxos.state_machine.replica import OutdatedError, Replica
+    from paxos.state_machine.snapshots import SnapshotError
+else:  # clients do not need these
+    __getattr__ = lazy_exports(__name__, "snapshots", "replica")
 
 __all__ = [
     "MAX_REASON_LENGTH",

@@ -222,6 +222,7 @@ class MachineMethod(Generic[S, P, R]):
         self.encoded_name = _encode(self.name)
         self.__doc__ = function.__doc__
         self._uses_heapq: dict[type, bool] = {}
+        self._is_resolved = False
 
     @overload
     def __get__(self, machine: None, owner: type) -> Self: ...
@@ -229,6 +230,8 @@ class MachineMethod(Generic[S, P, R]):
     def __get__(self, machine: S, owner: type) -> Callable[P, R]: ...
     def __get__(self, machine: S | None, owner: type) -> Self | Callable[P, R]:
         if machine is None:
+            if not self._is_resolved and issubclass(owner, TypedStateMachine):
+                self.resolve()
             return self
         method: Callable[P, R] = self.function.__get__(machine, owner)
         changes = getattr(machine, "__dict__", {}).get(Changes.KEY)
@@ -249,15 +252,18 @@ class MachineMethod(Generic[S, P, R]):
         return f"{self.name}{full.replace(parameters=list(full.parameters.values())[1:])}"
 
     def resolve(self) -> None:
-        """Read the annotations. Raises `MisuseError` for an unsupported type."""
+        """Read the annotations, once. Raises `MisuseError` for an unsupported type."""
+        if self._is_resolved:
+            return
         self.arguments, answer = arguments_of(self.function)
         self._arguments = VersionedCodec[Struct](self.arguments)
         self.newest = max(self.since, self._arguments.newest)
         self._answers = VersionedCodec[R](answer)
+        self._is_resolved = True
 
     def call(self, *args: P.args, **kwargs: P.kwargs) -> Call[R]:
         """Build a call to send to the cluster. Raises `MisuseError` for invalid arguments."""
-        if not hasattr(self, "arguments"):
+        if not self._is_resolved:
             raise MisuseError(f"{self.name} needs a class derived from TypedStateMachine")
         try:
             payload = self._arguments.encode_for_all(self.arguments(*args, **kwargs))
@@ -278,10 +284,11 @@ class MachineMethod(Generic[S, P, R]):
             if self.name not in machine._trusted_methods:
                 run = changes.run if self.kind == "command" else changes.run_and_undo
                 return run(state, self._answer, (machine, arguments, changes.journal))
+            function: Callable[..., R] = self.function
             values = (machine, *astuple(arguments))
             if self.kind == "command":
-                return _encode(changes.run(state, self.function, values, is_trusted=True))
-            return _encode(self.function(*values))
+                return _encode(changes.run(state, function, values, is_trusted=True))
+            return _encode(function(*values))
         except BaseException as error:
             error.add_note(f"in {self.kind} {self.name}")
             raise
@@ -393,6 +400,9 @@ class TypedStateMachine(StateMachine):
     Their results must be scalars, which look the same in every version.
     """
 
+    _is_inspected_late: ClassVar[bool] = False
+    """Whether to inspect the class for its first instance, so that clients import it quickly."""
+
     _commands: ClassVar = _Operations(())
     _queries: ClassVar = _Operations(())
     _attributes: ClassVar = attributes_of(StateMachine, StateMachine)
@@ -400,19 +410,15 @@ class TypedStateMachine(StateMachine):
     def __init_subclass__(cls) -> None:
         """Read and validate the methods and annotations of a subclass."""
         super().__init_subclass__()
-        cls._attributes = attributes_of(cls, TypedStateMachine)
-        operations = _operations_of(cls)
-        cls._commands = _Operations(method for method in operations if method.kind == "command")
-        cls._queries = _Operations(method for method in operations if method.kind == "query")
-        annotated = get_type_hints(cls)
-        for method in operations:
-            if method.kind == "command":
-                check_class_attributes(cls, method.function, annotated)
+        if not cls._is_inspected_late:
+            _inspect(cls)
         if "__init__" in vars(cls):
             cls.__init__ = _checking_state(cls.__init__)  # type: ignore[method-assign]  # same signature
 
     def __new__(cls, *_args: object, **_kwargs: object) -> Self:
         """Give each attribute its initial value before `__init__` runs."""
+        if "_attributes" not in vars(cls):
+            _inspect(cls)
         machine = super().__new__(cls)
         machine.active_version = 1
         changes = Changes(cls._attributes)
@@ -497,6 +503,19 @@ class TypedStateMachine(StateMachine):
                     )
 
 
+def _inspect(cls: type[TypedStateMachine]) -> None:
+    """Read the attributes and methods of a machine. Raises `MisuseError` for invalid ones."""
+    attributes = attributes_of(cls, TypedStateMachine)
+    operations = _operations_of(cls)
+    cls._commands = _Operations(method for method in operations if method.kind == "command")
+    cls._queries = _Operations(method for method in operations if method.kind == "query")
+    annotated = get_type_hints(cls)
+    for method in operations:
+        if method.kind == "command":
+            check_class_attributes(cls, method.function, annotated)
+    cls._attributes = attributes  # last, because it marks the class as inspected
+
+
 def _changes_of(machine: TypedStateMachine) -> Changes:
     changes: Changes = vars(machine)[Changes.KEY]
     return changes
@@ -538,6 +557,5 @@ def _operations_of(cls: type) -> list[AnyMethod]:
                 f"{cls.__qualname__}.{name}: a {operation.kind} cannot be async: do the work "
                 "outside, and pass its result as an argument"
             )
-        if not hasattr(operation, "arguments"):  # otherwise, a base class has resolved it
-            operation.resolve()
+        operation.resolve()
     return list(found.values())

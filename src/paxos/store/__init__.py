@@ -1,14 +1,21 @@
 """A node's persistent state: votes and promises in a write-ahead log, plus snapshots."""
 
-from paxos.store.log_store import (
-    MANIFEST_BYTES,
-    IncomingSnapshot,
-    LogStore,
-    SnapshotRefusedError,
-    create_log_store,
-)
-from paxos.store.recovery import open_log_store
+from typing import TYPE_CHECKING
+
+from paxos._lazy import lazy_exports
 from paxos.store.snapshot_info import SnapshotInfo
+
+if TYPE_CHECKING:
+    from paxos.store.log_store import (
+        MANIFEST_BYTES,
+        IncomingSnapshot,
+        LogStore,
+        SnapshotRefusedError,
+        create_log_store,
+    )
+    from paxos.store.recovery import open_log_store
+else:  # clients do not need these
+    __getattr__ = lazy_exports(__name__, "log_store", "recovery")
 
 __all__ = [
     "MANIFEST_BYTES",

@@ -62,6 +62,7 @@ class ObjectStore(TypedStateMachine):
         uncounted: dict[int, int]
         """The log time that this node's ticker last saw, and the milliseconds since then."""
 
+    _is_inspected_late: ClassVar[bool] = True
     _trusted_methods: ClassVar[frozenset[str]] = frozenset(
         {"put", "replace", "swap", "remove", "add", "get", "size"}
     )

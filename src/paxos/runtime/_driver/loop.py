@@ -25,7 +25,7 @@ from paxos.engine.events import (
     Stop,
 )
 from paxos.engine.round_trips import RoundTrips
-from paxos.engine.rpc import LogCall, LogReply
+from paxos.engine.rpc import Ask, LogCall, LogReply, Submit
 from paxos.errors import FaultError, MisuseError
 from paxos.heartbeat import NEVER, Heartbeats
 from paxos.log.events import CommandsRefused, EntriesWanted, EntryChosen, ReadFailed, ReadReady
@@ -52,6 +52,9 @@ DESCRIPTOR_RETRY_DELAY = 0.05
 
 ROUTINE = (EntryChosen, ReadReady, ReadFailed, CommandsRefused, EntriesWanted)
 """Events that are too frequent to log."""
+
+BATCHED = (Submit, Ask)
+"""Requests that a service only queues, so that any number of them can be one input."""
 
 F = TypeVar("F", bound=BaseException | None)
 T = TypeVar("T")
@@ -250,7 +253,7 @@ class AsyncioWorld(World[D], Generic[D, E]):
         if is_alone and self._answered_last <= 1:
             self.feed(input)
             return
-        if type(input) is Called and not self._performing:
+        if type(input) is Called and isinstance(input.call, BATCHED) and not self._performing:
             self._calls.append(input)
         else:
             self._receive(input)

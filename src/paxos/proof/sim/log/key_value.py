@@ -143,20 +143,31 @@ WITH_OBJECTS = 2
 """The `LogCluster.typed` value for a typed state machine with shared objects."""
 
 
-def machine_of(kind: int, broken: Breakage, changes: int = 0) -> type[Any]:
-    """Return a cluster's state machine class, with any mutants substituted."""
+def machine_of(
+    kind: int, broken: Breakage, changes: int = 0, *, is_checked: bool = False
+) -> type[Any]:
+    """Return a cluster's state machine class, with any mutants substituted.
+
+    If `is_checked` is set, the objects check the values of all commands, even of trusted ones.
+    """
     if kind < WITH_OBJECTS:
         return broken.part((KeyValueMachine, RecordMachine)[kind])
-    return _with_objects(broken.part(RecordMachine), broken.part(Objects), changes)
+    return _with_objects(
+        broken.part(RecordMachine), broken.part(Objects), changes, is_checked=is_checked
+    )
 
 
 @lru_cache
-def _with_objects(own: type[RecordMachine], objects: type[Objects], changes: int) -> type[Any]:
+def _with_objects(
+    own: type[RecordMachine], objects: type[Objects], changes: int, *, is_checked: bool
+) -> type[Any]:
     """Return a state machine with objects enabled from slot 0, as in a newly created log."""
     combined: Any = with_objects(own)
     if changes:
         limits = {"max_changes": changes, "page_items": 2, "page_bytes": 200}
         objects = type(objects.__name__, (objects,), limits)
+    if is_checked:
+        objects = type(objects.__name__, (objects,), {"_trusted_methods": frozenset()})
 
     def begin(self: Any) -> None:
         combined.__init__(self)

@@ -275,8 +275,10 @@ class LogMemory:
         cluster, store, broken = self.cluster, self.archive.store, self.cluster.breakage
         sizes = sizes_of(cluster)
         mutant: Any = broken.part(Replica[KeyValueMachine])
+        # Replicas are compared, so one that checks everything exposes a wrongly trusted command.
+        is_checked = self.identity.node_id == "B"
         replica = self.replica = _watched(mutant)(
-            machine_of(cluster.typed, broken, cluster.changes),
+            machine_of(cluster.typed, broken, cluster.changes, is_checked=is_checked),
             limits=session_limits(cluster),
             window=store.window,
         )
