@@ -105,11 +105,7 @@ def test_a_value_that_cannot_be_decoded_is_reported_only_when_it_is_reached(
     parts.set("bolt", Part(1))
     parts.set("nut", Part(2))
     refused.add(2)
-
-    def fail(error: MisuseError) -> None:
-        raise error
-
-    changes = parts.watch(on_error=fail)
+    changes = parts.watch()
     assert next(changes) == Changed("bolt", Part(1))
     with pytest.raises(MisuseError, match="no longer supported"):
         next(changes)

@@ -407,6 +407,8 @@ async def check_dict(local, old, new, good, bad):
     for read in (*reads, local.transact(get), local.transact(pop)):
         with pytest.raises(DecodeError, match="'rules', key 'bad': cannot decode a Rule"):
             await read
+    with pytest.raises(DecodeError, match="'rules', key 'bad'"):
+        _ = [change async for change in rules.watch()]
     assert not await rules.compare_and_set("bad", value, value)
     assert [key async for key in rules] == ["first", "bad", "last"]
     errors = []
@@ -426,8 +428,9 @@ async def check_set(local, old, new, good, bad):
     rules = Set[old](local, "rules")
     for item in (bad, good):
         await Set[new](local, "rules").add(item)
-    with pytest.raises(DecodeError, match=r"'rules', key \{"):
-        await rules.copy()
+    for read in (rules.copy(), anext(rules.watch())):
+        with pytest.raises(DecodeError, match=r"'rules', key \{"):
+            await read
     errors = []
     (item,) = await rules.copy(on_error=errors.append)
     assert await rules.contains(item)
@@ -468,21 +471,18 @@ async def test_each_breaking_change_is_reported_by_each_read_of_each_object(loca
             await check(local, old, new, new(*good), new(*bad))
 
 
-def test_blocking_calls_report_an_undecodable_value_in_the_calling_thread(caplog):
+def test_blocking_calls_report_an_undecodable_value_in_the_calling_thread():
     old, new, good, bad = BREAKING["literal"]
     with LocalCluster(nodes="A", seed=1) as local:
         local.dict[str, new]("rules").set("bad", new(*bad))
         local.dict[str, new]("rules").set("good", new(*good))
         rules = local.dict[str, old]("rules")
         assert [*rules] == ["bad", "good"]
-        assert next(rules.watch()).key == "good"
-        assert "the watch skips a change: 'rules', key 'bad'" in caplog.text
-
-        def fail(error):
-            raise error
-
+        errors = []
+        assert next(rules.watch(on_error=errors.append)).key == "good"
+        assert [error.key for error in errors] == ["bad"]
         with pytest.raises(DecodeError) as caught:
-            next(rules.watch(on_error=fail))
+            next(rules.watch())
         assert copy.copy(caught.value).key == "bad"
         rules.copy(on_error=lambda error: rules.set(error.key, old(*good)))
         assert [*rules.copy()] == ["bad", "good"]

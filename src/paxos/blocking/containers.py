@@ -19,7 +19,7 @@ from paxos.objects import cluster as async_cluster
 from paxos.objects import containers
 from paxos.objects.containers import Changed
 from paxos.objects.contexts import timed
-from paxos.objects.decoding import DecodeError, OnError, report, report_skipped
+from paxos.objects.decoding import DecodeError, OnError, report
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.queues import QueueOptions
 from paxos.objects.records import QueueStats
@@ -73,7 +73,7 @@ class Shared(Named):
             for batch in batches:
                 for change in self._while_open(batch):
                     if isinstance(change, DecodeError):
-                        report_skipped(change, on_error)
+                        report(change, on_error)
                     else:
                         yield change
 

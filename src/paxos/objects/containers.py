@@ -320,8 +320,8 @@ class Dict(Shared, Generic[K, V]):
                 filters them, so no others are sent.
             timeout: Raise `TimeoutError` after this many seconds without a change, even in an
                 outage. That ends the watch. By default, there is no limit.
-            on_error: Called with the `DecodeError` of each change that cannot be decoded. The watch
-                skips that change, unless this raises. By default, a warning is logged.
+            on_error: Skip changes that cannot be decoded, and call this with each `DecodeError`.
+                By default, the first one is raised, which ends the watch.
         """
         return readable(self._updates(prefix, timeout), on_error)
 
@@ -443,8 +443,8 @@ class Set(Shared, Generic[V]):
                 filters them, so no others are sent.
             timeout: Raise `TimeoutError` after this many seconds without a change, even in an
                 outage. That ends the watch. By default, there is no limit.
-            on_error: Called with the `DecodeError` of each change that cannot be decoded. The watch
-                skips that change, unless this raises. By default, a warning is logged.
+            on_error: Skip changes that cannot be decoded, and call this with each `DecodeError`.
+                By default, the first one is raised, which ends the watch.
         """
         return readable(self._updates(prefix, timeout), on_error)
 

@@ -1,6 +1,5 @@
 """Reports stored values that cannot be decoded, with their object and key."""
 
-import logging
 from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
 from inspect import iscoroutine
@@ -13,8 +12,6 @@ from paxos.errors import MisuseError
 from paxos.objects.serializers import Coder
 
 T = TypeVar("T")
-
-log = logging.getLogger("paxos.objects")
 
 
 class DecodeError(MisuseError):
@@ -70,20 +67,12 @@ def decode_item(name: str, coder: Coder[T], data: bytes) -> T:
 def report(error: DecodeError, on_error: OnError) -> None:
     """Pass an error to `on_error`, or raise it if there is no such function."""
     if on_error is None:
-        error.add_note("To get the other entries, pass `on_error` to `copy`.")
+        error.add_note("To get the other entries, pass `on_error` to `copy` or `watch`.")
         raise error
     result = on_error(error)
     if iscoroutine(result):
         result.close()
         raise MisuseError("`on_error` is not awaited: define it without `async`") from error
-
-
-def report_skipped(error: DecodeError, on_error: OnError) -> None:
-    """Pass the error of a watch to `on_error`, or log it if there is no such function."""
-    if on_error is None:
-        log.warning("the watch skips a change: %s", error)
-    else:
-        report(error, on_error)
 
 
 async def readable(
@@ -93,7 +82,7 @@ async def readable(
     async with aclosing(changes):
         async for change in changes:
             if isinstance(change, DecodeError):
-                report_skipped(change, on_error)
+                report(change, on_error)
             else:
                 yield change
 
