@@ -160,9 +160,7 @@ async def test_a_recovering_node_is_live_but_not_ready(one: LogLoopback) -> None
     async with health.serve_health(one.cluster, "A"):
         assert await get(one, "/livez") == (200, "ok\n")
         assert await get(one, "/readyz") == (503, "the node is starting\n")
-        exported = await figures(one, "A")
-    assert exported["paxos_node_starting"] == 1
-    assert exported["paxos_node_ready"] == 0
+        assert await get(one, "/metrics") == (503, "the node is starting\n")
 
 
 @in_event_loop
@@ -177,10 +175,13 @@ async def test_a_bootstrapping_node_is_live_but_not_ready(
 
     waiting = asyncio.create_task(wait_for_others())
     status = 0
-    while not status:
+    while status != 200:
         with suppress(ConnectionRefusedError):  # it does not listen yet
-            status, _ = await get(three, "/livez")
-    assert status == 200
+            status, _ = await get(three, "/metrics")
+    exported = await figures(three, "A")
+    assert exported["paxos_node_starting"] == 1
+    assert exported["paxos_node_ready"] == 0
+    assert await get(three, "/livez") == (200, "ok\n")
     assert await get(three, "/readyz") == (503, "the node is starting\n")
     waiting.cancel()
     with suppress(asyncio.CancelledError):

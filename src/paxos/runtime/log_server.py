@@ -146,7 +146,8 @@ async def serve_log(
         name = "" if report.owner is None else report.owner.node_id
     async with serve_health(cluster, name) as health:
         if node_id is not None:
-            await bootstrap_log(cluster, node_id, data_dir, make, tls=tls, disk=disk, worker=worker)
+            bootstrap = partial(bootstrap_log, tls=tls, disk=disk, worker=worker)
+            await bootstrap(cluster, node_id, data_dir, make, on_waiting=health.waits_for_members)
         if name in cluster.joining and isinstance(cast("object", make), WithObjects):
             make = adapted(make, await machine_of_peers(cluster, name, tls))
         recovered = await worker.run_blocking(

@@ -265,12 +265,14 @@ async def bootstrap_log(
     tls: TLS | None = None,
     disk: durable.Disk | None = None,
     worker: type[DiskThread] = DiskThread,
+    on_waiting: Callable[[], None] = lambda: None,
 ) -> None:
     """Make sure that the data directory holds a log, bootstrapping the cluster if necessary.
 
     An initial member waits for the others, and a joining node gets an empty log. `make` is used
-    only to restore a backup. `disk` and `worker` are as in `serve_log`. Raises `MisuseError` if the
-    cluster was already bootstrapped without this directory.
+    only to restore a backup. `disk` and `worker` are as in `serve_log`. `on_waiting` is called if
+    there are others to wait for. Raises `MisuseError` if the cluster was already bootstrapped
+    without this directory.
     """
     tls = tls or cluster.load_tls(cluster.require(node_id))
     if node_id in cluster.joining:
@@ -284,6 +286,8 @@ async def bootstrap_log(
         return
     with store:
         bootstrapper = Bootstrapper(decode_record(store.state), cluster.founding)
+        if bootstrapper.others:
+            on_waiting()
         await _agree(bootstrapper, cluster, tls, partial(_save, store, worker))
         plan = bootstrapper.record.plan
         assert plan is not None  # noqa: S101 - it votes in one

@@ -54,6 +54,11 @@ class Health:
         self._make_metrics = make_metrics
         self._server: LogServer | None = None
         self._metrics: Metrics | None = None
+        self._is_bootstrapping = False
+
+    def waits_for_members(self) -> None:
+        """Export metrics already, so that an alert can notice a bootstrap that never ends."""
+        self._is_bootstrapping = True
 
     def serves(self, server: LogServer, data_dir: Path) -> None:
         """Start reporting on this server and its data directory."""
@@ -93,9 +98,11 @@ class Health:
     async def _metrics_page(self) -> Page:
         if self._make_metrics is None or self.failure:
             return _status_page(self.not_ready_reason)
-        if self._metrics is None:
+        if self._metrics is not None:
+            return 200, *await self._metrics.page()
+        if self._is_bootstrapping:
             return 200, *self._make_metrics.page_while_starting()
-        return 200, *await self._metrics.page()
+        return _status_page(self.not_ready_reason)
 
 
 def _status_page(problem: str) -> Page:

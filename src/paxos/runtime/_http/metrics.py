@@ -59,7 +59,7 @@ class Metrics(Collector):
 
     @staticmethod
     def page_while_starting() -> tuple[str, bytes]:
-        """Return `/metrics` for a node that is recovering, or waits for other initial members.
+        """Return `/metrics` for a node that waits for the other initial members.
 
         Without any metric, an alert could not tell that the target is a node at all.
         """
@@ -188,7 +188,7 @@ class _Starting(Collector):
 def _lifecycle(*, is_starting: bool, is_ready: bool) -> Iterator[Metric]:
     yield _gauge(
         "paxos_node_starting",
-        "Whether the node is recovering, or waiting for the other initial members.",
+        "Whether the node is waiting for the other initial members.",
         is_starting,
     )
     yield _gauge("paxos_node_ready", "Whether /readyz returns 200.", is_ready)
