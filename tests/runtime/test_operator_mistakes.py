@@ -190,6 +190,18 @@ def test_a_refused_change_can_be_forced_and_needs_the_stopped_member():
     run_in_virtual_time(main())
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("seconds", [3.0, 3.2, 3.4, 3.6])
+def test_a_refused_addition_is_reported_as_refused_whenever_the_timeout_ends(seconds):
+    async def main():
+        async with led_by_a("ABC", joining="D") as cluster:
+            await cluster.crash("B")
+            with pytest.raises(RefusedError, match="would lose its quorum"):
+                await change_members(cluster.file, seconds, add=["D"], remove=["A", "C"])
+
+    run_in_virtual_time(main())
+
+
 def test_a_leader_of_an_earlier_release_is_never_sent_a_forced_request(monkeypatch):
     info, decode_call = log_server.NodeInfo, wire.decode_call
     calls = []

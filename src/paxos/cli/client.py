@@ -245,6 +245,7 @@ async def change_members(
     async with LogClient(cluster) as log_client:
         unknown_outcome: UnknownOutcomeError | None = None
         while True:
+            asked_at = now()
             try:
                 await log_client.change_members(
                     known,
@@ -259,7 +260,9 @@ async def change_members(
                 if now() + RETRY_DELAY > deadline:
                     raise
             except RefusedError as error:
-                if not add or now() + RETRY_DELAY > deadline:
+                # A retry that the deadline cuts short would turn a refusal into an unknown outcome.
+                next_reply_at = now() + RETRY_DELAY + (now() - asked_at)
+                if not add or next_reply_at + RETRY_DELAY > deadline:
                     if unknown_outcome is None:
                         raise
                     raise unknown_outcome from error
