@@ -87,7 +87,17 @@ def test_a_size_needs_a_unit_with_one_meaning():
 
 MISTYPED = [
     *('{"a": 7,}', "{'a': 7}", '{"a": 7', "{a: 7}", "'{\"a\": 7}'", '\ufeff{"a": 7}', " {a}\n"),
-    *("[1, 2,]", "[a, b]", '"text', "'text'", "\u201ctext\u201d"),
+    *(
+        "[1, 2,]",
+        "[a, b]",
+        "[1],",
+        "[1], [2]",
+        "[[1], 2",
+        '["a"] x',
+        '"text',
+        "'text'",
+        "\u201ctext\u201d",
+    ),
     *("True", "FALSE", "None", "NULL", "NaN", "-Infinity", ".5", "5.", "+1.5", "1_000"),
 ]
 
@@ -101,6 +111,11 @@ def test_mistyped_json_is_a_string_only_where_nothing_else_could_be_meant(text):
 
 @pytest.mark.parametrize("text", ["tea", "", "1.2.3", "007", "+4930123", "80,443", "it's", "a{b}"])
 def test_plain_text_needs_no_quotes(text):
+    assert parse_json("VALUE", text, Any, "Any") == text
+
+
+@pytest.mark.parametrize("text", ["[INFO] ready", "[::1]:7000", "{name} has joined", "{0}px"])
+def test_text_that_begins_with_a_word_in_brackets_needs_no_quotes(text):
     assert parse_json("VALUE", text, Any, "Any") == text
 
 

@@ -10,6 +10,7 @@ from typing import Any, Final
 import msgspec
 
 from paxos.errors import MisuseError
+from paxos.runtime.typos import MAX_CHARACTERS
 
 MAX_INPUT_BYTES: Final = 4 << 20
 """The limit of a value on standard input. It leaves room for indented JSON."""
@@ -28,6 +29,9 @@ _LOOKALIKES: Final = (
 
 The text is ambiguous only for a type that accepts that value as well as strings.
 """
+
+_LABELED_TEXT: Final = re.compile(r"""[\[{][^][{}"',\s]+[]}][^][{}]*\w[^][{}]*""")
+"""A word in brackets that more text follows, as in "[INFO] ready" or "[::1]:80". It is no JSON."""
 
 
 def value_of(options: argparse.Namespace) -> str:
@@ -73,6 +77,8 @@ def parse_json(name: str, text: str, expected: Any, type_name: str) -> Any:
         value = decoder.decode(msgspec.json.encode(text))
     except msgspec.MsgspecError:
         raise MisuseError(f"{invalid} ({reason})") from None
+    if _LABELED_TEXT.fullmatch(text[:MAX_CHARACTERS]):
+        return value
     for pattern, example, kind in _LOOKALIKES:
         if re.fullmatch(pattern, text, re.IGNORECASE | re.DOTALL) and _accepts(decoder, example):
             raise MisuseError(
