@@ -1,6 +1,7 @@
 """Old and new code side by side: each change of a type, through each read and write."""
 
 import copy
+import itertools
 from contextlib import aclosing
 from dataclasses import dataclass, field, is_dataclass, make_dataclass, replace
 from decimal import Decimal
@@ -344,6 +345,32 @@ async def test_unknown_fields_are_dropped_by_a_blind_write_or_on_request(local):
         await accounts.set("a", A)
         await write
         assert await accounts.get("a") == New(1)
+
+
+@pytest.mark.parametrize(
+    ("declare", "wrap"),
+    [
+        (lambda cls: cls, lambda record: record),
+        (lambda cls: list[cls], lambda record: [record, record]),
+        (lambda cls: dict[str, cls | None], lambda record: {"a": record, "b": None}),
+    ],
+)
+def test_compare_and_set_matches_an_added_field_whose_default_differs_on_each_read(declare, wrap):
+    old = msgspec.defstruct("Order", [("cents", int)])
+    added = [
+        ("id", int, msgspec.field(default_factory=itertools.count().__next__)),
+        ("tags", list[str], msgspec.field(default_factory=lambda: ["new"])),
+    ]
+    new = msgspec.defstruct("Order", [("cents", int), *added])
+    with LocalCluster(nodes="A", seed=1) as local:
+        local.dict[str, declare(old)]("orders").set("a", wrap(old(1)))
+        orders = local.dict[str, declare(new)]("orders")
+        changed = wrap(new(3))
+        assert not orders.compare_and_set("a", wrap(new(2)), changed)
+        assert not orders.compare_and_set("a", wrap(new(1, tags=[])), changed)
+        assert orders.compare_and_set("a", orders.get("a"), changed)
+        assert orders.get("a") == changed
+        assert not orders.compare_and_set("a", wrap(new(3)), changed)  # now it has an ID
 
 
 @on_local_nodes

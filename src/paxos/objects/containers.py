@@ -21,7 +21,7 @@ from paxos.objects.lock_handle import HeldLock
 from paxos.objects.machine import Objects
 from paxos.objects.queues import Queue as Queue  # noqa: PLC0414 - 0.3.0 had it here
 from paxos.objects.serializers import Coder, Timeout, milliseconds
-from paxos.objects.unknown_fields import UnknownFields
+from paxos.objects.unknown_fields import UnknownFields, differs_only_in_defaults
 from paxos.state_machine.application import Call
 
 K = TypeVar("K")
@@ -204,7 +204,9 @@ class Dict(Shared, Generic[K, V]):
             stored = self._value.decode(found)
             # The encodings also match for NaN, and for a class without `__eq__`.
             return (
-                are_equal(stored, value) or self._value.encode(stored, to_store=False) == expected
+                are_equal(stored, value)
+                or self._value.encode(stored, to_store=False) == expected
+                or differs_only_in_defaults(self._value, found, expected)
             )
         except MisuseError:
             return False

@@ -120,6 +120,13 @@ class Coder(Generic[T]):
         return key
 
     @cached_property
+    def has_default_factories(self) -> bool:
+        """Whether decoding the same bytes twice may give different values."""
+        records = [inner for inner in self._types if isinstance(inner, Record)]
+        factories = [field.default_factory for record in records for field in record.fields]
+        return any(it not in (msgspec.NODEFAULT, list, dict, set) for it in factories)
+
+    @cached_property
     def _has_any(self) -> bool:
         return any(isinstance(inner, inspect.AnyType) for inner in self._types)
 

@@ -19,7 +19,7 @@ from msgspec import inspect, msgpack
 
 from paxos.errors import MisuseError
 from paxos.objects.serializers import Coder
-from paxos.objects.value_tree import ValueNode, parse
+from paxos.objects.value_tree import ValueNode, matches_some_reading, parse
 from paxos.state_machine._typed import encoded
 from paxos.state_machine._typed.encoded import Slot
 
@@ -181,6 +181,15 @@ class UnknownFields:
             if match and any(other.data != match.data for other in unmatched[item.known]):
                 self._new_classes.update(node.cls for node in item.walk())
         return matches
+
+
+def differs_only_in_defaults(coder: Coder[Any], found: bytes, expected: bytes) -> bool:
+    """Whether `expected` is `found`, but for added fields whose defaults differ on each read."""
+    if not coder.has_default_factories:
+        return False
+    first = _tree_of(coder, found)
+    second = _tree_of(coder, found)
+    return matches_some_reading(_tree_of(coder, expected), first, second)
 
 
 def _encode_record(new: ValueNode, slots: dict[Any, bytes], old: ValueNode) -> bytes:

@@ -79,6 +79,23 @@ def parse(declared: inspect.Type, data: bytes, value: object = None) -> ValueNod
     return node
 
 
+def matches_some_reading(wanted: ValueNode, first: ValueNode, second: ValueNode) -> bool:
+    """Whether a stored value may have been decoded as `wanted`, given two other decodings of it.
+
+    They differ where the value lacks a field whose default is new each time, such as a UUID.
+    """
+    if first.type is None or first.known == second.known:
+        return wanted.known == first.known
+    if wanted.cls != first.cls or wanted.children.keys() != first.children.keys():
+        return False
+    for place, child in first.children.items():
+        other = second.children.get(place, child)
+        is_generated = place in first.omitted and child.known != other.known
+        if not is_generated and not matches_some_reading(wanted.children[place], child, other):
+            return False
+    return True
+
+
 def _parse_record(node: ValueNode, record: Record) -> None:
     slots = encoded.slots_of(node.data)
     value: Any = node.value
