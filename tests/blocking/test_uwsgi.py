@@ -7,6 +7,7 @@ import signal
 import socket
 import subprocess
 import sys
+import sysconfig
 import threading
 from contextlib import contextmanager, nullcontext
 from pathlib import Path
@@ -14,11 +15,15 @@ from types import SimpleNamespace
 
 import pytest
 
+import paxos
 from paxos import MisuseError, blocking
 from paxos.runtime._driver.forks import UWSGI_HOOKS, expects_unsafe_forks
 from runtime.loopback import free_addresses
 
-UWSGI = shutil.which("uwsgi", path=Path(sys.executable).parent)
+UWSGI = shutil.which("uwsgi", path=Path(sys.executable).parent) or shutil.which(
+    f"uwsgi_python3{sys.version_info.minor}"
+)
+"""From `pip install uwsgi`, or else Debian's, if that embeds our version of Python."""
 
 APP = """from paxos import blocking
 cluster = blocking.{opening}
@@ -40,13 +45,14 @@ def file(tmp_path):
         yield path
 
 
-def pretend_uwsgi(monkeypatch, *, worker=0, master=1, processes=4, hooks=None):
+def pretend_uwsgi(monkeypatch, *, worker=0, master=1, processes=4, threads=1, hooks=None):
     """Install the module that uWSGI provides. Building uWSGI needs a C compiler."""
     module = SimpleNamespace(
         worker_id=lambda: worker,
         mule_id=lambda: 0,
         masterpid=lambda: master,
         numproc=processes,
+        has_threads=threads,
         opt={} if hooks is None else {UWSGI_HOOKS: hooks},
     )
     monkeypatch.setitem(sys.modules, "uwsgi", module)
@@ -59,6 +65,7 @@ def pretend_uwsgi(monkeypatch, *, worker=0, master=1, processes=4, hooks=None):
         ({"processes": 1}, True),
         ({"master": 0}, True),
         ({"hooks": b"false"}, True),
+        ({"hooks": True, "threads": 0}, True),
         ({"master": 0, "processes": 1}, False),
         ({"worker": 1}, False),
         ({"hooks": True}, False),
@@ -97,7 +104,9 @@ def test_connect_starts_its_thread_on_the_first_call_in_an_unsafe_master(monkeyp
 def serving(directory, opening, options):
     (directory / "app.py").write_text(APP.format(opening=opening))
     with socket.create_server(("127.0.0.1", 0)) as listener:
-        command = [UWSGI, "--need-app", "--module", "app", "-H", sys.prefix, *options.split()]
+        command = [UWSGI, "--need-app", "--enable-threads", "--module", "app", *options.split()]
+        for path in (Path(paxos.__file__).parents[1], sysconfig.get_path("platlib")):
+            command += ["--pythonpath", path]
         command += ["--http-socket", f"fd://{listener.fileno()}"]
         with subprocess.Popen(
             command, cwd=directory, pass_fds=[listener.fileno()], start_new_session=True

@@ -95,7 +95,7 @@ class Portal:
         if expects_unsafe_forks():
             log.warning(
                 "the cluster is used before uWSGI forks its workers, which may make them hang: "
-                "start uWSGI with --lazy-apps or --%s",
+                "start uWSGI with --lazy-apps, or with --enable-threads --%s",
                 UWSGI_HOOKS,
             )
         thread, root = LoopThread(), TaskBlock(reconnected(cluster, inherited.kept))

@@ -410,7 +410,8 @@ async def join(
     if expects_unsafe_forks():
         raise MisuseError(
             "uWSGI will fork this process, and the node's threads could make its workers hang: "
-            f"start uWSGI with --{UWSGI_HOOKS}, or run `paxos node` separately and use `connect`"
+            f"start uWSGI with --enable-threads --{UWSGI_HOOKS}, or run `paxos node` separately "
+            "and use `connect`"
         )
     timeout = check_seconds(timeout)
     settings = cluster if isinstance(cluster, Cluster) else read_cluster_file(Path(cluster))

@@ -10,7 +10,7 @@ private_loops: WeakSet[AbstractEventLoop] = WeakSet()
 """The event loops on the library's own threads, which never run in a forked child."""
 
 UWSGI_HOOKS = "py-call-uwsgi-fork-hooks"
-"""The option with which uWSGI forks as `os.fork` does."""
+"""The option with which uWSGI forks as `os.fork` does, provided that threads are enabled."""
 
 
 def descriptors_of(loop: AbstractEventLoop) -> list[int]:
@@ -43,7 +43,8 @@ def expects_unsafe_forks() -> bool:
     if uwsgi.worker_id() or uwsgi.mule_id():  # it has been forked already
         return False
     will_fork = uwsgi.masterpid() or uwsgi.numproc > 1
-    return bool(will_fork) and not _is_enabled(uwsgi.opt.get(UWSGI_HOOKS))
+    has_hooks = uwsgi.has_threads and _is_enabled(uwsgi.opt.get(UWSGI_HOOKS))
+    return bool(will_fork) and not has_hooks
 
 
 def _is_enabled(option: object) -> bool:
