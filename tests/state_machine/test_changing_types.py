@@ -160,6 +160,19 @@ def test_an_emptied_field_can_be_removed(size):
     assert restarted(one, machine_of(new)).machine.state["key"] == new([*range(size)])
 
 
+def test_a_field_that_holds_a_struct_can_be_removed_once_it_is_none():
+    releases = [room(list[int], Inner), room(list[int], Inner | None)]
+    removed = defstruct("Room", [("members", list[int])])
+    first = replica_with(machine_of(releases[0]), releases[0]([1], Inner([])))
+    with pytest.raises(SnapshotError):
+        restarted(first, machine_of(removed))
+
+    second = restarted(first, machine_of(releases[1]))
+    state = second.machine.state
+    second.machine.run_kept(lambda: state.update(dict.fromkeys(state, releases[1]([1], None))))
+    assert restarted(second, machine_of(removed)).machine.state["key"] == removed([1])
+
+
 def test_a_restore_that_loses_a_part_is_refused():
     old = machine_of(list[int])
 
