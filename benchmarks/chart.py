@@ -15,14 +15,17 @@ STYLE = """
 .load .middle{text-anchor:middle}.load .end{text-anchor:end}
 .load .ground,.load circle{fill:#fff}.load .grid{stroke:#dcdcdc;stroke-width:.6}
 .load polyline{fill:none}.load polyline,.load circle{stroke-width:2.2}
-.load .log{stroke:#0060a8}.load .bare{stroke:#5f5f5f}.load .etcd{stroke:#a85300}
+.load .node{stroke:#0060a8}.load .join{stroke:#1a7f37}.load .raw{stroke:#8250df}
+.load .bare{stroke:#5f5f5f}.load .etcd{stroke:#a85300}
 .load .link{stroke:#0060a8}.load .disk{stroke:#1a7f37}.load .CPU{stroke:#8250df}
 .load polyline.disk{stroke-dasharray:3 3}.load polyline.CPU{stroke-dasharray:9 3 3 3}
+.load polyline.join{stroke-dasharray:14 3}.load polyline.raw{stroke-dasharray:9 3 3 3}
 .load polyline.bare{stroke-dasharray:3 3}.load polyline.etcd{stroke-dasharray:9 4}
 @media(prefers-color-scheme:dark){.load text{fill:#e8e8e8}.load .axis{fill:#a6adb4}
 .load .ground,.load circle{fill:#15181c}.load .grid{stroke:#30353b}
 .load .link{stroke:#6cb8ff}.load .disk{stroke:#56d364}.load .CPU{stroke:#d2a8ff}
-.load .log{stroke:#6cb8ff}.load .bare{stroke:#a6adb4}.load .etcd{stroke:#ffb45e}}
+.load .node{stroke:#6cb8ff}.load .join{stroke:#56d364}.load .raw{stroke:#d2a8ff}
+.load .bare{stroke:#a6adb4}.load .etcd{stroke:#ffb45e}}
 """
 
 

@@ -1,10 +1,10 @@
 """A closed-loop load generator. Each client has one connection and one request in flight.
 
-Usage: python benchmarks/commit_load.py bare|log|etcd HOST PORT CLIENTS
+Usage: python benchmarks/commit_load.py node|join|raw|bare|etcd HOST PORT CLIENTS
 
 It prints `ready` once all clients are connected. Each line on standard input is then a job: `write`
 or `read`, and a number of requests. After each job, it prints a line of JSON with the elapsed
-seconds, its own CPU seconds, and the latency of each request in microseconds. All three systems get
+seconds, its own CPU seconds, and the latency of each request in microseconds. All systems get
 their load from the same code. Only the wire format differs.
 """
 
@@ -19,12 +19,24 @@ import msgspec
 import uvloop
 
 from paxos.engine import rpc as calls
+from paxos.objects import connect
+from paxos.objects.combined import MARK
 from paxos.runtime._net import log_protocol as wire
 from paxos.runtime.protocol import frame
-from paxos.state_machine.sessions import ClientRequest, OpenSession, SessionID, encode_request
+from paxos.state_machine.sessions import (
+    REQUEST_VERSION,
+    ClientRequest,
+    OpenSession,
+    SessionID,
+    Verdict,
+    encode_request,
+)
 
 CLUSTER = "commits"
+DICT = "values"
+DICT_TYPE = "dict[bytes, bytes]"
 VALUE = b"x" * 100
+ANSWERED = Verdict.ANSWERED
 _encode = msgspec.msgpack.Encoder().encode
 
 
@@ -102,8 +114,8 @@ class BareClient(Client):
             self.answered(data)
 
 
-class LogClient(Client):
-    """A client of a Plain Paxos log. It opens a session before its first request."""
+class RawClient(Client):
+    """A client of the machine in `commit_node.py`. It opens a session before its first request."""
 
     session: SessionID | None = None
     sequence = 0
@@ -118,11 +130,17 @@ class LogClient(Client):
     def write(self, key: bytes, value: bytes) -> bytes:
         sequence = self.sequence
         self.sequence += 1
-        request = b"\1" + _encode(ClientRequest(self.session, sequence, sequence, key + value))
-        return frame(_encode(calls.Submit(sequence, request)))
+        request = ClientRequest(self.session, sequence, sequence, self.command(key, value))
+        return frame(_encode(calls.Submit(sequence, REQUEST_VERSION + _encode(request))))
 
     def read(self, key: bytes) -> bytes:
-        return frame(_encode(calls.Ask(0, key, stale=False)))
+        return frame(_encode(calls.Ask(1, self.query(key), stale=False)))
+
+    def command(self, key: bytes, value: bytes) -> bytes:
+        return key + value
+
+    def query(self, key: bytes) -> bytes:
+        return key
 
     def data_received(self, data: bytes) -> None:
         self.rest += data
@@ -134,8 +152,20 @@ class LogClient(Client):
             if self.session is None:
                 self.session = reply.outcome.session
                 self.opened.set()
-            else:
+            elif reply.outcome.verdict is ANSWERED:
                 self.answered(reply.outcome.answer)
+            else:
+                sys.exit(f"rejected: {reply}")
+
+
+class DictClient(RawClient):
+    """Sends the requests of `set` and `get` on `cluster.dict[bytes, bytes]("values")`."""
+
+    def command(self, key: bytes, value: bytes) -> bytes:
+        return MARK + _encode(("put", DICT, DICT_TYPE, _encode(key), _encode(value)))
+
+    def query(self, key: bytes) -> bytes:
+        return MARK + _encode(("get", DICT, DICT_TYPE, _encode(key)))
 
 
 class EtcdClient(Client):
@@ -204,12 +234,21 @@ def _headers(method: bytes) -> bytes:
 
 
 PUT, RANGE = _headers(b"Put"), _headers(b"Range")
-KINDS = {"bare": BareClient, "log": LogClient, "etcd": EtcdClient}
+KINDS = {
+    "node": DictClient,
+    "join": DictClient,
+    "raw": RawClient,
+    "bare": BareClient,
+    "etcd": EtcdClient,
+}
 
 
 async def main(kind: str, host: str, port: int, count: int) -> None:
     """Connect the clients, and run the jobs from standard input."""
     loop, load = asyncio.get_running_loop(), Load()
+    if KINDS[kind] is DictClient:  # the first write activates objects
+        async with connect(f"paxos://{host}:{port}/{CLUSTER}", timeout=60) as cluster:
+            await cluster.dict[bytes, bytes](DICT).set(b"first", VALUE)
     clients: list[Client] = []
     for _ in range(count):
         _, client = await loop.create_connection(lambda: KINDS[kind](load), host, port)

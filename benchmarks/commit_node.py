@@ -2,8 +2,7 @@
 
 Usage: python benchmarks/commit_node.py FOLDER CLUSTER_FILE
 
-It syncs on the event loop, like `paxos node`. With EMBEDDED=1 in the environment, it syncs on a
-thread, like `join` and `serve_log`.
+It syncs on the event loop, like `paxos node`.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ import uvloop
 from bare import KEY_BYTES
 
 from paxos.runtime import read_cluster_file, serve_log
-from paxos.runtime._driver.disk_thread import DiskThread, InlineDisk
+from paxos.runtime._driver.disk_thread import InlineDisk
 from paxos.state_machine import StateMachine
 
 ITEMS_A_CHUNK = 1000
@@ -60,8 +59,7 @@ async def main(folder: Path, cluster_file: Path) -> None:
     """Run the node until SIGTERM."""
     stop = asyncio.Event()
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stop.set)
-    worker = DiskThread if "EMBEDDED" in os.environ else InlineDisk
-    async with serve_log(read_cluster_file(cluster_file), folder, Values, worker=worker):
+    async with serve_log(read_cluster_file(cluster_file), folder, Values, worker=InlineDisk):
         await stop.wait()
 
 

@@ -1,10 +1,17 @@
 """Compare the throughput and latency of clusters that run side by side on one disk.
 
-    python benchmarks/commits.py --clients 1,16,64,256 --job write --rounds 5 --only log,bare
+    python benchmarks/commits.py --clients 1,16,64,256 --job write --rounds 5 --only node,etcd
 
-This prints a table of writes, or of linearizable reads with `--job read`. It compares Plain Paxos
-with the baseline in `bare.py` and, if it is installed, with etcd. The speed of a shared machine can
-double within a second, so the systems take turns, and each ratio is the median over all rounds.
+This prints a table of writes, or of linearizable reads with `--job read`, for these systems:
+
+- node: `Dict.set` and `Dict.get` on `paxos node`
+- join: the same, on nodes that run under `join`
+- raw: a state machine that stores raw bytes, which shows what the log itself costs
+- bare: the baseline in `bare.py`, which runs no consensus algorithm
+- etcd: if it is installed
+
+The speed of a shared machine can double within a second, so the systems take turns, and each ratio
+is the median over all rounds.
 """
 
 from __future__ import annotations
@@ -19,7 +26,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Generator, Mapping, Sequence
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from http.client import HTTPConnection
@@ -50,11 +57,15 @@ COUNTS = {1: 250, 16: 2_000, 64: 4_000, 256: 6_000}
 """Requests per turn, by number of clients. A turn takes about half a second."""
 
 WANTED = {
-    ("write", "bare"): {1: 0.75, 16: 0.75, 64: 0.75, 256: 0.65},
-    ("write", "etcd"): {1: 1.1, 16: 1.7, 64: 1.8, 256: 2.0},
-    ("read", "etcd"): {1: 1, 16: 1.5, 64: 1.5, 256: 1.5},
+    ("write", "node"): {1: 1.1, 16: 1.5, 64: 1.7, 256: 1.7},
+    ("read", "node"): {1: 1, 16: 1.5, 64: 1.5, 256: 1.5},
+    ("write", "raw"): {1: 1.1, 16: 1.7, 64: 1.8, 256: 2.0},
+    ("read", "raw"): {1: 1, 16: 1.5, 64: 1.5, 256: 1.5},
 }
-"""Goals for the throughput of Plain Paxos relative to each other system, by number of clients."""
+"""Goals for the throughput of a system relative to that of etcd, by number of clients."""
+
+SCRIPTS = {"node": "cli_node.py", "join": "object_node.py", "raw": "commit_node.py"}
+"""The program of each kind of Plain Paxos node."""
 
 Processes = list[subprocess.Popen[bytes]]
 
@@ -148,10 +159,8 @@ def etcd(folder: Path) -> Generator[Target]:
 
 
 @contextmanager
-def nodes(
-    folder: Path, script: str = "commit_node.py", python: str = sys.executable
-) -> Generator[Target]:
-    """Run three Plain Paxos nodes, each as a process in which `python` executes `script`."""
+def nodes(folder: Path, kind: str, python: str = sys.executable) -> Generator[Target]:
+    """Run three Plain Paxos nodes of this kind, each as a process of this interpreter."""
     folder.mkdir(exist_ok=True)
     addresses = dict(zip(NAMES, free_addresses(3), strict=True))
     cluster = Cluster(CLUSTER, addresses, Quorums.majority(NAMES), is_log=True)
@@ -159,18 +168,18 @@ def nodes(
     with _processes() as processes:
         for name in NAMES:
             create_store(cluster, name, folder / name)
-            processes.append(start_node(folder, name, script, python))
+            processes.append(start_node(folder, name, kind, python))
         for address in addresses.values():
             _wait_for(address)
-        yield Target("log", lambda: addresses[asyncio.run(find_leader(cluster))], processes, python)
+        yield Target(kind, lambda: addresses[asyncio.run(find_leader(cluster))], processes, python)
 
 
 def start_node(
-    folder: Path, name: str, script: str = "commit_node.py", python: str = sys.executable
+    folder: Path, name: str, kind: str, python: str = sys.executable
 ) -> subprocess.Popen[bytes]:
     """Start the process of one node."""
     return subprocess.Popen(
-        [python, str(HERE / script), str(folder / name), str(folder / "cluster.toml")]
+        [python, str(HERE / SCRIPTS[kind]), str(folder / name), str(folder / "cluster.toml")]
     )
 
 
@@ -184,7 +193,14 @@ async def find_leader(cluster: Cluster) -> str:
         await asyncio.sleep(0.05)
 
 
-KINDS = {"log": nodes, "bare": bare} | ({"etcd": etcd} if shutil.which("etcd") else {})
+KINDS: dict[str, Callable[[Path], AbstractContextManager[Target]]] = {
+    "node": partial(nodes, kind="node"),
+    "join": partial(nodes, kind="join"),
+    "raw": partial(nodes, kind="raw"),
+    "bare": bare,
+}
+if shutil.which("etcd"):
+    KINDS["etcd"] = etcd
 
 
 class Turn(NamedTuple):
@@ -272,9 +288,9 @@ def take_turns(
 
 
 def measure(
-    targets: Sequence[Target], clients: int, job: str, *, count: int = 0, rounds: int = 25
+    targets: Sequence[Target], clients: int, job: str, *, count: int = 0, rounds: int = 15
 ) -> list[Row]:
-    """Return a table row for each target. The first target is compared with the others."""
+    """Return a table row for each target. Each is compared with the last one."""
     count = count or COUNTS.get(clients, 20 * clients)
     while True:
         try:
@@ -283,13 +299,14 @@ def measure(
         except LeaderLostError:
             sys.stderr.write("a leader was lost: measuring again\n")
     rows: list[Row] = []
+    baseline = targets[-1].kind
     for target, reached in zip(targets, all_reached, strict=True):
         times = sorted(reached.times)
         p50, p99 = (times[len(times) * part // 100] / 1000 for part in (50, 99))
-        is_held = target.kind == "log" and clients in {16, 64}
+        is_held = target.kind == "node" and clients in {16, 64}
         cpu = sorted(sum(each) / len(times) * 1e6 for each in zip(*reached.cpu, strict=True))
-        ratios = map(float.__truediv__, all_reached[0].rates, reached.rates)
-        wanted = WANTED.get((job, target.kind), {}).get(clients)
+        ratios = map(float.__truediv__, reached.rates, all_reached[-1].rates)
+        wanted = WANTED.get((job, target.kind), {}).get(clients) if baseline == "etcd" else None
         rows.append(
             {
                 "Clients": clients,
@@ -300,9 +317,7 @@ def measure(
                 "Leader CPU (µs)": cpu[-1],
                 "Follower CPU (µs)": sum(cpu[:-1]) / 2,
                 "Client CPU (µs)": reached.busy / len(times) * 1e6,
-                "Rate of log / this": ""
-                if target is targets[0]
-                else against(median(ratios), wanted),
+                f"Rate / {baseline}": against(median(ratios), wanted),
             }
         )
     return rows
@@ -341,7 +356,7 @@ def main() -> None:
     parser.add_argument("--job", choices=("write", "read"), default="write")
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--folder", type=Path, default=None)
-    parser.add_argument("--only", default=",".join(KINDS), help="a subset of log,bare,etcd")
+    parser.add_argument("--only", default=",".join(KINDS), help="a subset of the systems")
     options = parser.parse_args()
     kinds = [kind for kind in options.only.split(",") if (options.job, kind) != ("read", "bare")]
     with ExitStack() as stack:

@@ -80,7 +80,7 @@ def main() -> None:
     parser.add_argument("--keys", type=int, default=100_000)
     parser.add_argument("--idle", type=float, default=60, help="seconds to count idle entries")
     options = parser.parse_args()
-    with tempfile.TemporaryDirectory() as directory, nodes(Path(directory), "object_node.py"):
+    with tempfile.TemporaryDirectory() as directory, nodes(Path(directory), "join"):
         settings = read_cluster_file(Path(directory, "cluster.toml"))
         is_met = asyncio.run(measure(settings, options.keys, options.idle))
     sys.exit(not is_met)

@@ -146,9 +146,9 @@ def nodes(directory: Path, connections: int) -> Generator[commits.Target]:
     try:
         for name in addresses:
             create_store(cluster, name, directory / name)
-            processes.append(commits.start_node(directory, name, "cli_node.py"))
+            processes.append(commits.start_node(directory, name, "node"))
         yield commits.Target(
-            "log", lambda: addresses[asyncio.run(commits.find_leader(cluster))], processes
+            "node", lambda: addresses[asyncio.run(commits.find_leader(cluster))], processes
         )
     finally:
         for process in processes:

@@ -1,6 +1,6 @@
 """Check that many clients which connect at once cause no election.
 
-    python benchmarks/reconnect.py --clients 2000 [--tls] [--node object_node.py]
+    python benchmarks/reconnect.py --clients 2000 [--tls] [--node join]
 
 Three node processes run with `connections` raised. In each round, all clients connect to the leader
 at the same moment, write once, and disconnect together. Meanwhile, a client that stays connected
@@ -133,8 +133,8 @@ def main() -> None:
     parser.add_argument("--tls", action="store_true")
     parser.add_argument(
         "--node",
-        choices=["cli_node.py", "object_node.py"],
-        default="cli_node.py",
+        choices=["node", "join"],
+        default="node",
         help="`paxos node` on uvloop, or `join` on asyncio's event loop",
     )
     options = parser.parse_args()

@@ -46,8 +46,8 @@ def commit_rates(baseline: str, rounds: int) -> list[Row]:
     rows: list[Row] = []
     with (
         tempfile.TemporaryDirectory() as directory,
-        commits.nodes(Path(directory, "ours")) as ours,
-        commits.nodes(Path(directory, "theirs"), python=baseline) as theirs,
+        commits.nodes(Path(directory, "ours"), "raw") as ours,
+        commits.nodes(Path(directory, "theirs"), "raw", python=baseline) as theirs,
     ):
         for clients, count in commits.COUNTS.items():
             new, old = commits.take_turns([ours, theirs], clients, "write", count, rounds)

@@ -20,58 +20,67 @@ import pytest
 sys.path.insert(0, str(Path(__file__).parent))  # share modules with the scripts
 
 import commits
-from commit_load import VALUE
-from commit_node import Values
+from commit_load import DICT, DICT_TYPE, VALUE
 from report import against
 
+from paxos.cli.key_values import KeyValues
 from paxos.errors import FaultError
-from paxos.runtime import Cluster, LogClient, log_status, read_cluster_file
+from paxos.objects import connect, with_objects
+from paxos.runtime import Cluster, log_status, read_cluster_file
 from paxos.runtime._data_dir.recover import Recovered, recover
 from paxos.state_machine.sessions import DEFAULT_LIMITS
 
-ENTRIES = 100_000
+KEYS = 100_000
 KILLS = 20
 
 pytestmark = pytest.mark.long
 
 
 @pytest.mark.benchmark(group="faults")
-def test_recovery(benchmark: Any, tmp_path: Path) -> None:
-    """Measure a node's memory after many writes, and the time to recover them from disk."""
-    count = 50 if benchmark.disabled else ENTRIES
+@pytest.mark.parametrize("kind", ["node", "join"])
+def test_recovery(benchmark: Any, tmp_path: Path, kind: str) -> None:
+    """Measure a node's memory after filling a dict, and the time to recover the dict from disk."""
+    count = 50 if benchmark.disabled else KEYS
     folder = tmp_path / "log"
-    with commits.nodes(folder) as target:
+    with commits.nodes(folder, kind) as target:
         with commits.load(target, 64) as run:
             run("write", count)
         memory = max(target.memory())
+        assert asyncio.run(read_back(folder / "cluster.toml", b"%016d" % count)) == VALUE
     cluster = read_cluster_file(folder / "cluster.toml")
     seconds: list[float] = []
 
     def reopen() -> Recovered:
         began = time.perf_counter()
-        found = recover(folder / "A", cluster, Values, DEFAULT_LIMITS)
+        found = recover(folder / "A", cluster, with_objects(KeyValues), DEFAULT_LIMITS)
         seconds.append(time.perf_counter() - began)
         found.archive.close()
         return found
 
     found = benchmark.pedantic(reopen, rounds=3)
-    assert len(found.replica.machine.values) >= 0.9 * count
+    assert found.replica.machine.objects.size(DICT, DICT_TYPE) >= 0.9 * count
     benchmark.extra_info["rows"] = [
         {
-            "Measurement": f"memory per node after {count:,} writes (MiB)",
-            "Result": against(memory, 70, "≤"),
+            "Measurement": f"{kind}: memory per node with {count:,} keys (MiB)",
+            "Result": against(memory, 100, "≤"),
         },
         {
-            "Measurement": f"recovery of {count:,} writes (s)",
+            "Measurement": f"{kind}: recovery of {count:,} keys (s)",
             "Result": against(median(seconds), 1, "≤"),
         },
     ]
 
 
+async def read_back(cluster_file: Path, key: bytes) -> bytes | None:
+    """Read a key with the real client, which shows that the load generator imitates it well."""
+    async with connect(cluster_file, timeout=60) as cluster:
+        return await cluster.dict[bytes, bytes](DICT).get(key)
+
+
 @pytest.mark.benchmark(group="faults")
 def test_failover(benchmark: Any, tmp_path: Path) -> None:
     kills = 1 if benchmark.disabled else KILLS
-    with commits.nodes(tmp_path / "log") as target:
+    with commits.nodes(tmp_path / "log", "node") as target:
         cluster = read_cluster_file(tmp_path / "log" / "cluster.toml")
         gaps = benchmark.pedantic(
             lambda: asyncio.run(kill_leaders(target.processes, cluster, tmp_path / "log", kills))
@@ -107,7 +116,7 @@ async def kill_leaders(
                 await writer.answered.wait()
             gaps.append(max(writer.gap for writer in writers))
             process.wait()
-            processes[commits.NAMES.index(leader)] = commits.start_node(folder, leader)
+            processes[commits.NAMES.index(leader)] = commits.start_node(folder, leader, "node")
             await until_it_follows(cluster, leader)
         for task in tasks:
             task.cancel()
@@ -124,10 +133,11 @@ class Writer:
         """The longest time between two replies."""
 
     async def write(self) -> None:
-        async with LogClient(self.cluster) as client:
+        async with connect(self.cluster, timeout=30) as cluster:
+            values = cluster.dict[bytes, bytes](DICT)
             last = time.monotonic()
             while True:
-                await client.command(self.key + VALUE, timeout=30)
+                await values.set(self.key, VALUE)
                 now = time.monotonic()
                 self.gap, last = max(self.gap, now - last), now
                 self.answered.set()
@@ -145,7 +155,7 @@ async def until_it_follows(cluster: Cluster, name: str) -> None:
 
 @pytest.fixture(scope="module")
 def targets(tmp_path_factory: pytest.TempPathFactory) -> Generator[list[commits.Target]]:
-    """Run Plain Paxos, the baseline and etcd on one disk. They start after the tests above."""
+    """Run all systems on one disk. They start after the tests above."""
     root = tmp_path_factory.mktemp("commits")
     with ExitStack() as stack:
         yield [stack.enter_context(start(root / kind)) for kind, start in commits.KINDS.items()]

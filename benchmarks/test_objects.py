@@ -29,6 +29,9 @@ TASKS = 64
 PROGRAMS, WATCHED = 10, 100
 """The number of watcher processes, and the number of objects that each one watches."""
 
+NEIGHBOR_WRITES = 32
+"""How many unwatched writes precede each watched one."""
+
 pytestmark = [pytest.mark.long, pytest.mark.benchmark(group="objects")]
 
 
@@ -41,7 +44,7 @@ def file(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.fixture(scope="module", autouse=True)
 def log(file: Path) -> Generator[commits.Target]:
     """Run three nodes with shared objects."""
-    with commits.nodes(file.parent, "object_node.py") as target:
+    with commits.nodes(file.parent, "join") as target:
         yield target
 
 
@@ -111,7 +114,10 @@ def test_idle_holders(benchmark: Any, file: Path) -> None:
 
 
 def test_watchers(benchmark: Any, log: commits.Target, file: Path) -> None:
-    """Measure the latency of watchers, and the CPU time that they cost the nodes."""
+    """Measure the latency of watchers, and the CPU time that they cost the nodes.
+
+    Between two watched changes, a neighbor writes to a dict that nobody watches.
+    """
     changes = 5 if benchmark.disabled else 200
 
     async def run() -> list[Row]:
@@ -130,7 +136,7 @@ def test_watchers(benchmark: Any, log: commits.Target, file: Path) -> None:
         figures = {
             "watch latency with 1 watcher, relative to write latency": heard / answered,
             f"watch latency with {watchers}, relative to write latency": heard_by_all / answered,
-            f"CPU time of a write with {watchers}, relative to none": busy / without,
+            f"CPU time of these writes with {watchers}, relative to none": busy / without,
             f"CPU cores used by all nodes while {watchers} are idle": idle,
         }
         return [{"Measurement": text, "Result": figure} for text, figure in figures.items()]
@@ -170,10 +176,14 @@ async def changed(
     """Change the objects one at a time.
 
     Return the median write latency, the median time until the last watcher received a change, and
-    the total CPU time of the nodes per change.
+    the total CPU time of the nodes per change, including the neighbor's writes.
     """
-    answered, heard, before = list[float](), [0.0], sum(log.cpu())
+    answered: list[float] = []
+    heard = [0.0]
+    before = sum(log.cpu())
+    neighbor = cluster.dict[int, int]("neighbor")
     for number in range(count):
+        await asyncio.gather(*[neighbor.set(key, number) for key in range(NEIGHBOR_WRITES)])
         began = time.monotonic()
         await cluster.counter(name_of(number % objects)).add()
         answered.append(time.monotonic() - began)

@@ -204,7 +204,7 @@ JOBS: dict[str, Job] = {
 
 @pytest.fixture
 def targets(tmp_path: Path) -> Generator[tuple[commits.Target, commits.Target]]:
-    with commits.nodes(tmp_path / "log", "cli_node.py") as log, commits.etcd(tmp_path) as etcd:
+    with commits.nodes(tmp_path / "log", "node") as log, commits.etcd(tmp_path) as etcd:
         yield log, etcd
 
 
