@@ -86,6 +86,18 @@ def test_an_invalid_change_is_refused(change: dict[str, tuple[str, ...]], why: s
         wanted(**change)
 
 
+@pytest.mark.parametrize("option", ["add", "move"])
+@pytest.mark.parametrize("text", ["", "=h:1", "10.0.0.4:7000", "D:h:1", "h:1=D"])
+def test_a_member_without_a_node_id_is_refused(option: str, text: str) -> None:
+    with pytest.raises(MisuseError, match="write ID or ID=HOST:PORT"):
+        wanted(**{option: (text,)})
+
+
+def test_an_invisible_typo_in_a_node_id_is_pointed_out() -> None:
+    with pytest.raises(MisuseError, match="carriage return"):
+        wanted(remove=("C\r",))
+
+
 @in_event_loop
 async def test_a_change_is_retried_if_its_reply_is_lost() -> None:
     """The next leader refuses it until the newcomer has caught up."""

@@ -39,6 +39,7 @@ from paxos.runtime import (
 from paxos.runtime._net.dial import CONNECT_TIMEOUT
 from paxos.runtime.cluster_file import warn_of_unreachable
 from paxos.runtime.protocol import text
+from paxos.runtime.typos import typo_in
 from paxos.state_machine.application import MalformedCommandError, UnknownCommandError
 
 R = TypeVar("R")
@@ -321,7 +322,9 @@ def wanted_members(
     members = {m.node_id: m for m in current}
     for node_id in remove:
         if node_id not in members:
-            raise MisuseError(f"{node_id} is not a member: `paxos members` lists them")
+            raise MisuseError(
+                f"{node_id} is not a member: `paxos members` lists them{typo_in(node_id)}"
+            )
         del members[node_id]
     for argument in move:
         node_id, address = _parse_member(argument, cluster)
@@ -344,6 +347,8 @@ def wanted_members(
 
 def _parse_member(argument: str, cluster: Cluster) -> tuple[str, str]:
     node_id, _, address = argument.partition("=")
+    if not node_id or ":" in node_id:
+        raise MisuseError(f"{argument!r} does not begin with a node ID: write ID or ID=HOST:PORT")
     if address:
         return node_id, str(Address.written(address))
     if node_id not in cluster.addresses:
