@@ -42,6 +42,8 @@ def random_calls(objects: Any, rng: random.Random) -> Iterator[Any]:
                 [calls.put.call(name, "dict", it, value).payload for it in (key, b"0")],
             ),
         ]
+        if objects.active_version >= 4:
+            timed += calls_of_version_4(objects, rng)
         yield rng.choice(
             [
                 calls.put.call(name, "dict", key, value),
@@ -60,3 +62,18 @@ def random_calls(objects: Any, rng: random.Random) -> Iterator[Any]:
                 *[calls.tick.call(objects.now, rng.choice([100, 2000]))] * 2,
             ]
         )
+
+
+def calls_of_version_4(objects: Any, rng: random.Random) -> list[Any]:
+    """Return one random call of each command that version 4 has added."""
+    calls = type(objects)
+    place = rng.choice("ab"), "dict", b"%d" % rng.randrange(6)
+    ttl = rng.choice([0, 1000, 3000])
+    waits = [(objects.timers_set - 1, 300), (objects.timers_set, 20)]
+    return [
+        calls.put_keeping.call(*place, b"1", ttl),
+        calls.swap_keeping.call(*place, None, b"1", ttl),
+        calls.increment.call(*place, 1, ttl, 50),
+        calls.set_ttl.call(*place, ttl),
+        calls.elapse_after.call(objects.now, 700, objects.timers_set, waits),
+    ]

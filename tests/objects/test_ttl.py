@@ -34,7 +34,7 @@ async def lifetime(local: AsyncLocalCluster, ttl: float, meanwhile=None) -> floa
 @on_local_nodes
 async def test_a_key_expires_on_time_and_a_watcher_sees_it(local: AsyncLocalCluster) -> None:
     for ttl in (0.001, 0.3, 1.77):
-        assert ttl <= await lifetime(local, ttl) <= ttl + 1.2
+        assert ttl <= await lifetime(local, ttl) <= ttl + 0.15
 
 
 @pytest.mark.long
@@ -155,7 +155,7 @@ def test_adding_an_item_again_replaces_its_ttl(paxos_cluster: LocalCluster) -> N
 
 def test_a_counter_expires_with_the_ttl_of_its_first_addition(paxos_cluster: LocalCluster) -> None:
     hits, total = paxos_cluster.counter("hits"), paxos_cluster.counter("total")
-    assert [hits.add(ttl=60), total.add(), total.add(ttl=60)] == [1, 1, 2]
+    assert [hits.add(ttl=60), total.add()] == [1, 1]
     paxos_cluster.advance(59)
     assert [hits.add(ttl=60), hits.add(), total.ttl()] == [2, 3, None]
     assert 0 < hits.ttl() <= 1

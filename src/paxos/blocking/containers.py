@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Generator, Iterator, Mapping
+from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator, Mapping
 from contextlib import closing
 from datetime import timedelta
 from functools import partial
@@ -103,6 +103,10 @@ class Counter(Shared):
         """Atomically add to the counter, and return its new value."""
         return self._wait(self._inner.add(amount, ttl=ttl, holding=holding))
 
+    def set_ttl(self, ttl: float | timedelta | None, *, holding: HeldLock | None = None) -> bool:
+        """Replace the TTL of the counter, and return whether the counter exists."""
+        return self._wait(self._inner.set_ttl(ttl, holding=holding))
+
     def ttl(self) -> float | None:
         """Return the seconds until the counter expires, or None if it has no TTL."""
         return self._wait(self._inner.ttl())
@@ -142,6 +146,12 @@ class Dict(Shared, Generic[K, V]):
         """Return the value of a key."""
         return self._wait(self._inner.get(key, default, stale=stale))
 
+    def get_many(self, keys: Iterable[K], *, stale: bool = False) -> dict[K, V]:
+        """Return those of these keys that exist, with their values, in the order of `keys`."""
+        if isinstance(keys, Iterator):
+            keys = list(keys)  # a generator must run in the calling thread
+        return self._wait(self._inner.get_many(keys, stale=stale))
+
     def set(
         self,
         key: K,
@@ -150,9 +160,14 @@ class Dict(Shared, Generic[K, V]):
         ttl: float | timedelta | None = None,
         holding: HeldLock | None = None,
         ephemeral: bool = False,
+        keep_ttl: bool = False,
     ) -> None:
         """Set a key to a value."""
-        self._wait(self._inner.set(key, value, ttl=ttl, holding=holding, ephemeral=ephemeral))
+        self._wait(
+            self._inner.set(
+                key, value, ttl=ttl, holding=holding, ephemeral=ephemeral, keep_ttl=keep_ttl
+            )
+        )
 
     def compare_and_set(
         self,
@@ -163,6 +178,7 @@ class Dict(Shared, Generic[K, V]):
         ttl: float | timedelta | None = None,
         holding: HeldLock | None = None,
         ephemeral: bool = False,
+        keep_ttl: bool = False,
         keep_unknown: bool = True,
     ) -> bool:
         """Atomically change a key if its value equals `old`."""
@@ -174,9 +190,50 @@ class Dict(Shared, Generic[K, V]):
                 ttl=ttl,
                 holding=holding,
                 ephemeral=ephemeral,
+                keep_ttl=keep_ttl,
                 keep_unknown=keep_unknown,
             )
         )
+
+    @overload
+    def increment(
+        self,
+        key: K,
+        amount: int = 1,
+        *,
+        ttl: float | timedelta | None = None,
+        limit: None = None,
+        holding: HeldLock | None = None,
+    ) -> int: ...
+
+    @overload
+    def increment(
+        self,
+        key: K,
+        amount: int = 1,
+        *,
+        ttl: float | timedelta | None = None,
+        limit: int,
+        holding: HeldLock | None = None,
+    ) -> int | None: ...
+
+    def increment(
+        self,
+        key: K,
+        amount: int = 1,
+        *,
+        ttl: float | timedelta | None = None,
+        limit: int | None = None,
+        holding: HeldLock | None = None,
+    ) -> int | None:
+        """Atomically add to the value of a key, and return its new value."""
+        return self._wait(self._inner.increment(key, amount, ttl=ttl, limit=limit, holding=holding))
+
+    def set_ttl(
+        self, key: K, ttl: float | timedelta | None, *, holding: HeldLock | None = None
+    ) -> bool:
+        """Replace the TTL of a key without changing its value, and return whether it exists."""
+        return self._wait(self._inner.set_ttl(key, ttl, holding=holding))
 
     def ttl(self, key: K) -> float | None:
         """Return the seconds until a key expires, or None if it is permanent or missing."""
@@ -231,10 +288,21 @@ class Set(Shared, Generic[V]):
     _async_class = containers.Set
 
     def add(
-        self, item: V, *, ttl: float | timedelta | None = None, holding: HeldLock | None = None
+        self,
+        item: V,
+        *,
+        ttl: float | timedelta | None = None,
+        holding: HeldLock | None = None,
+        keep_ttl: bool = False,
     ) -> bool:
         """Add an item."""
-        return self._wait(self._inner.add(item, ttl=ttl, holding=holding))
+        return self._wait(self._inner.add(item, ttl=ttl, holding=holding, keep_ttl=keep_ttl))
+
+    def set_ttl(
+        self, item: V, ttl: float | timedelta | None, *, holding: HeldLock | None = None
+    ) -> bool:
+        """Replace the TTL of an item, and return whether it is in the set."""
+        return self._wait(self._inner.set_ttl(item, ttl, holding=holding))
 
     def ttl(self, item: V) -> float | None:
         """Return the seconds until an item expires, or None if it is permanent or missing."""

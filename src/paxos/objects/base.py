@@ -2,14 +2,16 @@
 
 import asyncio
 import logging
-from collections.abc import AsyncGenerator, Iterable
+from collections.abc import AsyncGenerator, Callable, Iterable
 from contextlib import aclosing
-from typing import Any, ClassVar, TypeVar, get_args
+from typing import Any, ClassVar, Final, TypeVar, get_args
 
 from paxos.errors import FaultError, MisuseError
 from paxos.objects.cached import cached_property
 from paxos.objects.client import Calling, OlderNodeError
+from paxos.objects.combined import MARK
 from paxos.objects.contexts import timed
+from paxos.objects.lifetimes import lifetime_of
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.machine import Objects
 from paxos.objects.reader import RETRY_DELAY, UNSUPPORTED, Entries, ObjectReader, Step, batches
@@ -19,6 +21,9 @@ from paxos.state_machine.application import Call
 
 R = TypeVar("R")
 Prefix = str | bytes | None
+
+HEADER_BYTES: Final = 5
+"""The most that MessagePack adds to a list or to bytes."""
 
 log = logging.getLogger("paxos.objects")
 
@@ -104,6 +109,32 @@ class Shared:
             return given
         return canonical
 
+    async def _set_ttl(self, key: bytes, ttl: object, holding: HeldLock | None) -> bool:
+        call = Objects.set_ttl.call(self.name, self.kind, key, lifetime_of(ttl).ttl)
+        return await self._write(call, holding, key)
+
+    async def _ask_about(
+        self,
+        query: Callable[[str, str, list[bytes]], Call[list[R]]],
+        keys: list[bytes],
+        *,
+        stale: bool = False,
+    ) -> list[R]:
+        """Return one result for each key, from a query that answers for the first keys it gets."""
+        room = self._room_in(query(self.name, self.kind, []))
+        results: list[R] = []
+        while len(results) < len(keys):
+            batch = keys[len(results) : len(results) + Objects.page_items]
+            call = query(self.name, self.kind, first_that_fit(batch, room))
+            page = await self._cluster.read(call, stale=stale)
+            results += page
+        return results
+
+    def _room_in(self, call: Call[Any]) -> int:
+        """Return by how many bytes this call may grow."""
+        limit = self._cluster._settings.value_bytes  # pyright: ignore[reportPrivateUsage]
+        return limit - len(MARK + call.payload)
+
     async def _time_left(self, key: bytes) -> float | None:
         left = await self._cluster.read(Objects.time_left.call(self.name, self.kind, key))
         return None if left is None else left / 1000
@@ -171,6 +202,16 @@ class Shared:
         if not isinstance(step, list):
             await asyncio.sleep(step)
         return None
+
+
+def first_that_fit(parts: list[bytes], room: int) -> list[bytes]:
+    """Return as many of the first parts as fit into this many bytes of a call, but at least one."""
+    room -= HEADER_BYTES
+    for count, part in enumerate(parts):
+        room -= HEADER_BYTES + len(part)
+        if count and room < 0:
+            return parts[:count]
+    return parts
 
 
 async def paced(items: Iterable[R]) -> AsyncGenerator[R]:

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable
 from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
 from typing import Any, ClassVar, Generic, TypeVar, overload
+
+from msgspec.inspect import IntType
 
 from paxos._compat import compatible
 from paxos.errors import MisuseError
@@ -17,10 +19,11 @@ from paxos.objects.base import Shared, paced
 from paxos.objects.cached import cached_property
 from paxos.objects.decoding import DecodeError, OnError, decode_key, decode_value, readable, report
 from paxos.objects.equality import are_equal
+from paxos.objects.lifetimes import PERMANENT, Lifetime, lifetime_of
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.machine import Objects
 from paxos.objects.queues import Queue as Queue  # noqa: PLC0414 - 0.3.0 had it here
-from paxos.objects.serializers import Coder, Timeout, milliseconds
+from paxos.objects.serializers import Coder, Timeout, check_integer
 from paxos.objects.unknown_fields import UnknownFields, differs_only_in_defaults
 from paxos.state_machine.application import Call
 
@@ -76,6 +79,34 @@ class Dict(Shared, Generic[K, V]):
             unknown.read(self.name, stored_key, self._value, found, value)
         return value
 
+    async def get_many(self, keys: Iterable[K], *, stale: bool = False) -> dict[K, V]:
+        """Return those of these keys that exist, with their values, in the order of `keys`.
+
+        Up to 1,000 keys with 200 kB of keys and 400 kB of values are read in one request, at one
+        point in time. More are read in several requests.
+
+        Args:
+            keys: The keys to look up.
+            stale: Allow a result that misses recent writes. This needs no quorum.
+
+        Raises:
+            DecodeError: This client cannot decode a value.
+        """
+        wanted = _distinct(keys)
+        stored_keys = [await self._stored_key(key, stale=stale) async for key in paced(wanted)]
+        unknown = unknown_fields_of(self._cluster)
+        if unknown:  # a transaction reads single keys
+            found = [await self._get(stored_key) for stored_key in stored_keys]
+        else:
+            found = await self._ask_about(Objects.get_many.call, stored_keys, stale=stale)
+        values: dict[K, V] = {}
+        async for key, stored_key, data in paced(zip(wanted, stored_keys, found, strict=True)):
+            if data is not None:
+                values[key] = decode_value(self.name, key, self._value, data)
+                if unknown:
+                    unknown.read(self.name, stored_key, self._value, data, values[key])
+        return values
+
     async def set(
         self,
         key: K,
@@ -84,6 +115,7 @@ class Dict(Shared, Generic[K, V]):
         ttl: float | timedelta | None = None,
         holding: HeldLock | None = None,
         ephemeral: bool = False,
+        keep_ttl: bool = False,
     ) -> None:
         """Set a key to a value.
 
@@ -97,22 +129,27 @@ class Dict(Shared, Generic[K, V]):
             holding: Write only if this lock is still held.
             ephemeral: Remove the key when this client closes, or 12 to 14 seconds after it loses
                 contact. A client that reconnects sets the key again, unless another client has set
-                it in the meantime. Cannot be combined with `ttl` or `holding`.
+                it in the meantime. Cannot be combined with `ttl`, `keep_ttl` or `holding`.
+            keep_ttl: Keep the TTL that the key has. `ttl` then applies only if it has none.
 
         Raises:
             MisuseError: The key or the value is too large, or would not be read back intact.
         """
-        lifetime = _lifetime(ttl, holding, ephemeral=ephemeral)
+        lifetime = lifetime_of(ttl, holding, ephemeral=ephemeral, keep_ttl=keep_ttl)
         data = self._value.encode(value)
         stored_key = await self._stored_key(key, to_store=True)
         if unknown := unknown_fields_of(self._cluster):
             data = unknown.write(self.name, stored_key, self._value, data, value)
         entry = self.name, self.kind, stored_key, data
-        if lifetime is None:
+        if lifetime.is_ephemeral:
             await self._keep(stored_key, data)
             return
         put = Objects.put.call(*entry)
-        call: Call[Any] = Objects.put_for.call(*entry, lifetime) if lifetime else put
+        call: Call[Any] = put
+        if lifetime.keeps_ttl:
+            call = Objects.put_keeping.call(*entry, lifetime.ttl)
+        elif lifetime.ttl:
+            call = Objects.put_for.call(*entry, lifetime.ttl)
         await self._write(call, holding, stored_key, sized_as=put)
 
     async def _keep(
@@ -138,6 +175,7 @@ class Dict(Shared, Generic[K, V]):
         ttl: float | timedelta | None = None,
         holding: HeldLock | None = None,
         ephemeral: bool = False,
+        keep_ttl: bool = False,
         keep_unknown: bool = True,
     ) -> bool:
         """Atomically change a key if its value equals `old`.
@@ -149,6 +187,7 @@ class Dict(Shared, Generic[K, V]):
             ttl: If the key is changed, remove it after this many seconds, as in `set`.
             holding: Write only if this lock is still held.
             ephemeral: If the key is changed, make it ephemeral, as in `set`.
+            keep_ttl: Keep the TTL that the key has. `ttl` then applies only if it has none.
             keep_unknown: Keep the fields of the stored value that this code does not know, such as
                 those that a newer release has added. With False, they are dropped.
 
@@ -159,8 +198,8 @@ class Dict(Shared, Generic[K, V]):
             MisuseError: A record with unknown fields cannot be matched with a record in `new`,
                 as when an item of a list is replaced. The key was not changed.
         """
-        lifetime = _lifetime(ttl, holding, ephemeral=ephemeral)
-        if new is None and lifetime != 0:
+        lifetime = lifetime_of(ttl, holding, ephemeral=ephemeral, keep_ttl=keep_ttl)
+        if new is None and (lifetime.ttl or lifetime.is_ephemeral):
             raise MisuseError("`new` is None, which removes the key: omit `ttl` and `ephemeral`")
         before = None if old is None else self._value.encode(old, to_store=False)
         after = None if new is None else self._value.encode(new)
@@ -189,10 +228,84 @@ class Dict(Shared, Generic[K, V]):
                 unknown.check()
         return True
 
+    @overload
+    async def increment(
+        self,
+        key: K,
+        amount: int = 1,
+        *,
+        ttl: float | timedelta | None = None,
+        limit: None = None,
+        holding: HeldLock | None = None,
+    ) -> int: ...
+    @overload
+    async def increment(
+        self,
+        key: K,
+        amount: int = 1,
+        *,
+        ttl: float | timedelta | None = None,
+        limit: int,
+        holding: HeldLock | None = None,
+    ) -> int | None: ...
+    async def increment(
+        self,
+        key: K,
+        amount: int = 1,
+        *,
+        ttl: float | timedelta | None = None,
+        limit: int | None = None,
+        holding: HeldLock | None = None,
+    ) -> int | None:
+        """Atomically add to the value of a key, and return its new value.
+
+        The dict's values must be declared as `int`. A missing key counts as 0. This is not
+        idempotent: a retry after `UnknownOutcomeError` may count twice.
+
+        Args:
+            key: The key to change.
+            amount: What to add. It may be negative.
+            ttl: If the key has no TTL, remove it after this many seconds. An existing TTL is always
+                kept, so the key counts within a fixed window.
+            limit: If a positive `amount` would take the value above this, change nothing, and
+                return None.
+            holding: Write only if this lock is still held.
+
+        Raises:
+            CommandError: The new value would not fit into 64 bits.
+        """
+        if self._value.info != IntType():
+            raise MisuseError(
+                f"`increment` needs values of the type int, without constraints, but {self.name!r} "
+                f"is a {self.kind}: use `compare_and_set` or a transaction"
+            )
+        check_integer("amount", amount)
+        if limit is not None:
+            check_integer("limit", limit)
+        lifetime = lifetime_of(ttl)
+        stored_key = await self._stored_key(key, to_store=True)
+        call = Objects.increment.call(self.name, self.kind, stored_key, amount, lifetime.ttl, limit)
+        total = await self._write(call, holding, stored_key)
+        return None if total is False else total
+
+    async def set_ttl(
+        self, key: K, ttl: float | timedelta | None, *, holding: HeldLock | None = None
+    ) -> bool:
+        """Replace the TTL of a key without changing its value, and return whether it exists.
+
+        Watchers see no change. An ephemeral key stops being ephemeral.
+
+        Args:
+            key: The key to change.
+            ttl: Remove the key after this many seconds. None makes it permanent.
+            holding: Write only if this lock is still held.
+        """
+        return await self._set_ttl(await self._stored_key(key), ttl, holding)
+
     async def ttl(self, key: K) -> float | None:
         """Return the seconds until a key expires, or None if it is permanent or missing.
 
-        The result is accurate to about a second. It is 0 while the removal is pending.
+        The result is accurate to about 0.1 seconds. It is 0 while the removal is pending.
         """
         return await self._time_left(await self._stored_key(key))
 
@@ -217,14 +330,15 @@ class Dict(Shared, Generic[K, V]):
         before: bytes | None,
         after: bytes | None,
         holding: HeldLock | None,
-        lifetime: int | None,
+        lifetime: Lifetime,
     ) -> bool:
         put = Objects.put.call(self.name, self.kind, stored_key, after or b"")  # for the size check
-        if after is not None and lifetime != 0:
+        if after is not None and lifetime != PERMANENT:
             swap = self.name, self.kind, stored_key, fingerprint(before), after
-            if lifetime is None:
+            if lifetime.is_ephemeral:
                 return await self._keep(stored_key, after, partial(Objects.swap_under.call, *swap))
-            call = Objects.swap_for.call(*swap, lifetime)
+            command = Objects.swap_keeping if lifetime.keeps_ttl else Objects.swap_for
+            call = command.call(*swap, lifetime.ttl)
             return await self._write(call, holding, stored_key, sized_as=put)
         call = Objects.replace.call(self.name, self.kind, stored_key, before, after)
         if before is not None and not self._cluster.fits(call, holding):  # older nodes lack `swap`
@@ -355,7 +469,12 @@ class Set(Shared, Generic[V]):
     word: ClassVar[str] = "set"
 
     async def add(
-        self, item: V, *, ttl: float | timedelta | None = None, holding: HeldLock | None = None
+        self,
+        item: V,
+        *,
+        ttl: float | timedelta | None = None,
+        holding: HeldLock | None = None,
+        keep_ttl: bool = False,
     ) -> bool:
         """Add an item.
 
@@ -364,20 +483,35 @@ class Set(Shared, Generic[V]):
             ttl: Remove the item after this many seconds. Adding an item that is already in the set
                 replaces its TTL, or clears it if this is None.
             holding: Write only if this lock is still held.
+            keep_ttl: Keep the TTL that the item has. `ttl` then applies only if it has none.
 
         Returns:
             Whether the item is new. If several clients add the same item, only one gets True.
         """
-        lifetime, key = _lifetime(ttl), await self._stored_key(item, to_store=True)
+        lifetime = lifetime_of(ttl, keep_ttl=keep_ttl)
+        key = await self._stored_key(item, to_store=True)
         call = Objects.replace.call(self.name, self.kind, key, None, THERE)
-        if lifetime:
-            call = Objects.put_for.call(self.name, self.kind, key, THERE, lifetime)
+        if lifetime != PERMANENT:
+            command = Objects.put_keeping if lifetime.keeps_ttl else Objects.put_for
+            call = command.call(self.name, self.kind, key, THERE, lifetime.ttl)
         return await self._cluster.change(call, holding)
+
+    async def set_ttl(
+        self, item: V, ttl: float | timedelta | None, *, holding: HeldLock | None = None
+    ) -> bool:
+        """Replace the TTL of an item, and return whether it is in the set.
+
+        Args:
+            item: The item to change. Unlike `add`, this never adds it.
+            ttl: Remove the item after this many seconds. None makes it permanent.
+            holding: Write only if this lock is still held.
+        """
+        return await self._set_ttl(await self._stored_key(item), ttl, holding)
 
     async def ttl(self, item: V) -> float | None:
         """Return the seconds until an item expires, or None if it is permanent or missing.
 
-        The result is accurate to about a second. It is 0 while the removal is pending.
+        The result is accurate to about 0.1 seconds. It is 0 while the removal is pending.
         """
         return await self._time_left(await self._stored_key(item))
 
@@ -480,8 +614,8 @@ class Counter(Shared):
 
         Args:
             amount: What to add. It may be negative.
-            ttl: If this call creates the counter, delete it after this many seconds. Later calls do
-                not change the TTL, so the counter covers a fixed window.
+            ttl: If the counter has no TTL, delete it after this many seconds. An existing TTL is
+                always kept, so the counter covers a fixed window.
             holding: Write only if this lock is still held.
 
         Raises:
@@ -489,14 +623,25 @@ class Counter(Shared):
         """
         self._number.encode(amount)  # check the type
         call = Objects.add.call(self.name, self.kind, amount)
-        if lifetime := _lifetime(ttl):
-            call = Objects.add_for.call(self.name, self.kind, amount, lifetime)
+        if ttl is not None:
+            call = Objects.add_for.call(self.name, self.kind, amount, lifetime_of(ttl).ttl)
         return await self._cluster.change(call, holding)
+
+    async def set_ttl(
+        self, ttl: float | timedelta | None, *, holding: HeldLock | None = None
+    ) -> bool:
+        """Replace the TTL of the counter, and return whether the counter exists.
+
+        Args:
+            ttl: Delete the counter after this many seconds. None makes it permanent.
+            holding: Write only if this lock is still held.
+        """
+        return await self._set_ttl(ONLY, ttl, holding)
 
     async def ttl(self) -> float | None:
         """Return the seconds until the counter expires, or None if it has no TTL.
 
-        The result is accurate to about a second. It is 0 while the removal is pending.
+        The result is accurate to about 0.1 seconds. It is 0 while the removal is pending.
         """
         return await self._time_left(ONLY)
 
@@ -524,8 +669,11 @@ class Counter(Shared):
         return 0 if value is None else self._number.decode(value)
 
 
-def _lifetime(ttl: object, holding: object = None, *, ephemeral: bool = False) -> int | None:
-    """Return the TTL in milliseconds, 0 for a permanent key, or None for an ephemeral one."""
-    if ephemeral and (ttl is not None or holding is not None):
-        raise MisuseError(f"pass `ephemeral` or `{'holding' if holding else 'ttl'}`, but not both")
-    return None if ephemeral else 0 if ttl is None else milliseconds("ttl", ttl)
+def _distinct(keys: Iterable[K]) -> list[K]:
+    """Return the keys without repetitions. Raises `MisuseError` if they cannot index a dict."""
+    if isinstance(keys, str | bytes):
+        raise MisuseError(f"`keys` is a collection of keys: pass [{keys!r:.100}]")
+    try:
+        return [*dict.fromkeys(keys)]
+    except TypeError as error:
+        raise MisuseError(f"`keys` must be a collection of hashable keys: {error}") from error

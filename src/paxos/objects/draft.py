@@ -28,7 +28,10 @@ UNSUPPORTED: Final = (
     "counters, and `put` items into queues, all without `ephemeral` and `holding`"
 )
 
-_OF_A_KEY: Final = {"get", "put", "put_for", "replace", "swap", "swap_for", "remove"}
+_OF_A_KEY: Final = {
+    *("get", "put", "put_for", "put_keeping", "replace", "swap", "swap_for", "swap_keeping"),
+    *("increment", "set_ttl", "remove"),
+}
 _OF_A_COUNTER: Final = {"add", "add_for"}
 _OF_A_QUEUE: Final = {"append", "append_later"}
 
@@ -43,6 +46,7 @@ class Draft:
         """The keys that were read or written, so that `_copy` has their values."""
 
         self._operations = self._read_bytes = 0
+        self._needs_version_4 = False
         self._copy = Objects()
         self._copy.active_version = Objects.version
 
@@ -68,6 +72,7 @@ class Draft:
         self._admit(*_target_of(call)[:3])
         result = self._copy.apply(call.payload)
         self.writes.append(call.payload)
+        self._needs_version_4 |= getattr(Objects, call.name).since == 4
         return call.decode(result)
 
     def validation(self) -> Call[bool]:
@@ -76,7 +81,8 @@ class Draft:
 
     def commit(self) -> Call[bool]:
         """Return the command that validates the reads and applies the writes."""
-        return Objects.transact.call(self._reads, self.writes)
+        transact = Objects.transact_4 if self._needs_version_4 else Objects.transact
+        return transact.call(self._reads, self.writes)
 
     def _admit(self, name: str, kind: str, key: bytes | None) -> dict[bytes, bytes | None]:
         """Count one more read or write of a key, and return the reads of its object."""

@@ -151,6 +151,12 @@ def check_text(what: str, text: str) -> str:
     return text
 
 
+def check_integer(name: str, number: object) -> None:
+    """Raise `MisuseError` unless this argument is an integer of 64 bits."""
+    if isinstance(number, bool) or not isinstance(number, int) or number.bit_length() > 63:
+        raise MisuseError(f"`{name}` must be a 64-bit integer, not {shown(number)}")
+
+
 def check_seconds(timeout: Timeout, *, is_strict: bool = False) -> float | None:
     """Return a timeout in seconds, or None. Raises `MisuseError` if it is invalid.
 

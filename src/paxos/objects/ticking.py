@@ -1,8 +1,8 @@
 """The log's clock: the leader measures elapsed time, and records it with `tick` commands.
 
-The leader ticks only while a timer is set, and rarely while the next deadline is far away. Without
-a leader, log time stops. The leader also activates the newest version of objects once all nodes
-support it.
+The leader ticks only while a timer is set, and rarely while the next deadline is far away. It also
+ticks at each deadline. Without a leader, log time stops. The leader also activates the newest
+version of objects once all nodes support it.
 """
 
 from __future__ import annotations
@@ -10,14 +10,17 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager, suppress
+from itertools import islice, takewhile
 from math import floor
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from paxos.engine.events import Called
 from paxos.engine.rpc import AskToActivate, LogReply, Submit
 from paxos.errors import MisuseError, PaxosError
 from paxos.heartbeat import NEVER
 from paxos.objects._machine.leases import BOUNDED, LONGEST_TICK
+from paxos.objects._machine.local_clock import LocalClock
+from paxos.objects._machine.timers import LEASE, PRECISE, RESOLUTION, Wait, waited_for
 from paxos.objects.combined import MARK, Combined
 from paxos.objects.machine import Objects
 from paxos.state_machine._typed.schemas import version_of
@@ -42,6 +45,21 @@ Only one tick is in flight at a time, so other commands still get their turn.
 TIMEOUT: Final = 5.0
 """Seconds until a tick without a reply is retried."""
 
+SAMPLE_INTERVAL: Final = 0.02
+"""The minimum seconds between two looks at new timers. A timer can be this much later."""
+
+MAX_SAMPLES: Final = 64
+"""How many samples a ticker keeps. Beyond that, it merges the latest ones."""
+
+
+class _Sample(NamedTuple):
+    """New timers that a node has seen. Times are milliseconds on that node's clock."""
+
+    timers_set: int
+    seen_at: int
+    due_at: int
+    """When the first of these timers has to fire."""
+
 
 class Ticker:
     """Measures, by one node's clock, how long ago the log time last advanced."""
@@ -55,6 +73,11 @@ class Ticker:
         """The latest tick that this node has submitted, and when it was measured."""
 
         self._retry_at = -NEVER
+        self._sampled = 0
+        """The number of the latest timer that this node has seen."""
+
+        self._samples: list[_Sample] = []
+        """When this node saw the timers that have not started, oldest first."""
 
     def poll(self, objects: Objects, now: float, *, leads: bool) -> Submit | None:
         """Return the request for a tick, if one is due and none is in flight."""
@@ -80,26 +103,71 @@ class Ticker:
         clock = floor(now * 1000)
         if objects.now != self._seen:
             self._seen, self._since = objects.now, self._sent.get(objects.last_tick, clock + 1)
-        objects.uncounted = {self._seen: max(0, clock - self._since)}  # for `ttl`
+        if objects.active_version >= PRECISE:
+            self._drop_samples(objects)
+            self._sample(objects, clock + 1)
         return clock - self._since
+
+    def waits(self, now: float) -> list[Wait]:
+        """Return how long the timers that have not started have been waiting for a tick."""
+        clock = floor(now * 1000)
+        return [(sample.timers_set, max(0, clock - sample.seen_at)) for sample in self._samples]
+
+    def pause(self, objects: Objects, now: float, *, leads: bool) -> float:
+        """Return the seconds until the next `poll`."""
+        self.elapsed(objects, now)
+        pause = min(interval(objects), TICK / 2)
+        if leads:  # if ticks fail, the time since the deadline serves as a backoff
+            pause = min(pause, abs(self._next_deadline(objects) / 1000 - now))
+        return max(pause, BUSY_TICK)
 
     def due(self, objects: Objects, now: float) -> Call[Any] | None:
         """Return a tick to submit, or None if it is too early."""
         elapsed = self.elapsed(objects, now)
-        if elapsed < interval(objects) * 1000:
+        has_reached_deadline = elapsed > 0 and self._since + elapsed >= self._next_deadline(objects)
+        if elapsed < interval(objects) * 1000 and not has_reached_deadline:
             return None
         # A leader that was paused must not expire the leases that nobody could renew meanwhile.
         passed = min(elapsed, int((_lull(objects) - TICK) * 1000) + LONGEST_TICK)
         if objects.active_version < BOUNDED:
             return Objects.tick.call(self._seen, passed)
         self._sent = {(self._seen, passed, objects.timers_set): self._since + elapsed}
+        if self._samples:
+            waits = self.waits(now)
+            return Objects.elapse_after.call(self._seen, passed, objects.timers_set, waits)
         return Objects.elapse.call(self._seen, passed, objects.timers_set)
+
+    def _next_deadline(self, objects: Objects) -> float:
+        """Return when the next timer has to fire, in milliseconds on this node's clock."""
+        deadlines = [sample.due_at for sample in self._samples]
+        if objects.schedule and objects.active_version >= PRECISE:
+            deadlines.append(self._since + objects.schedule[0] - objects.now)
+        return min(deadlines, default=NEVER)
+
+    def _sample(self, objects: Objects, clock: int) -> None:
+        """Record the time at which this node first sees new timers."""
+        newest = islice(reversed(objects.starting.items()), objects.max_removed)
+        unseen = takewhile(lambda it: it[1][0] > self._sampled, newest)
+        delays = [delay for (kind, _, _), (_, delay) in unseen if kind != LEASE]
+        self._sampled = objects.timers_set
+        if not delays:
+            return
+        due_at = clock + min(delays) + RESOLUTION
+        if len(self._samples) == MAX_SAMPLES:
+            due_at = min(due_at, self._samples.pop().due_at)
+        self._samples.append(_Sample(objects.timers_set, clock, due_at))
+
+    def _drop_samples(self, objects: Objects) -> None:
+        """Forget the samples whose timers have all started, or were cancelled."""
+        if self._samples:
+            oldest, _ = next(iter(objects.starting.values()), (NEVER, 0))
+            self._samples = [sample for sample in self._samples if sample.timers_set >= oldest]
 
 
 def interval(objects: Objects) -> float:
     """Return the seconds between two ticks."""
     is_due = bool(objects.schedule) and objects.schedule[0] <= objects.now
-    if is_due or objects.ended or len(objects.starting) > objects.max_removed:
+    if is_due or objects.ended or objects.deleted or len(objects.starting) > objects.max_removed:
         return BUSY_TICK
     if objects.starting or (objects.leases and objects.last_tick is None):
         return TICK
@@ -129,15 +197,14 @@ async def ticking(server: LogServer) -> AsyncGenerator[Ticker]:
     if not isinstance(machine, Combined):
         raise MisuseError("this node has no objects: pass `with_objects(...)` to `serve_log`")
     ticker = Ticker()
-    running = asyncio.create_task(_Clock(server, ticker).run())
+    clock = _Clock(server, ticker)
     try:
         yield ticker
     finally:
-        running.cancel()
-        await asyncio.wait([running])
+        clock.stop()
 
 
-class _Clock:
+class _Clock(LocalClock):
     """The ticker of a running node.
 
     It feeds calls to the service directly. Unlike `server.client()`, that needs no session, and
@@ -147,22 +214,69 @@ class _Clock:
     def __init__(self, server: LogServer, ticker: Ticker) -> None:
         self._server = server
         self._ticker = ticker
+        self._loop = asyncio.get_running_loop()
+        self._next_sample: asyncio.TimerHandle | None = None
+        self._sampled_at = -NEVER
+        self._is_stopped = False
+        self._machine.objects.local_clock = self
+        self._poll_in(TICK / 2)
 
-    async def run(self) -> None:
-        while True:
-            await asyncio.sleep(min(interval(self._machine.objects), TICK / 2))
-            now, machine = asyncio.get_running_loop().time(), self._machine
-            is_outdated = machine.has_objects and machine.objects.active_version < Objects.version
-            with suppress(PaxosError):  # the node reports its own failure
-                if self._server.leads and is_outdated:
-                    version = version_of(Objects.version, 1)
-                    self._server.world.feed_soon(Called(self, AskToActivate(0, version)))
-                if tick := self._ticker.poll(machine.objects, now, leads=self._server.leads):
-                    self._server.world.feed_soon(Called(self, tick))
+    def stop(self) -> None:
+        """Send no more ticks."""
+        self._is_stopped = True
+        self._machine.objects.local_clock = LocalClock()
+        self._next_poll.cancel()
+        if self._next_sample is not None:
+            self._next_sample.cancel()
+
+    def on_timer_set(self) -> None:
+        if self._next_sample is None:
+            delay = max(0.0, self._sampled_at + SAMPLE_INTERVAL - self._loop.time())
+            self._next_sample = self._loop.call_later(delay, self._sample)
+
+    def since_tick(self) -> int:
+        return max(0, self._ticker.elapsed(self._machine.objects, self._loop.time()))
+
+    def since_set(self, number: int) -> int:
+        return waited_for(number, self._ticker.waits(self._loop.time()))
 
     def reply(self, _: LogReply) -> None:
         """Pass the reply to a tick on to the ticker."""
-        self._ticker.answered(self._machine.objects, asyncio.get_running_loop().time())
+        self._ticker.answered(self._machine.objects, self._loop.time())
+        self._poll_sooner()
+
+    def _sample(self) -> None:
+        self._next_sample = None
+        self._sampled_at = self._loop.time()
+        self._poll_sooner()
+
+    def _poll(self) -> None:
+        machine = self._machine
+        machine.objects.local_clock = self
+        self._poll_in(TICK / 2)
+        is_outdated = machine.has_objects and machine.objects.active_version < Objects.version
+        leads = self._server.leads
+        with suppress(PaxosError):  # the node reports its own failure
+            if leads and is_outdated:
+                version = version_of(Objects.version, 1)
+                self._server.world.feed_soon(Called(self, AskToActivate(0, version)))
+            if tick := self._ticker.poll(machine.objects, self._loop.time(), leads=leads):
+                self._server.world.feed_soon(Called(self, tick))
+        self._poll_sooner()
+
+    def _poll_sooner(self) -> None:
+        """Bring the next poll forward, if a timer needs that."""
+        if self._is_stopped:
+            return
+        now = self._loop.time()
+        pause = self._ticker.pause(self._machine.objects, now, leads=self._server.leads)
+        if now + pause < self._poll_at:
+            self._next_poll.cancel()
+            self._poll_in(pause)
+
+    def _poll_in(self, pause: float) -> None:
+        self._poll_at = self._loop.time() + pause
+        self._next_poll = self._loop.call_later(pause, self._poll)
 
     @property
     def _machine(self) -> Combined:

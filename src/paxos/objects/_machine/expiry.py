@@ -2,10 +2,12 @@
 
 from typing import Final  # no future annotations: evaluating strings slows the import
 
-from paxos.objects._machine.store import ONLY, fingerprint, new_query
-from paxos.objects._machine.timers import Timer, TimerStore
+from msgspec.msgpack import decode, encode
+
+from paxos.objects._machine.store import LARGEST, ONLY, fingerprint, new_query
+from paxos.objects._machine.timers import PRECISE, Timer, TimerStore
 from paxos.objects.records import Stored
-from paxos.state_machine.application import command
+from paxos.state_machine.application import CommandError, command
 
 KEY: Final = "key"
 
@@ -16,9 +18,9 @@ THERE: Final = b""
 class ExpiryStore(TimerStore):
     """Adds TTLs to the keys of dicts and sets, and to counters.
 
-    Every write of a key clears its TTL, except an addition to an existing counter. Deleting an
-    object does not cancel its timers, so that it takes constant time. The leftover timers are
-    harmless, because recreating a key cancels its timer.
+    A write of a key clears its TTL, unless it is an addition or asks to keep the TTL. The timers of
+    a deleted object are freed in batches. Until then they are harmless, because recreating a key
+    cancels its timer.
     """
 
     @command(since=3)
@@ -48,11 +50,64 @@ class ExpiryStore(TimerStore):
 
     @command(since=3)
     def add_for(self, name: str, kind: str, amount: int, ttl: int) -> int:
-        """Add to a counter, and set its TTL if this creates it."""
-        is_new, total = name not in self.objects, self.add(name, kind, amount)
-        if is_new:
+        """Add to a counter, and set its TTL if it has none. Version 3 does so only if it is new."""
+        may_set_ttl = name not in self.objects or self.active_version >= PRECISE
+        total = self.add(name, kind, amount)
+        if may_set_ttl and not self._has_timer((KEY, name, ONLY)):
             self._set_timer((KEY, name, ONLY), ttl)
         return total
+
+    @command(since=4)
+    def put_keeping(self, name: str, kind: str, key: bytes, value: bytes, ttl: int) -> bool:
+        """Like `put_for`, but keep the key's TTL. A key without one gets `ttl`, unless it is 0."""
+        stored = self._get_or_create(name, kind)
+        is_new = key not in stored.entries
+        if is_new:
+            self._set(stored, name, key, value)
+        elif value != THERE:
+            super()._set(stored, name, key, value)
+        if ttl and not self._has_timer((KEY, name, key)):
+            self._set_timer((KEY, name, key), ttl)
+        return is_new or value != THERE
+
+    @command(since=4)
+    def swap_keeping(
+        self, name: str, kind: str, key: bytes, old: bytes | None, new: bytes, ttl: int
+    ) -> bool:
+        """Run `put_keeping`, if `old` is the `fingerprint` of the key's current value."""
+        is_equal = fingerprint(self.get(name, kind, key)) == old
+        return is_equal and self.put_keeping(name, kind, key, new, ttl)
+
+    @command(since=4)
+    def increment(
+        self, name: str, kind: str, key: bytes, amount: int, ttl: int, limit: int | None
+    ) -> int | bool:
+        """Add to a dict's value as `put_keeping` would write it, and return the sum.
+
+        Return False and change nothing if a positive amount would take it above `limit`.
+        """
+        found = self.get(name, kind, key)
+        total = amount if found is None else decode(found, type=int) + amount
+        if limit is not None and amount > 0 and total > limit:
+            return False
+        if not -LARGEST <= total <= LARGEST:
+            raise CommandError(f"a value of {name!r} would exceed 64 bits")
+        self.put_keeping(name, kind, key, encode(total), ttl)
+        return total
+
+    @command(since=4)
+    def set_ttl(self, name: str, kind: str, key: bytes, ttl: int) -> bool:
+        """Replace a key's TTL or lease. 0 makes it permanent. Return whether the key exists."""
+        stored = self._lookup(name, kind)
+        if stored is None or key not in stored.entries:
+            return False
+        if key in stored.leased:
+            self._disown(stored, name, key)
+        if ttl:
+            self._set_timer((KEY, name, key), ttl)
+        else:
+            self._cancel_timer((KEY, name, key))
+        return True
 
     @command
     def replace(  # pyright: ignore[reportIncompatibleVariableOverride] - `self` is a subclass

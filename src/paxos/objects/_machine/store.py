@@ -9,6 +9,7 @@ from msgspec.msgpack import decode, encode
 
 from paxos.engine.long_poll import Touched
 from paxos.objects._machine.change_index import ChangeIndex
+from paxos.objects._machine.local_clock import LocalClock
 from paxos.objects._machine.takers import Takers
 from paxos.objects._machine.views import Views
 from paxos.objects.records import ObjectInfo, Page, RawChange, Stored, Watched
@@ -47,11 +48,16 @@ def new_query(function: Callable[Concatenate[S, P], T]) -> application.MachineMe
     return application.MachineMethod(function, "query", 3)
 
 
+def query_since_4(function: Callable[Concatenate[S, P], T]) -> application.MachineMethod[S, P, T]:
+    """Declare a query that is refused until version 4 is active."""
+    return application.MachineMethod(function, "query", 4)
+
+
 class ObjectStore(TypedStateMachine):
     """Dicts, sets and counters, by name. An object is created by its first write."""
 
     # These are not in `vars`, so they are not replicated.
-    __slots__ = ("_index", "_takers", "_touched", "_views", "uncounted")
+    __slots__ = ("_index", "_takers", "_touched", "_views", "local_clock")
     if TYPE_CHECKING:
         _index: ChangeIndex
         _takers: Takers
@@ -59,8 +65,7 @@ class ObjectStore(TypedStateMachine):
         """The names and leases whose waiting queries may have a new result."""
 
         _views: Views
-        uncounted: dict[int, int]
-        """The log time that this node's ticker last saw, and the milliseconds since then."""
+        local_clock: LocalClock
 
     _is_inspected_late: ClassVar[bool] = True
     _trusted_methods: ClassVar[frozenset[str]] = frozenset(
@@ -93,7 +98,7 @@ class ObjectStore(TypedStateMachine):
         store._takers = Takers()
         store._touched = Touched()
         store._views = Views()
-        store.uncounted = {}
+        store.local_clock = LocalClock()
         return store
 
     # Dicts and sets.
@@ -155,6 +160,14 @@ class ObjectStore(TypedStateMachine):
         """Return the value of a key."""
         found = self._lookup(name, kind)
         return None if found is None else found.entries.get(key)
+
+    @query_since_4
+    def get_many(self, name: str, kind: str, keys: list[bytes]) -> list[bytes | None]:
+        """Return the values of the first of these keys, as many as fit into one page."""
+        found = self._lookup(name, kind)
+        entries: dict[bytes, bytes] = {} if found is None else found.entries
+        values = map(entries.get, keys[: self.page_items])
+        return self._page((size_of("", None, value), value) for value in values)
 
     @query
     def size(self, name: str, kind: str) -> int:

@@ -2,7 +2,8 @@
 
 A timer never fires early. Log time is constant between ticks, so a countdown cannot start from the
 log time of the command that sets the timer. It starts at the first tick that was *measured* after
-that command was applied.
+that command was applied. From version 4 on, that tick also says how long the timer has been waiting
+for it, and that time counts.
 """
 
 from bisect import bisect_left, insort  # no future annotations: strings slow the import
@@ -10,13 +11,23 @@ from itertools import islice, takewhile
 from typing import Annotated, Final, TypeAlias
 
 from paxos.objects._machine.leases import BOUNDED, LONGEST_TICK, LeaseStore
+from paxos.objects.records import Stored
 from paxos.state_machine.application import Since, command
 
 Timer: TypeAlias = tuple[str, str, bytes]
 """The ID of a timer: its kind, which identifies the owning layer, then a name and a key."""
 
-RESOLUTION: Final = 100
+Wait: TypeAlias = tuple[int, int]
+"""A timer's number, and at least how many milliseconds ago it and all earlier ones were set."""
+
+PRECISE: Final = 4
+"""The version from which timers fire on time, and are freed with their object."""
+
+RESOLUTION: Final = 20
 """The width of one bucket of the index, in milliseconds."""
+
+OLD_RESOLUTION: Final = 100
+"""The width of the buckets of timers that started under version 3."""
 
 LEASE: Final = "lease"
 
@@ -45,6 +56,12 @@ class TimerStore(LeaseStore):
     last_tick: Annotated[tuple[int, int, int] | None, Since(BOUNDED)] = None
     """The arguments of the latest `elapse`, so that a ticker can recognize its own tick."""
 
+    timers_of: Annotated[dict[str, dict[tuple[str, bytes], int]], Since(PRECISE)]
+    """The numbers of each object's timers by their kind and key, oldest first."""
+
+    deleted: Annotated[dict[str, int], Since(PRECISE)]
+    """The deleted objects that may still have timers, and `timers_set` at their deletion."""
+
     @command
     def tick(  # pyright: ignore[reportIncompatibleVariableOverride] - `self` is a subclass
         self, seen: int, passed: int
@@ -68,11 +85,12 @@ class TimerStore(LeaseStore):
             if (timer := _timer_of(number)) not in self.starting:  # it is from version 2
                 self._set_timer(timer, lease.ends - seen if lease.ends else lease.length)
         self.now, self.last_tick = seen + passed, (seen, passed, timers_set)
-        known = takewhile(lambda it: it[1][0] <= timers_set, self.starting.items())
-        for timer, (_, delay) in [*islice(known, self.max_removed)]:
+        self._free_timers()
+        resolution = RESOLUTION if self.active_version >= PRECISE else OLD_RESOLUTION
+        for timer, (_, delay) in self._next_to_start(timers_set):
             del self.starting[timer]
             self.deadlines[timer] = self.now + delay
-            if (at := _bucket_of(self.now + delay)) not in self.buckets:
+            if (at := _bucket_of(self.now + delay, resolution)) not in self.buckets:
                 insort(self.schedule, at)
             self.buckets.setdefault(at, {})[timer] = None
         passed_by = takewhile(lambda at: at <= self.now, self.schedule)
@@ -82,27 +100,93 @@ class TimerStore(LeaseStore):
         self._fire(due)
         return True
 
+    @command(since=4)
+    def elapse_after(self, seen: int, passed: int, timers_set: int, waits: list[Wait]) -> bool:
+        """Like `elapse`, but count the time that timers have waited for this tick.
+
+        Leases are excluded, because their clients rely on the margin.
+        """
+        if seen != self.now or passed <= 0:
+            return False
+        for timer, (number, delay) in self._next_to_start(timers_set):
+            if timer[0] != LEASE:
+                waited = min(waited_for(number, waits), passed)
+                self.starting[timer] = number, delay - waited
+        return self.elapse(seen, passed, timers_set)
+
+    def _next_to_start(self, timers_set: int) -> list[tuple[Timer, tuple[int, int]]]:
+        """Return the entries of `starting` that the next tick handles."""
+        known = takewhile(lambda it: it[1][0] <= timers_set, self.starting.items())
+        return [*islice(known, self.max_removed)]
+
+    def _has_timer(self, timer: Timer) -> bool:
+        return timer in self.starting or timer in self.deadlines
+
     def _set_timer(self, timer: Timer, delay: int) -> None:
         """Set or reset a timer to fire after at least `delay` milliseconds."""
         self._cancel_timer(timer)
         self.timers_set += 1
         self.starting[timer] = self.timers_set, delay
+        kind, name, key = timer
+        if kind != LEASE and self.active_version >= PRECISE:
+            self.timers_of.setdefault(name, {})[kind, key] = self.timers_set
+            self.local_clock.on_timer_set()
 
     def _cancel_timer(self, timer: Timer) -> None:
         """Cancel a timer, if it is set."""
         if timer in self.starting:
             del self.starting[timer]
         elif timer in self.deadlines:
-            at = _bucket_of(self.deadlines.pop(timer))
+            deadline = self.deadlines.pop(timer)
+            at = _bucket_of(deadline, RESOLUTION)
+            if timer not in self.buckets.get(at, ()):
+                at = _bucket_of(deadline, OLD_RESOLUTION)
             del self.buckets[at][timer]
             if not self.buckets[at]:
                 del self.buckets[at], self.schedule[bisect_left(self.schedule, at)]
+        else:
+            return
+        kind, name, key = timer
+        timers = self.timers_of.get(name)
+        if timers is not None:
+            timers.pop((kind, key), None)
+            if not timers:
+                del self.timers_of[name]
+
+    def _delete(self, stored: Stored, name: str) -> None:
+        super()._delete(stored, name)
+        if name in self.timers_of:
+            self.deleted[name] = self.timers_set
+            self._free_timers_of(name, self.max_removed)
+
+    def _free_timers(self) -> None:
+        """Cancel up to `max_removed` timers of deleted objects."""
+        room = self.max_removed
+        for name in [*islice(self.deleted, room)]:
+            room -= self._free_timers_of(name, room)
+            if not room:
+                return
+
+    def _free_timers_of(self, name: str, limit: int) -> int:
+        """Cancel timers of a deleted object, but none of its successor. Return how many."""
+        last = self.deleted[name]
+        oldest = islice(self.timers_of.get(name, {}).items(), limit)
+        batch = [(kind, name, key) for (kind, key), number in oldest if number <= last]
+        for timer in batch:
+            self._cancel_timer(timer)
+        if len(batch) < limit:
+            del self.deleted[name]
+        return len(batch)
 
     def _time_left(self, timer: Timer) -> int | None:
         """Estimate the milliseconds left on a timer. Not deterministic, so only for queries."""
         if timer in self.deadlines:
-            return max(0, self.deadlines[timer] - self.now - self.uncounted.get(self.now, 0))
-        return self.starting[timer][1] if timer in self.starting else None
+            return max(0, self.deadlines[timer] - self.now - self.local_clock.since_tick())
+        if timer not in self.starting:
+            return None
+        number, delay = self.starting[timer]
+        waited = self.local_clock.since_set(number)
+        return max(0, delay - waited // RESOLUTION * RESOLUTION)  # a new timer has its full delay
 
     def _fire(self, timers: list[Timer]) -> None:
         """Handle expired timers, earliest first. Each layer handles only its own kind."""
@@ -123,6 +207,12 @@ def _timer_of(lease: int) -> Timer:
     return LEASE, str(lease), b""
 
 
-def _bucket_of(deadline: int) -> int:
+def waited_for(number: int, waits: list[Wait]) -> int:
+    """Return how long the timer with this number has waited. `waits` is sorted by number."""
+    place = bisect_left(waits, (number,))
+    return waits[place][1] if place < len(waits) else 0
+
+
+def _bucket_of(deadline: int, resolution: int) -> int:
     """Round a deadline up to its bucket, by at least 1 ms to absorb the ticker's rounding."""
-    return deadline - deadline % RESOLUTION + RESOLUTION
+    return deadline - deadline % resolution + resolution

@@ -39,3 +39,8 @@ class TransactionStore(ObjectStore):
         except CommandError as error:  # a client bug. Re-raise as an error that causes a rollback
             raise ValueError(f"a transaction contains an invalid write: {error}") from None
         return True
+
+    @command(since=4)
+    def transact_4(self, reads: Reads, writes: list[bytes]) -> bool:
+        """Run a transaction whose writes need version 4. Before that, it is refused as a whole."""
+        return self.transact(reads, writes)

@@ -1,12 +1,17 @@
 """Client processes set keys with and without a TTL, while a model tracks each key's deadline."""
 
 from math import inf
+from typing import Any
 
+from msgspec import msgpack
+
+from paxos.objects._machine.store import fingerprint
 from paxos.objects.machine import Objects
 from paxos.proof.sim.log.activity import Activity, AppliedCall, entries_of
 from paxos.proof.sim.log.locks import ClockObserver
 from paxos.proof.sim.log.programs import Program
 from paxos.proof.sim.log.workloads import operation_of
+from paxos.state_machine.application import Call
 
 SEEN = "seen", "dict[bytes, bytes]"
 
@@ -26,19 +31,35 @@ class ExpiringKeys(Activity, ClockObserver):
             entry = *SEEN, self.rng.randbytes(1).hex()[0].encode(), b"value"
             ttl = self.rng.choice((0, self.rng.randint(400, 600), self.rng.randint(1, 1500)))
             call = Objects.put_for.call(*entry, ttl) if ttl else Objects.put.call(*entry)
-            program.line.begin(operation_of(call))
+            program.line.begin(operation_of(self._varied(call, entry, ttl)))
+
+    def _varied(self, call: Call[Any], entry: tuple[str, str, bytes, bytes], ttl: int) -> Call[Any]:
+        """Return this write, or sometimes one that keeps the TTL, or that changes only the TTL."""
+        keep = Objects.swap_keeping.call(*entry[:3], fingerprint(entry[3]), entry[3], 0)
+        change = Objects.set_ttl.call(*entry[:3], ttl)
+        return self.rng.choice((call, call, call, keep, change))
 
     def applied(self, calls: list[AppliedCall], objects: Objects) -> None:
         """Check that no key has expired before its TTL."""
-        for name, arguments, _ in calls:
-            if name in {Objects.put.name, Objects.put_for.name} and arguments[0] == SEEN[0]:
-                self._written[arguments[2]] = self.time.now, [*arguments, inf][4] / 1000
+        for call in calls:
+            if call.arguments[:1] == [SEEN[0]]:
+                self._follow(call)
         for key in sorted(self._written.keys() - entries_of(objects, SEEN[0]).keys()):
             at, ttl = self._written.pop(key)
             self.verdicts.reach(self.claim)
             if ttl == inf or self.time.now - at < ttl / self._fastest:
                 sentence = f"{key!r} has a TTL of {ttl} s, but lived {self.time.now - at:.3f} s"
                 self.verdicts.report(self.claim, sentence)
+
+    def _follow(self, call: AppliedCall) -> None:
+        """Record the TTL that a command has given to its key."""
+        key = call.arguments[2]
+        ttl = 0 if call.name == Objects.put.name else call.arguments[-1]
+        if call.name == Objects.set_ttl.name and not msgpack.decode(call.outcome.answer):
+            return
+        if call.name == Objects.swap_keeping.name:
+            return
+        self._written[key] = self.time.now, ttl / 1000 or inf
 
     def unmet(self, program: Program, objects: Objects) -> str | None:
         """Check that only permanent keys are left."""
