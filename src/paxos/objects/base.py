@@ -132,7 +132,7 @@ class Shared:
 
     def _room_in(self, call: Call[Any]) -> int:
         """Return by how many bytes this call may grow."""
-        limit = self._cluster._settings.value_bytes  # pyright: ignore[reportPrivateUsage]
+        limit = self._cluster._settings.value_bytes  # pyright: ignore[reportPrivateUsage] - same package
         return limit - len(MARK + call.payload)
 
     async def _time_left(self, key: bytes) -> float | None:

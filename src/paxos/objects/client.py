@@ -221,16 +221,17 @@ class Calling:
     async def read(self, call: Call[R], *, stale: bool = False) -> R:
         """Run a query of `Objects`. A stale read uses the node in this process, if any.
 
-        A query that needs version 3 activates it.
+        A query that needs version 3 or later activates it.
 
         :meta private:
         """
         try:
             return await self._read(call, stale=stale)
         except (UnknownCommandError, MalformedCommandError, OlderNodeError):
-            if getattr(Objects, call.name).is_known(call.payload, 2):
+            is_known = partial(getattr(Objects, call.name).is_known, call.payload)
+            if is_known(2):
                 raise
-        await self._activate_objects(3)
+        await self._activate_objects(3 if is_known(3) else 4)
         return await self._read(call, stale=False)
 
     async def _read(self, call: Call[R], *, stale: bool) -> R:

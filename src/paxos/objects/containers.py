@@ -1,9 +1,8 @@
-"""Replicated dicts, sets and counters."""
+"""Replicated dicts. The other containers can also be imported from here."""
 
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable
-from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
 from typing import Any, ClassVar, Generic, TypeVar, overload
@@ -12,37 +11,28 @@ from msgspec.inspect import IntType
 
 from paxos._compat import compatible
 from paxos.errors import MisuseError
-from paxos.objects._machine.expiry import THERE
-from paxos.objects._machine.store import LARGEST, ONLY, digest_of, fingerprint
+from paxos.objects._machine.store import LARGEST, digest_of, fingerprint
 from paxos.objects.attempts import unknown_fields_of
 from paxos.objects.base import Shared, paced
 from paxos.objects.cached import cached_property
+from paxos.objects.changed import Changed
+from paxos.objects.counters import Counter
 from paxos.objects.decoding import DecodeError, OnError, decode_key, decode_value, readable, report
 from paxos.objects.equality import are_equal
 from paxos.objects.lifetimes import PERMANENT, Lifetime, lifetime_of
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.machine import Objects
-from paxos.objects.queues import Queue as Queue  # noqa: PLC0414 - 0.3.0 had it here
+from paxos.objects.queues import Queue
 from paxos.objects.serializers import Coder, Timeout, check_integer
+from paxos.objects.sets import Set
 from paxos.objects.unknown_fields import UnknownFields, differs_only_in_defaults
 from paxos.state_machine.application import Call
+
+__all__ = ["Changed", "Counter", "Dict", "Queue", "Set"]
 
 K = TypeVar("K")
 V = TypeVar("V")
 D = TypeVar("D")
-
-
-@dataclass(frozen=True, slots=True)
-class Changed(Generic[K, V]):
-    """One change that `Dict.watch` or `Set.watch` reports.
-
-    Attributes:
-        key: The key of a dict, or the item of a set.
-        value: The new value, which is True for a set. None if the key was removed.
-    """
-
-    key: K
-    value: V | None
 
 
 @compatible
@@ -457,216 +447,6 @@ class Dict(Shared, Generic[K, V]):
     @cached_property
     def _value(self) -> Coder[V]:
         return self._coders[1]
-
-
-@compatible
-class Set(Shared, Generic[V]):
-    """A replicated set. Get one with `cluster.set[str]("seen")`.
-
-    Items can have any hashable type that msgspec supports. Iterating yields the items of a `copy`.
-    """
-
-    word: ClassVar[str] = "set"
-
-    async def add(
-        self,
-        item: V,
-        *,
-        ttl: float | timedelta | None = None,
-        holding: HeldLock | None = None,
-        keep_ttl: bool = False,
-    ) -> bool:
-        """Add an item.
-
-        Args:
-            item: The item to add.
-            ttl: Remove the item after this many seconds. Adding an item that is already in the set
-                replaces its TTL, or clears it if this is None.
-            holding: Write only if this lock is still held.
-            keep_ttl: Keep the TTL that the item has. `ttl` then applies only if it has none.
-
-        Returns:
-            Whether the item is new. If several clients add the same item, only one gets True.
-        """
-        lifetime = lifetime_of(ttl, keep_ttl=keep_ttl)
-        key = await self._stored_key(item, to_store=True)
-        call = Objects.replace.call(self.name, self.kind, key, None, THERE)
-        if lifetime != PERMANENT:
-            command = Objects.put_keeping if lifetime.keeps_ttl else Objects.put_for
-            call = command.call(self.name, self.kind, key, THERE, lifetime.ttl)
-        return await self._cluster.change(call, holding)
-
-    async def set_ttl(
-        self, item: V, ttl: float | timedelta | None, *, holding: HeldLock | None = None
-    ) -> bool:
-        """Replace the TTL of an item, and return whether it is in the set.
-
-        Args:
-            item: The item to change. Unlike `add`, this never adds it.
-            ttl: Remove the item after this many seconds. None makes it permanent.
-            holding: Write only if this lock is still held.
-        """
-        return await self._set_ttl(await self._stored_key(item), ttl, holding)
-
-    async def ttl(self, item: V) -> float | None:
-        """Return the seconds until an item expires, or None if it is permanent or missing.
-
-        The result is accurate to about 0.1 seconds. It is 0 while the removal is pending.
-        """
-        return await self._time_left(await self._stored_key(item))
-
-    async def discard(self, item: V, *, holding: HeldLock | None = None) -> bool:
-        """Remove an item, if it is present.
-
-        Args:
-            item: The item to remove.
-            holding: Write only if this lock is still held.
-
-        Returns:
-            Whether the item was present.
-        """
-        call = Objects.remove.call(self.name, self.kind, await self._stored_key(item))
-        return await self._cluster.change(call, holding) is not None
-
-    async def contains(self, item: V, *, stale: bool = False) -> bool:
-        """Return whether an item is in the set.
-
-        Args:
-            item: The item to look up.
-            stale: Allow a result that misses recent writes. This needs no quorum.
-        """
-        return await self._get(await self._stored_key(item, stale=stale), stale=stale) is not None
-
-    async def copy(
-        self, *, prefix: str | bytes | None = None, stale: bool = False, on_error: OnError = None
-    ) -> set[V]:
-        """Return the contents at one point in time, as a Python set.
-
-        Args:
-            prefix: Only items that start with this, which must be `str` or `bytes`. The node
-                filters them, so no others are sent.
-            stale: Allow a result that misses recent writes. This needs no quorum.
-            on_error: Omit items that cannot be decoded, and call this with each `DecodeError`.
-                By default, the first one is raised.
-        """
-        entries = await self._read(prefix, stale=stale)
-        items = set[V]()
-        async for key in paced(entries):
-            try:
-                items.add(decode_key(self.name, self._item, key, is_hashed=True))
-            except DecodeError as error:
-                report(error, on_error)
-        return items
-
-    async def __aiter__(self) -> AsyncIterator[V]:
-        async for item in paced(await self.copy()):
-            yield item
-
-    def watch(
-        self,
-        *,
-        prefix: str | bytes | None = None,
-        timeout: Timeout = None,
-        on_error: OnError = None,
-    ) -> AsyncGenerator[Changed[V, bool]]:
-        """Yield every current item, and then every change, in order.
-
-        `Changed.value` is True for an item that is present, and None for one that was removed. Slow
-        watchers and outages are handled as in `Dict.watch`.
-
-        Args:
-            prefix: Only items that start with this, which must be `str` or `bytes`. The node
-                filters them, so no others are sent.
-            timeout: Raise `TimeoutError` after this many seconds without a change, even in an
-                outage. That ends the watch. By default, there is no limit.
-            on_error: Skip changes that cannot be decoded, and call this with each `DecodeError`.
-                By default, the first one is raised, which ends the watch.
-        """
-        return readable(self._updates(prefix, timeout), on_error)
-
-    def _change(self, key: bytes, value: bytes | None) -> Changed[V, bool] | DecodeError:
-        try:
-            return Changed(decode_key(self.name, self._item, key), None if value is None else True)
-        except DecodeError as error:
-            return error
-
-    @cached_property
-    def _item(self) -> Coder[V]:
-        return self._coders[0]
-
-
-class Counter(Shared):
-    """A replicated 64-bit integer that starts at 0. Get one with `cluster.counter("hits")`."""
-
-    word: ClassVar[str] = "counter"
-    _number: ClassVar = Coder[int](int)
-
-    async def add(
-        self,
-        amount: int = 1,
-        *,
-        ttl: float | timedelta | None = None,
-        holding: HeldLock | None = None,
-    ) -> int:
-        """Atomically add to the counter, and return its new value.
-
-        This is not idempotent: a retry after `UnknownOutcomeError` may count twice.
-
-        Args:
-            amount: What to add. It may be negative.
-            ttl: If the counter has no TTL, delete it after this many seconds. An existing TTL is
-                always kept, so the counter covers a fixed window.
-            holding: Write only if this lock is still held.
-
-        Raises:
-            CommandError: The new value would not fit into 64 bits.
-        """
-        self._number.encode(amount)  # check the type
-        call = Objects.add.call(self.name, self.kind, amount)
-        if ttl is not None:
-            call = Objects.add_for.call(self.name, self.kind, amount, lifetime_of(ttl).ttl)
-        return await self._cluster.change(call, holding)
-
-    async def set_ttl(
-        self, ttl: float | timedelta | None, *, holding: HeldLock | None = None
-    ) -> bool:
-        """Replace the TTL of the counter, and return whether the counter exists.
-
-        Args:
-            ttl: Delete the counter after this many seconds. None makes it permanent.
-            holding: Write only if this lock is still held.
-        """
-        return await self._set_ttl(ONLY, ttl, holding)
-
-    async def ttl(self) -> float | None:
-        """Return the seconds until the counter expires, or None if it has no TTL.
-
-        The result is accurate to about 0.1 seconds. It is 0 while the removal is pending.
-        """
-        return await self._time_left(ONLY)
-
-    async def get(self, *, stale: bool = False) -> int:
-        """Return the current value.
-
-        Args:
-            stale: Allow a result that misses recent writes. This needs no quorum.
-        """
-        found = await self._get(ONLY, stale=stale)
-        return 0 if found is None else self._number.decode(found)
-
-    def watch(self, *, timeout: Timeout = None) -> AsyncGenerator[int]:
-        """Yield the current value, if the counter exists, and then every new value, in order.
-
-        Deleting the counter yields 0. Slow watchers and outages are handled as in `Dict.watch`.
-
-        Args:
-            timeout: Raise `TimeoutError` after this many seconds without a change, even in an
-                outage. That ends the watch. By default, there is no limit.
-        """
-        return self._updates(None, timeout)
-
-    def _change(self, key: bytes, value: bytes | None) -> int:
-        return 0 if value is None else self._number.decode(value)
 
 
 def _distinct(keys: Iterable[K]) -> list[K]:

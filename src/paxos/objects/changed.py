@@ -1,0 +1,20 @@
+"""What the watch of a dict or a set yields."""
+
+from dataclasses import dataclass
+from typing import Generic, TypeVar
+
+K = TypeVar("K")
+V = TypeVar("V")
+
+
+@dataclass(frozen=True, slots=True)
+class Changed(Generic[K, V]):
+    """One change that `Dict.watch` or `Set.watch` reports.
+
+    Attributes:
+        key: The key of a dict, or the item of a set.
+        value: The new value, which is True for a set. None if the key was removed.
+    """
+
+    key: K
+    value: V | None
