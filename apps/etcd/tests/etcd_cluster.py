@@ -50,6 +50,14 @@ def eventually(check, timeout=60):
     raise AssertionError(f"{check} did not hold within {timeout} s") from error
 
 
+def leader_among(cluster, names):
+    for name in names:
+        status = cluster[name]("maintenance/status")
+        if status.get("leader") == status["header"]["member_id"]:
+            return name
+    return None
+
+
 class Endpoint:
     """The JSON gateway of one node."""
 
@@ -177,14 +185,7 @@ class RealCluster:
         return (self.root / f"{name}.log").read_text()
 
     def leader(self):
-        def find():
-            for name in self.processes.keys() - {self.isolated}:
-                status = self[name]("maintenance/status")
-                if status.get("leader") == status["header"]["member_id"]:
-                    return name
-            return None
-
-        return eventually(find)
+        return eventually(lambda: leader_among(self, self.processes.keys() - {self.isolated}))
 
     def close(self):
         for name in list(self.processes):
@@ -274,6 +275,9 @@ class StaticCluster:
 
     def __getitem__(self, name):
         return Endpoint(self.ports[name][0])
+
+    def leader(self):
+        return eventually(lambda: leader_among(self, self.processes))
 
     def peer_url(self, name):
         return f"{self.peer_scheme}://127.0.0.1:{self.ports[name][1]}"

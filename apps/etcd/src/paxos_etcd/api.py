@@ -5,7 +5,7 @@ from collections import Counter
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing
 from enum import Enum, auto
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeAlias
 
 from paxos_etcd import errors
 from paxos_etcd.errors import Code, EtcdError
@@ -15,6 +15,9 @@ from paxos_etcd.node import StoreNode
 from paxos_etcd.schema import messages
 from paxos_etcd.service import Send, Service
 from paxos_etcd.tasks import race
+
+Receive: TypeAlias = Callable[[], Awaitable[Any]]
+"""Returns the next request of a call, or None after the last one."""
 
 
 class Kind(Enum):
@@ -67,15 +70,12 @@ class Api:
         self.handled = Counter[tuple[str, Code]]()
         """How many calls have ended, by gRPC path and status."""
 
-    async def call(
-        self, method: Method, requests: AsyncGenerator[Any], send: Send, needs_leader: bool
-    ) -> None:
+    async def call(self, method: Method, receive: Receive, send: Send, needs_leader: bool) -> None:
         """Run a call. If it `needs_leader`, it fails without one, so that the client moves on."""
         self.started[method.grpc_path] += 1
         code = Code.INTERNAL
         try:
-            async with aclosing(requests):
-                await self._run(method, requests, send, needs_leader)
+            await self._run(method, receive, send, needs_leader)
             code = Code.OK
         except EtcdError as error:
             code = error.code
@@ -86,9 +86,7 @@ class Api:
         finally:
             self.handled[method.grpc_path, code] += 1
 
-    async def _run(
-        self, method: Method, requests: AsyncGenerator[Any], send: Send, needs_leader: bool
-    ) -> None:
+    async def _run(self, method: Method, receive: Receive, send: Send, needs_leader: bool) -> None:
         node = self.node
         if needs_leader and node.is_leaderless.is_set():
             raise EtcdError(errors.NO_LEADER)
@@ -96,9 +94,9 @@ class Api:
             await node.require_data()
         await node.pacer.step()
         if method.kind is Kind.BIDI_STREAM:
-            running = method.handler(requests, send)
+            running = _run_stream(method, receive, send)
         else:
-            request = await anext(requests, None)
+            request = await receive()
             if request is None:
                 raise EtcdError("malformed request: it is empty")
             if method.kind is not Kind.SERVER_STREAM:
@@ -109,6 +107,15 @@ class Api:
             await race(running, node.require_leader())
         else:
             await running
+
+
+async def _run_stream(method: Method, receive: Receive, send: Send) -> None:
+    async def requests() -> AsyncGenerator[Any]:
+        while (request := await receive()) is not None:
+            yield request
+
+    async with aclosing(requests()) as received:
+        await method.handler(received, send)
 
 
 def _data_methods(service: Service) -> list[Method]:

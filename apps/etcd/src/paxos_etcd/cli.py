@@ -2,6 +2,7 @@
 
 import argparse
 import asyncio
+import gc
 import logging
 import os
 import signal
@@ -31,6 +32,8 @@ LIMIT_HELP = {
 }
 
 INTERRUPTED = "the import was interrupted: run it again. Until then, the target may refuse clients"
+
+GC_THRESHOLD = 10_000
 
 LOG_LEVELS = {
     "debug": logging.DEBUG,
@@ -123,6 +126,7 @@ def _run_node(arguments: list[str]) -> None:
     _raise_file_limit()
     settings = settings_from(options, flags)
     _set_log_level(flags)  # only now, so that it hides no warning about the flags
+    _collect_less_often()
     with asyncio.Runner(loop_factory=_event_loop) as runner:
         runner.run(_run_until_signal(settings))
 
@@ -142,6 +146,12 @@ def _raise_file_limit() -> None:
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     with suppress(ValueError, OSError):  # macOS refuses an unlimited number
         resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+
+
+def _collect_less_often() -> None:
+    """By default, a few concurrent calls start the garbage collector, which finds them in use."""
+    gc.freeze()  # the modules, which would lengthen each full collection
+    gc.set_threshold(GC_THRESHOLD)
 
 
 def _event_loop() -> asyncio.AbstractEventLoop:

@@ -2,7 +2,8 @@
 
 import asyncio
 import re
-from collections.abc import AsyncGenerator
+from collections.abc import Iterator
+from functools import partial
 from http import HTTPStatus
 from typing import Any
 
@@ -37,6 +38,7 @@ class JsonCall:
         self._api = api
         self._exchange = exchange
         self._pacer = api.node.pacer
+        self._requests: Iterator[Any] | None = None
 
     async def serve(self, body: bytes) -> None:
         """Run the call. Raises `EtcdError` if it fails."""
@@ -48,19 +50,24 @@ class JsonCall:
         method = self._api.by_json_path.get(route[1])
         if method is None:
             raise unimplemented(exchange.path)
-        requests = self._requests(method, body)
+        receive = partial(self._receive, method, body)
         if method.kind is Kind.UNARY:
-            await self._api.call(method, requests, self._send_body, needs_leader=False)
+            await self._api.call(method, receive, self._send_body, needs_leader=False)
         elif method.kind is Kind.BLOCKING:
-            calling = self._api.call(method, requests, self._send_body, needs_leader=False)
+            calling = self._api.call(method, receive, self._send_body, needs_leader=False)
             await race(calling, exchange.disconnected())
         else:
             needs_leader = exchange.headers.get(b"grpc-metadata-hasleader") == b"true"
-            calling = self._api.call(method, requests, self._send_line, needs_leader)
+            calling = self._api.call(method, receive, self._send_line, needs_leader)
             await race(calling, exchange.disconnected())
             exchange.finish()
 
-    async def _requests(self, method: Method, body: bytes) -> AsyncGenerator[Any]:
+    async def _receive(self, method: Method, body: bytes) -> Any:
+        if self._requests is None:
+            self._requests = iter(await self._parse(method, body))
+        return next(self._requests, None)
+
+    async def _parse(self, method: Method, body: bytes) -> list[Any]:
         if len(body) < LARGE_BYTES:
             requests = json_mapping.parse(method.request, body)
         else:
@@ -68,8 +75,7 @@ class JsonCall:
         limit = self._api.node.limits.max_request_bytes
         if any(request.ByteSize() > limit for request in requests):
             raise EtcdError(errors.REQUEST_TOO_LARGE)
-        for request in requests:
-            yield request
+        return requests
 
     async def _send_body(self, response: Any) -> None:
         """Send the only response. A large one is encoded as fast as the client takes it."""

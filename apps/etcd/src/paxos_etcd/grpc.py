@@ -1,7 +1,7 @@
 """The API over gRPC: length-prefixed protobuf messages on HTTP/2 streams."""
 
 import struct
-from collections.abc import AsyncGenerator
+from functools import partial
 from typing import Any
 from urllib.parse import quote
 
@@ -45,7 +45,8 @@ class GrpcCall:
             if method is None:
                 raise unimplemented(exchange.path)
             needs_leader = exchange.headers.get(b"hasleader") == b"true"
-            await self._api.call(method, self._requests(method), self._send, needs_leader)
+            receive = partial(self._receive, method)
+            await self._api.call(method, receive, self._send, needs_leader)
         except OSError:
             raise
         except Exception as raised:  # noqa: BLE001 - the client gets a status in any case
@@ -56,23 +57,23 @@ class GrpcCall:
             trailers = [(b":status", b"200"), CONTENT_TYPE, *trailers]
         exchange.finish(trailers)
 
-    async def _requests(self, method: Method) -> AsyncGenerator[Any]:
-        while await self._has(PREFIX.size):
-            is_compressed, length = PREFIX.unpack_from(self._buffer)
-            if is_compressed:
-                raise unimplemented("compressed requests")
-            if length > self._api.node.limits.max_request_bytes:
-                raise EtcdError(errors.REQUEST_TOO_LARGE)
-            end = PREFIX.size + length
-            if not await self._has(end):
-                raise EtcdError("malformed request: it is truncated")
-            body = bytes(self._buffer[PREFIX.size : end])
-            del self._buffer[:end]
-            try:
-                request = method.request.FromString(body)
-            except DecodeError as error:
-                raise EtcdError(f"malformed request: {error}") from error
-            yield request
+    async def _receive(self, method: Method) -> Any:
+        if not await self._has(PREFIX.size):
+            return None
+        is_compressed, length = PREFIX.unpack_from(self._buffer)
+        if is_compressed:
+            raise unimplemented("compressed requests")
+        if length > self._api.node.limits.max_request_bytes:
+            raise EtcdError(errors.REQUEST_TOO_LARGE)
+        end = PREFIX.size + length
+        if not await self._has(end):
+            raise EtcdError("malformed request: it is truncated")
+        body = bytes(self._buffer[PREFIX.size : end])
+        del self._buffer[:end]
+        try:
+            return method.request.FromString(body)
+        except DecodeError as error:
+            raise EtcdError(f"malformed request: {error}") from error
 
     async def _has(self, count: int) -> bool:
         while len(self._buffer) < count:

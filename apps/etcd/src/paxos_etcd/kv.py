@@ -81,9 +81,14 @@ def reads(request: Any) -> list[Any]:
     for inner in map(_unwrap, (*request.success, *request.failure)):
         if isinstance(inner, messages.TxnRequest):
             found += reads(inner)
-        elif isinstance(inner, messages.RangeRequest) or inner.prev_kv:
+        elif returns_records(inner):
             found.append(inner)
     return found
+
+
+def returns_records(request: Any) -> bool:
+    """Return whether the response to a range, a put or a delete holds records."""
+    return isinstance(request, messages.RangeRequest) or request.prev_kv
 
 
 def _unwrap(op: Any) -> Any:
@@ -109,6 +114,11 @@ def _to_compare(compare: Any) -> Compare:
 def _to_operation(request: Any, budget: int) -> Operation:
     if isinstance(request, messages.TxnRequest):
         return _to_txn(request, budget)
+    return to_single_operation(request)
+
+
+def to_single_operation(request: Any) -> Get | Put | Delete:
+    """Validate a range, a put or a delete, and return its operation."""
     if not request.key:
         raise EtcdError(errors.EMPTY_KEY)
     if isinstance(request, messages.DeleteRangeRequest):

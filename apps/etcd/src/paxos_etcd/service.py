@@ -7,7 +7,7 @@ from typing import Any, NoReturn, TypeAlias
 
 from paxos.state_machine import CommandError
 from paxos_etcd import errors, kv
-from paxos_etcd.commands import Compact, Grant, Put, Renew, Result, Revoke
+from paxos_etcd.commands import Compact, Grant, Put, Renew, Result, Revoke, Txn
 from paxos_etcd.errors import EtcdError
 from paxos_etcd.machine import MIN_TTL
 from paxos_etcd.node import StoreNode
@@ -35,20 +35,21 @@ class Service:
 
     async def range(self, request: Any) -> Any:
         """Read a key or a range."""
-        return await self._single("range", request)
+        return await self._single(request)
 
     async def put(self, request: Any) -> Any:
         """Set a key."""
-        return await self._single("put", request)
+        return await self._single(request)
 
     async def delete_range(self, request: Any) -> Any:
         """Delete a key or a range."""
-        return await self._single("delete_range", request)
+        return await self._single(request)
 
-    async def _single(self, kind: str, request: Any) -> Reply:
+    async def _single(self, request: Any) -> Reply:
         """Run one operation as a transaction of its own."""
         node = self.node
-        result = await self._transact(messages.TxnRequest(success=[{f"request_{kind}": request}]))
+        command = Txn(success=(kv.to_single_operation(request),))
+        result = await self._transact(command, [request] if kv.returns_records(request) else [])
         reply = await kv.Responder(node.store.keys, result, node.pacer).operation(request)
         node.stamped(reply.message)
         return reply
@@ -56,17 +57,16 @@ class Service:
     async def txn(self, request: Any) -> Reply:
         """Run a transaction."""
         node = self.node
-        result = await self._transact(request)
+        command = kv.to_command(request, node.limits.max_txn_ops)
+        result = await self._transact(command, kv.reads(request))
         reply = await kv.Responder(node.store.keys, result, node.pacer).txn(request)
         node.stamped(reply.message, result.revision)
         return reply
 
-    async def _transact(self, request: Any) -> Result:
+    async def _transact(self, command: Txn, reads: list[Any]) -> Result:
         """A transaction that cannot write runs on the local replica, without the log."""
         node = self.node
-        command = kv.to_command(request, node.limits.max_txn_ops)
         writes = list(kv.writes(command))
-        reads = kv.reads(request)
         if writes:
             if any(isinstance(write, Put) for write in writes):
                 await node.require_room()

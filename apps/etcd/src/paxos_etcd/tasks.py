@@ -15,9 +15,9 @@ class Pacer:
         self._budget = budget
         self._bulk = asyncio.Semaphore(MAX_BULK_WAITERS)
 
-    async def step(self) -> None:
+    def step(self) -> Awaitable[None]:
         """Wait for the turn to do a small piece of work."""
-        await self._budget.wait()
+        return self._budget.wait()
 
     async def bulk_step(self) -> None:
         """Wait for the turn to do one of many pieces. Only a few of these are in line at once."""
