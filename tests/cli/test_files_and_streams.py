@@ -33,6 +33,7 @@ COMMANDS = {
     "node": "new --node A --cluster {root}/idle.toml",
     "inspect": "{root}/backup",
     "certs": "--cluster {root}/log.toml",
+    "tokens": "--cluster {root}/access.toml",
     "status": "--cluster {root}/log.toml",
     "decide": "tea --cluster {root}/decision.toml",
     "put": "tea hot --cluster {root}/log.toml",
@@ -148,7 +149,10 @@ def site(tmp_path_factory) -> Generator[dict[str, object]]:
             text = f'cluster = "{name}"\nmode = "{mode}"\n[nodes.A]\naddress = "{address}"\n'
             (root / f"{name}.toml").write_text(text + tls)
         cluster = ["--cluster", f"{root}/log.toml"]
+        access = f'[access]\nauthority = "{root}/tokens.pem"\nrevoked = "{root}/revoked.txt"\n'
+        (root / "access.toml").write_text((root / "log.toml").read_text() + access)
         assert main(["certs", *cluster]) == 0
+        assert main(["certs", "--cluster", f"{root}/access.toml"]) == 0
         for name, address in {"log": log, "decision": decision}.items():
             words = [f"{root}/{name}", "--node", "A", "--cluster", f"{root}/{name}.toml"]
             assert main(["init", *words]) == 0

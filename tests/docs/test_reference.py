@@ -22,8 +22,9 @@ SECTIONS = {
     "`[lease]`": cluster_file._Lease,
     "`[http]`": cluster_file._HTTP,
     "`[tls]`": cluster_file._TLS,
+    "`[access]`": cluster_file._Access,
 }
-OWN_SECTION = {"nodes", "quorums", "timing", "limits", "lease", "tls", "http"}
+OWN_SECTION = {"nodes", "quorums", "timing", "limits", "lease", "tls", "http", "access"}
 
 
 def default_of(field: msgspec.structs.FieldInfo) -> object:

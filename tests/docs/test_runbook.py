@@ -18,7 +18,7 @@ SPEAKING = (
     "runtime/_bootstrap/first_start runtime/_bootstrap/from_backup runtime/_data_dir/create "
     "runtime/_data_dir/recover runtime/_driver/alarms runtime/_driver/disk_thread "
     "runtime/_driver/loop runtime/_http/health runtime/_net/inbound runtime/_net/listen "
-    "runtime/_net/connection "
+    "runtime/_net/access_control runtime/_net/connection "
     "runtime/_net/outbound runtime/log_server runtime/server runtime/tls engine/bootstrap "
     "engine/catch_up engine/identity engine/requests engine/rollback_detection "
     "state_machine/_typed/lint"

@@ -56,6 +56,7 @@ from paxos.runtime.log_client import DEFAULT_TIMEOUT
 from paxos.state_machine.application import Call, TypedStateMachine
 
 __all__ = [
+    "AccessDeniedError",
     "AddressTakenError",
     "Calling",
     "Changed",
@@ -275,6 +276,7 @@ def connect(
     timeout: float | timedelta = DEFAULT_TIMEOUT,
     session_ttl: float | timedelta = locks.LEASE_DURATION,
     rng: random.Random | None = None,
+    token: str | None = None,
 ) -> ObjectCluster:
     """Connect to a cluster as a client, without running a node.
 
@@ -284,10 +286,12 @@ def connect(
         The open cluster. Use it in a `with` block, or call its `close` method when you are done.
     """
     if expects_unsafe_forks():  # start no thread until the first call, which a worker makes
-        unopened = async_cluster.unopened_client(cluster, timeout, session_ttl, rng)
+        unopened = async_cluster.unopened_client(cluster, timeout, session_ttl, rng, token)
         return ObjectCluster.opened_on_first_call(unopened)
     return ObjectCluster.opened(
-        async_cluster.connect(cluster, timeout=timeout, session_ttl=session_ttl, rng=rng)
+        async_cluster.connect(
+            cluster, timeout=timeout, session_ttl=session_ttl, rng=rng, token=token
+        )
     )
 
 

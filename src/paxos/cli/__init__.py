@@ -1,8 +1,8 @@
 """The `paxos` command.
 
-Run a cluster: init, node, certs, inspect, status, decide, put, get, watch, members, transfer,
-activate, objects, locks, lock, backup, restore. Learn: demo, lab, rules, replay. Verify: sim,
-explore, prove, check.
+Run a cluster: init, node, certs, tokens, inspect, status, decide, put, get, watch, members,
+transfer, activate, objects, locks, lock, backup, restore. Learn: demo, lab, rules, replay. Verify:
+sim, explore, prove, check.
 
 With `--json`, a command prints one JSON document to standard output, and no text. Its `ok` field is
 true if the exit code is 0. (`rules` prints a list, and `status --watch` a stream of documents.) If
@@ -22,6 +22,7 @@ from collections.abc import Callable, Sequence
 from contextlib import redirect_stdout
 from importlib import import_module
 
+from paxos._redaction import MISPLACED_TOKEN, contains_token
 from paxos.cli.arguments import files_on_stdout, program
 from paxos.cli.output import (
     FAILED,
@@ -68,7 +69,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             write_line(encode_json(result))
     except OSError as error:  # not handled by any command, such as stdout on a full disk
         discard_output()
-        errors.print(f"paxos: {error}")
+        errors.print(f"paxos: {_message_of(error)}")
         return FAILED
     return code
 
@@ -101,9 +102,14 @@ def _dispatch(options: argparse.Namespace, out: Output) -> Answer:
     except InconclusiveError as error:
         return UNKNOWN, {"error": str(error)}
     except PaxosError as error:
-        return FAILED, {"error": str(error)}
+        return FAILED, {"error": _message_of(error)}
     except KeyboardInterrupt as stop:
         return UNKNOWN, {"error": f"interrupted{_interrupted_at(options, stop)}"}
+
+
+def _message_of(error: Exception) -> str:
+    """Return an error's message, unless it quotes an argument that is a token."""
+    return MISPLACED_TOKEN if contains_token(str(error)) else str(error)
 
 
 def _interrupted_at(options: argparse.Namespace, stop: KeyboardInterrupt) -> str:

@@ -17,6 +17,7 @@ from typing import Any, NoReturn
 
 import paxos
 from paxos._compat import FLAGS
+from paxos._redaction import MISPLACED_TOKEN, contains_token
 from paxos.cli.argument_types import (
     directory_to_write,
     duration,
@@ -53,6 +54,7 @@ def program() -> argparse.ArgumentParser:
     commands = parser.add_subparsers(dest="command", metavar="COMMAND", title="commands")
     _add_demo(commands)
     _add_node_commands(commands)
+    _add_tokens(commands)
     _add_client_commands(commands)
     _add_objects(commands)
     _add_lock_commands(commands)
@@ -110,7 +112,9 @@ class Command(argparse.ArgumentParser):
     def error(self, message: str) -> NoReturn:
         """Print the reason and exit. Omit the usage text, which would bury the reason."""
         hint = ""
-        if message.endswith("expected one argument"):
+        if contains_token(message):
+            message = MISPLACED_TOKEN
+        elif message.endswith("expected one argument"):
             hint = "; if its value starts with a dash, write = instead of the space"
         elif self.takes_text:
             hint = "; put -- before text that starts with a dash, as in -- -5"
@@ -204,7 +208,7 @@ def _add_node_commands(commands: Any) -> None:
     node.add_argument("--log-format", choices=("text", "json"), default="text", help=text)
     text = "show the contents of a data directory or backup, and check its integrity"
     inspect = _command(commands, "inspect", "node:inspect", text, "./a")
-    text = "create TLS certificates for all nodes and clients of a test cluster"
+    text = "create a cluster's TLS certificates, and the authority that signs its tokens"
     certs = _command(commands, "certs", "certs:make_certificates", text, "")
     _add_cluster(init, node, certs)
     init.add_argument("data_dir", type=file_name, metavar="DIR", help="the new data directory")
@@ -212,6 +216,29 @@ def _add_node_commands(commands: Any) -> None:
     node.add_argument("data_dir", type=file_name, metavar="DIR", help=text, nargs="?")
     text = "a node's data directory, or a backup; - reads a backup from standard input"
     inspect.add_argument("data_dir", type=file_to_read, metavar="DIR", help=text)
+
+
+def _add_tokens(commands: Any) -> None:
+    text = "create, list or revoke tokens, which clients take from $PAXOS_TOKEN"
+    tokens = _command(commands, "tokens", "tokens:tokens", text, "create web --role writer")
+    _add_cluster(tokens)
+    actions = tokens.add_subparsers(dest="action", metavar="ACTION", title="actions")
+    for name, text in (
+        ("list", "print the ID and role of each token (the default)"),
+        ("create", "print a new token"),
+        ("revoke", "add a token to the list of revoked tokens, which running nodes reload"),
+    ):  # without defaults, which would override the options that precede the action
+        action = actions.add_parser(name, help=text, argument_default=argparse.SUPPRESS)
+        _add_flag(action, "--json", "print one JSON document instead of text")
+        _add(action, "--cluster FILE", "the cluster file, as for `paxos certs`", type=file_name)
+    create = actions.choices["create"]
+    _add(create, "NAME", "who gets the token. Its ID starts with this name")
+    text = "a reader reads and watches, a writer also writes and locks, an admin may do everything"
+    create.add_argument("--role", choices=("reader", "writer", "admin"), required=True, help=text)
+    revoke = actions.choices["revoke"]
+    _add(revoke, "ID", "the token's ID, as `paxos tokens list` prints it")
+    _add_flag(revoke, "--force", "accept an ID that this host has no record of")
+    tokens.set_defaults(force=False)
 
 
 def _add_client_commands(commands: Any) -> None:
@@ -336,7 +363,7 @@ def _add_connection(*commands: argparse.ArgumentParser) -> None:
     text = "paxos://HOST:PORT/NAME, or a cluster file (default: $PAXOS_CLUSTER, or cluster.toml)"
     for command in commands:
         _add(command, "--cluster URL|FILE", text, type=url_or_file)
-        files = command.add_argument_group("TLS options (override [tls] in the cluster file)")
+        files = command.add_argument_group("TLS options (override $PAXOS_TOKEN and [tls])")
         _add(files, "--cacert FILE", "the CA certificate (alias: --authority)", type=file_name)
         _add(files, "--cert FILE", "the client certificate", type=file_name)
         _add(files, "--private-key FILE", "the client certificate's private key", type=file_name)

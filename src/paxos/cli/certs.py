@@ -1,4 +1,4 @@
-"""`paxos certs`: create a CA, and certificates for the nodes and clients of a test cluster."""
+"""`paxos certs`: create a cluster's CAs and certificates. This module also signs tokens."""
 
 from __future__ import annotations
 
@@ -9,15 +9,24 @@ from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar, cast
 
 from paxos.cli.output import OK, Answer, Output
+from paxos.engine.access import Grant
 from paxos.errors import MisuseError
 from paxos.runtime import read_cluster_file
-from paxos.runtime.tls import CLIENT, host_in_certificate
+from paxos.runtime.tls import (
+    CLIENT,
+    TOKEN_ISSUER,
+    TLSFiles,
+    host_in_certificate,
+    read_token_authority,
+)
+from paxos.runtime.tokens import Access, encode_token
 
 try:
     from cryptography import x509
     from cryptography.hazmat.primitives import hashes, serialization
     from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519
     from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+    from cryptography.x509.oid import ExtendedKeyUsageOID
 except ModuleNotFoundError as error:
     raise MisuseError("a required package is missing: pip install cryptography") from error
 
@@ -34,11 +43,19 @@ MISSING_TLS = """first add a [tls] section to {}, to say where the certificates 
 authority = "certificates/authority.pem"
 certificate = "certificates/{{node}}.pem"
 key = "certificates/{{node}}.key"
+
+For tokens with roles, also add:
+
+[access]
+authority = "certificates/token-authority.pem"
+revoked = "certificates/revoked-tokens.txt"
 """
+
+REVOKED_HEADER = b"# The IDs of revoked tokens, one per line. All nodes need the same list.\n"
 
 
 def make_certificates(options: argparse.Namespace, out: Output) -> Answer:
-    """Create the files that `[tls]` names. Existing files are kept."""
+    """Create the files that `[tls]` and `[access]` name. Existing files are kept."""
     cluster = read_cluster_file(options.cluster)
     if cluster.tls is None:
         raise MisuseError(MISSING_TLS.format(options.cluster))
@@ -47,9 +64,12 @@ def make_certificates(options: argparse.Namespace, out: Output) -> Answer:
     if len({authority, *(entry.certificate for entry in files.values())}) <= len(files):
         raise MisuseError("each node needs its own certificate: write {node} in its path")
     signer, made = authority.with_suffix(".key"), list[str]()
+    # The tokens' CA is independent, so the other certificates may all come from elsewhere.
+    is_complete = all(entry.certificate.exists() for entry in files.values())
+    needs_signer = cluster.access is None or not is_complete
     if not authority.exists():
         make_certificate("authority", x509.DNSName("authority"), authority, signer, signed_by=None)
-    elif not signer.exists():
+    elif needs_signer and not signer.exists():
         raise MisuseError(f"{signer} does not exist, but is needed to sign new certificates")
     for name, (_, certificate, key) in ((name, entry.paths) for name, entry in files.items()):
         if certificate.exists():
@@ -63,7 +83,58 @@ def make_certificates(options: argparse.Namespace, out: Output) -> Answer:
         make_certificate(name, host, certificate, key, signed_by=(authority, signer))
         out.print(f"{name}  {certificate}  {key}")
         made.append(name)
+    if cluster.access is not None:
+        _make_token_authority(cluster.access, out)
     return OK, {"made": made}
+
+
+def _make_token_authority(access: Access, out: Output) -> None:
+    """Create the CA that signs tokens, and an empty list of revoked tokens."""
+    key_path = access.authority.with_suffix(".key")
+    if not access.revoked.exists():
+        if access.authority.exists() or key_path.exists():  # revoked tokens would be valid again
+            raise MisuseError(
+                f"{access.revoked} does not exist: copy it from a node. If no token was ever "
+                "revoked, create an empty file"
+            )
+        _write(access.revoked, REVOKED_HEADER, 0o666)
+    if access.authority.exists():
+        read_token_authority(access.authority)
+        out.print(f"tokens  {access.authority} exists, and is kept")
+        return
+    key = _load_or_create_key(key_path)
+    subject = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, TOKEN_ISSUER)])
+    # No intermediate CAs, because nodes recognize a token by its direct issuer.
+    made = _sign(subject, key, None, x509.BasicConstraints(True, 0))
+    _write(access.authority, made.public_bytes(Encoding.PEM), 0o666)
+    out.print(f"tokens  {access.authority}  {key_path}  {access.revoked}")
+
+
+def make_token(tls: TLSFiles, access: Access, grant: Grant) -> str:
+    """Return a new token. Raises `MisuseError` without the files that `paxos certs` creates."""
+    key_path = access.authority.with_suffix(".key")
+    for path in (tls.authority, access.authority, key_path):
+        if not path.exists():
+            raise MisuseError(
+                f"{path} does not exist: run `paxos certs` first, and create tokens on that host"
+            )
+    read_token_authority(access.authority)
+    subject = x509.Name(
+        [
+            x509.NameAttribute(x509.NameOID.ORGANIZATIONAL_UNIT_NAME, grant.role.value),
+            x509.NameAttribute(x509.NameOID.COMMON_NAME, grant.token_id),
+        ]
+    )
+    key = ec.generate_private_key(ec.SECP256R1())
+    usage = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.CLIENT_AUTH])
+    constraints = x509.BasicConstraints(False, None)
+    certificate = _sign(subject, key, (access.authority, key_path), constraints, usage)
+    authorities = _read(tls.authority, x509.load_pem_x509_certificates)
+    return encode_token(
+        b"".join(authority.public_bytes(Encoding.DER) for authority in authorities),
+        certificate.public_bytes(Encoding.DER),
+        key.private_bytes(Encoding.DER, PrivateFormat.PKCS8, NoEncryption()),
+    )
 
 
 def make_certificate(
@@ -78,28 +149,39 @@ def make_certificate(
 
     With `signed_by=None`, the result is a self-signed CA certificate.
     """
-    own = signer = _load_or_create_key(key)
-    subject = issuer = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, name)])
-    own_id = signer_id = x509.SubjectKeyIdentifier.from_public_key(own.public_key())
-    is_ca = signed_by is None
+    subject = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, name)])
+    constraints = x509.BasicConstraints(signed_by is None, None)
+    hosts = x509.SubjectAlternativeName([host])
+    made = _sign(subject, _load_or_create_key(key), signed_by, constraints, hosts)
+    _write(certificate, made.public_bytes(Encoding.PEM), 0o666)
+
+
+def _sign(
+    subject: x509.Name,
+    key: CertificateIssuerPrivateKeyTypes,
+    signed_by: tuple[Path, Path] | None,
+    constraints: x509.BasicConstraints,
+    *extensions: x509.ExtensionType,
+) -> x509.Certificate:
+    """Return a certificate for this key. `signed_by` is a CA's certificate and key, if any."""
+    signer = key
+    issuer = subject
+    own_id = signer_id = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
     if signed_by is not None:
         signer = _load_or_create_key(signed_by[1])
         issuer, signer_id = _ca_identity(*signed_by, signer)
-    now, public = datetime.now(UTC), own.public_key()
-    made = x509.CertificateBuilder(issuer, subject, public, x509.random_serial_number())
+    now = datetime.now(UTC)
+    made = x509.CertificateBuilder(issuer, subject, key.public_key(), x509.random_serial_number())
     made = made.not_valid_before(now - timedelta(days=1)).not_valid_after(now + LIFETIME)
-    no, signs = False, is_ca
-    for extension, is_critical in (
-        (x509.BasicConstraints(is_ca, None), True),
-        (x509.KeyUsage(True, no, no, no, no, signs, signs, no, no), True),
-        (x509.SubjectAlternativeName([host]), False),
-        (own_id, False),
-        (x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(signer_id), False),
-    ):
-        made = made.add_extension(extension, is_critical)
+    no, signs = False, constraints.ca
+    made = made.add_extension(constraints, critical=True)
+    usage = x509.KeyUsage(True, no, no, no, no, signs, signs, no, no)
+    made = made.add_extension(usage, critical=True)
+    signer_key = x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(signer_id)
+    for extension in (*extensions, own_id, signer_key):
+        made = made.add_extension(extension, critical=False)
     is_edwards = isinstance(signer, ed25519.Ed25519PrivateKey | ed448.Ed448PrivateKey)
-    algorithm = None if is_edwards else hashes.SHA256()
-    _write(certificate, made.sign(signer, algorithm).public_bytes(Encoding.PEM), 0o666)
+    return made.sign(signer, None if is_edwards else hashes.SHA256())
 
 
 def _ca_identity(

@@ -10,7 +10,10 @@ from dataclasses import asdict, dataclass, field, replace
 from itertools import combinations
 from typing import TypeAlias, TypeVar
 
+from msgspec import structs
+
 from paxos.cli.output import FAILED, OK, Answer, Output, json_value
+from paxos.cli.status_access import summarize_access
 from paxos.cli.status_load import Load, load_as_json, load_in
 from paxos.engine.identity import NodeInfo
 from paxos.engine.stats import NODE_METRICS
@@ -29,6 +32,7 @@ from paxos.runtime import (
 )
 from paxos.runtime._net.dial import CONNECT_TIMEOUT
 from paxos.runtime._net.log_protocol import LogStatus
+from paxos.runtime.cluster_url import find_settings
 from paxos.runtime.protocol import text
 from paxos.state_machine._typed.schemas import parts_of, version_text
 from paxos.state_machine.snapshots import STATE_DIGESTS, differing
@@ -56,6 +60,7 @@ class Details:
     """What a log node reports besides its status. Older releases lack some of it."""
 
     info: NodeInfo = field(default_factory=NodeInfo)
+    has_answered: bool = False
     load: Load | None = None
     digests: dict[int, bytes] = field(default_factory=dict[int, bytes])
     """The digests of its state, by slot."""
@@ -63,15 +68,17 @@ class Details:
 
 def cluster_of(options: argparse.Namespace) -> Cluster:
     """Read the cluster's URL or file. Certificates on the command line take precedence."""
-    cluster = find_cluster(options.cluster)
     given = {"authority": options.cacert, "certificate": options.cert, "key": options.private_key}
+    if not any(given.values()):
+        return find_cluster(options.cluster)
+    cluster = find_settings(options.cluster)
     in_file = {} if cluster.tls is None else asdict(cluster.tls)
     files = in_file | {name: path for name, path in given.items() if path is not None}
-    if files and len(files) < len(given):
+    if len(files) < len(given):
         raise MisuseError(
             "without [tls] in the cluster file, give all of --cacert, --cert and --private-key"
         )
-    return replace(cluster, tls=TLSFiles(**files) if files else None)
+    return replace(cluster, tls=TLSFiles(**files))
 
 
 def with_node_ids(cluster: Cluster) -> Cluster:
@@ -112,8 +119,7 @@ def status(options: argparse.Namespace, out: Output) -> Answer:
         return watch(cluster, options, out)
     nodes = [options.node] if options.node else list(cluster.addresses)
     cluster, statuses = asyncio.run(survey(cluster, nodes, all_members=not options.node))
-    newest = newest_of(statuses)
-    members = list(statuses) if newest is None else [member[0] for member in newest.members]
+    members = members_in(statuses)
     details = asyncio.run(_details(cluster, statuses))
     for node_id, status in statuses.items():
         if not isinstance(status, NoStatus):
@@ -127,6 +133,22 @@ def status(options: argparse.Namespace, out: Output) -> Answer:
     problems = problems_in(statuses, members, differ)
     if len({found.info.cluster_id for found in details.values()} - {""}) > 1:
         problems.append("the cluster IDs differ: stop the nodes that belong to another cluster")
+    result: dict[str, object] = {"nodes": _nodes_as_json(statuses, details)}
+    infos = {node_id: found.info for node_id, found in details.items() if found.has_answered}
+    access = summarize_access(cluster, members, infos)
+    if access is not None:
+        out.print(access.text)
+        result["access"] = access.state
+        if access.problem:
+            problems.append(access.problem)
+    if problems:
+        return FAILED, result | {"error": "; ".join(problems)}
+    return OK, result
+
+
+def _nodes_as_json(
+    statuses: Mapping[str, Described], details: Mapping[str, Details]
+) -> dict[str, dict[str, object]]:
     described: dict[str, dict[str, object]] = {
         node_id: {"error": status.message}
         if isinstance(status, NoStatus)
@@ -137,9 +159,9 @@ def status(options: argparse.Namespace, out: Output) -> Answer:
         described[node_id]["cluster_id"] = found.info.cluster_id or None
         described[node_id]["library_version"] = found.info.library_version or None
         described[node_id] |= load_as_json(found.load)
-    if problems:
-        return FAILED, {"nodes": described, "error": "; ".join(problems)}
-    return OK, {"nodes": described}
+        if found.info.access is not None:
+            described[node_id]["access"] = structs.asdict(found.info.access)
+    return described
 
 
 def problems_in(
@@ -255,6 +277,12 @@ def newest_of(statuses: Mapping[str, Described]) -> LogStatus | None:
     return max(logs, key=lambda s: s.chosen_below, default=None)
 
 
+def members_in(statuses: Mapping[str, Described]) -> list[str]:
+    """Return the members according to the most advanced node, or else the nodes that were asked."""
+    newest = newest_of(statuses)
+    return list(statuses) if newest is None else [member[0] for member in newest.members]
+
+
 def _has_no_leader(status: Described | None) -> bool:
     """Whether this is a log node that neither leads nor follows a leader."""
     return isinstance(status, LogStatus) and not (status.leads or status.leader)
@@ -278,6 +306,7 @@ async def _details(cluster: Cluster, statuses: Mapping[str, Described]) -> dict[
         with suppress(PaxosError):
             async with LogClient(cluster, node_id=node_id, pinned=True) as node:
                 found.info = await node.node_info(timeout=CONNECT_TIMEOUT)
+                found.has_answered = True
                 with suppress(RefusedError):  # an older release has no metrics
                     metrics = await node.ask(NODE_METRICS, stale=True, timeout=CONNECT_TIMEOUT)
                     found.load = load_in(metrics)

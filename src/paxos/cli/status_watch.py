@@ -17,12 +17,15 @@ from paxos.cli.status import (
     NoStatus,
     ask_each,
     differing_copies,
+    members_in,
     newest_of,
     problems_in,
     status_as_json,
     survey,
 )
+from paxos.cli.status_access import AccessSummary, summarize_access
 from paxos.cli.status_load import Load, Metrics, duration, load_as_json, load_in
+from paxos.engine.identity import NodeInfo
 from paxos.engine.stats import NODE_METRICS
 from paxos.errors import FaultError, MisuseError
 from paxos.runtime import Cluster, LogClient, RefusedError
@@ -54,6 +57,8 @@ class Sample:
     measured_at: float
     """Monotonic time, in seconds."""
 
+    access: AccessSummary | None = None
+
 
 @dataclass(frozen=True)
 class NodeLine:
@@ -84,6 +89,8 @@ class Comparison:
     problems: list[str]
     writes_per_second: float | None
     """None for the first sample."""
+
+    access: AccessSummary | None = None
 
 
 def watch(cluster: Cluster, options: argparse.Namespace, out: Output) -> Answer:
@@ -124,22 +131,26 @@ def _print(view: Comparison, options: argparse.Namespace, out: Output) -> bool:
 async def _sample(cluster: Cluster, nodes: list[str], *, all_members: bool) -> Sample:
     """Query these nodes and, with `all_members`, the members that the cluster file omits."""
     cluster, statuses = await survey(cluster, nodes, all_members=all_members, seconds=TIMEOUT)
+    infos: dict[str, NodeInfo] = {}
 
     async def ask(node_id: str) -> Metrics:
         if isinstance(statuses[node_id], LogStatus):
             with suppress(FaultError, RefusedError):  # an older release has no metrics
                 async with LogClient(cluster, node_id=node_id, pinned=True) as client:
+                    infos[node_id] = await client.node_info(timeout=TIMEOUT)
                     return await client.ask(NODE_METRICS, stale=True, timeout=TIMEOUT)
         return {}
 
     metrics = await ask_each(statuses, ask)
-    return Sample(time(), statuses, metrics, monotonic())
+    members = members_in(statuses)
+    access = summarize_access(cluster, members, dict(sorted(infos.items())))
+    return Sample(time(), statuses, metrics, monotonic(), access)
 
 
 def compare(sample: Sample, last: Sample | None) -> Comparison:
     """Compute the rows and rates from this sample and the previous one."""
     newest = newest_of(sample.statuses)
-    members = list(sample.statuses) if newest is None else [member[0] for member in newest.members]
+    members = members_in(sample.statuses)
     shown = [node_id for node_id in members if node_id in sample.statuses]
     before: Mapping[str, Metrics] = {} if last is None else last.metrics
     rows = dict[str, NodeLine]()
@@ -161,9 +172,11 @@ def compare(sample: Sample, last: Sample | None) -> Comparison:
         else:
             rows[node_id] = NodeLine(status, node_id in members)
     problems = problems_in(sample.statuses, shown, differing_copies(sample.statuses))
+    if sample.access is not None and sample.access.problem:
+        problems.append(sample.access.problem)
     rates = [_rate(sample, last, node_id, "commands") for node_id in sample.statuses]
     writes = max((rate for rate in rates if rate is not None), default=None)
-    return Comparison(sample.at, rows, problems, writes)
+    return Comparison(sample.at, rows, problems, writes, sample.access)
 
 
 def _rate(sample: Sample, last: Sample | None, node_id: str, name: str) -> float | None:
@@ -204,6 +217,8 @@ def as_json(view: Comparison) -> dict[str, object]:
         "nodes": nodes,
         "writes_per_second": view.writes_per_second,
     }
+    if view.access is not None:
+        line["access"] = view.access.state
     if view.problems:
         line["error"] = "; ".join(view.problems)
     return line
@@ -213,9 +228,12 @@ def table_of(view: Comparison) -> Table:
     """Render a comparison as a table with one row per node."""
     clock = datetime.fromtimestamp(view.at).astimezone().strftime("%H:%M:%S")
     writes = "" if view.writes_per_second is None else f"{view.writes_per_second:,.0f} writes/s"
+    caption = "; ".join(view.problems) or "all members answer and follow a leader"
+    if view.access is not None:
+        caption += f"\n{view.access.text}"
     table = Table(
         title=f"{clock}  {writes}",
-        caption="; ".join(view.problems) or "all members answer and follow a leader",
+        caption=caption,
         title_justify="left",
         caption_justify="left",
         box=None,

@@ -27,6 +27,7 @@ from paxos.engine.rpc import (
     Ask,
     AskLogStatus,
     Declined,
+    Denied,
     LogCall,
     LogReply,
     LogStatus,
@@ -445,7 +446,8 @@ class Caller:
                 operation.is_unclear = True
                 self._retry(operation, now + self._jittered_delay())
             case Declined(_, reason):
-                self._declined(operation, reason)
+                problem = Problem.DENIED if isinstance(reply, Denied) else Problem.REFUSED
+                self._declined(operation, reason, problem)
             case _:
                 self._served(operation, reply)
 
@@ -485,7 +487,7 @@ class Caller:
             self._opening = None
             for other in [*self._pending]:
                 if other.command is not None and other.session is None:
-                    self._declined(other, reason)
+                    self._declined(other, reason, problem)
 
     def _send_later(self, operation: PendingOperation, now: float) -> None:
         operation.refused("the leader is overloaded", Problem.OVERLOADED)

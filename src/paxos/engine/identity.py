@@ -15,6 +15,7 @@ from typing import Any, Final
 from msgspec import Struct
 
 from paxos.codec.decision import MalformedError
+from paxos.engine.access import AccessStatus
 from paxos.engine.rpc import Ask, Offer
 from paxos.log.entries import Commands, Entry
 from paxos.log.events import Append
@@ -63,6 +64,9 @@ class NodeInfo(Struct, frozen=True):
 
     knows_force_members: bool = False
     """Whether the node accepts `ForceMembers`. Earlier releases treat every change as forced."""
+
+    access: AccessStatus | None = None
+    """The state of access control, or None if the node enforces no roles."""
 
 
 def identify(expected: str) -> Ask:

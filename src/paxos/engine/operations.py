@@ -38,6 +38,9 @@ class Problem(enum.Enum):
     REFUSED = "refused"
     """A node declined the operation. It had no effect."""
 
+    DENIED = "denied"
+    """The client's token does not allow the operation. It had no effect."""
+
     UNREACHABLE = "unreachable"
     """No leader could be reached. The operation had no effect."""
 

@@ -147,6 +147,10 @@ class Declined(Wire, tag="declined", frozen=True):
     reason: Reason
 
 
+class Denied(Declined, tag="denied", frozen=True):
+    """Reply: like `Declined`, because of the client's token. Earlier releases have no tokens."""
+
+
 class SnapshotPart(Wire, tag="snapshot part", frozen=True):
     """Reply: a part of a snapshot. A changed description means that the snapshot was replaced."""
 
@@ -220,6 +224,14 @@ LogCall: TypeAlias = (
     | AskForSnapshot
 )
 LogReply: TypeAlias = (
-    Answered | Done | NotLeader | Overloaded | Unclear | Declined | LogStatus | SnapshotPart
+    Answered
+    | Done
+    | NotLeader
+    | Overloaded
+    | Unclear
+    | Declined
+    | Denied
+    | LogStatus
+    | SnapshotPart
 )
 Part: TypeAlias = Offer | Want | Piece

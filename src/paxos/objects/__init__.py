@@ -41,6 +41,7 @@ else:  # these import the network code, which the simulator does not need
     __getattr__ = lazy_exports(__name__, "containers", "cluster", "locks", "errors")
 
 __all__ = [
+    "AccessDeniedError",
     "AddressTakenError",
     "Changed",
     "Claim",

@@ -335,6 +335,7 @@ async def connect(
     timeout: float | timedelta = DEFAULT_TIMEOUT,
     session_ttl: float | timedelta = LEASE_DURATION,
     rng: random.Random | None = None,
+    token: str | None = None,
 ) -> AsyncGenerator[ObjectCluster]:
     """Connect to a cluster as a client, without running a node.
 
@@ -348,11 +349,13 @@ async def connect(
         session_ttl: How long this client keeps its locks, taken items and ephemeral keys without
             contact, from 2 seconds to 1 hour. If it crashes, other clients wait that long.
         rng: The source of session IDs, lease IDs and retry delays. Set it only in tests.
+        token: A token from `paxos tokens create`, for a cluster with access control. The default
+            is `$PAXOS_TOKEN`, as for `paxos.runtime.find_cluster`.
 
     Raises:
-        MisuseError: The URL is invalid, or the cluster file is missing or invalid.
+        MisuseError: The URL or the token is invalid, or the cluster file is missing or invalid.
     """
-    objects = unopened_client(cluster, timeout, session_ttl, rng)
+    objects = unopened_client(cluster, timeout, session_ttl, rng, token)
     with cancel_on_sigterm():
         async with objects.client, _closing(objects, cancel_holders=True):
             yield objects
@@ -363,10 +366,11 @@ def unopened_client(
     timeout: float | timedelta,
     session_ttl: float | timedelta,
     rng: random.Random | None,
+    token: str | None = None,
 ) -> ObjectCluster:
     """Check the arguments of `connect`, and return a client that has not connected yet."""
     seconds = check_seconds(timeout)
-    settings = find_cluster(cluster)
+    settings = find_cluster(cluster, token=token)
     ttl = _checked_ttl(session_ttl)
     return ObjectCluster(settings, LogClient(settings, rng=rng), None, seconds, ttl)
 

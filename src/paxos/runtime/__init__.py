@@ -15,7 +15,14 @@ from paxos.runtime._bootstrap.restore import restore
 from paxos.runtime._data_dir.create import create_store, inspect_store
 from paxos.runtime._driver.disk_thread import SyncHungError
 from paxos.runtime._net.listen import AddressTakenError
-from paxos.runtime.client import RefusedError, UnreachableError, decide, status, watch
+from paxos.runtime.client import (
+    AccessDeniedError,
+    RefusedError,
+    UnreachableError,
+    decide,
+    status,
+    watch,
+)
 from paxos.runtime.cluster_file import Address, Cluster, read_cluster_file, write_cluster_file
 from paxos.runtime.cluster_url import find_cluster
 from paxos.runtime.log_client import (
@@ -28,11 +35,14 @@ from paxos.runtime.log_client import (
 from paxos.runtime.log_server import LogServer, serve_log
 from paxos.runtime.server import NodeServer, StoppedError, serve
 from paxos.runtime.tls import TLS, TLSFiles
+from paxos.runtime.tokens import Access
 from paxos.runtime.work_budget import WorkBudget
 from paxos.state_machine.sessions import SessionExpiredError
 
 __all__ = [
     "TLS",
+    "Access",
+    "AccessDeniedError",
     "Address",
     "AddressTakenError",
     "BackupError",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 from random import Random
 from typing import Any
 
@@ -23,6 +24,7 @@ class InProcessClient(LogClient):
         rng: Random | None,
     ) -> None:
         tls = None if world.tls is None else world.tls.connecting
+        cluster = replace(cluster, token_context=None)  # it acts as its node
         super().__init__(cluster, node_id=node_id, pinned=pinned, tls=tls, rng=rng)
         self._own_address = cluster.addresses[node_id]
         self._world = world

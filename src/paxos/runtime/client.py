@@ -23,6 +23,10 @@ class RefusedError(MisuseError):
     """The node refused the request. It had no effect."""
 
 
+class AccessDeniedError(RefusedError):
+    """The client's token lacks the role for this request, or was revoked. Nothing was done."""
+
+
 async def decide(
     cluster: Cluster, node_id: str, value: bytes, *, tls: ssl.SSLContext | None = None
 ) -> protocol.ChosenOutcome:

@@ -11,10 +11,8 @@ docs/cluster-file.md describes all options. Every node must have the same file, 
 
 from __future__ import annotations
 
-import ipaddress
 import logging
 import re
-import socket
 import ssl
 from codecs import BOM_UTF8
 from collections.abc import Iterable, Mapping
@@ -28,6 +26,7 @@ import msgspec
 from msgspec import Meta, Struct
 from msgspec.structs import asdict, astuple
 
+from paxos._redaction import MISPLACED_TOKEN, contains_token
 from paxos.codec.decision import STATE_OVERHEAD
 from paxos.codec.log import MAX_ENTRY_BYTES
 from paxos.durable.state_file import BLOCK_BYTES, MAX_SLOT_BYTES, capacity
@@ -37,8 +36,10 @@ from paxos.heartbeat import Timing
 from paxos.log.entries import MAX_MEMBERS, Configuration, Limits, Member
 from paxos.log.reads import Lease
 from paxos.quorum import Quorums
-from paxos.runtime.tls import CLIENT, TLS, TLSFiles
-from paxos.runtime.typos import typo_in, typo_in_address
+from paxos.runtime.address import Address as Address  # noqa: PLC0414 - also exported here
+from paxos.runtime.tls import CLIENT, TLS, TLSFiles, allow_plaintext, trust_tokens
+from paxos.runtime.tokens import Access
+from paxos.runtime.typos import typo_in
 from paxos.state_machine.sessions import REQUEST_OVERHEAD
 
 MAX_FILE_BYTES = 1 << 20
@@ -74,73 +75,6 @@ DEFAULT_CONNECTIONS = 512
 log = logging.getLogger("paxos.runtime")
 
 _NAME = re.compile(r"[A-Za-z0-9_.-]{1,64}")
-_HOST = re.compile(r"(?=.{1,253}$)[A-Za-z0-9_-]{1,63}(\.[A-Za-z0-9_-]{1,63})*\.?")
-_IPV6 = re.compile(r"[0-9A-Fa-f:.]{2,45}(%[A-Za-z0-9_.-]{1,32})?")
-_LIKE_IPV4 = re.compile(r"[0-9]+(\.[0-9]+)+\.?")
-_PORT = re.compile(r"[0-9]{1,5}")
-
-
-@dataclass(frozen=True, slots=True)
-class Address:
-    """A host and a TCP port."""
-
-    host: str
-    port: int
-
-    def __str__(self) -> str:
-        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
-
-    @property
-    def ip(self) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
-        """The host as an IP address, or None if it is a name."""
-        try:
-            return ipaddress.ip_address(self.host)
-        except ValueError:
-            return None
-
-    @property
-    def is_loopback(self) -> bool:
-        """Whether the address is reachable only from this host."""
-        is_local = self.host.lower() in {"localhost", "localhost."}
-        return is_local if self.ip is None else self.ip.is_loopback
-
-    @classmethod
-    def parse(cls, text: str) -> Address:
-        """Parse `host:port`. An IPv6 host must be in brackets.
-
-        A host name may end with a dot, which stops the resolver from appending a search domain.
-
-        Raises:
-            MisuseError: The text is not a valid address.
-        """
-        host, _, port = text.rpartition(":")
-        form = _HOST
-        if host.startswith("[") and host.endswith("]"):
-            host, form = host[1:-1], _IPV6
-        if not form.fullmatch(host) or not _PORT.fullmatch(port) or not 0 < int(port) < 65536:
-            raise _invalid_address(text)
-        return cls(host, int(port))
-
-    @classmethod
-    def written(cls, text: str) -> Address:
-        """Parse user input like `parse`, but also reject invalid IPv4 hosts such as 10.0.0.256.
-
-        `parse` must accept those, because earlier versions may have written them to the log.
-        """
-        address = cls.parse(text)
-        try:
-            if _LIKE_IPV4.fullmatch(address.host):
-                socket.inet_aton(address.host)
-        except OSError:
-            raise _invalid_address(text) from None
-        return address
-
-
-def _invalid_address(text: str) -> MisuseError:
-    return MisuseError(
-        f"{text!r} is not an address: write host:port, such as 127.0.0.1:7000 or [::1]:7000"
-        f"{typo_in_address(text)}"
-    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -206,10 +140,21 @@ class Cluster:
     source: Path | None = field(default=None, compare=False, repr=False)
     """The file that this configuration was read from, if any."""
 
+    access: Access | None = None
+    """The settings of access control, or None. It needs `tls`. Log mode only."""
+
+    token_context: ssl.SSLContext | None = field(default=None, compare=False, repr=False)
+    """A client's token, as `find_cluster` has loaded it. Clients prefer it to `tls`.
+
+    :meta private:
+    """
+
     def __post_init__(self) -> None:
         if isinstance(self.value_bytes, DefaultBytes):
             default = DefaultBytes.LOG if self.is_log else DefaultBytes.DECISION
             object.__setattr__(self, "value_bytes", default)
+        if self.access is not None and self.tls is None:
+            raise MisuseError("[access] builds on mutual TLS: add a [tls] section too")
         for addresses in (self.addresses, self.binds):
             for node_id, address in addresses.items():
                 if not isinstance(address, Address):  # pyright: ignore[reportUnnecessaryIsInstance] - callers err
@@ -263,15 +208,37 @@ class Cluster:
         Raises:
             MisuseError: A certificate or key file cannot be used.
         """
-        return None if self.tls is None else self.tls.load(name)
+        if self.tls is None:
+            return None
+        tls = self.tls.load(name)
+        if self.access is not None:
+            trust_tokens(tls, self.access.authority)
+        if self.allows_plaintext:
+            allow_plaintext(tls.connecting)
+        return tls
 
     def load_client_tls(self) -> ssl.SSLContext | None:
-        """Load a client's TLS context, or return None without `[tls]`.
+        """Load a client's TLS context, or return None without a token or `[tls]`.
 
         Raises:
             MisuseError: A certificate or key file cannot be used.
         """
-        return None if self.tls is None else self.tls.load_client()
+        if self.token_context is not None:
+            return self.token_context
+        if self.tls is None:
+            return None
+        context = self.tls.load_client()
+        if self.allows_plaintext:
+            allow_plaintext(context)
+        return context
+
+    @property
+    def allows_plaintext(self) -> bool:
+        """Whether the cluster is moving to TLS, and still works without it.
+
+        :meta private:
+        """
+        return self.access is not None and self.access.allow_plaintext
 
     def bind(self, node_id: str) -> Address:
         """Return the address at which this node listens."""
@@ -358,6 +325,12 @@ class _TLS(_Section):
     key: str
 
 
+class _Access(_Section):
+    authority: str
+    revoked: str
+    allow_plaintext: bool = False
+
+
 class _HTTP(_Section):
     host: str = HTTP().host
     port_offset: int = HTTP().port_offset
@@ -375,6 +348,7 @@ class _File(_Section):
     lease: _Lease | None = None
     tls: _TLS | None = None
     http: _HTTP | None = None
+    access: _Access | None = None
 
 
 def warn_of_unreachable(addresses: Mapping[str, Address]) -> None:
@@ -395,6 +369,8 @@ def read_cluster_file(path: Path | str) -> Cluster:
     Raises:
         MisuseError: The file is unreadable or invalid. The message says how to correct it.
     """
+    if contains_token(str(path)):
+        raise MisuseError(MISPLACED_TOKEN)
     if str(path).lower().startswith("paxos:/"):  # `Path` drops the second slash
         raise MisuseError("only clients can use a URL: a node needs the path of its cluster.toml")
     try:
@@ -446,6 +422,8 @@ def write_cluster_file(path: Path | str, cluster: Cluster) -> None:
         None if cluster.tls is None else _TLS(*map(str, cluster.tls.paths)),
         None if cluster.http is None else _HTTP(cluster.http.host, cluster.http.port_offset),
     )
+    if (access := cluster.access) is not None:
+        file.access = _Access(str(access.authority), str(access.revoked), access.allow_plaintext)
     data = msgspec.toml.encode(file)
     if _parse(data, Path(path).parent) != cluster:
         raise MisuseError("cluster.toml has no option for some of these values, such as a seed")
@@ -467,7 +445,8 @@ def _parse(data: bytes, directory: Path) -> Cluster:
         text = str(error)
         if found := re.search(r"\(at line ([0-9]+),", text):  # its cause may be invisible
             line = data.decode().split("\n")[int(found[1]) - 1].removesuffix("\r")
-            text += f": {line[:80]!r}"
+            if not contains_token(line):
+                text += f": {line[:80]!r}"
         raise MisuseError(text) from error
 
 
@@ -538,7 +517,13 @@ def _cluster(file: _File, directory: Path) -> Cluster:
         None if file.tls is None else TLSFiles(*(directory / path for path in astuple(file.tls))),
         file.limits.connections,
         None if file.http is None else _http(file.http, (addresses | binds).values()),
+        access=None if file.access is None else _access(file.access, directory),
     )
+
+
+def _access(section: _Access, directory: Path) -> Access:
+    authority = directory / section.authority
+    return Access(authority, directory / section.revoked, section.allow_plaintext)
 
 
 def _http(section: _HTTP, listening: Iterable[Address]) -> HTTP:
@@ -578,6 +563,8 @@ def _check_log(file: _File, weights: Mapping[str, int]) -> None:
             raise MisuseError(
                 'a single decision has no leases: remove [lease], or write mode = "log"'
             )
+        if file.access is not None:
+            raise MisuseError('[access] requires log mode: remove it, or write mode = "log"')
         if file.http is not None:
             raise MisuseError('[http] requires log mode: remove it, or write mode = "log"')
     elif not weights:

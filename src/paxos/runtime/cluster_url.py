@@ -8,13 +8,16 @@ and the cluster ID from the nodes, and leaves the size limit of commands to them
 
 import os
 import re
+from dataclasses import replace
 from pathlib import Path
 from urllib.parse import unquote
 
+from paxos._redaction import MISPLACED_TOKEN, contains_token
 from paxos.errors import MisuseError
 from paxos.quorum import Quorums
 from paxos.runtime.cluster_file import Address, Cluster, check_name, read_cluster_file
 from paxos.runtime.tls import TLSFiles
+from paxos.runtime.tokens import TOKEN_VARIABLE, load_token
 from paxos.runtime.typos import typo_in_url
 
 _SCHEME = re.compile(r"\s*([\w+-]+://|paxos:/)", re.IGNORECASE)
@@ -24,7 +27,9 @@ _URL = re.compile(r"paxos://([^/?#]+)/([^/?#]+)/?(?:\?([^#]*))?", re.IGNORECASE)
 _TLS_PARAMETERS = "cacert", "cert", "key"
 
 
-def find_cluster(cluster: Cluster | Path | str | None = None) -> Cluster:
+def find_cluster(
+    cluster: Cluster | Path | str | None = None, *, token: str | None = None
+) -> Cluster:
     """Return the settings with which a client reaches a cluster.
 
     A URL has no node IDs, so the result uses each address as the ID of its node.
@@ -32,10 +37,28 @@ def find_cluster(cluster: Cluster | Path | str | None = None) -> Cluster:
     Args:
         cluster: A `paxos://` URL, the path of a cluster file, or settings to return unchanged. The
             default is the URL or path in `$PAXOS_CLUSTER`, or else `cluster.toml`.
+        token: A token from `paxos tokens create`, to use instead of any certificate files. The
+            default is `$PAXOS_TOKEN`, unless `cluster` is a `Cluster` or a URL that names files.
 
     Raises:
-        MisuseError: The URL is invalid, or the file is missing or invalid.
+        MisuseError: The URL or the token is invalid, or the file is missing or invalid.
     """
+    found = find_settings(cluster)
+    if token is not None:
+        return replace(found, token_context=load_token(token, "`token`"))
+    has_own_files = found.source is None and found.tls is not None
+    if isinstance(cluster, Cluster) or has_own_files or not found.is_log:
+        return found
+    token = os.environ.get(TOKEN_VARIABLE)
+    if not token:
+        return found
+    return replace(found, token_context=load_token(token, f"${TOKEN_VARIABLE}"))
+
+
+def find_settings(cluster: Cluster | Path | str | None) -> Cluster:
+    """Like `find_cluster`, but without a token."""
+    if contains_token(repr(cluster)):
+        raise MisuseError(MISPLACED_TOKEN)
     match cluster:
         case Cluster():
             return cluster
@@ -50,8 +73,10 @@ def find_cluster(cluster: Cluster | Path | str | None = None) -> Cluster:
                 raise
         case None:
             named = os.environ.get("PAXOS_CLUSTER")
+            if contains_token(named or ""):
+                raise MisuseError(f"{MISPLACED_TOKEN}, and remove it from $PAXOS_CLUSTER")
             try:
-                return find_cluster(named or "cluster.toml")
+                return find_settings(named or "cluster.toml")
             except MisuseError as error:
                 raise MisuseError(f"{error} (PAXOS_CLUSTER is {named or 'not set'})") from error
         case _:

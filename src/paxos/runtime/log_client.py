@@ -47,7 +47,7 @@ from paxos.runtime._net.dial import (
     limit_reads,
     reason_of,
 )
-from paxos.runtime.client import RefusedError, UnreachableError
+from paxos.runtime.client import AccessDeniedError, RefusedError, UnreachableError
 from paxos.runtime.cluster_file import Address, Cluster
 from paxos.runtime.tls import client_certificate_hint
 from paxos.state_machine.application import Call
@@ -89,6 +89,7 @@ class ClusterMismatchError(RefusedError):
 
 ERRORS: dict[Problem, type[FaultError | MisuseError]] = {
     Problem.REFUSED: RefusedError,
+    Problem.DENIED: AccessDeniedError,
     Problem.UNREACHABLE: UnreachableError,
     Problem.OVERLOADED: OverloadedError,
     Problem.UNKNOWN: UnknownOutcomeError,
@@ -108,7 +109,10 @@ class NodeConnection(asyncio.Protocol):
         self._frames = wire.Frames(MAX_ENTRY_BYTES + wire.CALL_OVERHEAD)
         self._close_reason = NO_REASON
         if not has_tls:
-            self._close_reason += ". Perhaps it uses TLS, and your cluster file has no [tls]"
+            self._close_reason += (
+                ". Perhaps it uses TLS, and your cluster file has no [tls]. If the cluster has "
+                "access control, set $PAXOS_TOKEN"
+            )
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Keep the transport to write to."""
@@ -149,7 +153,7 @@ class LogClient:
     only once. Any number of tasks in one event loop can share it.
 
     Args:
-        cluster: The cluster's configuration.
+        cluster: The cluster's configuration. To use a token, get it from `find_cluster`.
         node_id: The node to try first. By default, a random one.
         pinned: Use only that node, for example for stale queries or `status`.
         tls: A client context that overrides `[tls]` in the cluster file.
@@ -381,6 +385,8 @@ class LogClient:
         deadline = now() + timeout
         try:
             await self._request(rpc.AskForMembers(0, wanted, before, phase1, phase2), timeout)
+        except AccessDeniedError:
+            raise
         except RefusedError:
             # Only now is the client connected to the leader, which may run an earlier release.
             if not force or not (await self.node_info(timeout=timeout)).knows_force_members:
@@ -414,7 +420,7 @@ class LogClient:
         """Return the cluster ID and library version of the node that this client is using."""
         try:
             return _info_in(await self._read(identify(""), timeout))
-        except ClusterMismatchError:
+        except (ClusterMismatchError, AccessDeniedError):
             raise
         except RefusedError:  # by the state machine of an earlier release
             return NodeInfo()

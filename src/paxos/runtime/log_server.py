@@ -13,7 +13,7 @@ import asyncio
 import logging
 import time
 from collections.abc import AsyncGenerator, Callable, Iterable
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from pathlib import Path
 from random import Random
@@ -28,6 +28,7 @@ from paxos._compat import compatible
 from paxos.codec.decision import MalformedError
 from paxos.codec.log import decode_envelope, encode_unchecked
 from paxos.engine import rpc
+from paxos.engine.access import ENFORCES_ROLES
 from paxos.engine.events import (
     Called,
     LinkEvent,
@@ -46,7 +47,6 @@ from paxos.engine.identity import (
     cluster_id_of,
     lost_disk,
     new_origin,
-    why_not_grow,
 )
 from paxos.engine.link import SendQueue
 from paxos.engine.log_service import REFUSAL_LASTS, LogService
@@ -54,7 +54,7 @@ from paxos.engine.rollback_detection import is_report
 from paxos.engine.rpc import LogStatus
 from paxos.engine.stats import NODE_METRICS, Stats
 from paxos.engine.thrifty import Thrifty
-from paxos.errors import FaultError, MisuseError
+from paxos.errors import FaultError
 from paxos.log.events import LogEvent, MembersChanged, Removed
 from paxos.log.log_node import LogMachine, LogNode
 from paxos.log.slots import LogState
@@ -66,14 +66,17 @@ from paxos.runtime._driver.loop import AsyncioWorld, StoppedError, running
 from paxos.runtime._embedding import Embedding, M_co
 from paxos.runtime._http.health import serve_health
 from paxos.runtime._in_process import InProcessClient
+from paxos.runtime._member_checks import why_unfit, why_unsafe_to_grow
 from paxos.runtime._net import log_protocol as wire
+from paxos.runtime._net.access_control import AccessControl
 from paxos.runtime._net.connection import Connection
 from paxos.runtime._net.hooks import PeerHandshake, ServerHooks
 from paxos.runtime._net.inbound import require_own
 from paxos.runtime._net.outbound import JITTER
-from paxos.runtime.cluster_file import LARGEST_COMMAND_BYTES, Address, Cluster, read_cluster_file
+from paxos.runtime._node_metrics import figures_of
+from paxos.runtime.cluster_file import LARGEST_COMMAND_BYTES, Cluster
 from paxos.runtime.log_client import DEFAULT_TIMEOUT, LogClient
-from paxos.runtime.tls import TLS, first_expiry
+from paxos.runtime.tls import TLS
 from paxos.runtime.work_budget import WorkBudget, running_clock
 from paxos.state_machine.application import StateMachine
 from paxos.state_machine.replica import Make, Replica, WithObjects, adapted
@@ -219,6 +222,9 @@ class LogServer(Embedding[M_co]):
         self._reader: LogClient | None = None
         self._may_bootstrap = may_bootstrap
         self._helpers = AsyncExitStack()
+        self._access: AccessControl | None = None
+        if cluster.access is not None:
+            self._access = AccessControl(cluster.access, owner.node_id, self._members)
         self.world = AsyncioWorld(
             cluster, self.identity, self._service, self._hooks(found), disk, tasks, tls, jitter
         )
@@ -249,6 +255,7 @@ class LogServer(Embedding[M_co]):
             performed=self._check_changes,
             refused=self._refused,
             step_down=lambda: self.world.feed(StepDown()),
+            access=self._access,
         )
 
     # The interface for the application.
@@ -397,12 +404,15 @@ class LogServer(Embedding[M_co]):
 
     def _handshake_to(self, node_id: str) -> bytes:
         own, address = self.identity, self.cluster.addresses[self.identity.node_id]
+        markers = wire.encode_part(KNOWS_ORIGINS)
+        if self._access is not None:
+            markers += wire.encode_part(ENFORCES_ROLES)
         return wire.encode(
             wire.LogPeerHandshake(
                 own.cluster, own.node_id, own.incarnation, str(address), node_id, self._settings,
                 self.replica.machine.version,
             )
-        ) + wire.encode_part(KNOWS_ORIGINS)  # fmt: skip
+        ) + markers  # fmt: skip
 
     def _disk_report(self, node_id: str) -> list[bytes]:
         report = self._peer_disks.report(node_id, self._store.synced)
@@ -426,6 +436,8 @@ class LogServer(Embedding[M_co]):
             )
         self._older.add(node_id)  # until `KNOWS_ORIGINS`, which comes with the handshake
         self.world.peers.meet(node_id, peer.address)
+        if self._access is not None:
+            self._access.policy.peer_connected(node_id)
         self.world.feed_soon(PeerConnected(node_id, peer.version))
 
     def _on_frames(self, peer: PeerHandshake, bodies: Iterable[bytes]) -> None:
@@ -439,6 +451,8 @@ class LogServer(Embedding[M_co]):
                 part = wire.decode_part(body[1:])
                 if part == KNOWS_ORIGINS:
                     self._older.discard(peer.node_id)
+                if part == ENFORCES_ROLES and self._access is not None:
+                    self._access.policy.peer_enforces_roles(peer.node_id)
                 if isinstance(part, rpc.Piece) and is_report(part):
                     self._compare_disks(peer, part)
                 else:
@@ -474,6 +488,8 @@ class LogServer(Embedding[M_co]):
 
     def _on_call(self, client: Connection, body: bytes) -> None:
         call = wire.decode_call(body)
+        if self._access is not None and not self._access.authorize(client, call):
+            return
         if not client.admit_call(call):
             return
         if isinstance(call, rpc.Ask) and self._answer_unconfirmed(client, call):
@@ -489,7 +505,7 @@ class LogServer(Embedding[M_co]):
     def _answer_unconfirmed(self, client: Connection, call: rpc.Ask) -> bool:
         """Answer a query that needs no leader. Return False for any other query."""
         if call.query == NODE_METRICS.payload:
-            _answer_locally(client, call, self._figures())
+            _answer_locally(client, call, figures_of(self))
         elif call.query.startswith(IDENTIFY):
             self._identify(client, call)
         elif call.stale:
@@ -519,6 +535,7 @@ class LogServer(Embedding[M_co]):
             self._store.machine,
             knows_timed_submit=True,
             knows_force_members=True,
+            access=None if self._access is None else self._access.status(),
         )
         _answer_locally(client, call, info)
         if call.query.removeprefix(IDENTIFY) in {b"", info.cluster_id.encode()}:
@@ -538,35 +555,12 @@ class LogServer(Embedding[M_co]):
 
     def _why_invalid(self, call: rpc.AskForMembers) -> str:
         """Return why this membership change is refused, or an empty string."""
-        try:
-            for _, _, address in call.members:
-                Address.written(address)
-        except MisuseError as error:
-            return str(error)[:1000]
-        cluster = self.cluster
-        grows = self.leads and len(self.node.log.voters) == 1 < len(call.members)
-        if not grows or not self._may_bootstrap:
-            return ""
-        if cluster.source is not None and cluster.source.is_file():  # as the next start will
-            with suppress(MisuseError):
-                cluster = read_cluster_file(cluster.source)
-        risk = why_not_grow(cluster.addresses)
-        if risk and cluster.source is None:  # built in code: the next start may get the new nodes
-            log.warning("%s", risk)
-            return ""
-        return risk
-
-    def _figures(self) -> dict[str, float]:
-        """Answer `NODE_METRICS`."""
-        tls = self.world.tls
-        ends = {} if tls is None else {"certificate_end": float(first_expiry(tls))}
-        load = {
-            "queue_delay": self.queue_delay,
-            "refusals": self.world.replies[rpc.Overloaded],
-            "election_timeout": self.node.heartbeats.timeout,
-        }
-        round_trips = {f"round_trip:{peer}": seconds for peer, seconds in self.round_trips.items()}
-        return self.stats.figures() | ends | load | round_trips
+        voters = self.node.log.voters
+        problem = why_unfit(call, voters, self._access)
+        grows = self.leads and len(voters) == 1 < len(call.members)
+        if not problem and grows and self._may_bootstrap:
+            return why_unsafe_to_grow(self.cluster)
+        return problem
 
     def _on_link_event(self, event: LinkEvent) -> None:
         self.world.feed_soon(event)

@@ -13,6 +13,7 @@ from dataclasses import dataclass, replace
 from functools import cache
 from pathlib import Path
 from typing import Any, TypeAlias
+from weakref import WeakSet
 
 from paxos.codec.decision import MalformedError
 from paxos.errors import MisuseError
@@ -29,6 +30,9 @@ CHECK_INTERVAL = 5.0
 PHRASE_VARIABLE = "PAXOS_PASS_PHRASE"
 """The environment variable that holds the passphrase of an encrypted key."""
 
+TOKEN_ISSUER = "Plain Paxos tokens"  # noqa: S105 - only a name
+"""The common name of the CA that signs tokens. Nodes recognize a token by it."""
+
 X509_V_ERR_CERT_HAS_EXPIRED = 10
 REMEDIES = {
     9: "the certificate is not valid yet, so check the clocks",  # X509_V_ERR_CERT_NOT_YET_VALID
@@ -40,6 +44,8 @@ REMEDIES = {
 """Remedies for rejected certificates, by OpenSSL error code."""
 
 log = logging.getLogger("paxos.runtime")
+
+_with_fallback: WeakSet[ssl.SSLContext] = WeakSet()
 
 Certificate: TypeAlias = dict[str, Any]
 """A certificate as returned by `ssl.SSLSocket.getpeercert`."""
@@ -105,8 +111,13 @@ def host_in_certificate(host: str) -> str:
 
 def _name_in(certificate: Certificate) -> str:
     """Return the common names in a certificate."""
-    subject = certificate.get("subject", ())
-    return " ".join(value for ((kind, value), *_) in subject if kind == "commonName")
+    return attribute_of(certificate, "subject", "commonName")
+
+
+def attribute_of(certificate: Certificate, field: str, attribute: str) -> str:
+    """Return the values of an attribute of a certificate's subject or issuer."""
+    names = certificate.get(field, ())
+    return " ".join(value for ((kind, value), *_) in names if kind == attribute)
 
 
 def expiry_warning(tls: TLS, now: float) -> tuple[str, bool]:
@@ -180,6 +191,8 @@ def client_certificate_hint(context: ssl.SSLContext | None) -> str:
 
     A node that refuses a certificate just closes the connection, so the client must check itself.
     """
+    if isinstance(context, TokenContext):
+        return ". Perhaps it has no [access] in its cluster.toml, or another authority for tokens"
     if not isinstance(context, _ReloadingContext):
         return ""
     try:
@@ -231,24 +244,54 @@ class TLSFiles:
         return _ReloadingContext(ssl.PROTOCOL_TLS_CLIENT, files)
 
 
+class TokenContext(ssl.SSLContext):
+    """The context of a client with a token. Its secret is kept only inside OpenSSL."""
+
+
+def trust_tokens(tls: TLS, authority: Path) -> None:
+    """Let the result of `TLSFiles.load` accept the tokens of this CA. Raises `MisuseError`."""
+    assert isinstance(tls.listening, _ReloadingContext)  # noqa: S101 - as `load` makes it
+    tls.listening.token_authority = authority
+    tls.listening.refresh()
+
+
+def allow_plaintext(context: ssl.SSLContext) -> None:
+    """Let the connections of this context go without TLS to a node that does not speak it."""
+    _with_fallback.add(context)
+
+
+def allows_plaintext(context: ssl.SSLContext) -> bool:
+    """Whether `allow_plaintext` was called for this context."""
+    return context in _with_fallback
+
+
 class _ReloadingContext(ssl.SSLContext):
     """A context that reloads its files when they change, so that renewals need no restart."""
 
     def __init__(self, _: int, files: TLSFiles) -> None:
         self.files = files
+        self.token_authority: Path | None = None
         self._read_at: list[tuple[int, int]] = []
         self._last_error = ""
         _check_not_pipe(files.key)
-        self._refresh()
+        self.refresh()
 
-    def _refresh(self) -> None:
+    def refresh(self) -> None:
         """Reload the files if they have changed. Raises `MisuseError` for an unusable file."""
+        paths = list(self.files.paths)
+        if self.token_authority is not None:
+            paths.append(self.token_authority)
         try:
-            found = [(stat.st_mtime_ns, stat.st_ino) for stat in map(Path.stat, self.files.paths)]
+            found = [(stat.st_mtime_ns, stat.st_ino) for stat in map(Path.stat, paths)]
         except OSError as error:
-            raise _unusable(error.filename, error.strerror) from error
+            section = "access" if error.filename == str(self.token_authority) else "tls"
+            raise _unusable(error.filename, error.strerror, section) from error
         if found != self._read_at:
-            self._latest, self._read_at = _read(self.protocol, self.files), found
+            latest = _read(self.protocol, self.files)
+            if self.token_authority is not None:
+                latest.load_verify_locations(cadata=read_token_authority(self.token_authority))
+            self._latest = latest
+            self._read_at = found
             self.load_verify_locations(self.files.authority)  # for `get_ca_certs`
 
     def wrap_bio(
@@ -261,7 +304,7 @@ class _ReloadingContext(ssl.SSLContext):
     ) -> ssl.SSLObject:
         """Start a connection. asyncio and uvloop call this once per connection."""
         try:
-            self._refresh()
+            self.refresh()
         except MisuseError as error:  # the files may be in the middle of an update
             if str(error) != self._last_error:
                 self._last_error = str(error)
@@ -270,8 +313,27 @@ class _ReloadingContext(ssl.SSLContext):
         return self._latest.wrap_bio(incoming, outgoing, server_side, server_hostname, session)
 
 
-def _unusable(path: object, reason: str | None) -> MisuseError:
-    return MisuseError(f"cannot use {path}: {reason}. See [tls] in cluster.toml")
+def read_token_authority(path: Path) -> bytes:
+    """Return the CA certificates for tokens in this file, in DER form. Raises `MisuseError`.
+
+    Any other CA is refused, because nodes would give its certificates all rights.
+    """
+    store = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    try:
+        store.load_verify_locations(path)
+    except ssl.SSLError as error:
+        raise _unusable(path, "the file must hold a certificate in PEM form", "access") from error
+    except OSError as error:
+        raise _unusable(path, error.strerror, "access") from error
+    found: list[Certificate] = store.get_ca_certs()  # pyright: ignore[reportAssignmentType] - as documented
+    if {_name_in(certificate) for certificate in found} != {TOKEN_ISSUER}:
+        reason = "it is not an authority for tokens. Name a new file, and run `paxos certs`"
+        raise _unusable(path, reason, "access")
+    return b"".join(store.get_ca_certs(binary_form=True))
+
+
+def _unusable(path: object, reason: str | None, section: str = "tls") -> MisuseError:
+    return MisuseError(f"cannot use {path}: {reason}. See [{section}] in cluster.toml")
 
 
 def _is_pipe(path: Path) -> bool:

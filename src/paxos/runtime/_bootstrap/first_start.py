@@ -373,13 +373,12 @@ async def require_unknown(cluster: Cluster, node_id: str) -> bool:
     `MisuseError` if a peer has seen another directory or expects this node as an initial member,
     because it would refuse a new directory.
     """
-    connecting = None
-    if cluster.tls is not None:
-        try:
-            connecting = cluster.tls.load(node_id).connecting
-        except MisuseError as error:  # the certificates may not exist yet
-            log.warning("%s cannot ask its peers whether it has run before: %s", node_id, error)
-            return False
+    try:
+        tls = cluster.load_tls(node_id)
+    except MisuseError as error:  # the certificates may not exist yet
+        log.warning("%s cannot ask its peers whether it has run before: %s", node_id, error)
+        return False
+    connecting = None if tls is None else tls.connecting
     others = [
         Member(other, "", str(address))
         for other, address in cluster.addresses.items()

@@ -32,6 +32,7 @@ from paxos.runtime._net.listen import (
 from paxos.runtime.cluster_file import Address, Cluster
 from paxos.runtime.protocol import OtherProtocolError, Refused, decoder, encode, read_frame
 from paxos.runtime.tls import TLS
+from paxos.runtime.tokens import grant_of
 
 ANSWER_TIMEOUT = 3.0
 """Seconds that a node may take to reply."""
@@ -151,6 +152,9 @@ class BootstrapServer:
         if handshake.cluster != self._cluster.name:
             reason = f"this is cluster {self._cluster.name}, not {handshake.cluster}"
             writer.write(encode(Refused(reason)))
+            return
+        if grant_of(writer.transport) is not None:
+            writer.write(encode(Refused("tokens are accepted only once the cluster has started")))
             return
         while True:
             body = await read_frame(reader, self._cluster.value_bytes + wire.CALL_OVERHEAD)

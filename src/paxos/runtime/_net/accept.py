@@ -24,6 +24,9 @@ BACKLOG = 4096
 ACCEPTS_PER_ITERATION = 32
 TLS_HANDSHAKES_PER_ITERATION = 8
 
+TLS_HANDSHAKE = b"\x16"
+"""The first byte of a TLS connection. A plaintext one starts with a zero."""
+
 RETRY_DELAY = 0.1
 """Seconds without accepting after an error, such as a lack of file descriptors."""
 
@@ -37,10 +40,13 @@ class AcceptLoop:
         tls: ssl.SSLContext | None,
         room: Callable[[], int],
         on_error: Callable[[OSError], None],
+        *,
+        allows_plaintext: bool = False,
     ) -> None:
         """`room` returns how many more protocols may be connected. Call `resume` when it grows."""
         self._make_protocol = make_protocol
         self._tls = tls
+        self._allows_plaintext = allows_plaintext
         self._room = room
         self._on_error = on_error
         self._loop = asyncio.get_running_loop()
@@ -132,12 +138,15 @@ class AcceptLoop:
             sock.setblocking(False)
             set_tcp_options(sock, TCP_NODELAY=1)
             async with asyncio.timeout(listen.HANDSHAKE_TIMEOUT):
-                if self._tls is not None:
+                tls = self._tls
+                if tls is not None:
                     await self._wait_for_tls_turn(sock)
-                    if _has_hung_up(sock):
+                    if self._allows_plaintext and sock.recv(1, socket.MSG_PEEK) != TLS_HANDSHAKE:
+                        tls = None
+                    elif _has_hung_up(sock):
                         return
                 self._handed_over.add(sock)
-                await self._loop.connect_accepted_socket(self._make_protocol, sock, ssl=self._tls)
+                await self._loop.connect_accepted_socket(self._make_protocol, sock, ssl=tls)
 
     async def _wait_for_tls_turn(self, sock: socket.socket) -> None:
         """Wait for the client's first message, which is expensive to answer, and then in line."""

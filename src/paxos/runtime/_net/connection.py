@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, cast
 
 from paxos.codec.decision import MalformedError
 from paxos.engine import decision_service, rpc
+from paxos.engine.access import Grant
 from paxos.engine.events import PromiseInTransit
 from paxos.engine.identity import IDENTIFY
 from paxos.engine.link import Reassembler
@@ -100,6 +101,9 @@ class Connection(asyncio.Protocol):
         self.peer: PeerHandshake | None = None
         """The remote handshake, if the other side is a node."""
 
+        self.grant: Grant | None = None
+        """What the client's token allows. Without a token, it has all rights."""
+
         self._on_frame: Callable[[bytes], None] = self._on_handshake
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -181,6 +185,11 @@ class Connection(asyncio.Protocol):
         if need is Need.WAIT:
             self._polls.add(call.number)
         return True
+
+    def deny(self, call: rpc.LogCall, reason: str) -> None:
+        """Answer a request that the client's token does not allow."""
+        self._connections.refused(self._who, reason)
+        self.reply(rpc.Denied(call.number, reason))
 
     def announce(self, frame: bytes) -> None:
         """Send an unsolicited reply, if this is a client."""
@@ -285,6 +294,13 @@ class Connection(asyncio.Protocol):
             self.peer = handshake
             self._on_frame = self._on_early_frame
             return
+        if self.grant is not None and hooks.access is not None:
+            self._who = f"the token {self.grant.token_id}"
+            if reason := hooks.access.policy.why_revoked(self.grant):
+                # It gets no slot, but a moment in which its calls fail with the reason.
+                self._set_timer(FIRST_CALL_TIMEOUT, partial(self.refuse, reason))
+                self._on_frame = partial(self._deny_call, reason)
+                return
         if isinstance(handshake, wire.LogClientHandshake):
             self._is_log_client = True
             if not self._take_slot(Need.WAIT):  # `admit_call` decides
@@ -292,7 +308,7 @@ class Connection(asyncio.Protocol):
         elif not self._take_slot(Need.WORK):
             raise MalformedError(TOO_MANY)
         if isinstance(handshake, wire.LogGuestHandshake) and self.transport is not None:
-            self._relay = self._connections.relay_for(self.transport)
+            self._relay = self._connections.relay_for(self.transport, self.grant)
         self._on_frame = self._relay.forward if self._relay else self._on_call
         self._report_activity()
 
@@ -320,6 +336,10 @@ class Connection(asyncio.Protocol):
             self._report_activity()
         if self._waiting >= MAX_PIPELINED and not self._paused:
             self._update_flow_control()
+
+    def _deny_call(self, reason: str, body: bytes) -> None:
+        self._waiting += 1
+        self.deny(wire.decode_call(body), reason)
 
     def _set_timer(self, seconds: float, callback: Callable[[], None]) -> None:
         self._cancel_timer()

@@ -26,7 +26,7 @@ from aiohappyeyeballs import (
 from paxos.durable.forks import keep_from_children
 from paxos.runtime import protocol
 from paxos.runtime.cluster_file import Address
-from paxos.runtime.tls import host_in_certificate, problem_of
+from paxos.runtime.tls import allows_plaintext, host_in_certificate, problem_of
 
 CONNECT_TIMEOUT = 3.0
 """The timeout of one connection attempt, in seconds. It is short because packets may be dropped."""
@@ -43,6 +43,9 @@ MAX_UNREAD_BYTES = 8 << 20
 READ_BYTES = 64 << 10
 """The most bytes per read. asyncio allocates 256 KiB for each, which glibc maps, shrinks and unmaps
 every time: three system calls and a page fault per message."""
+
+NOT_TLS = {"WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "PACKET_LENGTH_TOO_LONG"}
+"""What the releases of OpenSSL call a plaintext reply to a handshake."""
 
 SocketAddress: TypeAlias = tuple[str, int] | tuple[str, int, int, int] | tuple[int, bytes]
 AddressInfo: TypeAlias = tuple[socket.AddressFamily, socket.SocketKind, int, str, SocketAddress]
@@ -99,7 +102,24 @@ async def connect(
     tls: ssl.SSLContext | None,
     rotation: AddressRotation | None = None,
 ) -> tuple[asyncio.Transport, P]:
-    """Connect a protocol. Raises `OSError`, also after `CONNECT_TIMEOUT`."""
+    """Connect a protocol. Raises `OSError`, also after `CONNECT_TIMEOUT`.
+
+    While a cluster moves to TLS, a node that does not speak it yet is reached without.
+    """
+    try:
+        return await _connect(make, address, tls, rotation)
+    except ssl.SSLError as error:
+        if tls is None or not allows_plaintext(tls) or error.reason not in NOT_TLS:
+            raise
+    return await _connect(make, address, None, rotation)
+
+
+async def _connect(
+    make: Callable[[], P],
+    address: Address,
+    tls: ssl.SSLContext | None,
+    rotation: AddressRotation | None = None,
+) -> tuple[asyncio.Transport, P]:
     loop, name = asyncio.get_running_loop(), host_in_certificate(address.host) if tls else None
     async with asyncio.timeout(CONNECT_TIMEOUT):
         sock = await _connected_socket(address, rotation or AddressRotation())
@@ -244,10 +264,16 @@ class Relay(asyncio.Protocol):
         """Whether frames are forwarded to the leader, instead of being buffered."""
         return self._leader is not None
 
-    async def reach(self, leader: Address, tls: ssl.SSLContext | None) -> None:
-        """Connect to the leader. If that fails, close the client's connection."""
+    async def reach(
+        self, leader: Address, tls: ssl.SSLContext | None, *, has_token: bool = False
+    ) -> None:
+        """Connect to the leader. If that fails, close the client's connection.
+
+        The requests of a client with a token never travel in plaintext.
+        """
+        dial = _connect if has_token else connect
         try:
-            await connect(lambda: self, leader, tls)
+            await dial(lambda: self, leader, tls)
         except OSError:
             self._client.close()
 

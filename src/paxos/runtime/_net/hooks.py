@@ -14,6 +14,7 @@ from paxos.runtime._net import log_protocol as wire
 from paxos.store.jobs import Job
 
 if TYPE_CHECKING:  # avoids an import cycle
+    from paxos.runtime._net.access_control import AccessControl
     from paxos.runtime._net.connection import Connection
 
 PeerHandshake: TypeAlias = protocol.PeerHandshake | wire.LogPeerHandshake
@@ -95,3 +96,6 @@ class ServerHooks(Generic[D, E]):
 
     refused: Callable[[str, str], object] = lambda _node_id, _reason: None
     """Called with a peer's ID and reason when that peer rejects this node."""
+
+    access: AccessControl | None = None
+    """The node's access control, if it accepts tokens."""

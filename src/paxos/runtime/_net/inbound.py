@@ -11,6 +11,7 @@ from typing import Any
 
 from paxos.codec.decision import MalformedError
 from paxos.engine import decision_service, rpc
+from paxos.engine.access import Grant
 from paxos.runtime import protocol
 from paxos.runtime._net import listen
 from paxos.runtime._net import log_protocol as wire
@@ -24,6 +25,7 @@ from paxos.runtime._net.outbound import Peers
 from paxos.runtime._net.turns import Turns
 from paxos.runtime.cluster_file import Address, Cluster
 from paxos.runtime.tls import TLS
+from paxos.runtime.tokens import grant_of
 
 FEW_CONNECTIONS = 16
 """Up to this many connections, one request from each takes too little time to need a budget."""
@@ -61,6 +63,7 @@ class Connections:
             tls.listening if tls else None,
             self._room,
             self._cannot_accept,
+            allows_plaintext=cluster.allows_plaintext,
         )
         self._open: dict[Connection, None] = {}
         """All connections that have a transport, including those that are closing."""
@@ -84,6 +87,8 @@ class Connections:
         self._listener = await listen.listen(
             self._cluster, self.name, lambda: Connection(self), start=self._accept_loop.start
         )
+        if self.hooks.access is not None:
+            self.hooks.access.start()
         warn_if_open(self._cluster, self.name, self._tls)
 
     async def stop_listening(self) -> None:
@@ -96,6 +101,8 @@ class Connections:
 
     def finish(self) -> None:
         """Flush pending replies and close all connections."""
+        if self.hooks.access is not None:
+            self.hooks.access.stop()
         while self._uninformed:
             self._uninformed.pop().announce(self._announcement)
         for connection in tuple(self._open):
@@ -149,6 +156,8 @@ class Connections:
         """Forget a connection."""
         self._open.pop(connection, None)
         self._accept_loop.resume()
+        if self.hooks.access is not None:
+            self.hooks.access.forget(connection)
         peer = connection.peer
         if peer is not None:
             if self._from_peer.get(peer.node_id) is not connection:
@@ -161,16 +170,42 @@ class Connections:
         """Check the handshake of a peer or client, and return its maximum frame size."""
         if handshake.cluster != self._cluster.name:
             raise MalformedError(f"this is cluster {self._cluster.name}, not {handshake.cluster}")
+        transport = connection.transport
+        assert transport is not None  # noqa: S101 - a closed connection handles no frames
+        grant = grant_of(transport)
+        if grant is not None and isinstance(handshake, PeerHandshake | wire.LogRelayHandshake):
+            raise MalformedError(f"the token {grant.token_id} cannot act as a node")
+        if isinstance(handshake, wire.LogRelayHandshake):
+            grant = handshake.grant
         if not isinstance(handshake, PeerHandshake):
+            self._admit_client(connection, transport, grant)
             return self.hooks.call_bytes
-        if self._tls is not None and connection.transport is not None:
-            self._tls.check(handshake.node_id, connection.transport)
+        if self._tls is not None and not self._is_allowed_plaintext(transport):
+            self._tls.check(handshake.node_id, transport)
         self.hooks.admit(handshake)
         older = self._from_peer.get(handshake.node_id)
         self._from_peer[handshake.node_id] = connection
         if older is not None:
             older.abort()  # a new connection means that the old one is dead
         return self.hooks.peer_bytes
+
+    def _admit_client(
+        self, connection: Connection, transport: asyncio.Transport, grant: Grant | None
+    ) -> None:
+        access = self.hooks.access
+        if access is None:
+            if grant is not None:
+                raise MalformedError(f"{self.name} accepts no tokens: its file has no [access]")
+        elif grant is not None:
+            access.admit_token(connection, grant)
+        elif self._is_allowed_plaintext(transport):
+            access.admit_plaintext(connection)
+
+    def _is_allowed_plaintext(self, transport: asyncio.Transport) -> bool:
+        """Whether this is a socket without TLS, while the cluster is moving to TLS."""
+        if not self._cluster.allows_plaintext or transport.get_extra_info("socket") is None:
+            return False
+        return transport.get_extra_info("ssl_object") is None
 
     def make_room(self, need: Need) -> bool:
         """Return whether another client fits, if necessary after disconnecting one."""
@@ -207,15 +242,18 @@ class Connections:
         if self._uninformed:
             self.turns.defer(self._announce)
 
-    def relay_for(self, client: asyncio.Transport) -> Relay | None:
+    def relay_for(self, client: asyncio.Transport, grant: Grant | None) -> Relay | None:
         """Relay a client to the leader. Return None if this node is the leader or knows of none."""
         leader = self._leader()
         if leader in {"", self.name}:
             return None
-        relay = Relay(client, wire.encode(wire.LogClientHandshake(self._cluster.name)))
+        handshake = wire.LogClientHandshake(self._cluster.name)
+        if grant is not None:  # otherwise, the leader would see this node's rights
+            handshake = wire.LogRelayHandshake(self._cluster.name, grant)
+        relay = Relay(client, wire.encode(handshake))
         address = Address.parse(self._peers.address_of(leader))
         tls = self._tls.connecting if self._tls else None
-        task = asyncio.create_task(relay.reach(address, tls))
+        task = asyncio.create_task(relay.reach(address, tls, has_token=grant is not None))
         self._relay_tasks.add(task)
         task.add_done_callback(self._relay_tasks.discard)
         return relay

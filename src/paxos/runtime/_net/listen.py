@@ -255,6 +255,12 @@ def warn_if_open(cluster: Cluster, node_id: str, tls: TLS | None) -> None:
         )
     if tls is None:
         return
+    if cluster.allows_plaintext:
+        log.warning(
+            "%s is still open: a connection without TLS has all rights. Once all clients have "
+            "tokens, remove allow_plaintext from [access] in cluster.toml",
+            node_id,
+        )
     warning, _ = expiry_warning(tls, time.time())
     if warning:
         log.warning("%s: %s", node_id, warning)

@@ -18,6 +18,7 @@ from msgspec.structs import astuple
 from paxos.codec.decision import Name, Number, Wire
 from paxos.codec.log import MAX_MEMBERS, MAX_MESSAGE_BYTES
 from paxos.engine import link, rpc
+from paxos.engine.access import Grant
 from paxos.runtime import protocol
 from paxos.runtime.protocol import Refused, decoder, frame
 from paxos.state_machine.sessions import REQUEST_OVERHEAD, SessionLimits
@@ -94,7 +95,15 @@ class LogGuestHandshake(Wire, tag="log guest", frozen=True):
     cluster: Name
 
 
-LogHandshake: TypeAlias = LogPeerHandshake | LogClientHandshake | LogGuestHandshake
+class LogRelayHandshake(LogClientHandshake, tag="log relay", frozen=True):
+    """The handshake of a node that relays a client with a token. It gives up its own rights."""
+
+    grant: Grant
+
+
+LogHandshake: TypeAlias = (
+    LogPeerHandshake | LogClientHandshake | LogGuestHandshake | LogRelayHandshake
+)
 
 _encode = Encoder().encode
 

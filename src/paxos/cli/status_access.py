@@ -1,0 +1,64 @@
+"""What `paxos status` says about access control."""
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+
+from paxos.engine.identity import NodeInfo
+from paxos.runtime import Cluster
+
+
+@dataclass(frozen=True)
+class AccessSummary:
+    """The state of access control in a whole cluster."""
+
+    state: str
+    """One of "open", "closed" and, if some nodes did not answer, "unknown"."""
+
+    text: str
+    problem: str = ""
+
+
+def summarize_access(
+    cluster: Cluster, members: Iterable[str], infos: Mapping[str, NodeInfo]
+) -> AccessSummary | None:
+    """Summarize what the nodes report. Return None if nothing suggests access control."""
+    heard = {node_id: info.access for node_id, info in infos.items()}
+    enforcing = {node_id: access for node_id, access in heard.items() if access is not None}
+    if cluster.access is None and not enforcing:
+        return None
+    lacking = heard.keys() - enforcing.keys()
+    lacking.update(*(access.waits_for for access in enforcing.values()))
+    lacking -= enforcing.keys()
+    plaintext = {node_id: it for node_id, it in enforcing.items() if it.allows_plaintext}
+    silent = sorted(set(members) - heard.keys() - lacking)
+
+    facts: list[str] = []
+    if lacking:
+        facts.append(f"no roles are enforced by {', '.join(sorted(lacking))}")
+        facts.append("tokens are not accepted yet")
+    if plaintext:
+        connected = sum(access.plaintext_clients for access in plaintext.values())
+        total = sum(access.plaintext_connections for access in plaintext.values())
+        facts.append(f"plaintext has all rights on {', '.join(plaintext)}")
+        facts.append(f"plaintext clients: {connected} now, {total} since the nodes started")
+    if silent:
+        facts.append(f"nothing is known about {', '.join(silent)}")
+
+    problem = ""
+    counts = {node_id: access.revoked for node_id, access in enforcing.items()}
+    if len({access.revoked_digest for access in enforcing.values()}) > 1:
+        listed = ", ".join(f"{node_id}: {count}" for node_id, count in counts.items())
+        problem = (
+            f"the nodes have revoked different tokens ({listed}): copy the complete list of "
+            "revoked tokens to all of them"
+        )
+    elif counts:
+        facts.append(f"revoked tokens: {max(counts.values())}")
+
+    details = "; ".join(facts)
+    if lacking or plaintext:
+        return AccessSummary("open", f"Access is STILL OPEN: {details}", problem)
+    if silent:
+        return AccessSummary("unknown", f"Access may still be open: {details}", problem)
+    details = "; ".join(["clients need a token or a certificate", *facts])
+    return AccessSummary("closed", f"Access is closed: {details}", problem)

@@ -1,0 +1,167 @@
+"""Access control: which role a request needs, and which tokens a node accepts. No I/O.
+
+TLS has already proved who holds a token. A client without one has a certificate from the cluster's
+CA, or has reached a node that is open to everybody, and so has all rights.
+"""
+
+import enum
+import re
+from collections.abc import Iterable
+from hashlib import blake2b
+from typing import Annotated, Final, assert_never
+
+from msgspec import Meta, Struct
+
+from paxos.engine import rpc
+from paxos.state_machine._typed.versions import version_of
+
+ENFORCES_ROLES: Final = rpc.Offer(0, 0, b"roles")
+"""A marker that a node with access control sends with its handshake. Others ignore it."""
+
+STARTUP_PERIOD: Final = 2.0
+"""Seconds in which all running members connect to a node that has just started."""
+
+TOKEN_ID: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,54}-[0-9a-f]{8}")
+"""A token's ID: the name that it was issued for, and a random number. It is not secret."""
+
+_OBJECTS_ONLY: Final = frozenset(version_of(objects, 1) for objects in range(1, 16))
+"""The versions that clients activate when they first use a feature of shared objects."""
+
+
+class Role(enum.Enum):
+    """What a token allows. Each role includes the ones before it."""
+
+    READER = "reader"
+    WRITER = "writer"
+    ADMIN = "admin"
+
+    def includes(self, other: "Role") -> bool:
+        """Whether this role may do everything that `other` may."""
+        return _RANKS[self] >= _RANKS[other]
+
+
+_RANKS: Final = {role: rank for rank, role in enumerate(Role)}
+
+
+class Grant(Struct, frozen=True, array_like=True):
+    """What a token says about its holder."""
+
+    token_id: Annotated[str, Meta(max_length=64)]
+    role: Role
+
+
+class AccessStatus(Struct, frozen=True):
+    """The state of access control on one node."""
+
+    allows_plaintext: bool
+    plaintext_clients: int
+    """How many clients are connected without TLS."""
+
+    plaintext_connections: int
+    """How often a client has connected without TLS since the node started."""
+
+    waits_for: tuple[str, ...]
+    """The members that keep this node from accepting tokens."""
+
+    revoked: int
+    revoked_digest: str
+    """Equal on nodes that have revoked the same tokens."""
+
+
+def requirement_of(call: rpc.LogCall) -> tuple[Role, str]:
+    """Return the role that a request needs, and what the request does."""
+    match call:
+        case rpc.Submit():
+            return Role.WRITER, "writing"
+        case rpc.Ask() | rpc.AskLogStatus():
+            return Role.READER, "reading"
+        case rpc.AskForMembers():
+            return Role.ADMIN, "changing the members"
+        case rpc.AskForTransfer():
+            return Role.ADMIN, "transferring the leadership"
+        case rpc.AskForSnapshot():
+            return Role.ADMIN, "taking a backup"
+        case rpc.AskToActivate():
+            return _role_to_activate(call.version), "activating this version"
+        case _:
+            assert_never(call)
+
+
+def _role_to_activate(version: int) -> Role:
+    """Only an admin activates a version that clients do not activate automatically."""
+    if version in _OBJECTS_ONLY:  # some queries need one, too
+        return Role.READER
+    if version == 1:  # for the first command of a machine that was added to the cluster
+        return Role.WRITER
+    return Role.ADMIN
+
+
+class AccessPolicy:
+    """Decides which requests of token holders one node serves."""
+
+    def __init__(self, node_id: str, now: float) -> None:
+        self._started = now
+        self._enforces = {node_id: True}
+        """Whether each node enforced roles when it last connected."""
+
+        self._revoked: set[str] = set()
+        self._digest = 0
+
+    def peer_connected(self, node_id: str) -> None:
+        """Record a peer's handshake. It enforces no roles until it says so."""
+        self._enforces[node_id] = False
+
+    def peer_enforces_roles(self, node_id: str) -> None:
+        """Record that a peer has sent `ENFORCES_ROLES`."""
+        self._enforces[node_id] = True
+
+    def not_enforcing(self, nodes: Iterable[str]) -> list[str]:
+        """Return those of these nodes that are known not to enforce roles."""
+        return sorted(node_id for node_id in nodes if self._enforces.get(node_id) is False)
+
+    def waits_for(self, members: Iterable[str], now: float) -> list[str]:
+        """Return the members that keep this node from accepting tokens.
+
+        One that has been down since this node started counts only briefly, because it must not make
+        the cluster unavailable. That is safe: a node that enforces no roles does not trust the CA
+        that signs tokens, and rejects a relayed client that has one.
+        """
+        if now >= self._started + STARTUP_PERIOD:
+            return self.not_enforcing(members)
+        return sorted(node_id for node_id in members if not self._enforces.get(node_id))
+
+    def revoke(self, token_ids: Iterable[str]) -> set[str]:
+        """Revoke these tokens for good. Return those that were not revoked before."""
+        new = set(token_ids) - self._revoked
+        self._revoked |= new
+        for token_id in new:
+            self._digest ^= int.from_bytes(blake2b(token_id.encode(), digest_size=8).digest())
+        return new
+
+    @property
+    def revoked_count(self) -> int:
+        """The number of revoked tokens."""
+        return len(self._revoked)
+
+    @property
+    def revoked_digest(self) -> str:
+        """A digest of the revoked tokens, which does not depend on their order."""
+        return f"{self._digest:016x}"
+
+    def why_revoked(self, grant: Grant) -> str:
+        """Return an error message if this token is revoked, or else an empty string."""
+        if grant.token_id not in self._revoked:
+            return ""
+        return f"the token {grant.token_id} was revoked: get a new one from `paxos tokens create`"
+
+    def why_denied(self, grant: Grant, call: rpc.LogCall) -> str:
+        """Return why the holder of this token may not make this request, or an empty string."""
+        if grant.token_id in self._revoked:
+            return self.why_revoked(grant)
+        needed, action = requirement_of(call)
+        if grant.role.includes(needed):
+            return ""
+        return (
+            f"{action} needs the {needed.value} role, but the token {grant.token_id} has the "
+            f"{grant.role.value} role"
+        )

@@ -1,0 +1,143 @@
+"""Applies a node's `AccessPolicy` to its connections, and follows the list of revoked tokens."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING
+
+from paxos.codec.decision import MalformedError
+from paxos.engine import rpc
+from paxos.engine.access import AccessPolicy, AccessStatus, Grant
+from paxos.errors import MisuseError
+from paxos.runtime._net.turns import Turns
+from paxos.runtime.tokens import Access, read_revoked
+
+if TYPE_CHECKING:  # avoids an import cycle
+    from paxos.runtime._net.connection import Connection
+
+RELOAD_INTERVAL = 0.5
+"""Seconds between checks of the list of revoked tokens."""
+
+log = logging.getLogger("paxos.runtime")
+
+
+class AccessControl:
+    """The access control of a node with `[access]`."""
+
+    def __init__(
+        self, settings: Access, node_id: str, members: Callable[[], Iterable[str]]
+    ) -> None:
+        """Raises `MisuseError` if the list of revoked tokens is missing or invalid."""
+        self._loop = asyncio.get_running_loop()
+        self.policy = AccessPolicy(node_id, self._loop.time())
+        self._settings = settings
+        self._node_id = node_id
+        self._members = members
+        self._holders: dict[str, dict[Connection, None]] = {}
+        """The open connections of each token."""
+
+        self._plaintext: set[Connection] = set()
+        self._plaintext_count = 0
+        self._turns = Turns()
+        self._timer: asyncio.TimerHandle | None = None
+        self._last_problem = ""
+        self._read_at = self._file_version()
+        token_ids, problem = read_revoked(settings.revoked)
+        if problem:
+            raise MisuseError(problem)
+        self.policy.revoke(token_ids)
+
+    def start(self) -> None:
+        """Follow the list of revoked tokens until `stop`."""
+        self._timer = self._loop.call_later(RELOAD_INTERVAL, self._reload)
+
+    def stop(self) -> None:
+        """Stop following the list."""
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def status(self) -> AccessStatus:
+        """Describe the current state."""
+        return AccessStatus(
+            allows_plaintext=self._settings.allow_plaintext,
+            plaintext_clients=len(self._plaintext),
+            plaintext_connections=self._plaintext_count,
+            waits_for=tuple(self._waits_for()),
+            revoked=self.policy.revoked_count,
+            revoked_digest=self.policy.revoked_digest,
+        )
+
+    def admit_token(self, connection: Connection, grant: Grant) -> None:
+        """Limit a connection to its token's role. Raises `MalformedError` if it is too early."""
+        missing = self._waits_for()
+        if missing:
+            raise MalformedError(
+                "tokens are accepted only once all members enforce roles: run "
+                f"{', '.join(missing)} with [access] in cluster.toml"
+            )
+        connection.grant = grant
+        self._holders.setdefault(grant.token_id, {})[connection] = None
+
+    def admit_plaintext(self, connection: Connection) -> None:
+        """Count a client that uses no TLS."""
+        self._plaintext.add(connection)
+        self._plaintext_count += 1
+
+    def authorize(self, connection: Connection, call: rpc.LogCall) -> bool:
+        """Return whether a client may make this request. If not, it has been answered."""
+        if connection.grant is None:
+            return True
+        reason = self.policy.why_denied(connection.grant, call)
+        if reason:
+            connection.deny(call, reason)
+        return not reason
+
+    def forget(self, connection: Connection) -> None:
+        """Forget a closed connection."""
+        self._plaintext.discard(connection)
+        if connection.grant is None:
+            return
+        holders = self._holders[connection.grant.token_id]
+        del holders[connection]
+        if not holders:
+            del self._holders[connection.grant.token_id]
+
+    def _waits_for(self) -> list[str]:
+        return self.policy.waits_for(self._members(), self._loop.time())
+
+    def _file_version(self) -> tuple[int, ...]:
+        with suppress(OSError):  # reading it reports the error
+            stat = self._settings.revoked.stat()
+            return stat.st_ino, stat.st_size, stat.st_ctime_ns
+        return ()
+
+    def _reload(self) -> None:
+        """Revoke the tokens that were added to the list. A damaged list restores none."""
+        self.start()
+        version = self._file_version()
+        if version == self._read_at:
+            return
+        token_ids, problem = read_revoked(self._settings.revoked)
+        newly_revoked = self.policy.revoke(token_ids)
+        for token_id in newly_revoked & self._holders.keys():
+            self._turns.defer(partial(self._disconnect, list(self._holders[token_id])))
+        if newly_revoked:
+            log.info("%s: tokens revoked so far: %d", self._node_id, self.policy.revoked_count)
+        if not problem:  # otherwise try again: the cause may be a lack of file descriptors
+            self._read_at = version
+        elif problem != self._last_problem:
+            log.warning("%s: %s", self._node_id, problem)
+        self._last_problem = problem
+
+    def _disconnect(self, connections: list[Connection]) -> None:
+        """Close the connections of a revoked token, which also ends their watches."""
+        while connections and self._turns.has_time():
+            connection = connections.pop()
+            if connection.grant is not None:
+                connection.refuse(self.policy.why_revoked(connection.grant))
+        if connections:
+            self._turns.defer(partial(self._disconnect, connections))

@@ -1,0 +1,79 @@
+"""Network addresses, as cluster files, URLs and member lists write them."""
+
+from __future__ import annotations
+
+import ipaddress
+import re
+import socket
+from dataclasses import dataclass
+
+from paxos.errors import MisuseError
+from paxos.runtime.typos import typo_in_address
+
+_HOST = re.compile(r"(?=.{1,253}$)[A-Za-z0-9_-]{1,63}(\.[A-Za-z0-9_-]{1,63})*\.?")
+_IPV6 = re.compile(r"[0-9A-Fa-f:.]{2,45}(%[A-Za-z0-9_.-]{1,32})?")
+_LIKE_IPV4 = re.compile(r"[0-9]+(\.[0-9]+)+\.?")
+_PORT = re.compile(r"[0-9]{1,5}")
+
+
+@dataclass(frozen=True, slots=True)
+class Address:
+    """A host and a TCP port."""
+
+    host: str
+    port: int
+
+    def __str__(self) -> str:
+        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+
+    @property
+    def ip(self) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
+        """The host as an IP address, or None if it is a name."""
+        try:
+            return ipaddress.ip_address(self.host)
+        except ValueError:
+            return None
+
+    @property
+    def is_loopback(self) -> bool:
+        """Whether the address is reachable only from this host."""
+        is_local = self.host.lower() in {"localhost", "localhost."}
+        return is_local if self.ip is None else self.ip.is_loopback
+
+    @classmethod
+    def parse(cls, text: str) -> Address:
+        """Parse `host:port`. An IPv6 host must be in brackets.
+
+        A host name may end with a dot, which stops the resolver from appending a search domain.
+
+        Raises:
+            MisuseError: The text is not a valid address.
+        """
+        host, _, port = text.rpartition(":")
+        form = _HOST
+        if host.startswith("[") and host.endswith("]"):
+            host, form = host[1:-1], _IPV6
+        if not form.fullmatch(host) or not _PORT.fullmatch(port) or not 0 < int(port) < 65536:
+            raise _invalid_address(text)
+        return cls(host, int(port))
+
+    @classmethod
+    def written(cls, text: str) -> Address:
+        """Parse user input like `parse`, but also reject invalid IPv4 hosts such as 10.0.0.256.
+
+        `parse` must accept those, because earlier versions may have written them to the log.
+        """
+        address = cls.parse(text)
+        try:
+            if _LIKE_IPV4.fullmatch(address.host):
+                socket.inet_aton(address.host)
+        except OSError:
+            raise _invalid_address(text) from None
+        return address
+
+
+def _invalid_address(text: str) -> MisuseError:
+    return MisuseError(
+        f"{text!r} is not an address: write host:port, such as 127.0.0.1:7000 or [::1]:7000"
+        f"{typo_in_address(text)}"
+    )

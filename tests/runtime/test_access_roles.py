@@ -1,0 +1,317 @@
+"""Nodes enforce the role of a token, and there is no way around it."""
+
+from __future__ import annotations
+
+import logging
+from dataclasses import replace
+from typing import get_args
+
+import pytest
+import uvloop
+
+from paxos.engine import rpc
+from paxos.engine.access import Grant, Role
+from paxos.log import Member
+from paxos.runtime import (
+    AccessDeniedError,
+    LogClient,
+    LogServer,
+    UnreachableError,
+    serve_log,
+)
+from paxos.runtime._net import log_protocol as wire
+from paxos.runtime.protocol import Refused
+from paxos.state_machine._typed.versions import version_of
+from paxos.state_machine.sessions import ActivateVersion, ClientRequest, encode_request
+from runtime.access_kit import Issued, Secured, accepts_tokens, has_revoked, make_leader
+from runtime.event_loop import in_event_loop, until
+from runtime.log_loopback import Ledger, LogLoopback, Speaker
+
+pytestmark = pytest.mark.long
+
+PATIENT = 120.0
+TEA = Ledger.add.call("tea")
+COUNT = Ledger.count.call("tea")
+WRITE = encode_request(ClientRequest(None, 0, 0, TEA.payload))
+OUTDATED = (("Z", "", "127.0.0.1:1"),)
+"""Members that the cluster never had, so that a permitted change is declined."""
+
+DIRECT = wire.LogClientHandshake("shop")
+RELAYED = wire.LogGuestHandshake("shop")
+
+READERS = {"reader", "writer", "admin"}
+WRITERS = {"writer", "admin"}
+ADMINS = {"admin"}
+
+REQUESTS: list[tuple[rpc.LogCall, set[str], type]] = [
+    # The request, who may send it, and the leader's reply if they do.
+    (rpc.Ask(1, COUNT.payload, stale=False), READERS, rpc.Answered),
+    (rpc.Ask(1, COUNT.payload, stale=True), READERS, rpc.Answered),
+    (rpc.AskLogStatus(1), READERS, rpc.LogStatus),
+    (rpc.Submit(1, WRITE), WRITERS, rpc.Answered),
+    (rpc.TimedSubmit(1, WRITE, PATIENT, is_urgent=True), WRITERS, rpc.Answered),
+    (rpc.Submit(1, encode_request(ActivateVersion(2, 0))), WRITERS, rpc.Declined),
+    (rpc.AskToActivate(1, version_of(3, 1)), READERS, rpc.Declined),
+    (rpc.AskToActivate(1, 1), WRITERS, rpc.Answered),
+    (rpc.AskToActivate(1, 2), ADMINS, rpc.Declined),
+    (rpc.AskToActivate(1, version_of(3, 2)), ADMINS, rpc.Declined),
+    (rpc.AskForMembers(1, OUTDATED, OUTDATED), ADMINS, rpc.Declined),
+    (rpc.ForceMembers(1, OUTDATED, OUTDATED), ADMINS, rpc.Declined),
+    (rpc.AskForTransfer(1, "Z"), ADMINS, rpc.Declined),
+    (rpc.AskForSnapshot(1, 7, 0, 0), ADMINS, rpc.SnapshotPart),
+]
+
+ROUTES = {"leader": ("A", DIRECT), "follower": ("B", DIRECT), "relay": ("B", RELAYED)}
+
+
+@pytest.fixture
+def secured(log_of_three: LogLoopback) -> Secured:
+    return Secured(log_of_three)
+
+
+async def until_tokens_work(servers: dict[str, LogServer]) -> None:
+    await until(lambda: all(map(accepts_tokens, servers.values())))
+
+
+async def reply_to(
+    secured: Secured, servers: dict[str, LogServer], token: Issued, route: str, call: rpc.LogCall
+) -> rpc.LogReply:
+    """Send a request while A is the leader. Repeat it if a busy host has caused an election."""
+    node_id, handshake = ROUTES[route]
+    while True:
+        await make_leader(servers, "A")
+        elections = [server.stats.leaders for server in servers.values()]
+        async with secured.speaking(token, node_id, handshake, call) as speaker:
+            reply = await speaker.hear()
+            while not reply.number:  # an announcement of the members
+                reply = await speaker.hear()
+        is_transient = isinstance(reply, rpc.Unclear | rpc.Overloaded)
+        if isinstance(reply, rpc.NotLeader):
+            is_transient = (node_id, reply.node_id) != ("B", "A")
+        is_stable = all(server.leader == "A" for server in servers.values())
+        is_stable &= elections == [server.stats.leaders for server in servers.values()]
+        if is_stable and not is_transient:
+            return reply
+
+
+def test_every_request_type_has_a_row() -> None:
+    assert {type(call) for call, _, _ in REQUESTS} == set(get_args(rpc.LogCall))
+
+
+@pytest.mark.parametrize("route", ROUTES)
+@in_event_loop
+async def test_every_request_against_every_role(secured: Secured, route: str) -> None:
+    tokens = {role.value: secured.token(role.value) for role in Role}
+    async with secured.closed.serving("ABC") as servers:
+        await until_tokens_work(servers)
+        for call, allowed, served in REQUESTS:
+            needed = next(role.value for role in Role if role.value in allowed)
+            for role, token in tokens.items():
+                reply = await reply_to(secured, servers, token, route, call)
+                if role not in allowed:
+                    assert isinstance(reply, rpc.Denied), (call, role, reply)
+                    assert f"needs the {needed} role" in reply.reason
+                    assert f"{token.id} has the {role} role" in reply.reason
+                elif route == "follower":
+                    assert type(reply) in {served, rpc.NotLeader}, (call, role, reply)
+                else:
+                    assert type(reply) is served, (call, role, reply)
+
+
+@in_event_loop
+async def test_a_denied_write_has_no_effect_and_the_client_keeps_working(secured: Secured) -> None:
+    async with secured.closed.serving("ABC"), secured.client(secured.token("reader")) as client:
+        with pytest.raises(AccessDeniedError, match="writing needs the writer role"):
+            await client.call(TEA, timeout=PATIENT)
+        assert await client.ask(COUNT, timeout=PATIENT) == 0
+
+
+@in_event_loop
+async def test_a_certificate_keeps_all_rights(secured: Secured) -> None:
+    async with secured.closed.serving("ABC"), secured.tls_only.client() as client:
+        assert await client.call(TEA, timeout=PATIENT) == 1
+        assert (await client.snapshot_part(1, 0, 0, timeout=PATIENT)).machine == "Ledger"
+
+
+async def refusal_of(speaker: Speaker) -> str:
+    reply = await speaker.hear()
+    assert isinstance(reply, Refused)
+    return reply.reason
+
+
+@pytest.mark.parametrize("check_names", [True, False])
+@in_event_loop
+async def test_a_token_never_acts_as_a_node(secured: Secured, check_names: bool) -> None:
+    cluster = secured.closed.cluster
+    tls = cluster.load_tls("A")
+    assert tls is not None
+    tls = replace(tls, check_names=check_names)
+    token = secured.token("admin")
+    async with serve_log(cluster, secured.open.folder("A"), Ledger, tls=tls) as server:
+        handshakes: list[wire.LogHandshake] = [
+            wire.LogPeerHandshake("shop", name, "of B", "127.0.0.1:1", "A", server._settings, 1)
+            for name in ("B", token.id)
+        ]
+        handshakes.append(wire.LogRelayHandshake("shop", Grant("other-00000000", Role.ADMIN)))
+        for handshake in handshakes:
+            async with secured.speaking(token, "A", handshake) as speaker:
+                assert await refusal_of(speaker) == f"the token {token.id} cannot act as a node"
+
+
+@in_event_loop
+async def test_tokens_wait_until_all_members_enforce_roles(secured: Secured) -> None:
+    token = secured.token("writer")
+    async with secured.closed.serving("AB") as servers:
+        async with secured.tls_only.serve("C"):
+            await until(lambda: servers["A"]._service.is_connected("C"))
+            await until(lambda: servers["A"]._access.status().waits_for == ("C",))
+            async with secured.speaking(token, "A", DIRECT) as speaker:
+                assert "once all members enforce roles: run C with" in await refusal_of(speaker)
+        async with secured.closed.serve("C"), secured.client(token) as client:
+            assert await client.call(TEA, timeout=PATIENT) == 1
+
+
+@in_event_loop
+async def test_removing_a_member_that_enforces_no_roles_lets_tokens_in(secured: Secured) -> None:
+    addresses = secured.open.cluster.addresses
+    async with secured.closed.serving("AB") as servers, secured.tls_only.serve("C"):
+        await until(lambda: all(it._service.is_connected("C") for it in servers.values()))
+        async with secured.tls_only.client() as admin:
+            status = await admin.status(timeout=PATIENT)
+            kept = [Member(name, disk, str(addresses[name])) for name, disk, _ in status.members]
+            await admin.change_members(kept[:2], force=True, timeout=PATIENT)
+        async with secured.client(secured.token("writer")) as client:
+            assert await client.call(TEA, timeout=PATIENT) == 1
+
+
+@in_event_loop
+async def test_a_member_that_is_down_does_not_lock_out_tokens(secured: Secured) -> None:
+    async with secured.closed.serving("AB"), secured.client(secured.token("writer")) as client:
+        assert await client.call(TEA, timeout=PATIENT) == 1
+
+
+@in_event_loop
+async def test_a_node_without_access_control_rejects_a_token(log_of_one: LogLoopback) -> None:
+    secured = Secured(log_of_one)
+    async with secured.tls_only.serving("A"), secured.client(secured.token("reader")) as client:
+        with pytest.raises(UnreachableError):
+            await client.ask(COUNT, timeout=0.5)
+
+
+@in_event_loop
+async def test_a_node_that_trusts_the_tokens_ca_by_mistake_rejects_them(
+    log_of_one: LogLoopback,
+) -> None:
+    secured = Secured(log_of_one)
+    token = secured.token("reader")
+    with (log_of_one.root / "certificates" / "authority.pem").open("a") as bundle:
+        bundle.write(secured.access.authority.read_text())
+    async with secured.tls_only.serving("A"), secured.speaking(token, "A", DIRECT) as speaker:
+        assert "accepts no tokens" in await refusal_of(speaker)
+
+
+@in_event_loop
+async def test_a_node_that_enforces_no_roles_cannot_be_added(log_with_d: LogLoopback) -> None:
+    secured = Secured(log_with_d)
+    log_with_d.create_stores("D")
+    async with secured.closed.serving("ABC") as servers, secured.tls_only.serve("D"):
+        await until(lambda: all(it._service.is_connected("D") for it in servers.values()))
+        members = tuple((name, "", str(it)) for name, it in log_with_d.cluster.addresses.items())
+        await until_tokens_work(servers)
+        force = rpc.ForceMembers(1, members)
+        reply = await reply_to(secured, servers, secured.token("admin"), "leader", force)
+        assert reply == rpc.Declined(1, "D enforces no roles: add [access] to its cluster.toml")
+
+
+@pytest.mark.parametrize("knows", ["A", "B"])
+@in_event_loop
+async def test_either_node_can_revoke_a_relayed_client(secured: Secured, knows: str) -> None:
+    token = secured.token("reader")
+    async with secured.closed.serving("ABC") as servers:
+        await until_tokens_work(servers)
+        servers[knows]._access.policy.revoke([token.id])  # only it has the new list so far
+        reply = await reply_to(secured, servers, token, "relay", rpc.AskLogStatus(1))
+        assert isinstance(reply, rpc.Denied)
+        assert "was revoked" in reply.reason
+
+
+@in_event_loop
+async def test_revocation_ends_a_watch(log_of_one: LogLoopback) -> None:
+    secured = Secured(log_of_one)
+    token = secured.token("reader")
+    async with secured.closed.serving("A"), secured.client(token) as client:
+        watch = client.watch(COUNT)
+        assert await anext(watch) == 0
+        secured.revoke(token)
+        with pytest.raises(AccessDeniedError, match=f"{token.id} was revoked"):
+            await anext(watch)
+
+
+@pytest.mark.parametrize("damage", ["", "not an ID\n", None])
+@in_event_loop
+async def test_a_damaged_list_restores_no_token(
+    log_of_one: LogLoopback, damage: str | None
+) -> None:
+    secured = Secured(log_of_one)
+    token = secured.token("reader")
+    secured.revoke(token)
+    async with secured.closed.serving("A") as servers, secured.client(token) as client:
+        if damage is None:
+            secured.access.revoked.unlink()
+        else:
+            secured.access.revoked.write_text(damage)
+        servers["A"]._access.stop()
+        servers["A"]._access._reload()
+        assert has_revoked(servers["A"], 1)
+        with pytest.raises(AccessDeniedError):
+            await client.ask(COUNT, timeout=PATIENT)
+
+
+@in_event_loop
+async def test_a_closed_node_refuses_plaintext(log_of_one: LogLoopback) -> None:
+    secured = Secured(log_of_one)
+    async with secured.closed.serving("A") as servers, secured.open.client() as client:
+        with pytest.raises(UnreachableError):
+            await client.call(TEA, timeout=0.5)
+        assert servers["A"].replica.sessions == 0
+
+
+@in_event_loop
+async def test_a_token_never_falls_back_to_plaintext(log_of_one: LogLoopback) -> None:
+    secured = Secured(log_of_one)
+    settings = replace(
+        secured.both.cluster, token_context=secured.settings(secured.token("admin")).token_context
+    )
+    async with secured.open.serving("A"), LogClient(settings) as client:
+        with pytest.raises(UnreachableError):
+            await client.call(TEA, timeout=0.5)
+
+
+@in_event_loop
+async def test_no_log_contains_a_token(
+    log_of_one: LogLoopback, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level(logging.DEBUG)
+    secured = Secured(log_of_one)
+    token = secured.token("reader")
+    async with secured.closed.serving("A"), secured.client(token) as client:
+        with pytest.raises(AccessDeniedError) as raised:
+            await client.call(TEA, timeout=PATIENT)
+        shown = f"{caplog.text} {raised.value!r} {vars(client)}"
+    assert token.id in caplog.text
+    assert not any(token.secret[at : at + 16] in shown for at in range(len(token.secret) - 16))
+
+
+def test_uvloop_serves_tokens_and_plaintext_on_one_port(log_of_one: LogLoopback) -> None:
+    secured = Secured(log_of_one)
+    token = secured.token("reader")
+
+    async def call() -> None:
+        async with secured.both.serve("A") as server, secured.open.client() as plain:
+            assert await plain.call(TEA, timeout=PATIENT) == 1
+            async with secured.client(token) as reader:
+                with pytest.raises(AccessDeniedError):
+                    await reader.call(TEA, timeout=PATIENT)
+            assert server._access.status().plaintext_connections >= 1
+
+    uvloop.run(call())
