@@ -9,6 +9,8 @@ from typing import Any, Final
 
 from msgspec import Struct, msgpack
 
+from paxos.objects.models import encode_any, is_model_class
+
 _EXACT: Final = Context(prec=MAX_PREC, Emax=MAX_EMAX, Emin=MIN_EMIN)
 _SEQUENCES: Final[tuple[type, ...]] = (list, tuple)
 _COLLECTIONS: Final[tuple[type, ...]] = (*_SEQUENCES, set, frozenset)
@@ -29,7 +31,7 @@ def is_preserved(given: Any, decoded: Any, *, converts: bool) -> bool:
     if before is not None and after is not None:
         is_subclass = kind is not dict and kind in given.__class__.__mro__[1:]
         if converts and kind is dict and isinstance(given, Struct):  # it may rename or omit fields
-            before = msgpack.decode(msgpack.encode(given))
+            before = msgpack.decode(encode_any(given))
         if converts and kind is dict and before.keys() != after.keys():  # keys were converted
             return _starts_with(_sorted(before.items()), _sorted(after.items()), converts=True)
         return not is_subclass and all(
@@ -61,7 +63,7 @@ def _has_items(given: Any, decoded: Any, *, converts: bool) -> bool:
 
 def _sorted(items: Any) -> list[Any]:
     """Sort by encoding and drop duplicates, which pairs items with their converted forms."""
-    encoded = {msgpack.encode(item): item for item in items}
+    encoded = {encode_any(item): item for item in items}
     return [encoded[data] for data in sorted(encoded)]
 
 
@@ -84,6 +86,8 @@ def fields_of(value: Any) -> dict[Any, Any] | None:
         names = [field.name for field in fields(known)]
     elif hasattr(known, "__attrs_attrs__"):
         names = [field.name for field in value.__attrs_attrs__]
+    elif is_model_class(type(known)):
+        return dict(iter(value))  # with its extra fields
     else:
         return None
     return {name: getattr(value, name) for name in names if hasattr(value, name)}

@@ -14,6 +14,7 @@ from paxos.codec.decision import UNREADABLE
 from paxos.errors import MisuseError
 from paxos.objects.cached import cached_property
 from paxos.objects.equality import are_equal, canonical, fields_of, is_preserved
+from paxos.objects.models import dump_model, encode_any, is_model_class, is_model_type, load_model
 from paxos.state_machine._typed.annotations import origin_of
 from paxos.state_machine._typed.encoded import Record
 from paxos.state_machine.errors import shown
@@ -31,8 +32,7 @@ _EXACT: Final = (
 )
 """Types whose equal values always have equal bytes."""
 
-_encode_in_order = msgspec.msgpack.Encoder(order="deterministic").encode
-_encode_as_is = msgspec.msgpack.Encoder().encode
+_encode_in_order = msgspec.msgpack.Encoder(order="deterministic", enc_hook=dump_model).encode
 
 
 class Coder(Generic[T]):
@@ -43,7 +43,7 @@ class Coder(Generic[T]):
         try:
             info = inspect.type_info(annotation)
             self.kind = _describe(info)
-            self._decoder = msgspec.msgpack.Decoder[T](annotation)
+            self._decoder = msgspec.msgpack.Decoder[T](annotation, dec_hook=load_model)
         except (TypeError, ValueError, RecursionError) as error:
             raise MisuseError(f"objects cannot hold {shown(annotation)}: {error}") from error
         self._types = _types_in(info)
@@ -51,7 +51,8 @@ class Coder(Generic[T]):
         """Whether equal values always have equal bytes."""
 
         self.info = info
-        self.has_records = any(isinstance(inner, Record) for inner in self._types)
+        self._has_models = any(map(is_model_type, self._types))
+        self.has_records = self._has_models or any(isinstance(it, Record) for it in self._types)
         """Whether a stored value can have fields that this type lacks."""
 
     def encode(self, value: T, *, to_store: bool = True, is_key: bool = False) -> bytes:
@@ -64,7 +65,7 @@ class Coder(Generic[T]):
             MisuseError: The value has the wrong type, or it is `to_store` and would not be read
                 back intact.
         """
-        converts = not (is_key and self._has_any)
+        converts = not (is_key and (self._has_any or self._has_models))
         try:
             decoded = self._decoder.decode(_encode(value))  # 1 may become 1.0
             if not to_store or is_preserved(value, decoded, converts=converts):
@@ -92,9 +93,9 @@ class Coder(Generic[T]):
             return data
         with suppress(TypeError, OverflowError, *UNREADABLE):  # the key has no other form
             key = self._decoder.decode(data)
-            same = self._lenient.decode(_encode_as_is(_in_order(key, canonical)))
+            same = self._lenient.decode(encode_any(_in_order(key, canonical)))
             if are_equal(same, key):
-                return _encode_as_is(_in_order(same)) if self._nests_sets else _encode(same)
+                return encode_any(_in_order(same)) if self._nests_sets else _encode(same)
         return data
 
     def decode(self, data: bytes) -> T:
@@ -122,6 +123,8 @@ class Coder(Generic[T]):
     @cached_property
     def has_default_factories(self) -> bool:
         """Whether decoding the same bytes twice may give different values."""
+        if self._has_models:  # their fields are not in `_types`
+            return True
         records = [inner for inner in self._types if isinstance(inner, Record)]
         factories = [field.default_factory for record in records for field in record.fields]
         return any(it not in (msgspec.NODEFAULT, list, dict, set) for it in factories)
@@ -139,7 +142,7 @@ class Coder(Generic[T]):
     @cached_property
     def _lenient(self) -> msgspec.msgpack.Decoder[T]:
         """A decoder that also reads 1 as True, if the type allows no integer."""
-        return msgspec.msgpack.Decoder[T](self._decoder.type, strict=False)
+        return msgspec.msgpack.Decoder[T](self._decoder.type, strict=False, dec_hook=load_model)
 
 
 def check_text(what: str, text: str) -> str:
@@ -188,7 +191,7 @@ def _encode(value: Any) -> bytes:
     try:
         return _encode_in_order(value)
     except TypeError:  # msgspec sorts only string keys and comparable items
-        return _encode_as_is(_in_order(value))
+        return encode_any(_in_order(value))
 
 
 def _in_order(value: Any, scalar: Callable[[object], object] = lambda it: it) -> Any:
@@ -197,9 +200,11 @@ def _in_order(value: Any, scalar: Callable[[object], object] = lambda it: it) ->
     if isinstance(known, dict):
         return {key: _in_order(value[key], scalar) for key in sorted(value, key=_encode)}
     if isinstance(known, set | frozenset):
-        return sorted((_in_order(item, scalar) for item in value), key=_encode_as_is)
+        return sorted((_in_order(item, scalar) for item in value), key=encode_any)
     if isinstance(known, list | tuple):
         return [_in_order(item, scalar) for item in value]
+    if is_model_class(type(known)):
+        return _in_order(dump_model(value), scalar)
     fields = fields_of(value)
     if fields is None:
         return scalar(value)
@@ -229,8 +234,10 @@ def _describe(info: Any) -> str:
     match info:
         case inspect.Metadata(type=inside):
             return _describe(inside)
-        case inspect.CustomType(cls=cls):
-            raise TypeError(f"make {cls.__name__} a msgspec.Struct or a dataclass")
+        case inspect.CustomType(cls=cls) if not is_model_class(cls):
+            raise TypeError(
+                f"make {cls.__name__} a msgspec.Struct or a dataclass, or a Pydantic model"
+            )
         case inspect.UnionType(types=types):
             return _union({*map(_describe, types)})
         case inspect.LiteralType(values=values):

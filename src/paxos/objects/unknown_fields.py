@@ -202,13 +202,13 @@ def _encode_record(new: ValueNode, slots: dict[Any, bytes], old: ValueNode) -> b
     else:
         omitted = [slot for slot in new.omitted if slots[slot] == new.children[slot].data]
         slots = {slot: data for slot, data in slots.items() if slot not in omitted}
-    return encoded.record_of(slots | old.unknown)
+    return encoded.record_of(slots | old.unknown | new.unknown)  # a model may have extra fields
 
 
 def _has_unknown(coder: Coder[Any], data: bytes, value: object) -> bool:
     if coder.is_encoding_of(data, value):  # much faster
         return False
-    return any(node.unknown for node in parse(coder.info, data).walk())
+    return any(node.unknown for node in parse(coder.info, data, value).walk())
 
 
 def _tree_of(coder: Coder[Any], data: bytes) -> ValueNode:

@@ -7,10 +7,11 @@ from dataclasses import dataclass, field
 from itertools import chain, repeat
 from typing import Any
 
-from msgspec import UNSET, inspect, msgpack
+from msgspec import UNSET, inspect
 
 from paxos.objects.cached import cached_property
 from paxos.objects.equality import fields_of
+from paxos.objects.models import as_record, encode_any
 from paxos.state_machine._typed import encoded
 from paxos.state_machine._typed.encoded import Record, Slot
 
@@ -66,6 +67,7 @@ class ValueNode:
 
 def parse(declared: inspect.Type, data: bytes, value: object = None) -> ValueNode:
     """Return the tree of a valid encoded value, and link its nodes to the objects in `value`."""
+    declared, value = as_record(declared, value)
     own = encoded.type_of(data, declared)
     node = ValueNode(data, own, value)
     if isinstance(own, Record):
@@ -108,14 +110,14 @@ def _parse_record(node: ValueNode, record: Record) -> None:
         if slot in slots:
             node.children[slot] = parse(declared.type, slots.pop(slot), inside)
         elif inside is not UNSET:  # a default, which was omitted or is newer than the data
-            node.children[slot] = parse(declared.type, msgpack.encode(inside))
+            node.children[slot] = parse(declared.type, encode_any(inside))
             node.omitted.append(slot)
     node.unknown = slots
 
 
 def _parse_dict(node: ValueNode, declared: inspect.DictType) -> None:
     given = fields_of(node.value) or {}
-    values = {msgpack.encode(key): value for key, value in given.items()}
+    values = {encode_any(key): value for key, value in given.items()}
     for key_data, data in encoded.entries_of(node.data):
         key = parse(declared.key_type, key_data)
         node.keys[key.known] = key

@@ -1,0 +1,214 @@
+"""Pydantic models as keys, values and items."""
+
+import dataclasses
+from collections import deque
+from datetime import UTC, date, datetime, timedelta
+from decimal import Decimal
+from enum import Enum
+from ipaddress import IPv4Address
+from pathlib import Path
+from typing import Annotated, Any, Generic, Literal, TypeVar
+from uuid import UUID, uuid4
+
+import pytest
+from pydantic import (
+    AfterValidator,
+    BaseModel,
+    ConfigDict,
+    Field,
+    HttpUrl,
+    RootModel,
+    SecretStr,
+    computed_field,
+    create_model,
+)
+
+from paxos.blocking import DecodeError, MisuseError
+from paxos.objects.serializers import Coder
+from paxos.objects.unknown_fields import UnknownFields
+from paxos.testing import LocalCluster
+
+T = TypeVar("T")
+
+
+class Color(Enum):
+    RED = "red"
+
+
+class Point(BaseModel, frozen=True):
+    x: float = 0
+
+
+class Cat(BaseModel):
+    kind: Literal["cat"] = "cat"
+
+
+class Tree(BaseModel):
+    children: list["Tree"] = []
+
+
+class Page(BaseModel, Generic[T]):
+    items: list[T]
+
+
+FIELDS = [
+    (bytes, b"\xff"),
+    (float, float("inf")),
+    (Decimal, Decimal("2.50")),
+    (datetime, datetime(2030, 1, 2, tzinfo=UTC)),
+    (datetime, datetime(2030, 1, 2)),  # noqa: DTZ001 - naive on purpose
+    (date, date(2030, 1, 2)),
+    (timedelta, timedelta(days=400, microseconds=1)),
+    (UUID, UUID(int=7)),
+    (Color, Color.RED),
+    (HttpUrl, HttpUrl("https://example.com/a")),
+    (dict[Path, list[IPv4Address]], {Path("/a"): [IPv4Address("10.0.0.1")]}),
+    (set[Path], {Path("/a"), Path("/b")}),
+    (deque[int], deque([1])),
+    (dict[int, tuple[int, str]], {2: (1, "a"), 1: (2, "b")}),
+    (Point | Cat, Cat()),
+    (Tree, Tree(children=[Tree()])),
+    (Page[Point], Page[Point](items=[Point()])),
+    (RootModel[list[int]], RootModel[list[int]]([1])),
+    (Annotated[int, Field(alias="other")], 1),
+]
+
+
+@pytest.mark.parametrize(("annotation", "value"), FIELDS, ids=lambda it: str(it)[:30])
+@pytest.mark.parametrize("strict", [False, True])
+def test_a_model_comes_back_equal(annotation: Any, value: object, strict: bool) -> None:
+    model = create_model("Box", __config__=ConfigDict(strict=strict), field=annotation)
+    box = model.model_validate({"field": value}, by_name=True)
+    coder = Coder(list[model | None])
+    assert coder.kind == "list[Box | None]"
+    assert coder.decode(coder.encode([box, None])) == [box, None]
+
+
+def test_a_computed_field_is_not_stored() -> None:
+    class Square(BaseModel, extra="forbid"):
+        side: int
+
+        @computed_field
+        def area(self) -> int:
+            return self.side**2
+
+    assert Coder(Square).encode(Square(side=2)) == b"\x81\xa4side\x02"
+
+
+def test_what_would_not_come_back_is_refused() -> None:
+    class Point3(Point):
+        z: int = 1
+
+    class Opaque(BaseModel, arbitrary_types_allowed=True):
+        field: Exception
+
+    secret = create_model("Secret", field=SecretStr)
+    growing = create_model("Growing", field=Annotated[int, AfterValidator(lambda it: it + 1)])
+    hidden = create_model("Hidden", field=(int, Field(0, exclude=True)))
+    for model, value in [
+        (Point, Point3()),
+        (Page[Point], Page[Point](items=[Point3()])),
+        (Point, Point.model_construct(x="far")),
+        (Point, 7),
+        (Opaque, Opaque(field=ValueError())),
+        (secret, secret(field="password")),
+        (growing, growing(field=1)),
+        (hidden, hidden(field=1)),
+    ]:
+        with pytest.raises(MisuseError, match=r"would be read back as|expected"):
+            Coder(model).encode(value)
+
+
+def test_a_model_replaces_a_dataclass_of_its_stored_name() -> None:
+    class Place(BaseModel):
+        __paxos_name__ = "Point"
+        x: float
+
+    old = dataclasses.make_dataclass("Point", [("x", float)])
+    assert Coder(Place).kind == Coder(old).kind
+    assert Coder(Place).decode(Coder(old).encode(old(1.5))) == Place(x=1.5)
+
+
+@pytest.mark.long
+def test_models_work_in_all_objects(paxos_cluster: LocalCluster) -> None:
+    trees = paxos_cluster.dict[Point, Tree]("trees")
+    trees.set(Point(x=0.0), Tree())
+    assert trees.compare_and_set(Point(x=-0.0), Tree(), Tree(children=[Tree()]))
+    assert trees.copy() == {Point(): Tree(children=[Tree()])}
+    assert [paxos_cluster.set[Point]("points").add(Point()) for _ in "ab"] == [True, False]
+    paxos_cluster.queue[Point]("jobs").put(Point(x=-1))
+    positive = create_model("Point", x=Annotated[float, Field(gt=0)])
+    with pytest.raises(DecodeError, match="greater than 0"):
+        paxos_cluster.queue[positive]("jobs").copy()
+    assert paxos_cluster.queue[Point]("jobs").pop() == Point(x=-1)
+
+
+Old = create_model("Account", cents=int)
+New = create_model("Account", cents=int, is_blocked=(bool, False))
+
+
+def in_field(annotation: Any, wrap: Any = lambda it: it, unwrap: Any = lambda it: it) -> Any:
+    """Return a model with this field, and how to put an account into it and to take it out."""
+    model = create_model("Box", field=annotation)
+    return model, lambda it: model(field=wrap(it)), lambda it: unwrap(it.field)
+
+
+def in_dataclass(account: Any) -> Any:
+    box = dataclasses.make_dataclass("Box", [("field", account)])
+    return box, box, lambda it: it.field
+
+
+PLACES = {
+    "alone": lambda it: (it, lambda it: it, lambda it: it),
+    "optional": lambda it: (it | None, lambda it: it, lambda it: it),
+    "list": lambda it: (list[it], lambda it: [it], lambda it: it[0]),
+    "dataclass": in_dataclass,
+    "root": lambda it: (RootModel[it], RootModel[it], lambda it: it.root),
+    "field": in_field,
+    "union": lambda it: in_field(Annotated[it | Cat, Field(union_mode="left_to_right")]),
+    "dict of unions": lambda it: in_field(
+        dict[str, list[it | Cat]], lambda it: {"a": [it]}, lambda it: it["a"][0]
+    ),
+}
+
+
+@pytest.mark.parametrize("place", PLACES)
+def test_old_code_keeps_the_fields_that_it_does_not_know(place: str) -> None:
+    new_type, wrap, unwrap_new = PLACES[place](New)
+    old_type, _, unwrap_old = PLACES[place](Old)
+    new, old, unknown = Coder(new_type), Coder(old_type), UnknownFields()
+    data = new.encode(wrap(New(cents=1, is_blocked=True)))
+    value = old.decode(data)
+    unknown.read("accounts", b"key", old, data, value)
+    unwrap_old(value).cents = 2
+    written = unknown.write("accounts", b"key", old, old.encode(value), value)
+    unknown.check()
+    assert unwrap_new(new.decode(written)) == New(cents=2, is_blocked=True)
+
+
+@pytest.mark.long
+def test_a_write_that_would_lose_a_field_is_refused(paxos_cluster: LocalCluster) -> None:
+    paxos_cluster.dict[str, list[New]]("teams").set("red", [New(cents=1, is_blocked=True)])
+    with pytest.raises(MisuseError, match=r"does not know \(is_blocked\)"):
+        paxos_cluster.dict[str, list[Old]]("teams").compare_and_set(
+            "red", [Old(cents=1)], [Old(cents=2)]
+        )
+
+
+def test_a_change_of_an_extra_field_survives_the_merge() -> None:
+    loose = create_model("Loose", __config__=ConfigDict(extra="allow"))
+    new, old, unknown = Coder(tuple[New, loose]), Coder(tuple[Old, loose]), UnknownFields()
+    data = new.encode((New(cents=1), loose(note="a")))
+    value = old.decode(data)
+    unknown.read("pairs", b"key", old, data, value)
+    value[1].note = "b"
+    written = unknown.write("pairs", b"key", old, old.encode(value), value)
+    assert new.decode(written)[1].note == "b"
+
+
+def test_compare_and_set_accepts_a_generated_default(paxos_cluster: LocalCluster) -> None:
+    newer = create_model("Account", cents=int, id=(UUID, Field(default_factory=uuid4)))
+    paxos_cluster.dict[str, Old]("accounts").set("alice", Old(cents=1))
+    accounts = paxos_cluster.dict[str, newer]("accounts")
+    assert not accounts.compare_and_set("alice", newer(cents=5), newer(cents=2))
+    assert accounts.compare_and_set("alice", accounts.get("alice"), newer(cents=2))
