@@ -6,7 +6,8 @@ import random
 from collections.abc import Iterator
 from typing import Any
 
-from paxos.objects.records import Retry
+from paxos.objects._machine.queue_admin import checksum_of
+from paxos.objects.records import Retry, Stored
 
 NAMES = {"a": "dict", "b": "dict", "jobs": "queue", "mail": "queue"}
 LOCKS = ["x", "y", "gpu", "config"]
@@ -70,7 +71,16 @@ def calls_of_version_4(objects: Any, rng: random.Random) -> list[Any]:
     place = rng.choice("ab"), "dict", b"%d" % rng.randrange(6)
     ttl = rng.choice([0, 1000, 3000])
     waits = [(objects.timers_set - 1, 300), (objects.timers_set, 20)]
+    queue, other = rng.sample(["jobs", "mail"], 2)
+    stored = objects.objects.get(queue) or Stored("queue")
+    items = [(False, key, item) for key, item in stored.entries.items()]
+    items += [(True, key, item) for key, (item, _) in stored.delayed.items()]
+    is_delayed, key, item = rng.choice(items or [(False, b"", b"")])
     return [
+        calls.cancel.call(queue, "queue", is_delayed, int.from_bytes(key), checksum_of(item)),
+        calls.move.call(queue, "queue", other, 2),
+        calls.append_attempted.call(queue, "queue", b"1", 1, ttl),
+        calls.create.call(*place[:2]),
         calls.put_keeping.call(*place, b"1", ttl),
         calls.swap_keeping.call(*place, None, b"1", ttl),
         calls.increment.call(*place, 1, ttl, 50),

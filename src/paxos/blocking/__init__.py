@@ -46,6 +46,7 @@ from paxos.objects.combined import Nothing
 from paxos.objects.containers import Changed
 from paxos.objects.errors import *
 from paxos.objects.errors import MisuseError
+from paxos.objects.job_list import JobInfo
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.locks import OnLost
 from paxos.objects.records import Claim, Contender, LockInfo, ObjectInfo, QueueStats
@@ -72,6 +73,7 @@ __all__ = [
     "Election",
     "FaultError",
     "HeldLock",
+    "JobInfo",
     "LockInfo",
     "LockLostError",
     "MachineError",

@@ -20,6 +20,7 @@ from paxos.objects import containers
 from paxos.objects.containers import Changed
 from paxos.objects.contexts import timed
 from paxos.objects.decoding import DecodeError, OnError, report
+from paxos.objects.job_list import JobInfo, JobState
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.queues import QueueOptions
 from paxos.objects.records import QueueStats
@@ -382,3 +383,15 @@ class Queue(Shared, Generic[V]):
     def copy(self, *, stale: bool = False, on_error: OnError = None) -> list[V]:
         """Return a snapshot of the ready items, in order. Delayed and taken items are omitted."""
         return self._copy(partial(self._inner.copy, stale=stale), on_error)
+
+    def jobs(self, state: JobState | None = None, *, on_error: OnError = None) -> list[JobInfo[V]]:
+        """Return the items with their states: those in progress, the ready and the delayed ones."""
+        return self._copy(partial(self._inner.jobs, state), on_error)
+
+    def cancel(self, job: JobInfo[V] | str, *, holding: HeldLock | None = None) -> bool:
+        """Remove a ready or delayed job."""
+        return self._wait(self._inner.cancel(job, holding=holding))
+
+    def requeue_dead_letters(self, *, limit: int | None = None) -> int:
+        """Move the items of the dead-letter queue to the end of this one, and return how many."""
+        return self._wait(self._inner.requeue_dead_letters(limit=limit))

@@ -288,33 +288,47 @@ def _add_client_commands(commands: Any) -> None:
 
 
 def _add_objects(commands: Any) -> None:
-    text = "list the shared objects, or get, set, delete or watch one"
+    text = "list the shared objects, read or edit one, or dump or load all"
     objects = _command(commands, "objects", "objects:objects", text, "set config flags/beta true")
     actions = objects.add_subparsers(dest="action", metavar="ACTION", title="actions")
     for name, text in (
         ("list", "print the name, type and size of each object (the default)"),
         ("get", "print an object, or the value of one key, as JSON"),
         ("stats", "print how many items of a queue are ready, delayed and in progress"),
+        ("jobs", "print each job of a queue as a line of JSON, with its state, ID or worker"),
+        ("cancel", "remove a ready or delayed job from a queue"),
+        ("requeue", "move all items of a dead-letter queue to another queue"),
         ("set", "set the value of a key in a dict"),
         ("delete", "delete an object, or one key"),
         ("watch", "print each entry and then each change as a line of JSON, until Ctrl-C"),
+        ("dump", "write the contents of all objects as JSON Lines"),
+        ("load", "create the objects of a dump, none of which may exist"),
     ):  # without defaults, which would override the options that precede the action
         action = actions.add_parser(name, help=text, argument_default=argparse.SUPPRESS)
         action.takes_text = True
         _add_flag(action, "--json", "print one JSON document instead of text")
-        if name != "list":
+        if name not in {"list", "dump", "load"}:
             _add(action, "NAME", "the name of the object")
-        if name not in {"list", "stats", "watch"}:
+        if name in {"get", "set", "delete"}:
             key = "a key of a dict or an item of a set, as JSON; a string needs no quotes"
             _add(action, "KEY", key, nargs=None if name == "set" else "?", default=None)
     set_key = actions.choices["set"]
     _add(set_key, "VALUE", "the value, as JSON; a string needs no quotes; - is standard input")
     _add(set_key, "--type TYPE", "create the dict if needed, with a type such as 'dict[str, int]'")
     _add(set_key, "--ttl TIME", "remove the key after this time, like 1h", type=duration(0.1))
+    states = "ready", "delayed", "in_progress"
+    _add(actions.choices["jobs"], "--state STATE", f"only: {', '.join(states)}", choices=states)
+    _add(actions.choices["cancel"], "ID", "the ID that `paxos objects jobs` shows")
+    _add(actions.choices["requeue"], "TARGET", "the queue that gets the items")
+    dump, load = actions.choices["dump"], actions.choices["load"]
+    _add(dump, "FILE", "the file to write or replace; - is standard output", type=file_to_write)
+    _add(load, "FILE", "the dump; - is standard input", type=file_to_read)
+    dump.set_defaults(function="dump:dump")
+    load.set_defaults(function="dump:load")
     for command in (objects, *actions.choices.values()):
         _add_connection(command)
         _add(command, "--timeout SECONDS", TIMEOUT_HELP, type=positive_duration)
-    objects.set_defaults(timeout=10.0, type=None, ttl=None)
+    objects.set_defaults(timeout=10.0, type=None, ttl=None, state=None)
 
 
 def _add_lock_commands(commands: Any) -> None:

@@ -8,6 +8,7 @@ import signal
 import socket
 import time
 from contextlib import suppress
+from datetime import timedelta
 from typing import NoReturn
 
 from paxos.cli.client import read_log_cluster, run_request
@@ -58,6 +59,7 @@ def _describe(claim: Contender, kind: str) -> str:
         ("writer" if claim.exclusive else "reader") if kind == "rwlock" else "",
         "unknown process" if claim.pid is None else f"host {claim.host}, PID {claim.pid}",
         claim.note and f"note {claim.note!r}",
+        "" if claim.held_for is None else f"for {timedelta(seconds=int(claim.held_for))}",
     ]
     return ", ".join(filter(None, words))
 

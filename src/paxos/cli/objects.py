@@ -11,8 +11,10 @@ import argparse
 import ast
 import asyncio
 from contextlib import suppress
+from dataclasses import asdict
 from datetime import date, datetime
 from decimal import Decimal
+from functools import partial
 from math import isfinite
 from typing import Any, Final, cast
 from uuid import UUID
@@ -23,8 +25,10 @@ from paxos.cli.client import read_log_cluster, run_request
 from paxos.cli.output import FAILED, OK, Answer, Output, encode_json, write_line
 from paxos.cli.values import parse_json, value_of
 from paxos.errors import MisuseError
-from paxos.objects import CommandError, Dict, ObjectCluster, connect
+from paxos.objects import CommandError, Dict, OlderNodeError, connect
 from paxos.objects.base import Shared
+from paxos.objects.client import Calling
+from paxos.objects.job_list import cancel_call, move_items, read_claims, read_jobs
 from paxos.objects.machine import Objects
 from paxos.objects.serializers import Coder
 
@@ -53,7 +57,7 @@ def objects(options: argparse.Namespace, out: Output) -> Answer:
     return run_request(run())
 
 
-async def _declared_type(cluster: ObjectCluster, name: str) -> str:
+async def _declared_type(cluster: Calling, name: str) -> str:
     """Return an object's type, which the error of a query with a wrong type names.
 
     Unlike `list_objects`, this takes one query however many objects there are, and works on nodes
@@ -70,12 +74,18 @@ async def _declared_type(cluster: ObjectCluster, name: str) -> str:
 class Untyped(Shared):
     """A shared object for which only the name and the declared type, as text, are known."""
 
-    def __init__(self, cluster: ObjectCluster, name: str, kind: str) -> None:
+    def __init__(self, cluster: Calling, name: str, kind: str) -> None:
         super().__init__(cluster, name)
         self.kind, self.sort = kind, kind.partition("[")[0]
+        self._coder_at: dict[int, Coder[Any]] = {}
 
     def coder(self, position: int) -> Coder[Any]:
         """Return the coder of a type parameter. Raises `MisuseError` if it involves a class."""
+        if position not in self._coder_at:
+            self._coder_at[position] = self._new_coder(position)
+        return self._coder_at[position]
+
+    def _new_coder(self, position: int) -> Coder[Any]:
         try:
             inside = cast("ast.Subscript", ast.parse(self.kind, mode="eval").body).slice
             return Coder(_type_of(getattr(inside, "elts", [inside])[position]))
@@ -153,7 +163,58 @@ async def _stats(shared: Untyped, options: argparse.Namespace) -> Answer:
     if shared.sort != "queue":
         raise MisuseError(f"{shared.name!r} is a {shared.kind}: `stats` counts only queues")
     stats = await shared._cluster.read(Objects.stats.call(shared.name, shared.kind))
-    return _show(msgspec.structs.asdict(stats), options)
+    shown = msgspec.structs.asdict(stats)
+    if stats.in_progress:
+        with suppress(OlderNodeError):
+            shown["workers"] = await _workers_of(shared)
+    return _show(shown, options)
+
+
+async def _workers_of(shared: Untyped) -> list[dict[str, object]]:
+    """Describe each process that has jobs. This does not wait for version 4 to be activated."""
+    read = partial(shared._cluster._read, stale=False)
+    times: dict[tuple[str | None, int | None], list[int]] = {}
+    for claim in await read_claims(read, shared.name, shared.kind):
+        times.setdefault(claim.process or (None, None), []).append(claim.held_for)
+    return [
+        {"host": host, "pid": pid, "jobs": len(held_for), "held_for": max(held_for) / 1000}
+        for (host, pid), held_for in times.items()
+    ]
+
+
+def _check_queue(shared: Untyped, action: str) -> None:
+    if shared.sort != "queue":
+        raise MisuseError(f"{shared.name!r} is a {shared.kind}: `{action}` needs a queue")
+
+
+async def _jobs(shared: Untyped, options: argparse.Namespace) -> Answer:
+    _check_queue(shared, "jobs")
+    jobs: list[dict[str, object]] = []
+    for job in await read_jobs(shared._cluster, shared.name, shared.kind, options.state):
+        fields = {name: value for name, value in asdict(job).items() if value is not None}
+        jobs.append(fields | {"item": _plain(job.item)})
+    if not options.json:
+        for fields in jobs:
+            if not write_line(encode_json(fields)):
+                break
+    return OK, {"jobs": jobs}
+
+
+async def _cancel(shared: Untyped, options: argparse.Namespace) -> Answer:
+    _check_queue(shared, "cancel")
+    if not await shared._cluster.change(cancel_call(shared.name, shared.kind, options.id)):
+        remedy = "`paxos objects jobs` lists the current IDs"
+        return FAILED, {"error": f"{shared.name!r} has no waiting job {options.id}: {remedy}"}
+    return OK, {}
+
+
+async def _requeue(shared: Untyped, options: argparse.Namespace) -> Answer:
+    _check_queue(shared, "requeue")
+    if options.target == shared.name:
+        raise MisuseError("name the dead-letter queue first, and then the queue for its items")
+    await _declared_type(shared._cluster, options.target)  # so that a typo creates no queue
+    moved = await move_items(shared._cluster, shared.name, shared.kind, options.target, None)
+    return _show({"moved": moved}, options)
 
 
 def _show(value: object, options: argparse.Namespace) -> Answer:
@@ -196,4 +257,13 @@ async def _watch(shared: Untyped, _: argparse.Namespace) -> Answer:
     return OK, None
 
 
-ACTIONS: Final = {"get": _get, "stats": _stats, "set": _set, "delete": _delete, "watch": _watch}
+ACTIONS: Final = {
+    "get": _get,
+    "stats": _stats,
+    "jobs": _jobs,
+    "cancel": _cancel,
+    "requeue": _requeue,
+    "set": _set,
+    "delete": _delete,
+    "watch": _watch,
+}

@@ -36,9 +36,10 @@ if TYPE_CHECKING:
     from paxos.objects.cluster import ObjectCluster, Transaction, connect, join
     from paxos.objects.containers import Changed, Counter, Dict, Queue, Set
     from paxos.objects.errors import *
+    from paxos.objects.job_list import JobInfo
     from paxos.objects.locks import Election, ReadWriteLock
 else:  # these import the network code, which the simulator does not need
-    __getattr__ = lazy_exports(__name__, "containers", "cluster", "locks", "errors")
+    __getattr__ = lazy_exports(__name__, "containers", "cluster", "locks", "errors", "job_list")
 
 __all__ = [
     "AccessDeniedError",
@@ -54,6 +55,7 @@ __all__ = [
     "Election",
     "FaultError",
     "HeldLock",
+    "JobInfo",
     "LockInfo",
     "LockLostError",
     "MachineError",

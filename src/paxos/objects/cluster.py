@@ -3,11 +3,13 @@
 import asyncio
 import random
 from collections.abc import AsyncGenerator, Awaitable, Callable
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from datetime import timedelta
 from inspect import isawaitable
 from pathlib import Path
-from typing import Any, Never, Protocol, TypeVar, Unpack, cast
+from typing import Any, Final, Never, Protocol, TypeVar, Unpack, cast
+
+from msgspec.structs import replace
 
 from paxos._compat import compatible
 from paxos.errors import MisuseError
@@ -15,7 +17,7 @@ from paxos.objects._machine.store import LARGEST
 from paxos.objects.attempts import Attempt
 from paxos.objects.base import Shared
 from paxos.objects.cached import cached_property
-from paxos.objects.client import Calling
+from paxos.objects.client import Calling, OlderNodeError
 from paxos.objects.combined import Nothing, with_objects
 from paxos.objects.containers import Counter, Dict, Queue, Set
 from paxos.objects.contexts import block
@@ -41,6 +43,9 @@ K = TypeVar("K")
 V = TypeVar("V")
 Q_co = TypeVar("Q_co", covariant=True)
 Info = TypeVar("Info", ObjectInfo, LockInfo)
+
+TOKENS_PER_READ: Final = 100
+"""How many holders `list_locks` asks about in one query, which then takes less than 1 kB."""
 
 
 class Maker:
@@ -285,7 +290,20 @@ class ObjectCluster(Calling):
         the result may miss one that was acquired meanwhile. The list of claims for each lock is
         truncated at 500 kB, which is several thousand claims.
         """
-        return await self._list(Objects.lock_page.call)
+        locks = await self._list(Objects.lock_page.call)
+        with suppress(OlderNodeError):
+            await self._add_hold_times(locks)
+        return locks
+
+    async def _add_hold_times(self, locks: list[LockInfo]) -> None:
+        """Set `held_for` of all holders. This does not wait for version 4 to be activated."""
+        places = [(lock.holders, index) for lock in locks for index in range(len(lock.holders))]
+        for start in range(0, len(places), TOKENS_PER_READ):
+            batch = places[start : start + TOKENS_PER_READ]
+            tokens = [holders[index].token for holders, index in batch]
+            times = await self._read(Objects.held_for.call(tokens), stale=False)
+            for (holders, index), held_for in zip(batch, times, strict=True):
+                holders[index] = replace(holders[index], held_for=held_for / 1000)
 
     async def contenders(self, lock: str) -> list[Claim]:
         """Return the holders of a lock, followed by the waiters in order.

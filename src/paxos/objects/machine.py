@@ -10,12 +10,13 @@ from msgspec.msgpack import decode
 
 from paxos.engine.long_poll import Topic, Topics
 from paxos.objects._machine.expiry import ExpiryStore
-from paxos.objects._machine.jobs import JobStore
 from paxos.objects._machine.processes import ProcessStore
+from paxos.objects._machine.queue_admin import QueueAdminStore
+from paxos.objects._machine.suspects import SuspectStore
 from paxos.objects._machine.transactions import TransactionStore
 
 
-class Objects(JobStore, ExpiryStore, ProcessStore, TransactionStore, Topics):
+class Objects(QueueAdminStore, SuspectStore, ExpiryStore, ProcessStore, TransactionStore, Topics):
     """Dicts, counters, sets, queues and locks, by name.
 
     A command with `since` requires that version on all nodes. Its first use activates the version.

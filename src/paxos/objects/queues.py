@@ -4,12 +4,13 @@ import asyncio
 import logging
 from collections.abc import AsyncGenerator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from dataclasses import replace
 from datetime import timedelta
 from functools import partial
-from typing import ClassVar, Final, Generic, TypedDict, TypeVar
+from typing import Any, ClassVar, Final, Generic, TypedDict, TypeVar
 
 from paxos._compat import compatible
-from paxos.errors import MisuseError
+from paxos.errors import FaultError, MisuseError
 from paxos.heartbeat import NEVER
 from paxos.objects._machine.store import LARGEST
 from paxos.objects.attempts import unknown_fields_of
@@ -18,7 +19,9 @@ from paxos.objects.cached import cached_property
 from paxos.objects.client import Calling
 from paxos.objects.contexts import ReusableContext
 from paxos.objects.decoding import DecodeError, OnError, decode_item, report
-from paxos.objects.lock_handle import HeldLock
+from paxos.objects.job_list import JobInfo, JobState, cancel_call, move_items, read_jobs
+from paxos.objects.lock_handle import HeldLock, UnavailableError
+from paxos.objects.locks import CONFIRM_TIMEOUT
 from paxos.objects.machine import Objects
 from paxos.objects.records import QueueStats, Retry
 from paxos.objects.serializers import Coder, Timeout, check_seconds, check_text, milliseconds
@@ -73,6 +76,9 @@ class Queue(Shared, Generic[V]):
                 `max_attempts`.
         """
         super().__init__(cluster, name)
+        self._has_popped = False
+        """Whether the latest `pop` returned an item, so that the next one probably will."""
+
         if max_attempts is not None or dead_letters is not None:
             if dead_letters is None or check_text("`dead_letters`", dead_letters) == name:
                 raise MisuseError("`max_attempts` requires `dead_letters`: name another queue")
@@ -110,7 +116,7 @@ class Queue(Shared, Generic[V]):
         """Remove and return the first item, or return None if the queue is empty.
 
         Delivery is at most once: the item is lost if this process crashes before it has handled it.
-        Use `take` to avoid that.
+        Use `take` to avoid that. Polling an empty queue writes nothing to the log.
 
         Args:
             holding: Write only if this lock is still held.
@@ -118,7 +124,10 @@ class Queue(Shared, Generic[V]):
         Raises:
             DecodeError: This client cannot decode the item. It is moved to the end of the queue.
         """
+        if holding is None and not self._has_popped and not await self.size():
+            return None
         found = await self._cluster.change(Objects.pop_first.call(self.name, self.kind), holding)
+        self._has_popped = found is not None
         if found is None:
             return None
         try:
@@ -143,7 +152,8 @@ class Queue(Shared, Generic[V]):
         be decoded fails too.
 
         Args:
-            timeout: How many seconds to wait for an item. By default, there is no limit.
+            timeout: How many seconds to wait for an item. By default, there is no limit. With 0,
+                an empty queue costs no write.
 
         Raises:
             TimeoutError: A quorum confirmed that the queue was still empty after `timeout`.
@@ -174,6 +184,8 @@ class Queue(Shared, Generic[V]):
         self, timeout: Timeout, retry: Retry | None
     ) -> AsyncGenerator[tuple[V, int]]:
         timeout = check_seconds(timeout, is_strict=retry is not None)
+        if timeout is not None and timeout <= 0:
+            await self._check_not_empty(retry)
         now = asyncio.get_running_loop().time
         deadline = NEVER if timeout is None else now() + timeout
         skipped, logged, take = 0, set[int](), self._cluster.locks.take
@@ -202,6 +214,21 @@ class Queue(Shared, Generic[V]):
                     raise TimeoutError(f"the queue {self.name!r} has no item that can be decoded")
                 skipped = 0
                 await asyncio.sleep(min(UNREADABLE_DELAY, deadline - now()))
+
+    async def _check_not_empty(self, retry: Retry | None) -> None:
+        """Raise what `take(timeout=0)` raises if the queue is empty, without any write."""
+        try:
+            async with asyncio.timeout(CONFIRM_TIMEOUT):
+                if await self.size():
+                    return
+                if retry is not None and retry.dead_letters is not None:  # check its type
+                    await self._cluster.read(Objects.size.call(retry.dead_letters, self.kind))
+        except (FaultError, TimeoutError) as error:
+            raise UnavailableError(
+                f"the queue {self.name!r} could not be read, because the cluster did not respond: "
+                "check that a quorum of its nodes is running and reachable"
+            ) from error
+        raise TimeoutError(f"the queue {self.name!r} is empty")
 
     async def _requeue(self, data: bytes, error: MisuseError | None) -> None:
         """Append an item that this client cannot decode, and log `error`, if given."""
@@ -233,6 +260,63 @@ class Queue(Shared, Generic[V]):
             stale: Allow a result that misses recent writes. This needs no quorum.
         """
         return await self._cluster.read(Objects.stats.call(self.name, self.kind), stale=stale)
+
+    async def jobs(
+        self, state: JobState | None = None, *, on_error: OnError = None
+    ) -> list[JobInfo[V]]:
+        """Return the items with their states: those in progress, the ready and the delayed ones.
+
+        Each group is in the order of delivery. The list is not a snapshot: a job whose state
+        changes meanwhile may appear twice, or not at all.
+
+        Args:
+            state: Only jobs in this state: `"ready"`, `"delayed"` or `"in_progress"`.
+            on_error: Omit items that cannot be decoded, and call this with each `DecodeError`. By
+                default, the first one is raised.
+        """
+        jobs: list[JobInfo[V]] = []
+        found: list[JobInfo[Any]] = await read_jobs(self._cluster, self.name, self.kind, state)
+        async for job in paced(found):
+            try:
+                jobs.append(replace(job, item=decode_item(self.name, self._item, job.item)))
+            except DecodeError as error:
+                report(error, on_error)
+        return jobs
+
+    async def cancel(self, job: JobInfo[V] | str, *, holding: HeldLock | None = None) -> bool:
+        """Remove a ready or delayed job.
+
+        Args:
+            job: A job that `jobs` has returned, or its `id`.
+            holding: Write only if this lock is still held.
+
+        Returns:
+            Whether it was removed. False if it is in progress, or its state has changed since it
+            was listed: for example, a delayed job has become ready.
+        """
+        if isinstance(job, JobInfo) and job.id is None:
+            return False
+        call = cancel_call(self.name, self.kind, job.id if isinstance(job, JobInfo) else job)
+        return await self._cluster.change(call, holding)
+
+    async def requeue_dead_letters(self, *, limit: int | None = None) -> int:
+        """Move the items of the dead-letter queue to the end of this one, and return how many.
+
+        Their attempts start again from zero. Each item moves atomically, so after an error it is in
+        one of the two queues.
+
+        Args:
+            limit: Move at most this many, oldest first. By default, all that are there now.
+
+        Raises:
+            MisuseError: This handle has no `dead_letters`.
+        """
+        dead_letters = self._retry.dead_letters if self._retry else None
+        if dead_letters is None:
+            raise MisuseError(f"{self!r} was opened without `dead_letters`: pass that option")
+        if limit is not None and (type(limit) is not int or limit < 0):
+            raise MisuseError(f"`limit` must be a non-negative int, not {limit!r:.100}")
+        return await move_items(self._cluster, dead_letters, self.kind, self.name, limit)
 
     @cached_property
     def _item(self) -> Coder[V]:

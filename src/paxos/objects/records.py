@@ -181,18 +181,21 @@ class QueuedClaim(Claim, frozen=True):
     """The maximum number of concurrent holders, including this one."""
 
 
-class Contender(Claim, frozen=True, array_like=False):
+class Contender(Claim, frozen=True, array_like=False, omit_defaults=True):
     """A `Claim` with the process that made it, as `ObjectCluster.list_locks` returns it.
 
     Attributes:
         exclusive: Whether it excludes all other holders, as a writer does.
         host: The client's host name. None if the client runs an earlier release.
         pid: The client's process ID. None if the client runs an earlier release.
+        held_for: How many seconds it has held the lock, at least. This can be a few seconds or 3%
+            too low. None for a waiter, and while a node runs an earlier release.
     """
 
     exclusive: bool
     host: str | None
     pid: int | None
+    held_for: float | None = None  # the client adds it, because earlier releases would reject it
 
 
 class LockInfo(Struct, frozen=True, forbid_unknown_fields=True):

@@ -4,7 +4,7 @@ from typing import Final  # no future annotations: evaluating strings slows the 
 
 from msgspec.msgpack import decode, encode
 
-from paxos.objects._machine.store import LARGEST, ONLY, fingerprint, new_query
+from paxos.objects._machine.store import LARGEST, ONLY, fingerprint, new_query, query_since_4
 from paxos.objects._machine.timers import PRECISE, Timer, TimerStore
 from paxos.objects.records import Stored
 from paxos.state_machine.application import CommandError, command
@@ -13,6 +13,9 @@ KEY: Final = "key"
 
 THERE: Final = b""
 """The placeholder value of each set item. An encoded dict value is never empty."""
+
+TRANSIENT: Final = -1
+"""The lifetime of a key that is ephemeral or missing."""
 
 
 class ExpiryStore(TimerStore):
@@ -123,6 +126,16 @@ class ExpiryStore(TimerStore):
     def time_left(self, name: str, kind: str, key: bytes) -> int | None:
         """Return a key's remaining TTL, or None if the key is permanent or missing."""
         return None if self.get(name, kind, key) is None else self._time_left((KEY, name, key))
+
+    @query_since_4
+    def lifetimes(self, name: str, kind: str, keys: list[bytes]) -> list[int | None]:
+        """Return `time_left` or `TRANSIENT` for one page of these keys."""
+        stored = self._lookup(name, kind) or Stored(kind)
+        lifetimes: list[int | None] = []
+        for key in keys[: self.page_items]:
+            is_transient = key in stored.leased or key not in stored.entries
+            lifetimes.append(TRANSIENT if is_transient else self._time_left((KEY, name, key)))
+        return lifetimes
 
     def _set(self, stored: Stored, name: str, key: bytes, value: bytes | None) -> None:
         if key != ONLY or key not in stored.entries:

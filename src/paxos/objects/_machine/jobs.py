@@ -32,6 +32,13 @@ class JobStore(TimerStore):
         """Add an item to the end of a queue after a delay."""
         self._enqueue(self._get_or_create(name, kind), name, item, 0, delay)
 
+    @command(since=4)
+    def append_attempted(
+        self, name: str, kind: str, item: bytes, attempts: int, delay: int
+    ) -> None:
+        """Like `append_later`, for an item that has already been attempted."""
+        self._enqueue(self._get_or_create(name, kind), name, item, attempts, delay)
+
     @command(since=3)
     def take_job(self, name: str, kind: str, retry: Retry, lease: int, number: int) -> int | None:
         """Check the type of the dead-letter queue, and then `take` an item."""
@@ -49,10 +56,11 @@ class JobStore(TimerStore):
         items = self._taken_by(lease)
         taken = items.get(number)
         if taken is not None and taken.retry is None:
-            is_spent = _is_spent(taken, retry)
-            items[number] = replace(taken, attempts=taken.attempts + (not is_spent), retry=retry)
-            if is_spent:
+            if is_spent(taken, retry):
+                items[number] = replace(taken, retry=retry)
                 self.release(lease, number)
+            else:
+                items[number] = replace(taken, attempts=taken.attempts + 1, retry=retry)
         return items[number].attempts if number in items else None
 
     @command(since=3)
@@ -84,7 +92,7 @@ class JobStore(TimerStore):
         If the dead-letter queue now has another type, the item is retried instead.
         """
         queue, dead = self.objects[name], retry.dead_letters
-        is_dead = _is_spent(taken, retry)
+        is_dead = is_spent(taken, retry)
         if is_dead and dead is not None and self.objects.get(dead, queue).kind == queue.kind:
             return self.append(dead, queue.kind, taken.item)
         doubled = retry.delay << min(taken.attempts - 1, MAX_BACKOFF.bit_length())
@@ -109,6 +117,6 @@ class JobStore(TimerStore):
                 self._enqueue(queue, name, *queue.delayed.pop(key), 0)
 
 
-def _is_spent(taken: Taken, retry: Retry) -> bool:
+def is_spent(taken: Taken, retry: Retry) -> bool:
     """Whether an item has used up the attempts that `retry` allows."""
     return retry.max_attempts is not None and taken.attempts >= retry.max_attempts

@@ -36,6 +36,7 @@ ONLY: Final = b""
 HEADER_BYTES: Final = {0xC4: 2, 0xC5: 3, 0xC6: 5, 0xD9: 2, 0xDA: 3, 0xDB: 5}
 """The msgpack header length of `bytes` and `str`, by first byte. A short `str` has 1."""
 
+K = TypeVar("K")
 S = TypeVar("S")
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -140,6 +141,11 @@ class ObjectStore(TypedStateMachine):
         if found is not None:
             self._delete(found, name)
         return found is not None
+
+    @command(since=4)
+    def create(self, name: str, kind: str) -> None:
+        """Create an empty dict, set or queue, unless it exists."""
+        self._get_or_create(name, kind)
 
     # Counters.
 
@@ -304,7 +310,7 @@ class ObjectStore(TypedStateMachine):
         )
         return len(page), [*filter(None, page)]
 
-    def _names_before(self, end: int | None, named: dict[str, T]) -> tuple[int, Iterable[str]]:
+    def _names_before(self, end: int | None, named: dict[K, T]) -> tuple[int, Iterable[K]]:
         """Clamp the cursor `end`, and return it with the page of names before it, in reverse."""
         skipped = 0 if end is None else max(len(named) - end, 0)
         return len(named) - skipped, islice(reversed(named), skipped, skipped + self.page_items)

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from msgspec import msgpack
 
+from paxos.objects._machine.queue_admin import checksum_of
 from paxos.objects.machine import Objects
 from paxos.objects.records import Stored
 from paxos.proof.sim.log.activity import Activity, AppliedCall, entries_of
@@ -31,11 +32,19 @@ class Tasks(Activity):
         self._held: dict[tuple[int, ...], bytes] = {}
         """The item that each (lease, claim number) pair held after the previous slot."""
 
+        self._waiting: list[tuple[bool, bytes, bytes]] = []
+        """The items that were waiting after the previous slot: whether delayed, key and item."""
+
         self._now = 0
 
     def act(self, program: Program) -> None:
-        """Put an item, sometimes with a delay."""
-        if self.rng.random() < 0.07:
+        """Put an item, sometimes with a delay, or rarely cancel one."""
+        draw = self.rng.random()
+        if draw > 0.99 and self._waiting:
+            is_delayed, key, item = self.rng.choice(self._waiting)
+            cancel = Objects.cancel.call(*TASKS, is_delayed, int.from_bytes(key), checksum_of(item))
+            program.line.begin(operation_of(cancel))
+        elif draw < 0.07:
             item, delay = msgpack.encode(self.rng.randbytes(6).hex()), self.rng.choice((0, 0, 900))
             program.line.begin(operation_of(Objects.append_later.call(*TASKS, item, delay)))
 
@@ -46,6 +55,8 @@ class Tasks(Activity):
         queue, self._now = objects.objects.get(TASKS[0]) or Stored(""), objects.now
         taken = ((n, *it) for n, lease in objects.leases.items() for it in lease.taken.items())
         self._held = {(lease, number): it.item for lease, number, it in taken}
+        self._waiting = [(False, key, item) for key, item in queue.entries.items()]
+        self._waiting += [(True, key, item) for key, (item, _) in queue.delayed.items()]
         dead, ready = [*entries_of(objects, DEAD).values()], [*queue.entries.values()]
         places = Counter([*ready, *self._held.values(), *dead])
         places.update(item for item, _ in queue.delayed.values())
@@ -69,6 +80,11 @@ class Tasks(Activity):
         if name == Objects.append_later.name:
             _, _, item, delay = arguments
             self._ready_at[item], self._attempts[item] = self._now + delay, set()
+        elif name == Objects.cancel.name and msgpack.decode(outcome.answer):
+            checksum = arguments[-1]
+            self._ready_at = {
+                item: at for item, at in self._ready_at.items() if checksum_of(item) != checksum
+            }
         elif name in {"attempt", "refund", "finish"} and msgpack.decode(outcome.answer):
             claim = tuple(arguments[:2])
             attempts = self._attempts.get(item := self._held.get(claim, b""), set())

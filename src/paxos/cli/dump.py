@@ -1,0 +1,245 @@
+"""`paxos objects dump` and `load`: the contents of all objects as JSON Lines."""
+
+# pyright: reportPrivateUsage=false
+
+import argparse
+from collections.abc import Iterable
+from contextlib import nullcontext, suppress
+from pathlib import Path
+from typing import IO, Annotated, Any, Final, NamedTuple
+
+import msgspec
+from msgspec import UNSET, Meta, Struct, UnsetType, json, msgpack
+
+from paxos.cli.client import read_log_cluster, run_request
+from paxos.cli.objects import Untyped
+from paxos.cli.output import OK, Answer, Output, name_of_file
+from paxos.codec.decision import UNREADABLE
+from paxos.errors import MisuseError, PaxosError
+from paxos.objects import ObjectCluster, connect
+from paxos.objects._machine.expiry import THERE, TRANSIENT
+from paxos.objects._machine.store import LARGEST, ONLY
+from paxos.objects.base import first_that_fit
+from paxos.objects.job_list import read_jobs
+from paxos.objects.machine import Objects
+from paxos.objects.serializers import check_integer, milliseconds
+from paxos.state_machine.application import Call
+
+WRITES_PER_COMMAND: Final = 200
+
+FIELDS: Final = {
+    "dict": ({"key", "value"}, {"ttl"}),
+    "set": ({"key"}, {"ttl"}),
+    "counter": ({"value"}, {"ttl"}),
+    "queue": ({"value"}, {"delay", "attempts"}),
+}
+"""The required and the optional fields of an entry, for each sort of object."""
+
+
+class Line(Struct, omit_defaults=True, forbid_unknown_fields=True):
+    """One entry of an object, or an empty object.
+
+    A key or value that JSON cannot express exactly is in the field for MessagePack instead.
+    """
+
+    name: str
+    type: str
+    key: Any = UNSET
+    key_msgpack: bytes | UnsetType = UNSET
+    value: Any = UNSET
+    value_msgpack: bytes | UnsetType = UNSET
+    ttl: float | None = None
+    delay: float | None = None
+    attempts: Annotated[int, Meta(ge=0, lt=LARGEST)] = 0
+
+
+class Write(NamedTuple):
+    """The command that loads a line, and the plain write whose size counts against the limit."""
+
+    call: Call[Any]
+    sized_as: Call[Any]
+
+
+def dump(options: argparse.Namespace, out: Output) -> Answer:
+    """Write the contents of all objects to a file."""
+
+    async def read() -> list[Line]:
+        async with connect(read_log_cluster(options), timeout=options.timeout) as cluster:
+            lines: list[Line] = []
+            for info in await cluster.list_objects():
+                lines += await _lines_of(Untyped(cluster, info.name, info.type))
+            return lines
+
+    lines = run_request(read())  # first, so that an outage does not leave a partial file
+    with _opened(options.file, "wb") as file:
+        file.writelines(json.encode(line) + b"\n" for line in lines)
+        file.flush()
+    count = len({line.name for line in lines})
+    out.print(f"Wrote {count} objects to {name_of_file(options.file)}")
+    return OK, {"objects": count}
+
+
+def load(options: argparse.Namespace, out: Output) -> Answer:
+    """Create the objects of a dump. Nothing is written if it is invalid, or if one exists."""
+    with _opened(options.file, "rb") as file:
+        texts = file.readlines()
+
+    async def write() -> int:
+        async with connect(read_log_cluster(options), timeout=options.timeout) as cluster:
+            names, writes = _parse(cluster, texts, name_of_file(options.file))
+            for info in await cluster.list_objects():
+                if info.name in names:
+                    raise MisuseError(
+                        f"the object {info.name!r} exists, so nothing was loaded: delete it with "
+                        "`paxos objects delete`, or remove its lines from the dump"
+                    )
+            try:
+                await _send(cluster, writes)
+            except PaxosError as error:
+                remedy = "Some objects may have been loaded: delete them before you load again"
+                error.args = (f"{error}. {remedy}",)
+                raise
+            return len(names)
+
+    count = run_request(write())
+    out.print(f"Loaded {count} objects")
+    return OK, {"objects": count}
+
+
+def _opened(file: Path | IO[bytes], mode: str) -> IO[bytes] | nullcontext[IO[bytes]]:
+    return file.open(mode) if isinstance(file, Path) else nullcontext(file)
+
+
+# Dumping.
+
+
+async def _lines_of(shared: Untyped) -> list[Line]:
+    lines = await (_queue_lines(shared) if shared.sort == "queue" else _entry_lines(shared))
+    if not lines and shared.sort != "counter":  # a counter without an entry has just expired
+        return [Line(shared.name, shared.kind)]
+    return lines
+
+
+async def _queue_lines(shared: Untyped) -> list[Line]:
+    """Return a line for each job. One in progress becomes ready, and its attempt is refunded."""
+    lines: list[Line] = []
+    for job in await read_jobs(shared._cluster, shared.name, shared.kind):
+        attempts = max(0, job.attempts - 1) if job.state == "in_progress" else job.attempts
+        value = _as_field("value", job.item)
+        lines.append(Line(shared.name, shared.kind, delay=job.ready_in, attempts=attempts, **value))
+    return lines
+
+
+async def _entry_lines(shared: Untyped) -> list[Line]:
+    entries = await shared._read()
+    lifetimes = await shared._ask_about(Objects.lifetimes.call, [*entries])
+    lines: list[Line] = []
+    for (key, value), left in zip(entries.items(), lifetimes, strict=True):
+        if left == TRANSIENT:
+            continue
+        fields: dict[str, Any] = {}
+        if key != ONLY:
+            fields |= _as_field("key", key)
+        if value != THERE:
+            fields |= _as_field("value", value)
+        if left is not None:
+            fields["ttl"] = max(left, 1) / 1000
+        lines.append(Line(shared.name, shared.kind, **fields))
+    return lines
+
+
+def _as_field(name: str, data: bytes) -> dict[str, Any]:
+    """Return a key or value as JSON if that gives the same bytes again, or else as MessagePack."""
+    with suppress(TypeError, *UNREADABLE):
+        plain = json.decode(json.encode(msgpack.decode(data)))
+        if msgpack.encode(plain) == data:
+            return {name: plain}
+    return {f"{name}_msgpack": data}
+
+
+# Loading.
+
+
+def _parse(
+    cluster: ObjectCluster, texts: Iterable[bytes], file: str
+) -> tuple[set[str], list[Write]]:
+    """Return the names of the objects in a dump, and the writes that create them."""
+    objects: dict[str, Untyped] = {}
+    writes: list[Write] = []
+    for number, text in enumerate(texts, 1):
+        if not text.strip():
+            continue
+        try:
+            line = json.decode(text, type=Line)
+            if line.name not in objects:
+                objects[line.name] = Untyped(cluster, line.name, line.type)
+            writes.append(_write_of(objects[line.name], line))
+            cluster.check_size(writes[-1].sized_as)
+        except (MisuseError, OverflowError, *UNREADABLE) as error:
+            raise MisuseError(f"{file}, line {number}: {error}. Nothing was loaded") from error
+    return {*objects}, writes
+
+
+def _write_of(shared: Untyped, line: Line) -> Write:
+    """Return the write that loads a line. Raises `MisuseError` if the line is invalid."""
+    place = shared.name, shared.kind
+    if _is_empty_object(shared, line):
+        create = Objects.create.call(*place)
+        return Write(create, create)
+    ttl = 0 if line.ttl is None else milliseconds("ttl", line.ttl)
+    if shared.sort == "counter":
+        check_integer("value", line.value)
+        add = Objects.add.call(*place, line.value)
+        return Write(Objects.add_for.call(*place, line.value, ttl) if ttl else add, add)
+    if shared.sort == "queue":
+        item = _stored(shared, 0, line.value, line.value_msgpack)
+        delay = milliseconds("delay", line.delay or 0, may_be_zero=True)
+        append = Objects.append_attempted.call(*place, item, line.attempts, delay)
+        return Write(append, Objects.append.call(*place, item))
+    key = _stored(shared, 0, line.key, line.key_msgpack)
+    value = THERE if shared.sort == "set" else _stored(shared, 1, line.value, line.value_msgpack)
+    put = Objects.put.call(*place, key, value)
+    return Write(Objects.put_for.call(*place, key, value, ttl) if ttl else put, put)
+
+
+def _is_empty_object(shared: Untyped, line: Line) -> bool:
+    """Check that a line has the fields that its type needs, or none. Return True for none."""
+    if shared.sort not in FIELDS:
+        raise MisuseError(f"{line.type!r} is not the type of a dict, set, counter or queue")
+    if line.type != shared.kind:
+        raise MisuseError(f"{line.name!r} is a {shared.kind} in an earlier line")
+    required, optional = FIELDS[shared.sort]
+    fields = [name.removesuffix("_msgpack") for name in msgspec.to_builtins(line)]
+    given = [name for name in fields if name not in {"name", "type", *optional}]
+    if len(fields) == 2 and shared.sort != "counter":
+        return True
+    if sorted(given) != sorted(required):
+        needed = " and ".join(sorted(required))
+        raise MisuseError(f"an entry of a {shared.sort} needs {needed}, but this one has {given}")
+    return False
+
+
+def _stored(shared: Untyped, position: int, plain: object, exact: bytes | UnsetType) -> bytes:
+    """Return a key or value as it is stored. Check its type, if the shell can build that."""
+    data = msgpack.encode(plain) if exact is UNSET else exact
+    msgpack.decode(data, type=msgspec.Raw)
+    try:
+        coder = shared.coder(position)
+    except MisuseError:
+        return data
+    coder.decode(data)
+    return data
+
+
+async def _send(cluster: ObjectCluster, writes: list[Write]) -> None:
+    """Apply the writes in order, as many in each command as fit."""
+    room = Untyped(cluster, "", "")._room_in(Objects.transact_4.call({}, []))
+    done = 0
+    while done < len(writes):
+        payloads = [write.call.payload for write in writes[done : done + WRITES_PER_COMMAND]]
+        batch = first_that_fit(payloads, room)
+        if len(batch) == 1:  # it may be too large for a transaction
+            await cluster.change(writes[done].call, sized_as=writes[done].sized_as)
+        else:
+            await cluster.change(Objects.transact_4.call({}, batch))
+        done += len(batch)

@@ -1,0 +1,198 @@
+"""Listing, cancelling and moving the items of queues, and removing queues that were never used."""
+
+from collections.abc import Iterator  # no future annotations: evaluating strings slows the import
+from itertools import islice
+from typing import Annotated, Final, NamedTuple
+
+from paxos.objects._machine.grant_times import GrantTimeStore
+from paxos.objects._machine.jobs import DELAYED, JobStore
+from paxos.objects._machine.leases import QUEUE, item_key, line_of
+from paxos.objects._machine.store import digest_of, query_since_4, size_of
+from paxos.objects.records import Stored
+from paxos.state_machine.application import Since, command
+
+CHECKSUM_BYTES: Final = 4
+
+
+class WaitingItem(NamedTuple):
+    """A ready or delayed item of a queue."""
+
+    number: int
+    item: bytes
+    attempts: int
+    delay: int
+    """The milliseconds until it is ready."""
+
+
+class HeldItem(NamedTuple):
+    """The claim that holds an item of a queue."""
+
+    token: int
+    lease: int
+    number: int
+    attempts: int
+    held_for: int
+    """In milliseconds."""
+
+    process: tuple[str, int] | None
+
+
+class QueueAdminStore(JobStore, GrantTimeStore):
+    """Adds what operators need of queues.
+
+    A cancelled item leaves a gap in the numbers of its queue. `Stored.first` is never in a gap.
+    """
+
+    gaps: Annotated[dict[str, dict[int, int]], Since(4)]
+    """The gaps of each queue. The first and the last number of each gap map to each other."""
+
+    @command(since=2)
+    def take(  # pyright: ignore[reportIncompatibleVariableOverride] - `self` is a subclass
+        self, name: str, kind: str, lease: int, number: int
+    ) -> int | None:
+        """Take an item, or wait for one. A missing queue exists while clients wait for it."""
+        token = super().take(name, kind, lease, number)
+        if token is None:
+            self._delete_if_unused(name)
+        return token
+
+    @command(since=4)
+    def cancel(self, name: str, kind: str, is_delayed: bool, number: int, checksum: bytes) -> bool:
+        """Remove a waiting item, and return whether it was there.
+
+        The checksum is needed because an item that returns to the front reuses a number.
+        """
+        queue = self._lookup(name, kind) or Stored(kind)
+        key = item_key(number)
+        item = queue.delayed.get(key, (None, 0))[0] if is_delayed else queue.entries.get(key)
+        if item is None or checksum_of(item) != checksum:
+            return False
+        if is_delayed:
+            del queue.delayed[key]
+            self._cancel_timer((DELAYED, name, key))
+            return True
+        self._set(queue, name, key, None)
+        queue.attempts.pop(key, None)
+        gaps = self.gaps.setdefault(name, {})
+        low = gaps.pop(number - 1, number)
+        high = gaps.pop(number + 1, number)
+        gaps[low] = high
+        gaps[high] = low
+        self._skip_gap(queue, name)
+        return True
+
+    @command(since=4)
+    def move(self, name: str, kind: str, target: str, count: int) -> int:
+        """Move up to `count` items to the end of another queue, and reset their attempts.
+
+        Return how many were moved, which is at most one batch.
+        """
+        self._lookup(target, kind)
+        queue = self._lookup(name, kind) or Stored(kind)
+        moved = 0
+        room = self.page_bytes
+        while moved < min(count, self.max_removed) and room > 0 and queue.first < queue.end:
+            item, _ = self._pop(queue, name)
+            self.append(target, kind, item)
+            moved += 1
+            room -= len(item)
+        return moved
+
+    # Each page comes with the cursor for the next call. Pages run backward, from None to 0.
+
+    @query_since_4
+    def ready_page(self, name: str, kind: str, end: int | None) -> tuple[int, list[WaitingItem]]:
+        """Return a page of the ready items whose numbers are below `end`."""
+        queue = self._lookup(name, kind) or Stored(kind)
+        end = queue.end if end is None else min(end, queue.end)
+        numbers = [*islice(self._numbers_below(queue, name, end), self.page_items)]
+        items = (_ready_item(queue, number) for number in numbers)
+        page = self._page((size_of("", None, it and it.item), it) for it in items)
+        return numbers[len(page) - 1] if page else 0, [*filter(None, page)]
+
+    @query_since_4
+    def delayed_page(self, name: str, kind: str, end: int | None) -> tuple[int, list[WaitingItem]]:
+        """Return a page of the first `end` delayed items."""
+        queue = self._lookup(name, kind) or Stored(kind)
+        end, keys = self._names_before(end, queue.delayed)
+        items = (self._delayed_item(queue, name, key) for key in keys)
+        page = self._page((size_of("", None, it.item), it) for it in items)
+        return end - len(page), page
+
+    @query_since_4
+    def held_page(self, name: str, kind: str, end: int | None) -> tuple[int, list[HeldItem]]:
+        """Return the claims that hold items of a queue, for a page of the first `end` leases."""
+        self._lookup(name, kind)
+        end, leases = self._names_before(end, self.leases)
+        by_lease = (self._held_items(name, lease) for lease in leases)
+        page = self._page((sum(map(_held_size, items)), items) for items in by_lease)
+        return end - len(page), [item for items in page for item in items]
+
+    def _numbers_below(self, queue: Stored, name: str, end: int) -> Iterator[int]:
+        """Yield a queue's numbers in reverse. Gaps are skipped, unless `end` is inside one."""
+        gaps = self.gaps.get(name, {})
+        number = end - 1
+        while number >= queue.first:
+            yield number
+            number = min(number, gaps.get(number, number)) - 1
+
+    def _delayed_item(self, queue: Stored, name: str, key: bytes) -> WaitingItem:
+        item, attempts = queue.delayed[key]
+        delay = self._time_left((DELAYED, name, key)) or 0
+        return WaitingItem(int.from_bytes(key), item, attempts, delay)
+
+    def _held_items(self, name: str, lease: int) -> list[HeldItem]:
+        found = self.leases[lease]
+        return [
+            HeldItem(it.token, lease, number, it.attempts, self._held_for(it.token), found.process)
+            for number, it in found.taken.items()
+            if it.queue == name
+        ]
+
+    def _pop(self, queue: Stored, name: str) -> tuple[bytes, int]:
+        popped = super()._pop(queue, name)
+        self._skip_gap(queue, name)
+        return popped
+
+    def _skip_gap(self, queue: Stored, name: str) -> None:
+        gaps = self.gaps.get(name)
+        if gaps is not None and queue.first in gaps:
+            last = gaps.pop(queue.first)
+            gaps.pop(last, None)
+            queue.first = last + 1
+            if not gaps:
+                del self.gaps[name]
+
+    def _delete(self, stored: Stored, name: str) -> None:
+        self.gaps.pop(name, None)
+        super()._delete(stored, name)
+
+    def _drop(self, claims: dict[int, list[int]]) -> None:
+        locks = [self.leases[lease].claims[it] for lease, its in claims.items() for it in its]
+        super()._drop(claims)
+        for lock in locks:
+            if lock.startswith(QUEUE):
+                self._delete_if_unused(lock.removeprefix(QUEUE))
+
+    def _delete_if_unused(self, name: str) -> None:
+        """Delete a queue that never had an item, unless a client is waiting for one."""
+        queue = self.objects.get(name)
+        if self.active_version < 4 or queue is None or line_of(name) in self.locks:
+            return
+        if not (queue.end or queue.entries or queue.delayed):
+            self._delete(queue, name)
+
+
+def checksum_of(item: bytes) -> bytes:
+    """Return the short hash that `cancel` compares."""
+    return digest_of(item)[:CHECKSUM_BYTES]
+
+
+def _ready_item(queue: Stored, number: int) -> WaitingItem | None:
+    key = item_key(number)
+    item = queue.entries.get(key)
+    return None if item is None else WaitingItem(number, item, queue.attempts.get(key, 0), 0)
+
+
+def _held_size(item: HeldItem) -> int:
+    return size_of(item.process[0] if item.process else "", None, None)

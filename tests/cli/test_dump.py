@@ -1,0 +1,148 @@
+"""`paxos objects dump` and `load`, and the actions on jobs."""
+
+import io
+import json
+import os
+import sys
+from datetime import UTC, datetime
+from typing import Any
+
+import pytest
+
+from cli.test_objects import Point, cluster, node, paxos
+from paxos.cli import main
+
+__all__ = ["cluster", "node", "paxos"]
+
+VALUES = [
+    *(None, True, 2**64 - 1, -(2**63), 1.0, -0.0, 1e300, float("nan"), float("inf")),
+    *("", "é\n\u2028", b"\xff", datetime(2030, 1, 2, tzinfo=UTC), {1: 2}, {"a": [1.5, None]}),
+]
+
+
+def contents(cluster):
+    """Return everything that a node stores of the objects, except numbers and deadlines."""
+    objects = cluster._inner.server.replica.machine.objects.objects
+    return {
+        name: (it.kind, [*it.entries.values()], [*it.attempts.values()], [*it.delayed.values()])
+        if it.kind.startswith("queue")
+        else (it.kind, [*it.entries.items()])
+        for name, it in dict.items(objects)
+    }
+
+
+def reload(cluster, paxos, file):
+    paxos("dump", str(file))
+    for info in cluster.list_objects():
+        paxos("delete", info.name)
+    return paxos("load", str(file))
+
+
+@pytest.mark.long
+def test_loading_a_dump_gives_equal_contents(cluster, paxos, tmp_path):
+    for number, value in enumerate(VALUES):
+        cluster.dict[int, Any]("values").set(number, value)
+        cluster.queue[Any]("items").put(value)
+    cluster.dict[Point, dict[Point, int]]("places").set(Point(1, 2), {Point(3, 4): 5})
+    cluster.set[bytes]("seen").add(b"\xff", ttl=6000)
+    cluster.counter("hits").add(0, ttl=6000)
+    for key in "abc":
+        cluster.dict[str, bytes]("large").set(key, bytes(256 * 1024), ttl=6000)
+    cluster.set[int]("empty").add(1)
+    cluster.set[int]("empty").discard(1)
+    for options in ({"retry_delay": 6000}, {}):
+        jobs = cluster.queue[str]("jobs", **options)
+        jobs.put("fails")
+        with pytest.raises(ZeroDivisionError), jobs.take_with_attempt():
+            _ = 1 / 0
+    before = contents(cluster)
+    assert reload(cluster, paxos, tmp_path / "dump") == {"ok": True, "objects": 8}
+    assert contents(cluster) == before
+    left = [
+        cluster.set[bytes]("seen").ttl(b"\xff"),
+        cluster.counter("hits").ttl(),
+        cluster.dict[str, bytes]("large").ttl("c"),
+        jobs.jobs("delayed")[0].ready_in,
+    ]
+    assert left == [pytest.approx(5700, abs=301)] * 4
+
+
+@pytest.mark.long
+def test_what_belongs_to_a_process_is_left_out_or_becomes_ready(cluster, paxos, tmp_path):
+    cluster.dict[str, int]("alive").set("worker", 1, ephemeral=True)
+    jobs = cluster.queue[str]("jobs")
+    jobs.put("running")
+    jobs.put("next")
+    with jobs.take_with_attempt():
+        paxos("dump", str(tmp_path / "dump"))
+    cluster.dict[str, int]("alive").pop("worker")
+    assert [*map(json.loads, (tmp_path / "dump").read_text().splitlines())] == [
+        {"name": "alive", "type": "dict[str, int]"},
+        {"name": "jobs", "type": "queue[str]", "value": "running"},
+        {"name": "jobs", "type": "queue[str]", "value": "next"},
+    ]
+
+
+def test_a_dump_can_go_through_a_pipe(cluster, capsys, monkeypatch):
+    cluster.counter("hits").add(7)
+    assert main(["objects", "dump", "-"]) == 0
+    text = capsys.readouterr().out
+    assert text == '{"name":"hits","type":"counter","value":7}\n'
+    cluster.counter("hits").delete()
+    monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(text.encode())))
+    assert main(["objects", "load", "-"]) == 0
+    assert cluster.counter("hits").get() == 7
+
+
+STOCK = {"name": "stock", "type": "dict[str, int]", "key": "bolt", "value": 3}
+INVALID = {
+    "{": "truncated",
+    json.dumps(STOCK | {"type": "dict[str, str]"}): "in an earlier line",
+    json.dumps(STOCK | {"name": "other", "type": "list[int]"}): "is not the type of",
+    json.dumps(STOCK | {"value": "three"}): "cannot decode a int",
+    json.dumps(STOCK | {"value": 2**70}): "line 2",
+    json.dumps(STOCK | {"value_msgpack": "Aw=="}): "needs key and value",
+    json.dumps(STOCK | {"delay": 1}): "needs key and value",
+    json.dumps(STOCK | {"ttl": 0}): "`ttl` must be a positive",
+    json.dumps(STOCK | {"tll": 1}): "unknown field",
+    json.dumps(STOCK | {"key": "x" * 300_000}): "the cluster allows",
+    '{"name": "a", "type": "counter"}': "needs value",
+    '{"name": "a", "type": "counter", "value": 1.5}': "64-bit integer",
+    '{"name": "a", "type": "queue[Job]", "value_msgpack": ""}': "truncated",
+    '{"name": "a", "type": "queue[int]", "value": 1, "attempts": -1}': "attempts",
+}
+
+
+@pytest.mark.parametrize("line", INVALID, ids=range(len(INVALID)))
+def test_an_invalid_line_is_named_and_nothing_is_loaded(cluster, paxos, tmp_path, line):
+    (tmp_path / "dump").write_text(f"{json.dumps(STOCK)}\n{line}\n")
+    error = paxos("load", str(tmp_path / "dump"), code=1)
+    assert ("line 2" in error, INVALID[line] in error) == (True, True), error
+    assert cluster.list_objects() == []
+
+
+def test_nothing_is_loaded_if_one_of_the_objects_exists(cluster, paxos, tmp_path):
+    cluster.counter("hits").add()
+    (tmp_path / "dump").write_text(
+        f'{json.dumps(STOCK)}\n\n{{"name": "hits", "type": "counter", "value": 5}}'
+    )
+    assert "'hits' exists" in paxos("load", str(tmp_path / "dump"), code=1)
+    assert [info.name for info in cluster.list_objects()] == ["hits"]
+
+
+@pytest.mark.long
+def test_the_shell_shows_workers_and_cancels_and_requeues_jobs(cluster, paxos):
+    jobs = cluster.queue[str]("jobs")
+    jobs.put("running")
+    jobs.put("unwanted")
+    cluster.queue[str]("dead").put("failed")
+    with jobs.take():
+        running, waiting = paxos("jobs", "jobs")["jobs"]
+        (worker,) = paxos("stats", "jobs")["value"]["workers"]
+    assert (running["item"], running["pid"], worker["pid"]) == ("running", *[os.getpid()] * 2)
+    assert paxos("jobs", "jobs", "--state", "delayed")["jobs"] == []
+    paxos("cancel", "jobs", waiting["id"])
+    assert "no waiting job" in paxos("cancel", "jobs", waiting["id"], code=1)
+    assert "no object 'jbos'" in paxos("requeue", "dead", "jbos", code=1)
+    assert paxos("requeue", "dead", "jobs")["value"] == {"moved": 1}
+    assert jobs.copy() == ["failed"]
