@@ -8,13 +8,16 @@ from typing import Any, Final
 
 from msgspec import inspect, msgpack
 
+_IS_ROOT: Final = "__pydantic_root_model__"
+"""The attribute of every model class that says whether it is a `RootModel`."""
+
 _BY_VALUE: Final = inspect.CustomType(object)
 """The type of a field that msgspec cannot describe, such as a union of models."""
 
 
 def is_model_class(cls: object) -> bool:
     """Whether this is a subclass of `BaseModel` in Pydantic 2."""
-    return isinstance(cls, type) and hasattr(cls, "__pydantic_root_model__")
+    return isinstance(cls, type) and hasattr(cls, _IS_ROOT)
 
 
 def is_model_type(declared: inspect.Type) -> bool:
@@ -77,7 +80,7 @@ def as_record(declared: inspect.Type, value: Any) -> tuple[inspect.Type, Any]:
     if cls is None:
         return declared, value
     record = _record_type(cls)
-    if cls.__pydantic_root_model__:
+    if getattr(cls, _IS_ROOT):
         return as_record(record.fields[0].type, getattr(value, "root", None))
     return record, value
 
@@ -87,7 +90,9 @@ def _model_in(declared: inspect.Type) -> Any:
     if isinstance(declared, inspect.Metadata):
         return _model_in(declared.type)
     if isinstance(declared, inspect.UnionType):
-        return next(filter(None, map(_model_in, declared.types)), None)
+        for member in declared.types:
+            if cls := _model_in(member):
+                return cls
     if isinstance(declared, inspect.CustomType) and is_model_class(declared.cls):
         return declared.cls
     return None
