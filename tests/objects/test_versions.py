@@ -44,6 +44,7 @@ async def test_a_new_version_is_activated_once_all_nodes_support_it(
             with pytest.raises(RefusedError, match="C is not connected"):
                 await new
         a.timeout = 60
+        await jobs.put(1)
         with pytest.raises(TimeoutError, match="C is not connected"):  # before the refusal is final
             await jobs.take(timeout=0).__aenter__()
         async with joined(three, "C") as (c,):
