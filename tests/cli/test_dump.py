@@ -138,7 +138,7 @@ def test_the_shell_shows_workers_and_cancels_and_requeues_jobs(cluster, paxos):
     cluster.queue[str]("dead").put("failed")
     with jobs.take():
         running, waiting = paxos("jobs", "jobs")["jobs"]
-        (worker,) = paxos("stats", "jobs")["value"]["workers"]
+        (worker,) = paxos("stats", "jobs")["workers"]
     assert (running["item"], running["pid"], worker["pid"]) == ("running", *[os.getpid()] * 2)
     assert paxos("jobs", "jobs", "--state", "delayed")["jobs"] == []
     paxos("cancel", "jobs", waiting["id"])

@@ -217,10 +217,13 @@ def test_locks_shows_each_holder_with_its_process(url: str, capsys) -> None:
     assert main(["locks"]) == 0
     assert capsys.readouterr().out == "No lock is held\n"
     with blocking.connect(url) as cluster, cluster.rwlock("config").read(note="web") as held:
+        cluster.dict[str, int]("settings").get_many(["a"])  # waits for the newest version
         assert main(["locks"]) == 0
-        assert capsys.readouterr().out == (
+        text, _, duration = capsys.readouterr().out.rpartition(", for ")
+        assert duration.startswith("0:")
+        assert text == (
             f"config: rwlock\n  held with token {held.fencing_token}, reader, "
-            f"host {socket.gethostname()}, PID {os.getpid()}, note 'web'\n"
+            f"host {socket.gethostname()}, PID {os.getpid()}, note 'web'"
         )
         assert main(["locks", "--json"]) == 0
     (lock,) = told(capsys)["locks"]

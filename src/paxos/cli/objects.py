@@ -163,11 +163,13 @@ async def _stats(shared: Untyped, options: argparse.Namespace) -> Answer:
     if shared.sort != "queue":
         raise MisuseError(f"{shared.name!r} is a {shared.kind}: `stats` counts only queues")
     stats = await shared._cluster.read(Objects.stats.call(shared.name, shared.kind))
-    shown = msgspec.structs.asdict(stats)
-    if stats.in_progress:
-        with suppress(OlderNodeError):
-            shown["workers"] = await _workers_of(shared)
-    return _show(shown, options)
+    counts = msgspec.structs.asdict(stats)
+    if not options.json:
+        return _show(counts, options)
+    answer: dict[str, object] = {"value": counts}
+    with suppress(OlderNodeError):
+        answer["workers"] = await _workers_of(shared)
+    return OK, answer
 
 
 async def _workers_of(shared: Untyped) -> list[dict[str, object]]:
