@@ -55,7 +55,7 @@ CONSTANTS = {
     "objects.combined.MARK": b"\xc1",
     "objects._machine.leases.QUEUE": "\0queue ",
     "objects._machine.store.ONLY": b"",
-    "objects.containers.THERE": b"",
+    "objects._machine.expiry.THERE": b"",
     # Files in a data directory.
     "durable.disk.LOCK_FILE": "lock",
     "durable.store.STATE_FILE": "state",
