@@ -12,6 +12,7 @@ from objects.commands import random_calls
 from objects.local import on_local_nodes
 from objects.test_scale import newest
 from objects.test_timers import DAY, SEEN, WITH_TIMER, elapse, has_key, with_key
+from paxos.objects import FaultError
 from paxos.objects.machine import Objects
 from paxos.objects.ticking import BUSY_TICK, MAX_SAMPLES, TICK, Ticker, interval
 from paxos.testing import AsyncLocalCluster
@@ -160,3 +161,17 @@ def test_every_timer_belongs_to_a_lease_a_key_or_a_delayed_item(seed: int) -> No
         for kind, name, key in indexed:
             stored = objects.objects[name]
             assert key in (stored.entries if kind == "key" else stored.delayed)
+
+
+def test_the_clock_of_a_failed_node_raises_nothing() -> None:
+    errors = []
+
+    async def test(local: AsyncLocalCluster) -> None:
+        asyncio.get_running_loop().set_exception_handler(lambda _, it: errors.append(it))
+        await local.set[int]("seen").add(1, ttl=0.3)
+        local.program(await local.leader()).server.world.fail(FaultError("the disk is gone"))
+        await asyncio.sleep(1)
+
+    with pytest.raises(FaultError, match="the disk is gone"):
+        on_local_nodes(test)()
+    assert errors == []

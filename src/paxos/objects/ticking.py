@@ -9,14 +9,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from itertools import islice, takewhile
 from math import floor
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from paxos.engine.events import Called
 from paxos.engine.rpc import AskToActivate, LogReply, Submit
-from paxos.errors import MisuseError, PaxosError
+from paxos.errors import MisuseError
 from paxos.heartbeat import NEVER
 from paxos.objects._machine.leases import BOUNDED, LONGEST_TICK
 from paxos.objects._machine.local_clock import LocalClock
@@ -255,13 +255,11 @@ class _Clock(LocalClock):
         machine.objects.local_clock = self
         self._poll_in(TICK / 2)
         is_outdated = machine.has_objects and machine.objects.active_version < Objects.version
-        leads = self._server.leads
-        with suppress(PaxosError):  # the node reports its own failure
-            if leads and is_outdated:
-                version = version_of(Objects.version, 1)
-                self._server.world.feed_soon(Called(self, AskToActivate(0, version)))
-            if tick := self._ticker.poll(machine.objects, self._loop.time(), leads=leads):
-                self._server.world.feed_soon(Called(self, tick))
+        if self._leads and is_outdated:
+            version = version_of(Objects.version, 1)
+            self._server.world.feed_soon(Called(self, AskToActivate(0, version)))
+        if tick := self._ticker.poll(machine.objects, self._loop.time(), leads=self._leads):
+            self._server.world.feed_soon(Called(self, tick))
         self._poll_sooner()
 
     def _poll_sooner(self) -> None:
@@ -269,7 +267,7 @@ class _Clock(LocalClock):
         if self._is_stopped:
             return
         now = self._loop.time()
-        pause = self._ticker.pause(self._machine.objects, now, leads=self._server.leads)
+        pause = self._ticker.pause(self._machine.objects, now, leads=self._leads)
         if now + pause < self._poll_at:
             self._next_poll.cancel()
             self._poll_in(pause)
@@ -277,6 +275,10 @@ class _Clock(LocalClock):
     def _poll_in(self, pause: float) -> None:
         self._poll_at = self._loop.time() + pause
         self._next_poll = self._loop.call_later(pause, self._poll)
+
+    @property
+    def _leads(self) -> bool:
+        return not self._server.world.is_closed and self._server.leads  # a failed node raises
 
     @property
     def _machine(self) -> Combined:
