@@ -19,7 +19,7 @@ from msgspec import inspect, msgpack
 
 from paxos.errors import MisuseError
 from paxos.objects.serializers import Coder
-from paxos.objects.value_tree import ValueNode, matches_some_reading, parse
+from paxos.objects.value_tree import ValueNode, infer_type, matches_some_reading, parse
 from paxos.state_machine._typed import encoded
 from paxos.state_machine._typed.encoded import Slot
 
@@ -90,7 +90,7 @@ class UnknownFields:
         self, name: str, key: bytes | None, coder: Coder[Any], data: bytes, value: object
     ) -> bytes:
         """Return `data`, which encodes `value`, with its unknown fields. A queue has no key."""
-        if not coder.has_records:
+        if not coder.has_records and not self._has_unknown:  # `Any` can hold a record too
             return data
         if self._has_unknown:
             old = None
@@ -110,11 +110,11 @@ class UnknownFields:
             if count > 0 and cls in self._new_classes:
                 names = ", ".join(_describe(slot) for slot, _ in fields[1])
                 raise MisuseError(
-                    f"{self._found_in[fields]!r} has a {cls.__name__} with fields that this code "
-                    f"does not know ({names}). This write replaces it with one that cannot be "
-                    "matched to it, and would lose them. Upgrade this client, change the record in "
-                    "place in a transaction, or drop the fields with `compare_and_set(..., "
-                    "keep_unknown=False)`"
+                    f"{self._found_in[fields]!r} has a record of the class {cls.__name__} with "
+                    f"fields that this code does not know ({names}). This write replaces it with "
+                    "one that cannot be matched to it, and would lose them. Upgrade this client, "
+                    "change the record in place in a transaction, or drop the fields with "
+                    "`compare_and_set(..., keep_unknown=False)`"
                 )
 
     def _parse_reads(self) -> None:
@@ -140,8 +140,17 @@ class UnknownFields:
         found = self._origins.get(id(new.value), [])
         return found[0] if len(found) == 1 else None
 
+    def _with_actual_type(self, node: ValueNode) -> ValueNode:
+        """Parse a value that is declared as `Any` again, to find the records in it."""
+        origin = self._origin(node)
+        if origin is not None and origin.type is not None:
+            return parse(origin.type, node.data, node.value)
+        return parse(infer_type(node.value), node.data, node.value)
+
     def _merge(self, new: ValueNode, old: ValueNode | None) -> bytes:
         """Encode `new` with the unknown fields of its origin, which by default is `old`."""
+        if new.is_untyped:
+            new = self._with_actual_type(new)
         if new.type is None:
             return new.data
         old = self._origin(new) or old
@@ -163,7 +172,8 @@ class UnknownFields:
 
     def _match_items(self, new: ValueNode, old: ValueNode) -> list[ValueNode | None]:
         """Return for each item of a list or set the old item that it equals, or None."""
-        moved = Counter(it.data for it in map(self._origin, new.children.values()) if it)
+        origins = [self._origin(item) for item in new.children.values()]
+        moved = Counter(origin.data for origin in origins if origin is not None)
         unmatched: dict[Hashable, deque[ValueNode]] = {}
         for item in old.children.values():
             if moved[item.data]:

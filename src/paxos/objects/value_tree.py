@@ -41,6 +41,14 @@ class ValueNode:
     omitted: list[Slot] = field(default_factory=list[Slot])
     """The fields of a record that `data` lacks. `children` has their defaults."""
 
+    @property
+    def is_untyped(self) -> bool:
+        """Whether this is a map or array that is declared as `Any`, or as `dict[str, Any]`."""
+        if isinstance(self.type, inspect.DictType):
+            has_plain_keys = isinstance(self.type.key_type, inspect.StrType | inspect.AnyType)
+            return has_plain_keys and isinstance(self.type.value_type, inspect.AnyType)
+        return self.type is None and (encoded.is_map(self.data) or encoded.is_array(self.data))
+
     @cached_property
     def cls(self) -> object:
         """The class of a record, or None."""
@@ -75,10 +83,22 @@ def parse(declared: inspect.Type, data: bytes, value: object = None) -> ValueNod
     elif isinstance(own, inspect.DictType):
         _parse_dict(node, own)
     elif isinstance(own, inspect.TupleType):
-        _parse_items(node, iter(own.item_types))
+        surplus = repeat(inspect.AnyType())  # nothing validates a record that is declared as `Any`
+        _parse_items(node, chain(own.item_types, surplus))
     elif isinstance(own, inspect.CollectionType):
         _parse_items(node, repeat(own.item_type))
     return node
+
+
+def infer_type(value: object) -> inspect.Type:
+    """Return the type of a record, or of a collection whose items may be anything."""
+    cls = type(value)
+    if issubclass(cls, dict):  # msgspec does not know subclasses such as `defaultdict`
+        return inspect.type_info(dict)
+    try:
+        return inspect.type_info(cls)
+    except (NameError, TypeError):  # msgspec encodes a dataclass whatever its annotations are
+        return inspect.type_info(dict)
 
 
 def matches_some_reading(wanted: ValueNode, first: ValueNode, second: ValueNode) -> bool:
