@@ -90,13 +90,13 @@ def test_connect_starts_its_thread_on_the_first_call_in_an_unsafe_master(monkeyp
 
     with blocking.join(file, "A"):
         pretend_uwsgi(monkeypatch)
-        before = loop_threads()
+        before = loop_threads()  # those of earlier tests may still end
         blocking.connect(file).close()
         with blocking.connect(file) as cluster:
             hits = cluster.counter("hits")
-            assert loop_threads() == before
+            assert loop_threads() <= before
             assert hits.add() == 1
-        assert loop_threads() == before
+        assert loop_threads() <= before
     assert UWSGI_HOOKS in caplog.text
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
 import pty
@@ -18,9 +19,10 @@ from typing import Any
 import pytest
 
 from cli.test_cli import told, told_error
-from paxos import Quorums, blocking
+from paxos import Quorums, blocking, objects
 from paxos.cli import main
 from paxos.cli.arguments import program
+from paxos.objects.lease_client import MARGIN
 from paxos.runtime import Cluster
 from runtime.loopback import free_addresses
 
@@ -204,13 +206,19 @@ def test_a_skipped_period_is_reported_unless_quiet(url: str) -> None:
 
 
 @pytest.mark.long
-def test_the_lock_of_a_killed_holder_lasts_for_its_session_ttl(url: str) -> None:
-    command = *PAXOS, "lock", "x", "--session-ttl", "2s", "--", "sh", "-c", "echo; sleep 100"
-    with started(*command) as holder, blocking.connect(url) as cluster:
-        holder.stdout.readline()
-        holder.kill()
-        with cluster.lock("x", timeout=8) as held:  # the default TTL is longer
-            held.check()
+def test_the_session_ttl_is_the_length_of_the_lease_in_the_log(tmp_path: Path) -> None:
+    async def lease_lengths(settings: Cluster, command: list[str]) -> list[int]:
+        async with objects.join(settings, "A", data_dir=tmp_path / "shop-A") as cluster:
+            with started(*command) as holder:
+                assert await asyncio.to_thread(holder.stdout.readline) == "ready\n"
+                leases = cluster.server.replica.machine.objects.leases
+                return [lease.length for lease in leases.values()]
+
+    with free_addresses(1) as (address,):
+        settings = Cluster("shop", {"A": address}, Quorums.majority("A"), is_log=True)
+        command = [*PAXOS, "lock", "x", "--cluster", f"paxos://{address}/shop"]
+        command += ["--session-ttl", "5m", "--", "sh", "-c", "echo ready; sleep 100"]
+        assert asyncio.run(lease_lengths(settings, command)) == [300_000 * MARGIN]
 
 
 def test_locks_shows_each_holder_with_its_process(url: str, capsys) -> None:
