@@ -145,7 +145,7 @@ def watch_over(shared_group: int | None) -> None:
         job.known.add((int(pid), int(start_time)))
     if job is not None:
         job.send(signal.SIGTERM, process_table())
-        time.sleep(KILL_AFTER)
+        time.sleep(KILL_AFTER)  # they are not our children, so we cannot wait for them
         job.send(signal.SIGKILL, process_table())
 
 

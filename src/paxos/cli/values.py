@@ -31,7 +31,7 @@ The text is ambiguous only for a type that accepts that value as well as strings
 """
 
 _LABELED_TEXT: Final = re.compile(r"""[\[{][^][{}"',\s]+[]}][^][{}]*\w[^][{}]*""")
-"""A word in brackets that more text follows, as in "[INFO] ready" or "[::1]:80". It is no JSON."""
+"""A word in brackets that more text follows, as in "[INFO] ready" or "[::1]:80". Never JSON."""
 
 
 def value_of(options: argparse.Namespace) -> str:
@@ -47,7 +47,9 @@ def value_of(options: argparse.Namespace) -> str:
     if not data:  # the program before the pipe may have failed
         raise MisuseError(f"{problem}, but that is empty: {remedy}")
     if len(data) > MAX_INPUT_BYTES:
-        raise MisuseError(f"{problem}, but that has more than {MAX_INPUT_BYTES} bytes")
+        raise MisuseError(
+            f"{problem}, but that has more than {MAX_INPUT_BYTES} bytes: send a smaller value"
+        )
     return os.fsdecode(data)
 
 

@@ -59,8 +59,9 @@ def encode_lazily(
     journal.views += (view,)
     chunks = encode()
     closed = finalize(chunks, close)  # also if the snapshot is abandoned
-    for shape, value in attributes if stays else ():
-        shape.visit(value, journal, None, None)
+    if stays:
+        for shape, value in attributes:
+            shape.visit(value, journal, None, None)
     return chunks
 
 
@@ -100,7 +101,8 @@ class _Splitter:
         shape = shape.of(value)
         if isinstance(shape, CollectionShape) and (is_attribute or not shape.has_minimum):
             keys, values = shape.contents(value, self.view)
-            for start in range(0, len(values) or 1, ITEMS_PER_PART):
+            end = max(len(values), 1)  # an empty collection has one part
+            for start in range(0, end, ITEMS_PER_PART):
                 some = slice(start, start + ITEMS_PER_PART)
                 yield from self._split_items(shape, keys[some], values[some])
         elif isinstance(shape, RecordShape) and self._needs_split(shape, value):

@@ -135,17 +135,16 @@ def _take_apart(
 def _only_collection(record: Record, slots: dict[Slot, bytes]) -> Slot:
     """Return the field that must have been split, if only one can have been."""
     fields = encoded.fields_by_slot(record)
-    candidates: list[Slot] = []
-    declared: list[Slot] = []
+    collections: list[Slot] = []
+    splittable: list[Slot] = []
     for slot in fields.keys() & slots.keys():
-        own = encoded.type_of(slots[slot], fields[slot].type)
+        declared = fields[slot].type
+        own = encoded.type_of(slots[slot], declared)
         if isinstance(own, inspect.CollectionType | inspect.DictType):
-            candidates.append(slot)
-        if isinstance(own, inspect.ListType | inspect.DictType) and not _is_union(
-            fields[slot].type
-        ):
-            declared.append(slot)
-    found = declared or candidates
+            collections.append(slot)
+        if isinstance(own, inspect.ListType | inspect.DictType) and not _is_union(declared):
+            splittable.append(slot)
+    found = splittable or collections  # the field's type may have changed since
     if len(found) != 1:
         raise MisuseError(
             f"the dicts and lists of {record.cls.__name__} differ from those in the snapshot: "

@@ -37,7 +37,9 @@ def check_class_attributes(
         used = {name: getattr_static(cls, name) for name in names if name not in annotated}
         functions += {item for item in used.values() if isfunction(item)}.difference(functions)
         values = {name for name, item in used.items() if not hasattr(item, "__get__")}
-        for name in _changed_by(function, cls) if values else ():  # avoid parsing most functions
+        if not values:  # avoid parsing most functions
+            continue
+        for name in _changed_by(function, cls):
             if name in values:
                 raise MisuseError(
                     f"{function.__qualname__} changes {name}, which is not included in snapshots: "
