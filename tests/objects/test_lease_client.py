@@ -6,9 +6,10 @@ import random
 from typing import Any
 
 import pytest
+from msgspec.msgpack import decode
 
 from objects.contest import LENGTH, Contest
-from paxos.objects.lease_client import Holder, Order
+from paxos.objects.lease_client import MAX_RENEWED, Holder, Order
 from paxos.objects.machine import Objects
 from paxos.state_machine import CommandError
 
@@ -95,7 +96,9 @@ def test_a_waiter_claims_again_after_its_lease_ends() -> None:
     order(holder, 0.0, "open_lease").answered(None, 0.0)
     order(holder, 0.0, "claim").answered(0, 0.1)
     late = order(holder, 1.0, "tokens")
-    order(holder, 11.0, "open_lease").answered(None, 11.0)
+    release, opening = holder.orders(11.0)
+    assert release.call.name == "release", "the log may still have the old claim"
+    opening.answered(None, 11.0)
     order(holder, 11.0, "claim").answered(0, 11.1)
     late.answered({wanted.number: 1}, 11.2)
     assert not wanted.token, "that was under the old lease"
@@ -180,3 +183,39 @@ def test_a_lock_that_is_granted_and_lost_during_a_pause_is_reported() -> None:
     holder.orders(11.0)
     assert wanted.is_there
     assert wanted.is_lost
+
+
+@pytest.mark.parametrize("is_first_unanswered", [False, True])
+def test_a_release_that_finds_no_claim_reports_a_loss(is_first_unanswered: bool) -> None:
+    """Unless an earlier release may have removed the claim."""
+    holder, wanted = holding(0.1)
+    holder.give_back(wanted)
+    if is_first_unanswered:
+        order(holder, 1.0, "release").failed(1.0)
+    order(holder, 2.0, "release").answered(False, 2.0)
+    assert wanted.is_lost != is_first_unanswered
+
+
+def test_a_holder_is_not_idle_while_a_release_is_in_flight() -> None:
+    holder, wanted = holding(0.1)
+    holder.give_back(wanted)
+    order(holder, 1.0, "release")
+    assert not holder.is_idle
+
+
+def test_an_acknowledgment_is_retried_after_its_block_has_ended() -> None:
+    holder, wanted = holding(0.1)
+    holder.acknowledge(wanted)
+    order(holder, 1.0, "finish").failed(1.0)
+    holder.give_back(wanted)
+    order(holder, 2.0, "finish").answered(True, 2.0)
+    assert wanted.is_acknowledged
+    assert holder.is_idle
+
+
+def test_a_renewal_that_cannot_list_all_claims_drops_none() -> None:
+    holder, _ = holding(0.1)
+    for number in range(MAX_RENEWED):
+        holder.want(f"order {number}")
+    _, _, drop_below, listed = decode(holder.orders(4.0)[0].call.payload)
+    assert (drop_below, len(listed)) == (0, MAX_RENEWED)

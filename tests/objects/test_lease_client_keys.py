@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import random
-from functools import partial
 
 import pytest
 
+from paxos.objects.ephemeral_keys import KeyWrite
 from paxos.objects.lease_client import Holder
 from paxos.objects.machine import Objects
+from paxos.objects.orders import Refusal
+from paxos.state_machine import UnknownCommandError
 
 
 def holder_of_a_key() -> Holder:
     holder = Holder(1.0, random.Random(0))
-    holder.keep("up", b"a", partial(Objects.put_under.call, "up", "dict", b"a", b"1"))
+    holder.keys.write(KeyWrite("up", "dict", b"a", b"1"))
     return holder
 
 
@@ -23,14 +25,44 @@ def test_an_ephemeral_key_is_set_again_under_the_next_lease() -> None:
         for order in holder.orders(now):
             sent.append(order.call.name)
             order.answered(True, now)
-    assert sent == ["open_lease", "put_under"] * 2
+    assert sent == ["open_lease", "put_under", "open_lease", "put_again"]
+
+
+def answer_all(holder: Holder, now: float) -> list[str]:
+    orders = holder.orders(now)
+    for order in orders:
+        order.answered(True, now)
+    return [order.call.name for order in orders]
+
+
+def test_a_write_in_flight_cannot_be_withdrawn() -> None:
+    holder = holder_of_a_key()
+    sent, unsent = KeyWrite("up", "dict", b"b", b"1"), KeyWrite("up", "dict", b"b", b"2")
+    holder.keys.write(sent)
+    holder.keys.write(unsent)
+    answer_all(holder, 0.0)
+    assert len(holder.orders(0.1)) == 2
+    assert not holder.keys.withdraw(sent)
+    assert holder.keys.withdraw(unsent)
+
+
+def test_a_key_has_one_write_in_flight() -> None:
+    holder = holder_of_a_key()
+    for now in (0.0, 0.1, 5.0):
+        answer_all(holder, now)
+    holder.keys.write(KeyWrite("up", "dict", b"a", b"2"))
+    assert answer_all(holder, 5.1) == ["put_under"]
+    assert answer_all(holder, 5.2) == []
 
 
 @pytest.mark.parametrize("seed", range(40))
-def test_a_key_is_kept_although_calls_are_delayed_and_reordered_across_leases(seed: int) -> None:
+@pytest.mark.parametrize("version", [3, 4])
+def test_a_key_is_kept_although_calls_are_delayed_and_reordered_across_leases(
+    seed: int, version: int
+) -> None:
     """The log never ends a lease here, so only the holder's own writes can get in its way."""
     rng, holder, objects = random.Random(seed), holder_of_a_key(), Objects()
-    calls, replies, objects.active_version = [], [], Objects.version
+    calls, replies, objects.active_version = [], [], version
     for step in range(100):
         now, is_calm = step / 4, step >= 90
         calls += holder.orders(now)
@@ -38,10 +70,14 @@ def test_a_key_is_kept_although_calls_are_delayed_and_reordered_across_leases(se
         rng.shuffle(replies)
         while calls and (is_calm or rng.random() < 0.5):
             order = calls.pop()
-            replies.append((order, order.call.decode(objects.apply(order.call.payload))))
+            try:
+                replies.append((order, order.call.decode(objects.apply(order.call.payload))))
+            except UnknownCommandError:
+                order.refuse(Refusal.UNSUPPORTED, now)
         while replies and (is_calm or rng.random() < 0.5):
             order, result = replies.pop()
-            if is_calm or rng.random() < 0.9:
+            is_first_write = isinstance(order.about, KeyWrite)
+            if is_calm or (is_first_write and version < 4) or rng.random() < 0.9:
                 order.answered(result, now)
             else:
                 order.failed(now)

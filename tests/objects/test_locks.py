@@ -16,7 +16,7 @@ from paxos import MisuseError
 from paxos.cli.demo.processes import NodeProcess
 from paxos.objects import Changed, LockLostError, ObjectCluster, Queue, connect, locks
 from paxos.runtime import write_cluster_file
-from paxos.state_machine import Call, CommandError
+from paxos.state_machine import CommandError
 from paxos.testing import AsyncLocalCluster
 from runtime.event_loop import in_event_loop
 from runtime.log_loopback import LogLoopback
@@ -161,7 +161,7 @@ async def test_an_election_names_its_leader(local: AsyncLocalCluster) -> None:
 
 
 async def hold_and_fall_silent(cluster: ObjectCluster) -> None:
-    async def never(*_: object) -> None:
+    async def never(*_: object, **__: Any) -> None:
         await asyncio.Event().wait()
 
     async with cluster.lock("invoices"):
@@ -362,18 +362,18 @@ async def test_a_removed_key_does_not_come_back_because_it_was_being_set_again(
     local: AsyncLocalCluster,
 ) -> None:
     async with programs(local, "a") as (a,):
-        alive, change, begun = a.dict[str, int]("alive"), a.change, asyncio.Event()
+        alive, submit, begun = a.dict[str, int]("alive"), a.client.submit, asyncio.Event()
 
-        async def slow(call: Call[Any], *holding: Any, **options: Any) -> Any:
-            if call.name == "put_under" and not begun.is_set():
+        async def slow(command: bytes, *options: Any) -> bytes:
+            if b"put_again" in command and not begun.is_set():
                 begun.set()
                 await asyncio.sleep(1)
-            return await change(call, *holding, **options)
+            return await submit(command, *options)
 
         for is_replaced in (False, True):
             await alive.set("a", 1, ephemeral=True)
             begun.clear()
-            a.change = slow
+            a.client.submit = slow
             a.locks._holder.good_until = 0.0  # its lease is lost
             await begun.wait()
             if is_replaced:
@@ -381,7 +381,7 @@ async def test_a_removed_key_does_not_come_back_because_it_was_being_set_again(
             await alive.pop("a")
             await asyncio.sleep(5)
             assert await alive.size() == 0
-            a.change = change
+            a.client.submit = submit
 
 
 @on_one_node

@@ -8,7 +8,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
 from copy import copy
 from datetime import timedelta
 from functools import partial
-from typing import Any, Final, TypeAlias, TypeVar, cast
+from typing import Any, Final, TypeVar, cast
 
 from msgspec.msgpack import encode
 
@@ -16,7 +16,8 @@ from paxos._compat import compatible
 from paxos.errors import FaultError, MisuseError, PaxosError
 from paxos.objects.combined import MARK, Nothing
 from paxos.objects.contexts import timed
-from paxos.objects.lease_client import Ephemeral, priority_of
+from paxos.objects.ephemeral_keys import Place as Place  # noqa: PLC0414 - 0.4.0 had it here
+from paxos.objects.lease_client import priority_of
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.locks import LEASE_DURATION, Locks
 from paxos.objects.machine import Objects
@@ -29,9 +30,6 @@ from paxos.runtime.log_server import LogServer
 from paxos.state_machine._typed.schemas import version_of, version_text
 from paxos.state_machine.application import Call, MalformedCommandError, UnknownCommandError
 from paxos.state_machine.sessions import RequestError
-
-Place: TypeAlias = tuple[str, bytes | None]
-"""The name of an object and one of its keys, or None for all of them."""
 
 R = TypeVar("R")
 
@@ -106,7 +104,7 @@ class Calling:
             UnknownOutcomeError: The call timed out and may have taken effect.
         """
         if timeout is None:
-            await self._call_timeout()
+            await self.call_timeout()
         timeout = DEFAULT_TIMEOUT if timeout is None else timeout
         try:
             return await self.client.call(call, timeout=timeout)
@@ -134,7 +132,7 @@ class Calling:
             UnreachableError: The call timed out.
         """
         if timeout is None and not stale:
-            await self._call_timeout()
+            await self.call_timeout()
         timeout = DEFAULT_TIMEOUT if timeout is None else timeout
         return await self.client.ask(call, stale=stale, timeout=timeout)
 
@@ -153,7 +151,12 @@ class Calling:
         return timed(self.client.watch(call), timeout)
 
     async def change(
-        self, call: Call[R], holding: HeldLock | None = None, *, sized_as: Call[Any] | None = None
+        self,
+        call: Call[R],
+        holding: HeldLock | None = None,
+        *,
+        sized_as: Call[Any] | None = None,
+        timeout: float | None = None,
     ) -> R:
         """Run a command of `Objects`, and activate the version that it needs.
 
@@ -165,8 +168,10 @@ class Calling:
         self.check_size(sent if sized_as is None else _guarded(sized_as, holding))
         submit, payload = self.client.submit, MARK + sent.payload
         priority = priority_of(call)
+        if timeout is None:
+            timeout = await self.call_timeout()
         try:
-            result = sent.decode(await submit(payload, await self._call_timeout(), priority))
+            result = sent.decode(await submit(payload, timeout, priority))
         except UnknownCommandError:
             await self._activate_objects(max(getattr(Objects, call.name).newest, 2))
             result = sent.decode(await submit(payload, self.timeout, priority))
@@ -186,20 +191,28 @@ class Calling:
 
         :meta private:
         """
-        ephemerals, is_unchanged = list[Ephemeral](), True
+        self.client.check_loop()
+        lease = self.locks.lease
+        overwrite = lease.begin_overwrite(places)
+        if overwrite is None:
+            return await self.change(call, holding, sized_as=sized_as)
+        now = asyncio.get_running_loop().time
+        has_changed = may_have_removed = False
         try:
-            for name, key in places:
-                ephemerals += await self.locks.forget(name, key)
+            deadline = await self.call_timeout() + now()
+            await lease.wait_for_turn(overwrite, deadline - now())
             try:
-                result = await self.change(call, holding, sized_as=sized_as)
+                time_left = max(0.0, deadline - now())
+                result = await self.change(call, holding, sized_as=sized_as, timeout=time_left)
             except (asyncio.CancelledError, UnknownOutcomeError, RequestError):
-                is_unchanged = not removes  # a removed key must not be set again
+                may_have_removed = removes
                 raise
-            is_unchanged = cast("object", result) is False and call.name != Objects.delete.name
+            has_changed = cast("object", result) is not False or call.name == Objects.delete.name
             return result
         finally:
-            if is_unchanged:
-                self.locks.remember(ephemerals)
+            lease.end_overwrite(
+                overwrite, has_changed=has_changed, may_have_removed=may_have_removed
+            )
 
     async def with_timeout(self, timeout: float | None) -> Calling:
         """Return a copy with its own `timeout`. Its stale reads bypass the in-process node.
@@ -207,7 +220,7 @@ class Calling:
         :meta private:
         """
         own = copy(self)
-        own.timeout = await self._call_timeout() if timeout is None else timeout
+        own.timeout = await self.call_timeout() if timeout is None else timeout
         own.server, own._awaits_leader = None, False
         return own
 
@@ -239,7 +252,7 @@ class Calling:
         query = MARK + call.payload
         if stale and self.server is not None:
             return call.decode(self.server.replica.query(query).value())
-        timeout = self.timeout if stale else await self._call_timeout()
+        timeout = self.timeout if stale else await self.call_timeout()
         try:
             return call.decode(await self.client.query(query, stale=stale, timeout=timeout))
         except UnknownCommandError:
@@ -253,7 +266,7 @@ class Calling:
 
         :meta private:
         """
-        query, timeout = MARK + call.payload, max(DEFAULT_TIMEOUT, await self._call_timeout())
+        query, timeout = MARK + call.payload, max(DEFAULT_TIMEOUT, await self.call_timeout())
         try:
             return await self.client.ask_when_changed(query, known, timeout=timeout)
         except UnknownCommandError:
@@ -316,8 +329,11 @@ class Calling:
         result = await self.read_when_changed(call, NO_CHANGES)
         return {} if result is None else call.decode(result)
 
-    async def _call_timeout(self) -> float:
-        """Return the timeout for a call. If this node has just started, first wait for a leader."""
+    async def call_timeout(self) -> float:
+        """Return the timeout for a call. If this node has just started, first wait for a leader.
+
+        :meta private:
+        """
         if self._awaits_leader:
             async with self._leader_wait:
                 await self._wait_for_leader()
@@ -372,6 +388,11 @@ class Calling:
                 self.refusal = str(error).replace(str(version), version_text(version))
                 if loop.time() >= deadline:
                     raise RefusedError(self.refusal) from error
+            except UnknownOutcomeError as error:  # that is not the outcome of the caller's command
+                raise UnreachableError(
+                    "nothing was done: the leader did not answer the request to activate "
+                    f"version {version_text(version)}"
+                ) from error
             else:
                 self.refusal = ""
                 return

@@ -2,22 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable
+from collections.abc import AsyncGenerator, AsyncIterator, Iterable
 from datetime import timedelta
-from functools import partial
 from typing import Any, ClassVar, Generic, TypeVar, overload
 
 from msgspec.inspect import IntType
 
 from paxos._compat import compatible
 from paxos.errors import MisuseError
-from paxos.objects._machine.store import LARGEST, digest_of, fingerprint
+from paxos.objects._machine.store import digest_of, fingerprint
 from paxos.objects.attempts import unknown_fields_of
 from paxos.objects.base import Shared, paced
 from paxos.objects.cached import cached_property
 from paxos.objects.changed import Changed
 from paxos.objects.counters import Counter
 from paxos.objects.decoding import DecodeError, OnError, decode_key, decode_value, readable, report
+from paxos.objects.ephemeral_keys import KeyWrite
 from paxos.objects.equality import are_equal
 from paxos.objects.lifetimes import PERMANENT, Lifetime, lifetime_of
 from paxos.objects.lock_handle import HeldLock
@@ -132,7 +132,7 @@ class Dict(Shared, Generic[K, V]):
             data = unknown.write(self.name, stored_key, self._value, data, value)
         entry = self.name, self.kind, stored_key, data
         if lifetime.is_ephemeral:
-            await self._keep(stored_key, data)
+            await self._cluster.locks.write_key(KeyWrite(*entry))
             return
         put = Objects.put.call(*entry)
         call: Call[Any] = put
@@ -141,20 +141,6 @@ class Dict(Shared, Generic[K, V]):
         elif lifetime.ttl:
             call = Objects.put_for.call(*entry, lifetime.ttl)
         await self._write(call, holding, stored_key, sized_as=put)
-
-    async def _keep(
-        self, key: bytes, data: bytes, first: Callable[[int], Call[bool | None]] | None = None
-    ) -> bool:
-        """Set an ephemeral key. If given, `first` builds the command for the initial write."""
-
-        def put(lease: int, earlier: list[int]) -> Call[bool | None]:
-            if first and not earlier:
-                return first(lease)
-            return Objects.put_under.call(self.name, self.kind, key, data, lease, earlier)
-
-        for earlier in ([], [LARGEST]):
-            self._cluster.marked(put(LARGEST, earlier))  # check the size
-        return await self._cluster.locks.keep(self.name, key, put)
 
     async def compare_and_set(
         self,
@@ -324,9 +310,11 @@ class Dict(Shared, Generic[K, V]):
     ) -> bool:
         put = Objects.put.call(self.name, self.kind, stored_key, after or b"")  # for the size check
         if after is not None and lifetime != PERMANENT:
-            swap = self.name, self.kind, stored_key, fingerprint(before), after
             if lifetime.is_ephemeral:
-                return await self._keep(stored_key, after, partial(Objects.swap_under.call, *swap))
+                entry = self.name, self.kind, stored_key, after
+                write = KeyWrite(*entry, is_swap=True, expected=before)
+                return await self._cluster.locks.write_key(write)
+            swap = self.name, self.kind, stored_key, fingerprint(before), after
             command = Objects.swap_keeping if lifetime.keeps_ttl else Objects.swap_for
             call = command.call(*swap, lifetime.ttl)
             return await self._write(call, holding, stored_key, sized_as=put)

@@ -6,35 +6,41 @@ lease expires one lease duration after the last successful renewal was sent. In 
 later, because the log counts from when that renewal was applied. So no other client gets a lock
 while this one still considers it held.
 
-Items taken from a queue are held in the same way. Ephemeral keys also end with the lease. A client
-that is still running sets them again under its next lease.
+Items taken from a queue are held in the same way. Ephemeral keys also end with the lease: see
+`ephemeral_keys`.
+
+A claim starts with `want` or `take`, and ends with `give_back`, after an optional `acknowledge`.
+The command that ends it in the log is repeated until the log answers, even after this client has
+given up on the lease. The log's clock stops during an outage, so the claim may still exist there.
 """
 
 from __future__ import annotations
 
 import random
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import partial
-from itertools import chain, islice
-from typing import Any, Final, TypeAlias
+from typing import Any, ClassVar, Final, TypeAlias
 
 from paxos.engine.operations import Priority
 from paxos.heartbeat import NEVER
+from paxos.objects.ephemeral_keys import MAX_PUTS as MAX_PUTS  # noqa: PLC0414 - 0.4.0 had it here
+from paxos.objects.ephemeral_keys import Ephemeral as Ephemeral  # noqa: PLC0414 - it was here
+from paxos.objects.ephemeral_keys import EphemeralKeys
 from paxos.objects.machine import Objects
+from paxos.objects.orders import RETRY_DELAY as RETRY_DELAY  # noqa: PLC0414 - it was here
+from paxos.objects.orders import Order as Order  # noqa: PLC0414 - it was here
+from paxos.objects.orders import Refusal
 from paxos.objects.records import PLAIN, Retry, Terms
 from paxos.state_machine.application import Call
-
-RETRY_DELAY: Final = 0.1
-"""Seconds between two checks of pending requests, and until a failed call is retried."""
 
 MARGIN: Final = 1.2
 """The factor by which a lease lasts longer in the log than in the client. This gives a cancelled
 block time to exit, and tolerates node clocks that run slightly fast.
 """
 
-MAX_PUTS: Final = 500
-"""How many writes of ephemeral keys may be in flight, for example under a new lease."""
+MAX_RENEWED: Final = 500
+"""How many claims one renewal may list, so that it fits into the smallest command."""
 
 RENEWALS: Final = 3
 """How many times a lease is renewed per lease duration."""
@@ -84,6 +90,9 @@ class LockRequest:
     in_line: bool = False
     """Whether the log has this claim under the current lease."""
 
+    lease: int = 0
+    """The lease under which the log may have this claim, or 0 if no claim has to be released."""
+
     claimed_under: int = 0
     """The lease of the claim that is in flight, or 0."""
 
@@ -100,6 +109,16 @@ class LockRequest:
     is_finishing: bool = False
     """Whether the item's acknowledgment was sent. Only its result says if the item was lost."""
 
+    is_acknowledged: bool = False
+    release_at: float = -NEVER
+    """The earliest time to release the claim. After a loss, its block gets time to stop."""
+
+    releases: int = 0
+    """How many of its releases and acknowledgments the log has yet to answer."""
+
+    may_be_released: bool = False
+    """Whether a release may have been applied unnoticed. The next one then finds no claim."""
+
     @property
     def is_there(self) -> bool:
         """Whether the request was granted, even if the lock has been lost since."""
@@ -107,48 +126,23 @@ class LockRequest:
 
 
 @dataclass(eq=False, slots=True)
-class Ephemeral:
-    """A key that exists as long as this client does."""
+class Release:
+    """A release, a refund or an acknowledgment that the log has not answered."""
 
-    place: tuple[str, bytes]
-    """The name of the object, and the key."""
+    request: LockRequest
+    lease: int
+    call: Call[bool]
+    was_held: bool
+    """Whether the claim was granted, and not known to be lost, when its block ended."""
 
-    put: Callable[[int, list[int]], Call[bool | None]]
-    """Returns the command that sets the key, given the lease and the earlier leases."""
-
-    is_there: bool = False
-    """Whether the key has been set."""
-
-    is_busy: bool = False
-    """Whether the write was refused because the key has another value."""
-
-    leases: list[int] = field(default_factory=list[int])
-    """The leases under which the key was set, or may have been."""
-
-    under: int = 0
-    """The lease under which the key is set, or is being set."""
-
-    put_at: float = -NEVER
-    """When the key may be written again.
-
-    Only one write is in flight at a time. If a write under an earlier lease were applied last, it
-    would take this client's own key for another client's.
-    """
-
-
-@dataclass(frozen=True, slots=True)
-class Order:
-    """A call to send. Report its outcome with `answered(result, now)` or `failed(now)`."""
-
-    call: Call[Any]
-    answered: Callable[[Any, float], None]
-    failed: Callable[[float], None]
-    about: LockRequest | Ephemeral | None = None
-    """The request or key that fails if the call is refused. None means all of them."""
+    send_at: float
+    """When to send it. NEVER while it is in flight."""
 
 
 class Holder:
     """The lease of one client. Not thread-safe. Times are monotonic seconds."""
+
+    keys_class: ClassVar[type[EphemeralKeys]] = EphemeralKeys
 
     def __init__(
         self, duration: float, rng: random.Random, grace: float = 0.0, process: Process = None
@@ -166,6 +160,8 @@ class Holder:
         self.is_identifying = False
         """Whether the call that records the process is in flight."""
 
+        self.keys = self.keys_class(self._note_ended)
+
         self._duration = duration
         self._length = int(max(duration * MARGIN, duration + grace) * 1000)
         self._process = process
@@ -177,29 +173,16 @@ class Holder:
 
         self._requests: dict[int, LockRequest] = {}
         self._next_claim = 1
-        self._releases: list[tuple[int, int, bool]] = []
-        """The lease and the number of each claim to release, and whether to refund it."""
-
-        self._releasing: set[int] = set()
-        """The claims of the current lease whose release is in flight."""
-
+        self._releases: dict[Release, None] = {}
         self._polled_under = 0
         """The lease of the long poll that is in flight, or 0. One poll covers all claims."""
 
         self._poll_at = -NEVER
-        self._keys: dict[str, dict[bytes, Ephemeral]] = {}
-        """Ephemeral keys, by object and key."""
-
-        self._unset: dict[Ephemeral, None] = {}
-        """The keys that may have to be set under the current lease."""
-
-        self._puts = 0
-        """How many writes of keys are in flight."""
 
     @property
     def is_idle(self) -> bool:
         """Whether there is nothing to send until the next lock, item or key is requested."""
-        return not (self._requests or self._releases or self._keys)
+        return not (self._requests or self._releases) and self.keys.is_empty
 
     @property
     def requests(self) -> list[LockRequest]:
@@ -216,50 +199,41 @@ class Holder:
             return self._add_request(queue, partial(Objects.take.call, queue, kind))
         return self._add_request(queue, partial(Objects.take_job.call, queue, kind, retry))
 
-    def finished(self, request: LockRequest) -> None:
-        """Forget a request whose item has been acknowledged."""
-        self._requests.pop(request.number, None)
+    def acknowledge(self, request: LockRequest) -> None:
+        """Remove a taken item for good. The request ends up acknowledged or lost."""
+        if request.token and not request.is_finishing:
+            request.is_finishing = True
+            call = Objects.finish.call(request.lease, request.number)
+            self._add_release(Release(request, request.lease, call, True, -NEVER))
 
-    def keep(
-        self, name: str, key: bytes, put: Callable[[int, list[int]], Call[bool | None]]
-    ) -> Ephemeral:
-        """Set an ephemeral key, and set it again under every new lease."""
-        ephemeral = self._keys.setdefault(name, {})[key] = Ephemeral((name, key), put)
-        self._unset[ephemeral] = None
-        return ephemeral
-
-    def forget(self, name: str, key: bytes | None = None) -> list[Ephemeral]:
-        """Stop maintaining one key, or all keys of an object. Return them without removing them."""
-        keys = self._keys.get(name, {})
-        if key is not None and key not in keys:
-            return []
-        if key is not None and len(keys) > 1:
-            return [keys.pop(key)]
-        return [*self._keys.pop(name, {}).values()]
-
-    def remember(self, ephemeral: Ephemeral) -> None:
-        """Resume maintaining a key after `forget`, unless it has been set again since."""
-        name, key = ephemeral.place
-        self._keys.setdefault(name, {}).setdefault(key, ephemeral)
-        self._unset[ephemeral] = None
+    def lose(self, request: LockRequest) -> None:
+        """Record that a lock has expired. It is not released before the log could expire it."""
+        if request.number in self._requests:
+            request.release_at = self.good_until - self._duration + self._length / 1000
+            self._lose(request.number)
 
     def end(self) -> Call[None] | None:
         """Return the command that ends the lease, unless a lock is held. Call this last."""
         return Objects.end_lease.call(self.lease) if self.lease and not self._requests else None
 
     def give_back(self, request: LockRequest) -> None:
-        """Release a lock, or stop waiting for it."""
+        """Release a lock, or stop waiting for it. This is idempotent.
+
+        If the release shows that the lock had been taken away, the request is marked as lost.
+        """
+        self._requests.pop(request.number, None)
+        self._leave_line(request)
         request.token = 0
-        if self._requests.pop(request.number, None) is not None and self.lease:
-            self._releases.append((self.lease, request.number, request.is_refundable))
 
     def orders(self, now: float) -> list[Order]:
-        """Return the calls to send now. Call this every `RETRY_DELAY`."""
+        """Return the calls to send now. Call this after each change and each outcome.
+
+        Also call it every `RETRY_DELAY`, unless `is_idle`.
+        """
         if self.lease and now >= self.good_until:
             self._end_lease()
-        releases, self._releases = self._releases, []
-        orders = [self._release(*claim) for claim in releases if claim[0] == self.lease]
-        if not (self._requests or self._keys):
+        orders = [self._release(release) for release in self._releases if now >= release.send_at]
+        if not self._requests and self.keys.is_empty:
             return orders
         if now >= self._next_call and not (self._is_opening or self._is_renewing):
             orders.append(self._renew(now) if self.lease else self._open(now))
@@ -277,16 +251,7 @@ class Holder:
         is_polling = self._polled_under == self.lease or now < self._poll_at
         if not is_polling and any(request.in_line for request in waiting):
             orders.append(self._poll())
-        return orders + self._next_puts(now)
-
-    def _next_puts(self, now: float) -> list[Order]:
-        orders: list[Order] = []
-        for ephemeral in [*islice(self._unset, MAX_PUTS - self._puts)]:
-            if now >= ephemeral.put_at:
-                del self._unset[ephemeral]
-                if ephemeral.under != self.lease and self._keeps(ephemeral):
-                    orders.append(self._put(ephemeral))
-        return orders
+        return orders + self.keys.orders(self.lease, now)
 
     # The lease.
 
@@ -297,8 +262,7 @@ class Holder:
             self._is_opening = False
             if received_at < now + self._duration:
                 self.lease, self._identify_at = lease, -NEVER
-                kept = (keys.values() for keys in self._keys.values())
-                self._unset = dict.fromkeys(chain.from_iterable(kept))
+                self.keys.restore_all()
                 self._extend(now)
 
         def failed(received_at: float) -> None:
@@ -323,7 +287,11 @@ class Holder:
         known = {number: request.token for number, request in self._requests.items()}
         # A renewal drops the claims that it does not name, and it may overtake this client's
         # writes. So it must leave a claim to its release, which waits for those writes.
-        known |= dict.fromkeys(sorted(self._releasing), 0)
+        known |= {it.request.number: 0 for it in self._releases if it.lease == lease}
+        drop_below = self._next_claim
+        if len(known) > MAX_RENEWED:  # check a sample of the tokens, and drop nothing
+            known = dict(self._rng.sample([*known.items()], MAX_RENEWED))
+            drop_below = 0
 
         def answered(tokens: list[int | None] | None, _: float) -> None:
             if lease != self.lease:
@@ -339,28 +307,31 @@ class Holder:
                     continue
                 if before not in {0, token}:  # it was force-released
                     self._lose(number)
-                    if token is not None:  # a repeated claim has arrived since
-                        self._releases.append((lease, number, False))
 
         def failed(received_at: float) -> None:
             if lease == self.lease:
                 self._is_renewing, self._next_call = False, received_at + RETRY_DELAY
 
-        call = Objects.renew.call(lease, self._next_claim, [*known])
+        call = Objects.renew.call(lease, drop_below, [*known])
         return Order(call, answered, failed)
 
     def _extend(self, sent_at: float) -> None:
         self.good_until = sent_at + self._duration
         self._next_call = sent_at + min(self._duration / RENEWALS, LONGEST_SILENCE)
 
+    def _note_ended(self, lease: int) -> None:
+        if lease == self.lease:
+            self._end_lease()
+
     def _end_lease(self) -> None:
         """Mark all locks as lost. Waiters go to the back of the queue under a new lease."""
         self.lease, self._is_renewing, self._next_call = 0, False, -NEVER
-        self._releasing.clear()
-        for number, request in list(self._requests.items()):
+        for request in self.requests:
             request.in_line = False
             if request.token:
-                self._lose(number)
+                self.lose(request)
+            else:
+                self._leave_line(request)
 
     def _lose(self, number: int) -> None:
         request = self._requests.pop(number, None)
@@ -370,15 +341,13 @@ class Holder:
     # Locks.
 
     def _claim(self, request: LockRequest, sent_at: float) -> Order:
-        lease = request.claimed_under = self.lease
+        lease = request.lease = request.claimed_under = self.lease
 
         def answered(token: int | None, now: float) -> None:
             ended()
-            if lease != self.lease:
-                return  # that lease will expire, along with its claims
-            if request.number not in self._requests:
-                self._releases.append((lease, request.number, False))
-            elif token is None:
+            if lease != self.lease or request.number not in self._requests:
+                return
+            if token is None:
                 self._end_lease()
             else:
                 self._note_token(request, token, now)
@@ -391,6 +360,10 @@ class Holder:
         def ended() -> None:
             if request.claimed_under == lease:
                 request.claimed_under = 0
+            if request.lease != lease and not (request.is_lost or request.is_finishing):
+                # Its release may have overtaken it.
+                request.may_be_released |= request.number not in self._requests
+                self._add_release(self._release_of(request, lease, was_held=False))
 
         return Order(request.claim(lease, request.number), answered, failed, request)
 
@@ -409,7 +382,7 @@ class Holder:
                 self._end_lease()
                 return
             for number, request in self._requests.items():
-                if number in tokens:
+                if number in tokens and request.lease == lease:
                     self._note_token(request, tokens[number], now)
                 else:  # it was force-released, or the claim is in flight
                     request.in_line = False
@@ -432,50 +405,57 @@ class Holder:
         self._requests[request.number] = request
         return request
 
-    def _release(self, lease: int, number: int, refunds: bool) -> Order:
-        self._releasing.add(number)
+    # Releases.
 
-        def answered(_was_there: bool, _now: float) -> None:
-            self._releasing.discard(number)
+    def _leave_line(self, request: LockRequest) -> None:
+        """Release the claim that the log may have for this request."""
+        if request.lease and not request.is_finishing:
+            self._add_release(self._release_of(request, request.lease, was_held=request.token > 0))
+        request.lease = 0
 
-        def failed(_now: float) -> None:
-            self._releases.append((lease, number, refunds))
+    def _release_of(self, request: LockRequest, lease: int, *, was_held: bool) -> Release:
+        command = Objects.refund if request.is_refundable else Objects.release
+        call = command.call(lease, request.number)
+        return Release(request, lease, call, was_held, request.release_at)
 
-        command = Objects.refund if refunds else Objects.release
-        return Order(command.call(lease, number), answered, failed)
+    def _add_release(self, release: Release) -> None:
+        release.request.releases += 1
+        self._releases[release] = None
 
-    # Ephemeral keys.
+    def _end_release(self, release: Release) -> None:
+        release.request.releases -= 1
+        del self._releases[release]
 
-    def _put(self, ephemeral: Ephemeral) -> Order:
-        lease = ephemeral.under = self.lease
-        self._puts, ephemeral.put_at = self._puts + 1, NEVER
-        earlier = [*ephemeral.leases] if ephemeral.is_there else []
-        if lease not in ephemeral.leases:
-            ephemeral.leases.append(lease)
+    def _retry_release(self, release: Release, now: float) -> None:
+        release.send_at = now + RETRY_DELAY
 
-        def answered(is_there: bool | None, _: float) -> None:
-            self._puts, ephemeral.put_at = self._puts - 1, -NEVER
-            if is_there:
-                ephemeral.is_there, ephemeral.leases = True, [lease]
-            elif is_there is None and lease == self.lease:
-                self._end_lease()
-            elif is_there is False:  # another client has set it in the meantime
-                ephemeral.is_busy = True
-                self.drop(ephemeral)
+    def _release(self, release: Release) -> Order:
+        """Return the call that ends a claim.
+
+        It has no deadline, so the client resends it under the same sequence number, and gets its
+        first result. A separate command could not tell whether the first one had found the claim.
+        """
+        request = release.request
+        release.send_at = NEVER
+
+        def answered(was_there: bool, _now: float) -> None:
+            self._end_release(release)
+            if release.call.name == Objects.finish.name:
+                self._requests.pop(request.number, None)
+                request.is_acknowledged = was_there
+                request.is_lost = not was_there
+            elif release.was_held and not was_there and not request.may_be_released:
+                request.is_lost = True
 
         def failed(now: float) -> None:
-            self._puts -= 1
-            self._unset[ephemeral] = None
-            ephemeral.under, ephemeral.put_at = 0, now + RETRY_DELAY
+            request.may_be_released = True
+            self._retry_release(release, now)
 
-        return Order(ephemeral.put(lease, earlier), answered, failed, ephemeral)
+        def refused(refusal: Refusal, now: float) -> None:
+            if refusal is Refusal.PERMANENT:  # the claim will expire instead
+                self._end_release(release)
+                self._lose(request.number)
+            else:
+                self._retry_release(release, now)
 
-    def drop(self, ephemeral: Ephemeral) -> None:
-        """Stop maintaining this key, unless it has been set again since."""
-        self._unset.pop(ephemeral, None)
-        if self._keeps(ephemeral):
-            self.forget(*ephemeral.place)
-
-    def _keeps(self, ephemeral: Ephemeral) -> bool:
-        name, key = ephemeral.place
-        return self._keys.get(name, {}).get(key) is ephemeral
+        return Order(release.call, answered, failed, release, refused, NEVER)

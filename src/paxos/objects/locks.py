@@ -1,4 +1,4 @@
-"""The asyncio driver of a client's lease: locks, elections, taken items and ephemeral keys."""
+"""The `async with` blocks that hold locks, leaderships and queue items."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import asyncio
 import logging
 import os
 import socket
-from collections.abc import AsyncGenerator, Callable, Iterator
+from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
@@ -19,23 +19,15 @@ from paxos.errors import FaultError, MisuseError, PaxosError
 from paxos.heartbeat import NEVER
 from paxos.objects._machine.store import LARGEST
 from paxos.objects.contexts import ReusableContext, timed
-from paxos.objects.lease_client import (
-    RETRY_DELAY,
-    Ephemeral,
-    Holder,
-    LockRequest,
-    Order,
-    claim_of,
-    priority_of,
-)
+from paxos.objects.ephemeral_keys import KeyWrite
+from paxos.objects.lease_client import RETRY_DELAY, Holder, LockRequest, claim_of
+from paxos.objects.lease_driver import RELEASE_TIMEOUT, LeaseDriver
 from paxos.objects.lock_handle import HeldLock, LockLostError, UnavailableError
 from paxos.objects.machine import Objects
 from paxos.objects.records import PLAIN, READ, WRITE, Claim, Retry, Terms
 from paxos.objects.serializers import Timeout, check_seconds, check_text
 from paxos.objects.signals import observe_shutdown
-from paxos.runtime.log_client import answers
-from paxos.state_machine._typed.versions import version_of
-from paxos.state_machine.application import Call, UnknownCommandError
+from paxos.runtime.log_client import OverloadedError, answers
 
 if TYPE_CHECKING:
     from paxos.objects.client import Calling
@@ -48,18 +40,13 @@ LEASE_DURATION: Final = 10.0
 GRACE: Final = 2.0
 """The minimum seconds between a client giving up its locks and their expiry in the log."""
 
-IDENTIFY_TIMEOUT: Final = 0.5
-"""Seconds to wait for the log to record the host and process ID before a block starts."""
-
 MAX_LOCKS: Final = 500
-"""How many locks one client may hold or wait for. Every renewal lists them all."""
+"""How many locks one client holds or waits for at a time. The same limit applies to queue items,
+but separately, so that a block that has an item can always ask for a lock.
+"""
 
 CONFIRM_TIMEOUT: Final = 1.0
 """How many seconds past its timeout a waiter waits for confirmation that the lock is busy."""
-
-RELEASE_TIMEOUT: Final = 1.0
-"""How many seconds a block waits on exit for the release, which then continues in the background.
-"""
 
 CANCEL_TIMEOUT: Final = 4.0
 """Seconds that `close` waits for a task that holds a lock, after each of two cancellations."""
@@ -94,27 +81,24 @@ class _Block:
 
 
 class Locks:
-    """The locks of one client. Sends the calls that its `Holder` requests."""
+    """The locks, taken items and ephemeral keys of one client."""
 
     def __init__(self, cluster: Calling, duration: float = LEASE_DURATION) -> None:
         """Start without locks. The lease lasts `duration` seconds."""
         self._cluster = cluster
         process = socket.gethostname(), os.getpid()
         self._holder = Holder(duration, cluster.client.rng, GRACE, process)
-        self._waiting: dict[LockRequest | Ephemeral, asyncio.Future[None]] = {}
+        self.lease = LeaseDriver(cluster, self._holder, self._update, self._fail_waiters)
+        self._slots = {what: asyncio.Semaphore(MAX_LOCKS) for what in (LOCK, ITEM)}
+        self._waiting: dict[LockRequest, asyncio.Future[None]] = {}
+        """The requests that wait to be granted."""
+
+        self._ending: dict[LockRequest, asyncio.Future[None]] = {}
+        """The requests that wait for the answer to their release or acknowledgment."""
+
         self._blocks: dict[LockRequest, _Block] = {}
-        self._calls: set[asyncio.Task[None]] = set()
         self._callbacks: set[asyncio.Task[None]] = set()
-        self._puts: dict[asyncio.Task[None], Ephemeral] = {}
-        """The writes of ephemeral keys that are in flight."""
-
-        self._poller: asyncio.Task[None] | None = None
-        """The long poll that waits for the log to grant a lock."""
-
-        self._polled: bytes | None = None
-        """The last result of the long poll."""
-
-        self._is_closing = self._is_closed = self._is_step_scheduled = self._has_timer = False
+        self._is_closing = False
 
     def block(self, usage: str, *arguments: Any) -> ReusableContext[HeldLock]:
         """Return a reusable context manager for `hold`. Misuse errors quote `usage`."""
@@ -162,103 +146,43 @@ class Locks:
         is_shutdown = None if retry is None else observe_shutdown()
         make_request = partial(self._holder.take, queue, kind, retry)
         async with self._holding(make_request, timeout, ITEM) as (request, _):
-            claim = self._holder.lease, request.number
+            claim = request.lease, request.number
             read = partial(self._cluster.read, Objects.item.call(*claim))
             request.is_refundable = retry is not None  # unless the block starts and fails
-            begin = None if retry is None else Objects.attempt.call(*claim, retry)
             left = max(0.0, request.deadline - asyncio.get_running_loop().time())
             try:
                 async with asyncio.timeout(None if timeout is None else left + CONFIRM_TIMEOUT):
                     # A claim keeps its item, so any node that has applied the grant may answer.
-                    item = await read(stale=True) or await read()
+                    item = await _retrying(partial(read, stale=True)) or await _retrying(read)
                     if item is None:
-                        raise self._report_loss(request)
-                    attempt = await self._call_until_answered(begin) if begin else 0
+                        raise self._report_loss(self._blocks[request])
+                    attempt = 0 if retry is None else await self._begin_attempt(*claim, retry)
             except TimeoutError:
                 raise self._unavailable(f"{ITEM} {queue!r}") from None
             try:
                 yield item, attempt  # any exception skips the acknowledgment
-                request.is_finishing = True
-                if not await self._call_until_answered(Objects.finish.call(*claim)):
-                    raise self._report_loss(request)
             except BaseException as error:
                 if is_shutdown is not None:
                     request.is_refundable = self._is_closing or is_shutdown(error)
                 raise
-            self._holder.finished(request)
+            self._holder.acknowledge(request)
+            await self._wait_for_release(request, None)
+            if not request.is_acknowledged:
+                raise self._report_loss(self._blocks[request])
 
-    async def _call_until_answered(self, call: Call[R]) -> R:
-        """Retry this command until it has a result. Losing the lease cancels this.
+    async def _begin_attempt(self, lease: int, number: int, retry: Retry) -> int | None:
+        call = Objects.attempt.call(lease, number, retry)
+        return await _retrying(partial(self._cluster.change, call, timeout=NEVER))
 
-        The client resends the command under the same sequence number, and so gets the first result.
-        A separate command could not detect that the first one had removed the item.
-        """
-        payload = self._cluster.marked(call).payload
-        submit = self._cluster.client.submit
-        while True:
-            try:
-                return call.decode(await submit(payload, NEVER, priority_of(call)))
-            except FaultError as error:
-                log.warning("no answer to %s, retrying: %s", call.name, error)
-                await asyncio.sleep(RETRY_DELAY)
-
-    async def keep(
-        self, name: str, key: bytes, put: Callable[[int, list[int]], Call[bool | None]]
-    ) -> bool:
-        """Set an ephemeral key, and return whether the log accepted it.
-
-        If it did not, or if this fails, an earlier ephemeral value is still maintained.
-        """
+    async def write_key(self, write: KeyWrite) -> bool:
+        """Set an ephemeral key, and return whether the log accepted it."""
         self._check_usable()
-        earlier = await self.forget(name, key)
-        ephemeral = self._holder.keep(name, key, put)
-        is_set = self._waiting[ephemeral] = asyncio.get_running_loop().create_future()
-        try:
-            self._step()
-            await is_set
-        finally:
-            del self._waiting[ephemeral]
-            if not ephemeral.is_there:
-                self._holder.drop(ephemeral)
-                self.remember(earlier)
-        return ephemeral.is_there
-
-    async def forget(self, name: str, key: bytes | None = None) -> list[Ephemeral]:
-        """Stop maintaining one ephemeral key, or all keys of an object, before they are written.
-
-        This first waits for any in-flight writes of these keys, which could otherwise bring them
-        back. If the caller's write fails, it must pass the result to `remember`.
-        """
-        self._cluster.client.check_loop()
-        while in_flight := [
-            ending
-            for ephemeral, ending in self._being_set()
-            if ephemeral.place[0] == name and key in {None, ephemeral.place[1]}
-        ]:
-            await asyncio.wait(in_flight)
-        return self._holder.forget(name, key)
-
-    def _being_set(self) -> Iterator[tuple[Ephemeral, asyncio.Future[None]]]:
-        """Yield each key that is being set, with a future for the end of that write."""
-        for ephemeral, is_set in self._waiting.items():
-            if isinstance(ephemeral, Ephemeral):
-                yield ephemeral, is_set
-        for task, ephemeral in self._puts.items():
-            yield ephemeral, task
-
-    def remember(self, forgotten: list[Ephemeral]) -> None:
-        """Resume maintaining these keys, because they were not changed."""
-        for ephemeral in forgotten:
-            self._holder.remember(ephemeral)
-        if forgotten:
-            self._step()
+        return await self.lease.write_key(write)
 
     def _check_usable(self) -> None:
         self._cluster.client.check_loop()
         if self._is_closing:
             raise MisuseError("the cluster is closed: use it inside its `async with` block")
-        if len(self._waiting) >= MAX_LOCKS:
-            raise MisuseError(f"a client can hold or await at most {MAX_LOCKS} locks: use fewer")
 
     @asynccontextmanager
     async def _holding(
@@ -268,31 +192,59 @@ class Locks:
         what: str,
         on_lost: OnLost = None,
     ) -> AsyncGenerator[tuple[LockRequest, HeldLock]]:
+        if self._slots[what].locked():
+            timeout = await self._wait_for_slot(what, timeout)
+        else:
+            await self._slots[what].acquire()
         request, is_reachable = make_request(), True
         try:
             await self._wait_for_grant(request, timeout, f"{what} {request.lock!r}")
-            async with self._guarding(request, what, on_lost) as held:
-                yield request, held
+            async with self._guarding(request, what, on_lost) as block:
+                yield request, block.held
         except UnavailableError:
             is_reachable = request.is_there  # true if the block raised the error
             raise
         finally:
+            self._slots[what].release()
             self._waiting.pop(request, None)
             self._blocks.pop(request, None)
             self._holder.give_back(request)
-            releasing = self._step()
-            if releasing and is_reachable and not request.is_lost:
-                await asyncio.wait(releasing, timeout=RELEASE_TIMEOUT)
+            self.lease.step()
+            if request.releases and is_reachable and not request.is_lost:
+                await self._wait_for_release(request, RELEASE_TIMEOUT)
+        if request.is_lost and not request.is_acknowledged:  # the release did not find the claim
+            raise self._report_loss(block)
+
+    async def _wait_for_slot(self, what: str, timeout: float | None) -> float | None:
+        """Wait until this client has fewer than `MAX_LOCKS` claims. Return the remaining timeout.
+
+        The wait always has a limit, because the other claims may depend on this one.
+        """
+        now = asyncio.get_running_loop().time
+        deadline = now() + (self._cluster.timeout if timeout is None else timeout)
+        try:
+            async with asyncio.timeout_at(deadline):
+                await self._slots[what].acquire()
+        except TimeoutError:
+            claims = "locks" if what == LOCK else "queue items"
+            raise OverloadedError(
+                f"this client already holds or waits for {MAX_LOCKS} {claims}, which is the limit: "
+                "retry later, or spread the work over more clients"
+            ) from None
+        if self._is_closing:
+            self._slots[what].release()
+            raise MisuseError(CLOSED)
+        return None if timeout is None else max(0.0, deadline - now())
 
     async def _wait_for_grant(self, request: LockRequest, timeout: float | None, what: str) -> None:
         """Wait for a lock or an item. A plain `TimeoutError` means the log confirmed it is busy."""
         loop = asyncio.get_running_loop()
         granted = self._waiting[request] = loop.create_future()
         request.deadline = NEVER if timeout is None else loop.time() + timeout
-        self._step()
+        self.lease.step()
         if timeout:
             await asyncio.wait([granted], timeout=timeout)
-            self._step()
+            self.lease.step()
         try:
             async with asyncio.timeout(None if timeout is None else CONFIRM_TIMEOUT):
                 await granted
@@ -304,6 +256,15 @@ class Locks:
         if not request.is_there:
             raise TimeoutError(f"{what} was not granted in time")
 
+    async def _wait_for_release(self, request: LockRequest, timeout: float | None) -> None:
+        """Wait for the answer to a release or an acknowledgment, which continues in any case."""
+        answered = self._ending[request] = asyncio.get_running_loop().create_future()
+        try:
+            self.lease.step_soon()
+            await asyncio.wait([answered], timeout=timeout)
+        finally:
+            del self._ending[request]
+
     def _unavailable(self, what: str) -> UnavailableError:
         refusal = self._cluster.refusal and f", or {self._cluster.refusal}"
         return UnavailableError(
@@ -314,7 +275,7 @@ class Locks:
     @asynccontextmanager
     async def _guarding(
         self, request: LockRequest, what: str, on_lost: OnLost
-    ) -> AsyncGenerator[HeldLock]:
+    ) -> AsyncGenerator[_Block]:
         """Cancel the block when the lock is lost, and raise `LockLostError`."""
         thread, now = CALLING_THREAD.get(), asyncio.get_running_loop().time
 
@@ -326,29 +287,29 @@ class Locks:
 
         held = HeldLock(request.lock, request.token, must_stop, what)
         guard = asyncio.timeout_at(self._holder.good_until)
+        block = _Block(held, what, guard, asyncio.current_task(), thread, on_lost)
         try:
             async with guard:
-                task = asyncio.current_task()
-                self._blocks[request] = _Block(held, what, guard, task, thread, on_lost)
+                self._blocks[request] = block
                 held.check()
-                yield held
+                yield block
         except TimeoutError:
             if not guard.expired():
                 raise
         finally:
-            was_lost = guard.expired() or is_lost()
+            was_lost = (guard.expired() or is_lost()) and not request.is_acknowledged
             if was_lost:
-                self._report_loss(request)
+                self._holder.lose(request)
+                self._report_loss(block)
         if was_lost:
             raise held.lost()
 
-    def _report_loss(self, request: LockRequest) -> LockLostError:
+    def _report_loss(self, block: _Block) -> LockLostError:
         """Log the loss of a block's lock and call `on_lost`, once. Return the error to raise."""
-        block = self._blocks[request]
         if not block.is_reported:
             block.is_reported = True
             log.warning(
-                "%s %r was lost: somebody else may have it by now", block.what, request.lock
+                "%s %r was lost: somebody else may have it by now", block.what, block.held.lock
             )
             if block.on_lost is not None:
                 callback = asyncio.create_task(_call_back(block.on_lost))
@@ -359,8 +320,8 @@ class Locks:
     def begin_closing(self) -> None:
         """Stop granting locks, wake all waiters, and make `held.check()` raise in threads."""
         self._is_closing = True
-        for request, granted in self._waiting.items():
-            if isinstance(request, LockRequest) and not granted.done():
+        for granted in self._waiting.values():
+            if not granted.done():
                 granted.set_result(None)
 
     def _running(self, closer: object) -> dict[LockRequest, _Block]:
@@ -388,119 +349,49 @@ class Locks:
         for request in self._holder.requests:
             if request not in running:
                 self._holder.give_back(request)
-        self._step()
-        if pending := [it for it in (*self._calls, *self._callbacks) if it is not closer]:
+        self.lease.step()
+        if pending := [it for it in (*self.lease.calls, *self._callbacks) if it is not closer]:
             await asyncio.wait(pending, timeout=RELEASE_TIMEOUT)
-        self._is_closed = True
-        self._step()
-        ending = [*self._calls, *filter(None, [self._poller])]
-        for task in ending:
-            task.cancel()
-        await asyncio.gather(*ending, return_exceptions=True)
-        if (end := self._holder.end()) is not None:
-            with suppress(PaxosError):  # the lease will expire instead
-                client = self._cluster.client
-                payload = self._cluster.marked(end).payload
-                await client.submit(payload, RELEASE_TIMEOUT, priority_of(end))
+        await self.lease.close()
 
-    def _step(self) -> list[asyncio.Task[None]]:
-        """Send the holder's calls, wake the waiters, and cancel the blocks that lost a lock."""
-        self._is_step_scheduled = False
-        if self._is_closed:
-            self._fail_waiters(MisuseError(CLOSED))
-            return []
-        now = asyncio.get_running_loop().time()
-        started = list(filter(None, map(self._send, self._holder.orders(now))))
+    def _update(self, now: float) -> None:
+        """Wake the waiters, and cancel the blocks that have lost their locks."""
+        is_closed = self.lease.is_closed
+        for request, answered in self._ending.items():
+            if (is_closed or not request.releases) and not answered.done():
+                answered.set_result(None)
+        if is_closed:
+            self._fail_waiters(MisuseError(CLOSED), None)
+            return
         for request, granted in self._waiting.items():
             is_granted = request.is_there and not self._holder.is_identifying
             if (is_granted or request.is_busy) and not granted.done():
                 granted.set_result(None)
         for request, block in self._blocks.items():
             if request.is_lost:
-                self._report_loss(request)
+                self._report_loss(block)
             when = now if request.is_lost else self._holder.good_until
             if when != block.guard.when() and not block.guard.expired():
                 block.guard.reschedule(when)
-        if not (self._has_timer or self._holder.is_idle):
-            asyncio.get_running_loop().call_later(RETRY_DELAY, self._on_timer)
-            self._has_timer = True  # last, so that an interrupt cannot stop the renewals
-        return started
 
-    def _send(self, order: Order) -> asyncio.Task[None] | None:
-        """Send a call, and return its task, unless it is the long poll."""
-        task = asyncio.create_task(self._perform(order))
-        if order.call.kind == "query":
-            if self._poller is not None:
-                self._poller.cancel()  # it polls an earlier lease
-            self._poller = task
-            return None
-        self._calls.add(task)
-        task.add_done_callback(self._calls.discard)
-        if isinstance(order.about, Ephemeral):
-            self._puts[task] = order.about
-            task.add_done_callback(self._puts.pop)
-        return task
-
-    def _on_timer(self) -> None:
-        self._has_timer = False
-        self._step()
-
-    def _fail_waiters(
-        self, error: PaxosError, about: LockRequest | Ephemeral | None = None
-    ) -> None:
-        """Raise this error in the waiter for `about`, or in all waiters."""
-        for waiting, granted in self._waiting.items():
-            if about in {None, waiting} and not granted.done():
+    def _fail_waiters(self, error: PaxosError, about: object) -> bool:
+        """Raise this error in the waiter for `about`, or all for None. Return if there was one."""
+        has_waiter = False
+        for request, granted in self._waiting.items():
+            if about in {None, request} and not granted.done():
                 granted.set_exception(error)
+                has_waiter = True
+        return has_waiter
 
-    async def _perform(self, order: Order) -> None:
-        perform = self._poll if order.call.kind == "query" else self._cluster.change
-        is_optional = order.call.name == Objects.identify.name
-        now = asyncio.get_running_loop().time
+
+async def _retrying(call: Callable[[], Awaitable[R]]) -> R:
+    """Repeat an idempotent call until it has a result. Losing the lease cancels this."""
+    while True:
         try:
-            result = await (self._identify if is_optional else perform)(order.call)
-        except PaxosError as error:
-            order.failed(now())
-            if not is_optional:
-                self._failed(order, error)
-                return
-        else:
-            order.answered(result, now())
-        if not self._is_step_scheduled:  # one step for all results that arrive together
-            self._is_step_scheduled = True
-            asyncio.get_running_loop().call_soon(self._step)
-
-    async def _identify(self, call: Call[None]) -> None:
-        """Record the host and process ID, if all nodes support that.
-
-        The leader of a new cluster activates version 3 within a moment, but a lock may be faster.
-        So this tries to activate it once. Unlike `change`, it does not wait for other nodes.
-        """
-        client, marked = self._cluster.client, self._cluster.marked(call)
-        try:
-            await client.call(marked, timeout=IDENTIFY_TIMEOUT)
-        except UnknownCommandError:
-            await client.activate_version(version_of(3, 1), timeout=IDENTIFY_TIMEOUT)
-            await client.call(marked, timeout=IDENTIFY_TIMEOUT)
-
-    def _failed(self, order: Order, error: PaxosError) -> None:
-        """Report a failed call. Waiters for locks and items keep waiting through a fault."""
-        about = order.about
-        if not isinstance(error, FaultError):
-            self._fail_waiters(error, about)
-            if isinstance(about, Ephemeral):
-                self._holder.drop(about)
-        for waiting in self._waiting:
-            if isinstance(waiting, Ephemeral) and (about is waiting or not self._holder.lease):
-                self._fail_waiters(error, waiting)
-        if isinstance(error, FaultError) or about not in self._waiting:
-            log.warning("%s failed: %s", order.call.name, error)
-
-    async def _poll(self, call: Call[Any]) -> Any:
-        """Return the result of the holder's query when it changes, or when the poll expires."""
-        changed = await self._cluster.read_when_changed(call, self._polled)
-        self._polled = self._polled if changed is None else changed
-        return None if self._polled is None else call.decode(self._polled)
+            return await call()
+        except FaultError as error:
+            log.warning("no answer about a taken item, retrying: %s", error)
+            await asyncio.sleep(RETRY_DELAY)
 
 
 def check_on_lost(on_lost: Any) -> None:

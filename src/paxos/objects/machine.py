@@ -10,13 +10,22 @@ from msgspec.msgpack import decode
 
 from paxos.engine.long_poll import Topic, Topics
 from paxos.objects._machine.expiry import ExpiryStore
+from paxos.objects._machine.lapsed_keys import LapsedKeyStore
 from paxos.objects._machine.processes import ProcessStore
 from paxos.objects._machine.queue_admin import QueueAdminStore
 from paxos.objects._machine.suspects import SuspectStore
 from paxos.objects._machine.transactions import TransactionStore
 
 
-class Objects(QueueAdminStore, SuspectStore, ExpiryStore, ProcessStore, TransactionStore, Topics):
+class Objects(
+    QueueAdminStore,
+    SuspectStore,
+    ExpiryStore,
+    LapsedKeyStore,
+    ProcessStore,
+    TransactionStore,
+    Topics,
+):
     """Dicts, counters, sets, queues and locks, by name.
 
     A command with `since` requires that version on all nodes. Its first use activates the version.
@@ -56,6 +65,8 @@ class Objects(QueueAdminStore, SuspectStore, ExpiryStore, ProcessStore, Transact
         self._end(*self.leases)
         while self.ended:
             self._remove_keys(self.max_removed)
+        self.lapsed_keys.clear()
+        self.expired_leases.clear()
         self.changes.clear()
         self.change_bytes = 0
         self._touched.add_all()  # every watcher must read its object again, even a missing one

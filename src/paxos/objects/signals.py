@@ -16,7 +16,7 @@ from collections.abc import Callable, Generator
 from contextlib import contextmanager, suppress
 from typing import Any, Final
 
-from paxos.state_machine.errors import is_from_signal
+from paxos.state_machine.errors import is_from_signal, is_raised_by
 
 DELAY: Final = 0.05
 """Seconds that a cancelled task has to cancel other tasks itself."""
@@ -58,7 +58,8 @@ def observe_shutdown() -> Callable[[BaseException], bool]:
 
     def is_shutdown(error: BaseException) -> bool:
         may_be_caused = not was_signaled or isinstance(error, asyncio.CancelledError)
-        is_raised = is_from_signal(error.__cause__ or error, *numbers)
+        cause = error.__cause__ or error
+        is_raised = is_from_signal(cause, *numbers) or is_raised_by(cause, handlers)
         return is_raised or (may_be_caused and any(map(_was_called, handlers)))
 
     return is_shutdown

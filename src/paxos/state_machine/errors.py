@@ -2,7 +2,7 @@
 
 import errno
 import signal
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Iterable
 from contextlib import ExitStack, contextmanager, suppress
 from enum import IntEnum
 from functools import partial
@@ -147,9 +147,14 @@ def _interrupt(*_: object) -> None:
 
 def _is_from_handler(error: BaseException, *numbers: int) -> bool:
     """Whether one of the installed signal handlers is in the traceback."""
-    handlers = filter(callable, map(signal.getsignal, numbers or signal.valid_signals()))
+    return is_raised_by(error, map(signal.getsignal, numbers or signal.valid_signals()))
+
+
+def is_raised_by(error: BaseException, handlers: Iterable[object]) -> bool:
+    """Whether one of these signal handlers, which may be uninstalled, is in the traceback."""
     frames = [frame for frame, _ in walk_tb(error.__traceback__)]
-    return any(_is_call_of(handler, frame) for handler in handlers for frame in frames)
+    functions = filter(callable, handlers)
+    return any(_is_call_of(function, frame) for function in functions for frame in frames)
 
 
 def _is_call_of(function: Any, frame: FrameType) -> bool:

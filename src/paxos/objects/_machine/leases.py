@@ -105,6 +105,10 @@ class LeaseStore(ObjectStore):
             return False
         if not (earlier and is_own):
             self._set(stored, name, key, value)
+        self._own(stored, name, key, lease)
+        return True
+
+    def _own(self, stored: Stored, name: str, key: bytes, lease: int) -> None:
         if self.active_version < BOUNDED:
             self.leases[lease].objects[name] = None
         else:
@@ -112,7 +116,6 @@ class LeaseStore(ObjectStore):
                 self._disown(stored, name, key)
             self.owned.setdefault(lease, {}).setdefault(name, {})[key] = None
         stored.leased[key] = lease
-        return True
 
     # Leases and locks.
 
@@ -294,11 +297,15 @@ class LeaseStore(ObjectStore):
             keys = ((name, key) for name, keys in self.owned[lease].items() for key in keys)
             batch = [*islice(keys, limit)]
             for name, key in batch:
-                self._set(self.objects[name], name, key, None)
+                self._remove_key(name, key, lease)
             limit -= len(batch)
             if self.owned[lease]:
                 return
             del self.owned[lease], self.ended[lease]
+
+    def _remove_key(self, name: str, key: bytes, _lease: int, /) -> None:
+        """Remove a key of an ended lease."""
+        self._set(self.objects[name], name, key, None)
 
     def _delete(self, stored: Stored, name: str) -> None:
         super()._delete(stored, name)

@@ -143,7 +143,7 @@ class SetsKeysOnce(Holder):
 
     def _end_lease(self) -> None:
         super()._end_lease()
-        self._keys.clear()
+        self.keys = self.keys_class(self._note_ended)
 
 
 class HidesGaps(Objects):

@@ -1,9 +1,10 @@
-"""Client processes set and overwrite ephemeral keys, while a model tracks each key's owner."""
+"""Client processes set, update and displace ephemeral keys, while a model tracks their owners."""
 
-from functools import partial
+from typing import NamedTuple
 
 from msgspec import msgpack
 
+from paxos.objects.ephemeral_keys import KeyWrite
 from paxos.objects.lease_client import Holder
 from paxos.objects.machine import Objects
 from paxos.proof.sim.log.activity import Activity, AppliedCall, entries_of
@@ -13,60 +14,137 @@ from paxos.proof.sim.log.workloads import DICT, operation_of
 KEYS = [msgpack.encode(f"member {number}") for number in range(4)]
 """The key of each client process."""
 
+PERMANENT = msgpack.encode("permanent")
+
+NOT_APPLIED = "not-applied-is-final"
+
+
+class Writer(NamedTuple):
+    """The origin of one value. Each value is written only once."""
+
+    holder: Holder
+    number: int
+    """Later writes have higher numbers."""
+
+
+class Stored(NamedTuple):
+    """The last write of a key."""
+
+    value: bytes | None
+    """None if a client has removed the key."""
+
+    lease: int | None
+    """None unless the key is ephemeral."""
+
 
 class EphemeralKeys(Activity):
-    """Checks that a key expires with its last writer's lease, and that a live owner restores it."""
+    """Checks that a key expires with its last writer's lease, and that a live owner restores it.
+
+    It also checks that a write has no effect once its caller has been told so.
+    """
 
     claim = "ephemeral-keys"
 
     def set_up(self) -> None:
-        self._values: dict[Holder, bytes] = {}
-        """The value that each process, dead or alive, has set for its ephemeral key."""
+        self._writers: dict[bytes, Writer] = {}
+        self._pending: dict[Holder, tuple[KeyWrite, float] | None] = {}
+        """The write that each process waits for, and when it stops waiting."""
 
-        self._written: dict[bytes, tuple[bytes, int | None]] = {}
-        """The last value of each key, and its lease. The lease is None for a permanent key."""
-
+        self._written: dict[bytes, Stored] = {}
+        self._applied = set[bytes]()
+        self._reported_unapplied = set[bytes]()
         self._programs: dict[int, Program] = {}
 
     def act(self, program: Program) -> None:
-        """Register the process's ephemeral key, or overwrite another process's key."""
+        """Set or update the process's ephemeral key, or displace another process's key."""
         self._programs[program.number] = program
-        roll, key = self.rng.random(), KEYS[program.number]
-        if roll < 0.2 and program.holder not in self._values:
-            value = self._values[program.holder] = msgpack.encode(f"process {len(self._values)}")
-            program.holder.keep(DICT[0], key, partial(Objects.put_under.call, *DICT, key, value))
-        elif roll > 0.98:
-            call = Objects.put.call(*DICT, KEYS[program.number - 1], msgpack.encode("permanent"))
-            program.line.begin(operation_of(call))
+        roll, holder = self.rng.random(), program.holder
+        others_key = KEYS[program.number - 1]
+        if pending := self._pending.get(holder):
+            self._wait(holder, *pending)
+        elif roll < (0.05 if holder in self._pending else 0.2):
+            self._write(program)
+        elif roll > 0.99:
+            program.line.begin(operation_of(Objects.put.call(*DICT, others_key, PERMANENT)))
+        elif roll > 0.97:
+            program.line.begin(operation_of(Objects.remove.call(*DICT, others_key)))
+
+    def _write(self, program: Program) -> None:
+        number = len(self._writers)
+        value = msgpack.encode(f"value {number}")
+        self._writers[value] = Writer(program.holder, number)
+        write = KeyWrite(*DICT, KEYS[program.number], value)
+        self._pending[program.holder] = write, self.time.now + self.rng.uniform(0.0, 1.5)
+        program.holder.keys.write(write)
+
+    def _wait(self, holder: Holder, write: KeyWrite, deadline: float) -> None:
+        """Note what the caller of a write is told, as the asyncio driver would tell it."""
+        is_withdrawn = self.time.now >= deadline and holder.keys.withdraw(write)
+        if not (is_withdrawn or write.has_ended):
+            return
+        self._pending[holder] = None
+        if is_withdrawn or not (write.result or write.is_unclear):
+            self._reported_unapplied.add(write.value)
+            self.verdicts.reach(NOT_APPLIED)
+            self._check_unapplied(write.value)
+
+    def _check_unapplied(self, value: bytes) -> None:
+        if value in self._applied and value in self._reported_unapplied:
+            sentence = f"{msgpack.decode(value)} was applied, but its caller was told otherwise"
+            self.verdicts.report(NOT_APPLIED, sentence)
 
     def applied(self, calls: list[AppliedCall], objects: Objects) -> None:
         """Compare the keys with the model."""
-        for name, arguments, outcome in calls:
-            if name == Objects.put.name and arguments[2] in KEYS:
-                self._written[arguments[2]] = arguments[3], None
-            elif name == Objects.put_under.name and outcome.answer == msgpack.encode(True):
-                _, _, key, value, lease, earlier = arguments
-                if earlier and self._written[key][1] is None:
-                    self.verdicts.report(self.claim, f"renewing {key!r} overwrites a newer value")
-                self._written[key] = value, lease
+        for call in calls:
+            self._follow(call)
         expected = {
             key: value
             for key, (value, lease) in self._written.items()
-            if lease is None or lease in objects.leases
+            if value is not None and (lease is None or lease in objects.leases)
         }
         found = {key: value for key, value in entries_of(objects, DICT[0]).items() if key in KEYS}
         if found != expected:
             self.verdicts.report(self.claim, f"the leases imply {expected}, not {found}")
-        elif len(expected) < len(self._written):
+        elif any(it.lease and it.lease not in objects.leases for it in self._written.values()):
             self.verdicts.reach(self.claim)
+
+    def _follow(self, call: AppliedCall) -> None:
+        name, arguments, outcome = call
+        if name not in {"put", "remove", "put_under", "put_again"} or arguments[2] not in KEYS:
+            return
+        key, result = arguments[2], msgpack.decode(outcome.answer)
+        if name == "put":
+            self._written[key] = Stored(arguments[3], None)
+        elif name == "remove" and result:
+            self._written[key] = Stored(None, None)
+        elif result:
+            value, lease = arguments[3:5]
+            if name == "put_again":
+                self._check_restore(key, value)
+            self._written[key] = Stored(value, lease)
+            self._applied.add(value)
+            self._check_unapplied(value)
+
+    def _check_restore(self, key: bytes, value: bytes) -> None:
+        """Check that the last write of a key was this process's own, and not a newer one."""
+        writer = self._writers[value]
+        last = self._last_writer(key)
+        if last is None or last.holder is not writer.holder or last.number > writer.number:
+            self.verdicts.report(self.claim, f"restoring {key!r} undoes a newer write")
+
+    def _last_writer(self, key: bytes) -> Writer | None:
+        """Return who wrote a key last, if that write was ephemeral."""
+        value = self._written[key].value if key in self._written else None
+        return None if value is None else self._writers.get(value)
 
     def unmet(self, program: Program, objects: Objects) -> str | None:
         """Check that dead processes' keys are gone, and that this process has restored its key."""
         entries = entries_of(objects, DICT[0])
         living = {other.holder for other in self._programs.values()}
-        for holder, value in self._values.items():
-            if holder not in living and value in entries.values():
-                return f"{msgpack.decode(value)} has died, but its key still exists"
-        key, own = KEYS[program.number], self._values.get(program.holder)
-        is_missing = key in self._written and self._written[key][0] == own and key not in entries
+        for value in entries.values():
+            if value in self._writers and self._writers[value].holder not in living:
+                return f"the writer of {msgpack.decode(value)} has died, but its key still exists"
+        key = KEYS[program.number]
+        last = self._last_writer(key)
+        is_missing = last is not None and last.holder is program.holder and key not in entries
         return f"the owner of {key!r} has not set it again" if is_missing else None

@@ -11,13 +11,14 @@ from typing import Any
 
 from msgspec import msgpack
 
-from paxos.engine.client import PendingOperation
+from paxos.engine.client import PendingOperation, Problem
 from paxos.engine.long_poll import CHANGED, when_changed
 from paxos.engine.rpc import Answered, Ask
 from paxos.heartbeat import NEVER
 from paxos.objects.combined import MARK
 from paxos.objects.lease_client import RETRY_DELAY, Holder, LockRequest, Order
 from paxos.objects.machine import Objects
+from paxos.objects.orders import Refusal
 from paxos.objects.records import PLAIN, Retry, Terms
 from paxos.proof.sim.clock import Clock
 from paxos.proof.sim.log.activity import Activity
@@ -58,7 +59,7 @@ class LockedBlock:
     """Whether the block will return its item to the queue unfinished."""
 
     is_asking: bool = False
-    """Whether a request to fetch or finish the item is in flight."""
+    """Whether a request to fetch the item is in flight."""
 
     token: int = 0
     good_until: float = -NEVER
@@ -166,7 +167,7 @@ class Program:
         def ended() -> None:
             """Deliver the result, once the process is no longer paused."""
             at = max(self._time.now, self._paused_until)
-            self._time.put(at, self._on_reply, holder, order, unless, operation.reply)
+            self._time.put(at, self._on_reply, holder, order, unless, operation)
 
         self.line.begin(operation, ended)
 
@@ -177,12 +178,13 @@ class Program:
         is_lost = now >= (block.good_until if has_entered else good_until)
         has_work = has_entered and block.item is not None and not block.fails
         is_due = self._time.now >= block.leave_at or (self._is_draining and has_entered)
-        if (is_due and not has_work) or wanted.is_lost or (is_lost and wanted.token):
+        has_ended = wanted.is_lost or wanted.is_acknowledged
+        if (is_due and not has_work) or has_ended or (is_lost and wanted.token):
             self._leave(block)
         elif has_entered:
             block.good_until = good_until
-            if is_due and not block.is_asking:
-                self._finish(block)
+            if is_due:
+                self.holder.acknowledge(wanted)
         elif wanted.token and not block.lock and not block.is_asking:
             self._ask_for_item(block)
         elif wanted.token and block.lock:
@@ -241,30 +243,23 @@ class Program:
         call = Objects.attempt.call(*claim, RETRY) if is_attempt else Objects.item.call(*claim)
         self.send(Order(call, answered, block.stop_asking))
 
-    def _finish(self, block: LockedBlock) -> None:
-        """Finish an item, which removes it for good. The block ends when the result arrives."""
-        block.is_asking = True
-
-        def answered(is_finished: bool, _: float) -> None:
-            if is_finished:
-                self.holder.finished(block.wanted)
-            self._leave(block)
-
-        call = Objects.finish.call(self.holder.lease, block.wanted.number)
-        self.send(Order(call, answered, block.stop_asking))
-
     # Replies.
 
-    def _on_reply(self, holder: Holder, order: Order, unless: bytes | None, reply: Any) -> None:
+    def _on_reply(
+        self, holder: Holder, order: Order, unless: bytes | None, operation: PendingOperation
+    ) -> None:
         if holder is not self.holder:
             return  # that process has died
         now = self._clock.reading(self._time.now)
+        reply = operation.reply
         if isinstance(reply, Answered) and reply.outcome.verdict is Verdict.ANSWERED:
             is_new = unless is None or reply.outcome.sequence == CHANGED
             answer = reply.outcome.answer if is_new else unless or b""
             if order.call.name == Objects.tokens.name:
                 self._tokens = answer
             order.answered(order.call.decode(answer), now)
+        elif reply is None and operation.problem is not Problem.UNKNOWN:
+            order.refuse(Refusal.TEMPORARY, now)
         else:
             order.failed(now)
         self._turn()

@@ -13,6 +13,7 @@ from paxos.proof.sim.log.activity import Activity, AppliedCall
 from paxos.proof.sim.log.commands import Applied
 from paxos.proof.sim.log.ephemeral import EphemeralKeys
 from paxos.proof.sim.log.expiring import ExpiringKeys
+from paxos.proof.sim.log.idle_client import IdleClient
 from paxos.proof.sim.log.locks import LockChecker, SharedLocks
 from paxos.proof.sim.log.nodes import store_of
 from paxos.proof.sim.log.objects import Tickers
@@ -64,6 +65,7 @@ class SharedObjectsWorkload:
             Program(number, sharing, calls, self.checker, self.activities)
             for number in range(sharing.programs)
         ]
+        self._idle_client = IdleClient(sharing, calls, self.checker)
         rng = rng_for(plan.seed, "users")
         driver.clients += [ObjectClient(n, rng, calls, driver.histories) for n in range(2)]
         driver.observers += [self, self.checker, *self.activities]
@@ -71,7 +73,7 @@ class SharedObjectsWorkload:
     def begin(self) -> None:
         """Start the tickers and the client processes."""
         self._time.begin()
-        for program in self.programs:
+        for program in (*self.programs, self._idle_client):
             program.act()
 
     def check_progress(self, healthy: list[str]) -> bool:
@@ -79,8 +81,10 @@ class SharedObjectsWorkload:
 
         `healthy` lists the healthy members. The check is skipped if no process knows any of them.
         """
-        for program in self.programs:
+        for program in (*self.programs, self._idle_client):
             program.stop()
+        if not (self._idle_client.line.known.isdisjoint(healthy) or self._idle_claims_end()):
+            return False
         able = [program for program in self.programs if not program.line.known.isdisjoint(healthy)]
         if not able:
             return True
@@ -92,6 +96,20 @@ class SharedObjectsWorkload:
             return False
         self._run.verdicts.reach("locks-come-free")
         return all(self._settles(activity, able[0]) for activity in self.activities)
+
+    def _idle_claims_end(self) -> bool:
+        """Check that the idle client's claims end with its blocks, long before its lease does."""
+        client, claim = self._idle_client, "claims-end-with-blocks"
+
+        def has_ended() -> bool:
+            return client.holder.is_idle and not client.has_claim(self._objects)
+
+        if self._run.within(claim, WINDOWS_TO_LOCK, has_ended):
+            self._run.verdicts.reach(claim)
+            return True
+        sentence = f"an idle client's claim outlives its block by {WINDOWS_TO_LOCK:.0f} timeouts"
+        self._run.verdicts.report(claim, sentence)
+        return False
 
     def _settles(self, activity: Activity, program: Program) -> bool:
         def unmet() -> str | None:

@@ -1,0 +1,329 @@
+"""The ephemeral keys of one client, without I/O: when to write each, and when to restore it.
+
+The writes of a key take turns, whether they are ephemeral, permanent or a restore. Otherwise, a
+write that was applied late could undo a newer one. A caller's write is applied at most once and
+never repeated after a failure, so the caller learns the outcome of exactly that write.
+
+A key is restored under each new lease. The log decides whether it still belongs to this client.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
+from typing import Final, TypeAlias
+
+from paxos.heartbeat import NEVER
+from paxos.objects._machine.store import fingerprint
+from paxos.objects.machine import Objects
+from paxos.objects.orders import RETRY_DELAY, Order, Refusal
+from paxos.state_machine.application import Call
+
+MAX_PUTS: Final = 500
+"""How many writes of ephemeral keys may be in flight, for example under a new lease."""
+
+Place: TypeAlias = tuple[str, bytes | None]
+"""The name of an object and one of its keys, or None for all of them."""
+
+
+@dataclass(eq=False, slots=True)
+class KeyWrite:
+    """A caller's `set` or `compare_and_set` of an ephemeral key."""
+
+    name: str
+    kind: str
+    key: bytes
+    value: bytes
+    is_swap: bool = False
+    expected: bytes | None = None
+    """The value that a swap expects, or None if the key must be missing."""
+
+    deadline: float = NEVER
+    """The write is not sent after this time."""
+
+    is_in_flight: bool = False
+    is_withdrawn: bool = False
+    has_ended: bool = False
+    result: bool | None = None
+    """Whether the key was set, or None if the log has not said."""
+
+    is_unclear: bool = False
+    """Whether it ended without a result, but may have been applied."""
+
+    def command(self, lease: int) -> Call[bool | None]:
+        """Return the command that performs the write under this lease."""
+        place = self.name, self.kind, self.key
+        if self.is_swap:
+            return Objects.swap_under.call(*place, fingerprint(self.expected), self.value, lease)
+        return Objects.put_under.call(*place, self.value, lease, [])
+
+
+@dataclass(eq=False, slots=True)
+class Overwrite:
+    """A write that removes ephemeral keys, or makes them permanent. Its caller sends it."""
+
+    keys: list[Ephemeral]
+
+    @property
+    def may_be_sent(self) -> bool:
+        """Whether all earlier writes of these keys have ended."""
+        return all(key.next_write is self for key in self.keys)
+
+
+@dataclass(eq=False, slots=True)
+class Ephemeral:
+    """A key that this client owns, may own, or is about to write."""
+
+    name: str
+    kind: str
+    key: bytes
+    value: bytes | None = None
+    """The value to restore, or None if there is nothing to restore."""
+
+    confirmed: bytes | None = None
+    """The last value that the log has confirmed, or None if the key may not be set at all."""
+
+    leases: list[int] = field(default_factory=list[int])
+    """The lease of the confirmed value, and then those of writes whose outcome is unknown."""
+
+    under: int = 0
+    """The lease under which the key needs no restore."""
+
+    is_restoring: bool = False
+    writes: list[KeyWrite | Overwrite] = field(default_factory=list["KeyWrite | Overwrite"])
+    """The writes that have not ended, oldest first."""
+
+    @property
+    def next_write(self) -> KeyWrite | Overwrite | None:
+        """The write whose turn it is."""
+        return self.writes[0] if self.writes and not self.is_restoring else None
+
+    def confirm(self, value: bytes, lease: int) -> None:
+        """Record that the log has set the key under this lease."""
+        self.value = self.confirmed = value
+        self.leases = [lease]
+        self.under = lease
+
+    def may_be_under(self, lease: int) -> None:
+        """Record that a write under this lease may have been applied."""
+        if lease not in self.leases:
+            self.leases.append(lease)
+
+    def disown(self) -> None:
+        """Record that the key is no longer this client's."""
+        self.value = self.confirmed = None
+        self.leases = []
+        self.under = 0
+
+
+class EphemeralKeys:
+    """The ephemeral keys of a `Holder`."""
+
+    def __init__(self, on_lease_ended: Callable[[int], None]) -> None:
+        """Call `on_lease_ended` with each lease that the log reports as ended."""
+        self._on_lease_ended = on_lease_ended
+        self._keys: dict[str, dict[bytes, Ephemeral]] = {}
+        self._to_write = OrderedDict[Ephemeral, None]()
+        self._to_restore = OrderedDict[Ephemeral, None]()
+        """Like `_to_write`, the keys to look at. They may turn out to need nothing."""
+
+        self._in_flight = 0
+        self._restore_at = -NEVER
+        self._lease_without_put_again = 0
+        """The lease under which the log was last seen to run a version before 4."""
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether no key needs a lease."""
+        return not self._keys
+
+    def write(self, write: KeyWrite) -> None:
+        """Queue a write. It is sent once there is a lease, and earlier writes have ended."""
+        keys = self._keys.setdefault(write.name, {})
+        if write.key not in keys:
+            keys[write.key] = Ephemeral(write.name, write.kind, write.key)
+        keys[write.key].writes.append(write)
+        self._to_write[keys[write.key]] = None
+
+    def withdraw(self, write: KeyWrite) -> bool:
+        """Never send this write again. Return True if that ends it, without any effect."""
+        write.is_withdrawn = True
+        if write.is_in_flight or write.has_ended:
+            return False
+        self._end(self._keys[write.name][write.key], write)
+        return True
+
+    def begin_overwrite(self, places: Iterable[Place]) -> Overwrite | None:
+        """Queue another kind of write. Return None if it affects no ephemeral key."""
+        affected: dict[Ephemeral, None] = {}
+        for name, key in places:
+            keys = self._keys.get(name, {})
+            if key is None:
+                affected.update(dict.fromkeys(keys.values()))
+            elif key in keys:
+                affected[keys[key]] = None
+        if not affected:
+            return None
+        overwrite = Overwrite([*affected])
+        for ephemeral in affected:
+            ephemeral.writes.append(overwrite)
+        return overwrite
+
+    def end_overwrite(
+        self, overwrite: Overwrite, *, has_changed: bool, may_have_removed: bool
+    ) -> None:
+        """Record what is known about the effect of an overwrite."""
+        for ephemeral in overwrite.keys:
+            if has_changed:
+                ephemeral.disown()
+            elif may_have_removed:
+                ephemeral.confirmed = None
+            ephemeral.writes.remove(overwrite)
+            self._advance(ephemeral)
+
+    def restore_all(self) -> None:
+        """Start to move all keys to a new lease."""
+        for keys in self._keys.values():
+            self._to_restore.update(dict.fromkeys(keys.values()))
+
+    def orders(self, lease: int, now: float) -> list[Order]:
+        """Return the calls to send under this lease. Callers' writes come before restores."""
+        orders: list[Order] = []
+        while self._to_write and self._in_flight < MAX_PUTS:
+            ephemeral, _ = self._to_write.popitem(last=False)
+            write = ephemeral.next_write
+            if isinstance(write, KeyWrite) and not write.is_in_flight and now < write.deadline:
+                orders.append(self._send(ephemeral, write, lease))
+        while self._to_restore and self._in_flight < MAX_PUTS and now >= self._restore_at:
+            ephemeral, _ = self._to_restore.popitem(last=False)
+            if ephemeral.under != lease and self._may_restore(ephemeral):
+                orders += self._restore(ephemeral, lease)
+        return orders
+
+    def _may_restore(self, ephemeral: Ephemeral) -> bool:
+        return not (ephemeral.writes or ephemeral.is_restoring)
+
+    def _advance(self, ephemeral: Ephemeral) -> None:
+        """Schedule what comes next for a key, or forget it."""
+        if ephemeral.writes:
+            self._to_write[ephemeral] = None
+        elif ephemeral.value is not None:
+            self._to_restore[ephemeral] = None
+        elif self._keys.get(ephemeral.name, {}).get(ephemeral.key) is ephemeral:
+            del self._keys[ephemeral.name][ephemeral.key]
+            self._to_write.pop(ephemeral, None)
+            self._to_restore.pop(ephemeral, None)
+            if not self._keys[ephemeral.name]:
+                del self._keys[ephemeral.name]
+
+    # Callers' writes.
+
+    def _send(self, ephemeral: Ephemeral, write: KeyWrite, lease: int) -> Order:
+        write.is_in_flight = True
+        self._in_flight += 1
+
+        def landed() -> None:
+            write.is_in_flight = False
+            self._in_flight -= 1
+
+        def answered(is_set: bool | None, _now: float) -> None:
+            landed()
+            write.result = is_set
+            if is_set:
+                ephemeral.kind = write.kind
+                ephemeral.confirm(write.value, lease)
+            if is_set is None:
+                self._on_lease_ended(lease)
+            if is_set is None and not write.is_withdrawn:
+                self._advance(ephemeral)  # it had no effect, so send it under the next lease
+            else:
+                self._end(ephemeral, write)
+
+        def failed(_now: float) -> None:
+            landed()
+            write.is_unclear = True
+            self._may_have_written(ephemeral, write, lease)
+            self._end(ephemeral, write)
+
+        def refused(_refusal: Refusal, _now: float) -> None:
+            landed()
+            self._end(ephemeral, write)
+
+        return Order(write.command(lease), answered, failed, write, refused, write.deadline)
+
+    def _may_have_written(self, ephemeral: Ephemeral, write: KeyWrite, lease: int) -> None:
+        """Keep a key whose write has an unknown outcome, in case the log has applied it.
+
+        Restoring the new value is as if the write were applied late, which its caller must expect.
+        That does not hold for a swap that expects a different value than this client's.
+        """
+        ephemeral.may_be_under(lease)
+        if ephemeral.value is None:
+            ephemeral.under = lease
+        is_own_expected = write.expected in {ephemeral.value, ephemeral.confirmed}
+        if ephemeral.value is None or not write.is_swap or is_own_expected:
+            ephemeral.value = write.value
+
+    def _end(self, ephemeral: Ephemeral, write: KeyWrite) -> None:
+        write.has_ended = True
+        ephemeral.writes.remove(write)
+        self._advance(ephemeral)
+
+    # Restores.
+
+    def _restore(self, ephemeral: Ephemeral, lease: int) -> list[Order]:
+        """Return the call that moves a key to this lease, if there is a value to restore."""
+        place = ephemeral.name, ephemeral.kind, ephemeral.key
+        earlier = [*ephemeral.leases]
+        has_put_again = lease != self._lease_without_put_again
+        # `put_under` recognizes a key by its value, and sets any key that is missing.
+        value = ephemeral.value if has_put_again else ephemeral.confirmed
+        if value is None:
+            ephemeral.disown()
+            self._advance(ephemeral)
+            return []
+        if has_put_again:
+            was_set = ephemeral.confirmed is not None
+            call = Objects.put_again.call(*place, value, lease, earlier, was_set)
+        else:
+            call = Objects.put_under.call(*place, value, lease, earlier)
+        return [self._send_restore(ephemeral, call, value, lease)]
+
+    def _send_restore(
+        self, ephemeral: Ephemeral, call: Call[bool | None], value: bytes, lease: int
+    ) -> Order:
+        ephemeral.is_restoring = True
+        self._in_flight += 1
+
+        def landed() -> None:
+            ephemeral.is_restoring = False
+            self._in_flight -= 1
+            self._advance(ephemeral)
+
+        def answered(is_set: bool | None, _now: float) -> None:
+            if is_set is None:
+                self._on_lease_ended(lease)
+            elif is_set:
+                ephemeral.confirm(value, lease)
+            elif value != ephemeral.value:  # `put_under` may recognize the newer value
+                ephemeral.confirmed = ephemeral.value
+            else:
+                ephemeral.disown()
+            landed()
+
+        def failed(now: float) -> None:
+            ephemeral.may_be_under(lease)
+            self._restore_at = now + RETRY_DELAY
+            landed()
+
+        def refused(refusal: Refusal, now: float) -> None:
+            if refusal is Refusal.PERMANENT:
+                ephemeral.disown()
+            elif refusal is Refusal.UNSUPPORTED:
+                self._lease_without_put_again = lease
+            else:
+                self._restore_at = now + RETRY_DELAY
+            landed()
+
+        return Order(call, answered, failed, ephemeral, refused)

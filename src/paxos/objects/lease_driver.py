@@ -1,0 +1,294 @@
+"""The asyncio driver of a `Holder`: it sends the calls of a lease, and writes ephemeral keys."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final
+
+from paxos.errors import FaultError, MisuseError, PaxosError
+from paxos.objects._machine.store import LARGEST
+from paxos.objects.combined import MARK
+from paxos.objects.ephemeral_keys import KeyWrite, Overwrite, Place
+from paxos.objects.lease_client import Holder, priority_of
+from paxos.objects.machine import Objects
+from paxos.objects.orders import RETRY_DELAY, Order, Refusal
+from paxos.runtime.client import RefusedError, UnreachableError
+from paxos.runtime.log_client import OverloadedError, UnknownOutcomeError
+from paxos.state_machine._typed.versions import version_of
+from paxos.state_machine.application import Call, UnknownCommandError
+from paxos.state_machine.sessions import RequestError
+
+if TYPE_CHECKING:
+    from paxos.objects.client import Calling
+
+IDENTIFY_TIMEOUT: Final = 0.5
+"""Seconds to wait for the log to record the host and process ID before a block starts."""
+
+RELEASE_TIMEOUT: Final = 1.0
+"""How many seconds a block waits on exit for the release, which then continues in the background.
+"""
+
+CLOSED: Final = "the cluster was closed before this write was sent"
+
+log = logging.getLogger("paxos.objects")
+
+
+class LeaseDriver:
+    """Sends the calls that a `Holder` orders, and reports their outcomes to it."""
+
+    def __init__(
+        self,
+        cluster: Calling,
+        holder: Holder,
+        on_step: Callable[[float], None],
+        on_error: Callable[[PaxosError, object], bool],
+    ) -> None:
+        """Start without a lease.
+
+        Args:
+            cluster: The client that sends the calls.
+            holder: The state of the lease.
+            on_step: Called with the time, whenever that state may have changed.
+            on_error: Called with each permanent error and its `Order.about`. Returns whether a
+                caller gets the error.
+        """
+        self.is_closed = False
+        self.calls: set[asyncio.Task[None]] = set()
+        """The commands in flight."""
+
+        self._cluster = cluster
+        self._holder = holder
+        self._on_step = on_step
+        self._on_error = on_error
+        self._writes: dict[KeyWrite, asyncio.Future[PaxosError | None]] = {}
+        """The writes whose callers wait. Each future gets the error, or None."""
+
+        self._overwrites: dict[Overwrite, asyncio.Future[None]] = {}
+        """The overwrites that wait for their turn."""
+
+        self._last_fault: FaultError | None = None
+        """Why the latest call failed, unless a call has succeeded since."""
+
+        self._poller: asyncio.Task[None] | None = None
+        """The long poll that waits for the log to grant a lock."""
+
+        self._polled: bytes | None = None
+        """The last result of the long poll."""
+
+        self._is_step_scheduled = False
+        self._has_timer = False
+
+    # Ephemeral keys.
+
+    async def write_key(self, write: KeyWrite) -> bool:
+        """Set an ephemeral key, and return whether the log accepted it."""
+        place = write.name, write.kind, write.key
+        self._cluster.check_size(write.command(LARGEST))
+        self._cluster.check_size(Objects.put_under.call(*place, write.value, LARGEST, [LARGEST]))
+        timeout = await self._cluster.call_timeout()
+        if self.is_closed:
+            raise MisuseError(CLOSED)
+        loop = asyncio.get_running_loop()
+        write.deadline = loop.time() + timeout
+        ended = self._writes[write] = loop.create_future()
+        self._holder.keys.write(write)
+        try:
+            self.step_soon()
+            # A call that this write waits for fails first, and then explains the delay.
+            await asyncio.wait([ended], timeout=timeout + RETRY_DELAY)
+            if not ended.done() and self._holder.keys.withdraw(write):
+                raise self._not_sent()
+            error = await ended
+        finally:
+            del self._writes[write]
+            self._holder.keys.withdraw(write)
+            self.step_soon()
+        if error is not None:
+            raise error
+        if write.result is None:
+            raise self._not_sent()
+        return write.result
+
+    def begin_overwrite(self, places: Iterable[Place]) -> Overwrite | None:
+        """Announce another kind of write. Return None if it affects no ephemeral key."""
+        return self._holder.keys.begin_overwrite(places)
+
+    async def wait_for_turn(self, overwrite: Overwrite, timeout: float) -> None:
+        """Wait until the earlier writes of the affected keys have ended."""
+        if overwrite.may_be_sent:
+            return
+        turn = self._overwrites[overwrite] = asyncio.get_running_loop().create_future()
+        try:
+            await asyncio.wait([turn], timeout=timeout)
+        finally:
+            del self._overwrites[overwrite]
+        if self.is_closed:
+            raise MisuseError(CLOSED)
+        if not turn.done():
+            raise self._not_sent()
+
+    def end_overwrite(
+        self, overwrite: Overwrite, *, has_changed: bool, may_have_removed: bool
+    ) -> None:
+        """Report the effect of an overwrite, and let the next writes of its keys proceed."""
+        self._holder.keys.end_overwrite(
+            overwrite, has_changed=has_changed, may_have_removed=may_have_removed
+        )
+        self.step_soon()
+
+    def _not_sent(self) -> PaxosError:
+        """Return the error for a write that timed out before it could be sent."""
+        if self._cluster.refusal:
+            return RefusedError(self._cluster.refusal)
+        fault = self._last_fault
+        if isinstance(fault, UnreachableError | OverloadedError):
+            return type(fault)(str(fault))
+        return UnreachableError(
+            "nothing was done: the cluster did not answer the calls that must precede this write"
+        )
+
+    def _end_write(self, write: KeyWrite, error: PaxosError | None) -> None:
+        ended = self._writes.get(write)
+        if ended is not None and not ended.done():
+            ended.set_result(error)
+
+    def _fail_unsent_writes(self, error: PaxosError) -> None:
+        for write in self._writes:
+            if not write.is_in_flight and self._holder.keys.withdraw(write):
+                self._end_write(write, error)
+
+    # Stepping.
+
+    def step(self) -> None:
+        """Send the holder's calls, and wake the tasks that wait for their outcomes."""
+        self._is_step_scheduled = False
+        loop = asyncio.get_running_loop()
+        now = loop.time()
+        if not self.is_closed:
+            for order in self._holder.orders(now):
+                self._send(order)
+        for overwrite, turn in self._overwrites.items():
+            if (self.is_closed or overwrite.may_be_sent) and not turn.done():
+                turn.set_result(None)
+        self._on_step(now)
+        if not (self._has_timer or self._holder.is_idle or self.is_closed):
+            loop.call_later(RETRY_DELAY, self._on_timer)
+            self._has_timer = True  # last, so that an interrupt cannot stop the renewals
+
+    def step_soon(self) -> None:
+        """Schedule one step for all changes in this iteration of the event loop."""
+        if not self._is_step_scheduled:
+            asyncio.get_running_loop().call_soon(self.step)
+            self._is_step_scheduled = True
+
+    def _on_timer(self) -> None:
+        self._has_timer = False
+        self.step()
+
+    async def close(self) -> None:
+        """Abandon all calls, and end the lease unless a lock is still held."""
+        self.is_closed = True
+        self._fail_unsent_writes(MisuseError(CLOSED))
+        unknown = "the cluster was closed before the reply arrived: the key may have been set"
+        for write in self._writes:
+            self._end_write(write, UnknownOutcomeError(unknown))
+        self.step()
+        ending = [*self.calls, *filter(None, [self._poller])]
+        for task in ending:
+            task.cancel()
+        await asyncio.gather(*ending, return_exceptions=True)
+        if (end := self._holder.end()) is not None:
+            with suppress(PaxosError):  # the lease will expire instead
+                payload = self._cluster.marked(end).payload
+                await self._cluster.client.submit(payload, RELEASE_TIMEOUT, priority_of(end))
+
+    # Calls.
+
+    def _send(self, order: Order) -> None:
+        task = asyncio.create_task(self._perform(order))
+        if order.call.kind == "query":
+            if self._poller is not None:
+                self._poller.cancel()  # it polls an earlier lease
+            self._poller = task
+        else:
+            self.calls.add(task)
+            task.add_done_callback(self.calls.discard)
+
+    async def _perform(self, order: Order) -> None:
+        now = asyncio.get_running_loop().time
+        try:
+            result = await self._call(order)
+        except PaxosError as error:
+            if isinstance(error, UnknownOutcomeError | RequestError):
+                order.failed(now())
+            else:
+                order.refuse(_refusal_of(error), now())
+            self._report(order, error)
+        else:
+            self._last_fault = None
+            order.answered(result, now())
+            if isinstance(order.about, KeyWrite) and order.about.has_ended:
+                self._end_write(order.about, None)
+        self.step_soon()
+
+    async def _call(self, order: Order) -> Any:
+        call, cluster = order.call, self._cluster
+        if call.kind == "query":
+            return await self._poll(call)
+        if call.name == Objects.identify.name:
+            return await self._identify(call)
+        if call.name == Objects.put_again.name:  # do not wait for version 4: there is a fallback
+            return call.decode(await cluster.client.submit(MARK + call.payload, cluster.timeout))
+        if order.deadline is None:
+            return await cluster.change(call)
+        time_left = order.deadline - asyncio.get_running_loop().time()
+        return await cluster.change(call, timeout=max(0.0, time_left))
+
+    async def _identify(self, call: Call[None]) -> None:
+        """Record the host and process ID, if all nodes support that.
+
+        The leader of a new cluster activates version 3 within a moment, but a lock may be faster.
+        So this tries to activate it once. Unlike `change`, it does not wait for other nodes.
+        """
+        client, marked = self._cluster.client, self._cluster.marked(call)
+        try:
+            await client.call(marked, timeout=IDENTIFY_TIMEOUT)
+        except UnknownCommandError:
+            await client.activate_version(version_of(3, 1), timeout=IDENTIFY_TIMEOUT)
+            await client.call(marked, timeout=IDENTIFY_TIMEOUT)
+
+    async def _poll(self, call: Call[Any]) -> Any:
+        """Return the result of the holder's query when it changes, or when the poll expires."""
+        changed = await self._cluster.read_when_changed(call, self._polled)
+        self._polled = self._polled if changed is None else changed
+        return None if self._polled is None else call.decode(self._polled)
+
+    def _report(self, order: Order, error: PaxosError) -> None:
+        """Pass the error of a call to the callers that it concerns, or else log it.
+
+        Waiters for locks and items keep waiting through a fault.
+        """
+        name, about = order.call.name, order.about
+        has_fallback = name == Objects.put_again.name and isinstance(error, UnknownCommandError)
+        if name == Objects.identify.name or has_fallback:
+            return
+        if isinstance(error, FaultError):
+            self._last_fault = error
+        if isinstance(about, KeyWrite):
+            self._end_write(about, error)
+        elif isinstance(error, FaultError | RequestError):
+            log.warning("%s failed: %s", name, error)
+        else:
+            if about is None:
+                self._fail_unsent_writes(error)
+            if not self._on_error(error, about):
+                log.warning("%s failed: %s", name, error)
+
+
+def _refusal_of(error: PaxosError) -> Refusal:
+    if isinstance(error, UnknownCommandError):
+        return Refusal.UNSUPPORTED
+    return Refusal.TEMPORARY if isinstance(error, FaultError) else Refusal.PERMANENT
