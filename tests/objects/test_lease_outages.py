@@ -145,14 +145,15 @@ async def write(
     else:
         allowed = {new}
     await run.recover()
+    has_exact_owners = Objects.version >= 4
+    if not has_exact_owners and old != "own" and len(allowed) > 1:
+        allowed.add(None)  # version 3 cannot tell whether a first write was applied
     seen = await keys.get("key")
     assert seen in allowed, run.name
     if run.session == SHORT_SESSION:
         await run.cut(EXPIRY)
-        has_exact_owners = Objects.version >= 4
         is_final = seen == new and has_exact_owners
-        may_vanish = set() if has_exact_owners or len(allowed) == 1 or old == "own" else {None}
-        assert await keys.get("key") in ({new} if is_final else allowed | may_vanish), run.name
+        assert await keys.get("key") in ({new} if is_final else allowed), run.name
 
 
 async def set_over_a_permanent_key(run: Run) -> None:

@@ -494,6 +494,7 @@ async def test_a_task_that_lost_a_lock_does_not_release_the_next_holder(
     await asyncio.wait_for(enter(), 1)  # in a task of its own
     assert await local.force_release((await local.contenders("invoices"))[0])
     token = await asyncio.wait_for(enter(), 10)
-    await lock.__aexit__(None, None, None)
+    with pytest.raises(LockLostError):
+        await lock.__aexit__(None, None, None)
     assert [claim.token for claim in await local.contenders("invoices")] == [token]
     await lock.__aexit__(None, None, None)
