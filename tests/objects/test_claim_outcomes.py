@@ -90,7 +90,7 @@ async def supervisor(cluster: ObjectCluster, work: Any, handled: list[Exception]
     try:
         async with cluster.lock("scheduler"):
             await work()
-    except Exception as error:
+    except Exception as error:  # noqa: BLE001 - as many programs do
         handled.append(error)
         await asyncio.sleep(60)
 

@@ -44,6 +44,19 @@ def test_commands_of_each_version_replay_to_the_same_snapshot(version: int) -> N
     assert [chunk.hex() for chunk in objects.snapshot()] == written["snapshot"]
 
 
+def test_a_snapshot_of_version_3_loads_and_continues_under_version_4() -> None:
+    written = json.loads((FIXTURES / "state-3.json").read_text())
+    snapshot = [bytes.fromhex(chunk) for chunk in written["snapshot"]]
+    objects = Objects()
+    objects.active_version = 3
+    objects.restore(snapshot)
+    assert [*objects.snapshot()] == snapshot
+    objects.active_version = 4
+    objects.open_lease(99, 1000)
+    call = Objects.put_again.call("alive", "dict", b"key", b"1", 99, [98], True)
+    assert call.decode(objects.apply(call.payload))
+
+
 def test_a_snapshot_of_the_first_version_loads_and_accepts_commands() -> None:
     objects = Objects()
     objects.restore(SNAPSHOT)
