@@ -11,8 +11,10 @@ from paxos.proof.rules.mutants import LOG_MUTANTS
 from paxos.proof.rules.rule import FoundBy
 from paxos.proof.rules.table import RULES
 from paxos.proof.sim.faults import Fault
+from paxos.proof.sim.log.ephemeral import EphemeralKeys
 from paxos.proof.sim.log.plan import LogPlan, LogSimOptions, draw_log_plan
 from paxos.proof.sim.outcome import simulate
+from paxos.proof.sim.swarm import rng_for
 
 pytestmark = pytest.mark.long
 
@@ -33,10 +35,20 @@ def has_paused_holders(plan: LogPlan) -> bool:
     return plan.sharing is not None and plan.sharing.pauses > 0 and not has_bad_clocks
 
 
+def has_ephemeral_keys(plan: LogPlan) -> bool:
+    """Whether the run enables that activity, and pauses make its processes lose their leases."""
+    is_enabled = rng_for(plan.seed, EphemeralKeys.__name__).random() < 0.5
+    return is_enabled and plan.sharing is not None and plan.sharing.pauses > 0
+
+
 PROMISING: dict[str, Callable[[LogPlan], bool]] = {
     "clients-learn-the-members": lambda plan: plan.retires and has_turn(plan, "renew"),
     "ephemeral-keys-end": lambda plan: plan.sharing is not None,
-    "ephemeral-keys-return": lambda plan: plan.sharing is not None,
+    "ephemeral-keys-return": has_ephemeral_keys,
+    "displaced-keys-stay-away": has_ephemeral_keys,
+    "key-writes-take-turns": has_ephemeral_keys,
+    "writes-report-their-outcome": has_ephemeral_keys,
+    "releases-are-repeated": lambda plan: plan.sharing is not None,
     "holder-watches-its-own-clock": has_paused_holders,
     "hung-disk-is-silence": lambda plan: Fault.HANG in plan.faults,
     "old-tokens-write-nothing": has_paused_holders,

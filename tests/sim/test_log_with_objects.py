@@ -24,6 +24,7 @@ CALM = LogSimOptions(3, 3, faults=())
 CLAIMS = (
     *("locks-exclude", "tokens-rise", "old-tokens-fail", "locks-come-free", "items-are-kept"),
     *("ephemeral-keys", "watches-follow", "transfers-keep-their-sum"),
+    *("not-applied-is-final", "claims-end-with-blocks"),
 )
 
 

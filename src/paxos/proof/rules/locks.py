@@ -11,6 +11,7 @@ from paxos.objects._machine.leases import LeaseStore
 from paxos.objects._machine.store import ObjectStore
 from paxos.objects._machine.timers import TimerStore
 from paxos.objects._machine.transactions import Reads, TransactionStore
+from paxos.objects.ephemeral_keys import Ephemeral, EphemeralKeys
 from paxos.objects.lease_client import Holder, Order
 from paxos.objects.machine import Objects
 from paxos.objects.records import QueuedClaim, RawChange, Stored, Taken
@@ -138,12 +139,15 @@ class KeepsEphemeralKeys(Objects):
         return lease in self.leases or None
 
 
+class _KeysWithoutRestores(EphemeralKeys):
+    def _may_restore(self, ephemeral: Ephemeral) -> bool:
+        return False
+
+
 class SetsKeysOnce(Holder):
     """Does not restore its ephemeral keys after its lease expires."""
 
-    def _end_lease(self) -> None:
-        super()._end_lease()
-        self.keys = self.keys_class(self._note_ended)
+    keys_class = _KeysWithoutRestores
 
 
 class HidesGaps(Objects):
