@@ -36,9 +36,8 @@ def has_paused_holders(plan: LogPlan) -> bool:
 
 
 def has_ephemeral_keys(plan: LogPlan) -> bool:
-    """Whether the run enables that activity, and pauses make its processes lose their leases."""
     is_enabled = rng_for(plan.seed, EphemeralKeys.__name__).random() < 0.5
-    return is_enabled and plan.sharing is not None and plan.sharing.pauses > 0
+    return is_enabled and plan.sharing is not None
 
 
 PROMISING: dict[str, Callable[[LogPlan], bool]] = {

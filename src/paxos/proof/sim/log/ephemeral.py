@@ -46,6 +46,8 @@ class EphemeralKeys(Activity):
     claim = "ephemeral-keys"
 
     def set_up(self) -> None:
+        self._update_rate = self.rng.choice((0.02, 0.5))
+        self._displacement_rate = self.rng.choice((0.02, 0.3))
         self._writers: dict[bytes, Writer] = {}
         self._pending: dict[Holder, tuple[KeyWrite, float] | None] = {}
         """The write that each process waits for, and when it stops waiting."""
@@ -58,23 +60,32 @@ class EphemeralKeys(Activity):
     def act(self, program: Program) -> None:
         """Set or update the process's ephemeral key, or displace another process's key."""
         self._programs[program.number] = program
-        roll, holder = self.rng.random(), program.holder
-        others_key = KEYS[program.number - 1]
+        holder = program.holder
         if pending := self._pending.get(holder):
             self._wait(holder, *pending)
-        elif roll < (0.05 if holder in self._pending else 0.2):
+            if pending[0].result and self.rng.random() < 0.6:  # runs are too short to wait for it
+                program.outlast_lease()
+        elif holder not in self._pending or self.rng.random() < self._update_rate:
             self._write(program)
-        elif roll > 0.99:
-            program.line.begin(operation_of(Objects.put.call(*DICT, others_key, PERMANENT)))
-        elif roll > 0.97:
-            program.line.begin(operation_of(Objects.remove.call(*DICT, others_key)))
+        if self.rng.random() < self._displacement_rate:
+            self._displace(program)
+
+    def _displace(self, program: Program) -> None:
+        keys = [key for key in KEYS if key != KEYS[program.number] and self._last_writer(key)]
+        if not keys:
+            return
+        key = self.rng.choice(keys)
+        if self.rng.random() < 0.3:
+            program.line.begin(operation_of(Objects.put.call(*DICT, key, PERMANENT)))
+        else:
+            program.line.begin(operation_of(Objects.remove.call(*DICT, key)))
 
     def _write(self, program: Program) -> None:
         number = len(self._writers)
         value = msgpack.encode(f"value {number}")
         self._writers[value] = Writer(program.holder, number)
         write = KeyWrite(*DICT, KEYS[program.number], value)
-        self._pending[program.holder] = write, self.time.now + self.rng.uniform(0.0, 1.5)
+        self._pending[program.holder] = write, self.time.now + self.rng.choice((0.1, 0.3, 3.0, 3.0))
         program.holder.keys.write(write)
 
     def _wait(self, holder: Holder, write: KeyWrite, deadline: float) -> None:

@@ -136,6 +136,10 @@ class Program:
         self._blocks.append(block)
         return block
 
+    def outlast_lease(self) -> None:
+        """Pause for just long enough that the process gives up on its lease."""
+        self._paused_until = round(self._time.now + self._sharing.length + RETRY_DELAY, 6)
+
     def stop(self) -> None:
         """Release all locks, and stop requesting new ones."""
         self.is_stopped, self._paused_until = True, 0.0
