@@ -62,7 +62,10 @@ PROMISING: dict[str, Callable[[LogPlan], bool]] = {
 """For the mutants that few seeds find, the plans that are worth running. This saves minutes."""
 
 SHOWN_BY = {
-    "ephemeral-keys-return": 17,
+    "displaced-keys-stay-away": 2028,
+    "ephemeral-keys-return": 18,
+    "key-writes-take-turns": 1393,
+    "writes-report-their-outcome": 701,
     "hung-disk-is-silence": 143,
     "outdated-nodes-never-vote": 373,
     "restart-makes-no-difference": 36,
