@@ -68,4 +68,4 @@ def test_a_block_that_fails_gives_its_item_back(fails: bool) -> None:
     block.item, block.fails = "tea", fails
     block.good_until = program.holder.good_until = NEVER
     program._turn()
-    assert (block.is_held(), block.is_asking) == (not fails, not fails)
+    assert (block.is_held(), block.wanted.is_finishing) == (not fails, not fails)
