@@ -55,6 +55,7 @@ def test_a_failure_shows_the_lemma_the_method_a_state_and_what_to_do_next(tmp_pa
     file.write_text(CARELESS)
     assert main(["prove", "--nodes", "1", "--with", f"{file}:Careless"]) == 1
     printed = capsys.readouterr().out
+    assert "with Careless; all other classes are the library's" in printed
     assert "NOT proved: Acceptor.receive_accept breaks proposals-are-safe" in printed
     assert "in this state\n  acceptor A" in printed
     assert "acceptor A: Acceptor.receive_accept(Accept(Proposal(" in printed
@@ -82,7 +83,7 @@ def test_an_unsupported_operation_is_inconclusive_and_shows_its_line(tmp_path, c
     file = tmp_path / "my.py"
     file.write_text(PICKY)
     code, answer = run_json(capsys, "--nodes", "1", "--with", str(file))
-    assert (code, answer["proved"]) == (3, False)
+    assert (code, answer["proved"], answer["classes"]) == (3, False, ["Picky"])
     assert f"it applies bool() to a value ({file}:6: `return super()" in answer["error"]
 
 

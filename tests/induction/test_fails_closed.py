@@ -10,6 +10,7 @@ import msgspec
 import pytest
 from msgspec.structs import astuple, replace
 
+from induction.proving import failure_of, name_of
 from paxos.errors import ConflictError, MisuseError
 from paxos.messages import (
     NO_PROPOSAL,
@@ -18,6 +19,7 @@ from paxos.messages import (
     Accepted,
     Promise,
     Proposal,
+    ProposalID,
 )
 from paxos.node import Acceptor, Learner, Node, Proposer
 from paxos.proof.induction.audit import Audit
@@ -25,16 +27,6 @@ from paxos.proof.induction.prover import Cause, Settings, prove
 from paxos.proof.induction.symbols import NotModeledError, SymbolicValue, all_paths
 from paxos.proof.rules.breakage import UNBROKEN, Breakage
 from paxos.quorum import Quorums
-
-
-def failure_of(kind, members="A"):
-    settings = Settings(finds_example=False)
-    return prove(Quorums.majority(members), Breakage((kind,)), settings).failure
-
-
-def name_of(parameter):
-    return getattr(parameter, "__name__", "")
-
 
 # The solver.
 
@@ -155,6 +147,24 @@ class TrustsOneNonmember(Learner):
         return super().receive_accepted("A" if sender == "observer" else sender, accepted)
 
 
+class TrustsAWitness(Learner):
+    def receive_accepted(self, sender, accepted):
+        is_witness = Quorums.majority(["witness"]).is_member(sender)
+        return super().receive_accepted("A" if is_witness else sender, accepted)
+
+
+class RecoversAsAnotherNode(Node):
+    @classmethod
+    def recover(cls, identity, quorums, durable=None):
+        node = super().recover(identity, quorums, durable)
+        return replace(node, identity=replace(identity, node_id="A"))
+
+
+class ChangesItsRouting(Node):
+    def handle(self, sender, message):
+        return super().handle("A", message)
+
+
 class SavesByWhatItHasLearned(Node):
     @property
     def durable(self):
@@ -176,6 +186,9 @@ class SavesByWhatItHasLearned(Node):
         (ChangesItsQuorums, "changes its quorums"),
         (ChangesItsName, "changes its node ID"),
         (TrustsOneNonmember, "uses 'observer'"),
+        (TrustsAWitness, "quorums that have other members"),
+        (RecoversAsAnotherNode, "changes its identity"),
+        (ChangesItsRouting, "does not cover"),
         (SavesByWhatItHasLearned, "more than its proposer and acceptor"),
     ],
     ids=name_of,
@@ -184,6 +197,18 @@ def test_code_that_leaves_the_model_is_not_proved(kind, reason):
     failure = failure_of(kind)
     assert failure.cause is Cause.UNSUPPORTED
     assert reason in failure.detail
+
+
+@pytest.mark.parametrize("field", ["ballot", "promised", "accepted"])
+def test_a_durable_state_that_no_store_can_save_is_not_proved(field):
+    class SavesAWholeRole(Node):
+        @property
+        def durable(self):
+            return replace(super().durable, **{field: self.acceptor})
+
+    failure = failure_of(SavesAWholeRole)
+    assert failure.cause is Cause.UNSUPPORTED
+    assert "an object of type Acceptor" in failure.detail
 
 
 # Code that could tell a symbol from a value, or keep state, without a symbol noticing.
@@ -240,6 +265,10 @@ def swallows_in_finally(self):
             "tea".startswith(self.accepted.value)
         finally:
             self = None
+
+
+def exits(_self):
+    raise SystemExit(0)
 
 
 def matches_none(self):
@@ -299,6 +328,7 @@ HELPERS = {
     "except Exception": catches_everything,
     "except TypeError": catches_a_type_error,
     "finally": swallows_in_finally,
+    "SystemExit": exits,
     "case None": matches_none,
     "sequence pattern": matches_a_sequence,
     "shadowed marker": shadows_a_marker,
@@ -320,6 +350,57 @@ def test_a_harmless_helper_passes_the_same_audit():
         return msgspec.structs.replace(self, promised=NO_PROPOSAL).accepted is NOTHING_ACCEPTED
 
     assert not audit(type("Mine", (Acceptor,), {"_helper": helper})).tests_none
+
+
+MEMBERS = frozenset("AB")
+
+ORDERED_BY_HASH = {
+    "set": lambda self, nodes: next(iter(set(nodes))),
+    "frozenset": lambda self, nodes: tuple(frozenset(nodes)),
+    "display": lambda self, one, other: {one, other}.pop(),
+    "comprehension": lambda self, nodes: list({node.lower() for node in nodes}),
+    "constant": lambda self: list(MEMBERS),
+    "alias": lambda self, nodes: list(map(set, nodes)),
+    "keys": lambda self, votes, nodes: list(votes.keys() - nodes),
+    "items": lambda self, votes, pairs: list(pairs & votes.items()),
+    "sorted with ties": lambda self, nodes: sorted(set(nodes), key=len),
+    "within a comparison": lambda self, nodes: next(iter(set(nodes))) == "A",
+    "as text": lambda self, nodes: "%s" % set(nodes) < "{'B'",  # noqa: UP031 - under test
+    "within another set": lambda self, nodes: len({next(iter(set(nodes))), "A"}),
+    "named in a comparison": lambda self, nodes: (found := set(nodes)) != () and list(found),
+}
+
+INDEPENDENT_OF_HASH = {
+    "len": lambda self, nodes: len(set(nodes)),
+    "sorted": lambda self, nodes, sender: sorted(set(nodes) | {sender}),
+    "subset": lambda self, nodes: {"A", "B"} <= frozenset(nodes),
+    "in": lambda self, sender, votes: sender in {member for member, _ in votes},
+    "keys": lambda self, votes, nodes: len(votes.keys() & nodes),
+}
+
+
+@pytest.mark.parametrize("name", ORDERED_BY_HASH)
+def test_code_that_could_depend_on_the_order_of_a_set_is_refused(name):
+    with pytest.raises(NotModeledError):
+        audit(type("Mine", (Quorums,), {"_helper": ORDERED_BY_HASH[name]}))
+
+
+@pytest.mark.parametrize("name", INDEPENDENT_OF_HASH)
+def test_a_set_is_allowed_where_its_order_has_no_effect(name):
+    assert not audit(type("Mine", (Quorums,), {"_helper": INDEPENDENT_OF_HASH[name]})).tests_none
+
+
+@pytest.mark.parametrize("name", ["__eq__", "__ne__", "__lt__", "__le__", "__gt__", "__ge__"])
+def test_another_order_of_ids_is_not_modeled(name, monkeypatch):
+    monkeypatch.setattr(ProposalID, name, lambda one, other: one.number < other.number)
+    with pytest.raises(NotModeledError, match=rf"ProposalID\.{name} is not modeled"):
+        Audit(UNBROKEN)
+
+
+def test_the_next_id_is_audited(monkeypatch):
+    monkeypatch.setattr(ProposalID, "next_for", HELPERS["clock"])
+    with pytest.raises(NotModeledError, match=r"time\.time"):
+        Audit(UNBROKEN)
 
 
 def test_the_library_classes_are_audited_too(monkeypatch):
@@ -376,11 +457,6 @@ class HasRandomQuorums(Quorums):
         return random.random() < 0.5
 
 
-class ChangesItsRouting(Node):
-    def handle(self, sender, message):
-        return super().handle("A", message)
-
-
 @pytest.mark.parametrize(
     ("kind", "reason"),
     [
@@ -390,14 +466,16 @@ class ChangesItsRouting(Node):
         (HidesAField, "hides a field"),
         (HasAnImpureMixin, "time.time"),
         (HasRandomQuorums, "random.random"),
-        (ChangesItsRouting, "does not cover"),
     ],
     ids=name_of,
 )
-def test_a_class_with_a_part_that_is_not_modeled_is_not_proved(kind, reason):
-    failure = failure_of(kind)
-    assert failure.cause is Cause.UNSUPPORTED
-    assert reason in failure.detail
+def test_a_class_with_a_part_that_is_not_modeled_is_refused(kind, reason):
+    with pytest.raises(NotModeledError, match=reason):
+        audit(kind)
+
+
+def test_a_class_that_the_audit_refuses_is_not_proved():
+    assert failure_of(HasAnExtraField).cause is Cause.UNSUPPORTED
 
 
 def test_two_replacements_of_one_class_are_refused():

@@ -3,6 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
+from induction.proving import failure_of, name_of
 from paxos.errors import ConflictError
 from paxos.messages import (
     NO_PROPOSAL,
@@ -18,18 +19,7 @@ from paxos.messages import (
     ProposalID,
 )
 from paxos.node import Acceptor, Learner, Node, Phase, Proposer
-from paxos.proof.induction.prover import Cause, Settings, prove
-from paxos.proof.rules.breakage import Breakage
-from paxos.quorum import Quorums
-
-
-def failure_of(kind, members="A"):
-    settings = Settings(finds_example=False)
-    return prove(Quorums.majority(members), Breakage((kind,)), settings).failure
-
-
-def name_of(parameter):
-    return getattr(parameter, "__name__", "")
+from paxos.proof.induction.prover import Cause
 
 
 class IgnoresNone(Proposer):

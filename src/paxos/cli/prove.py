@@ -69,7 +69,10 @@ def run_proof(options: argparse.Namespace, out: Output) -> Answer:
     def show_step(name: str, paths: int) -> None:
         out.print(f"  {name:<26} {plural(paths, 'path'):>13}")
 
+    replacements = [kind.__name__ for kind in breakage.classes]
     out.print(_describe_quorums(quorums))
+    if replacements:
+        out.print(f"with {', '.join(replacements)}; all other classes are the library's")
     started = time.monotonic()
     attempt = prove(quorums, breakage, Settings(options.timeout, on_step=show_step))
     seconds = time.monotonic() - started
@@ -82,6 +85,7 @@ def run_proof(options: argparse.Namespace, out: Output) -> Answer:
     code, error = _conclude(attempt.failure, rule)
     answer = {
         "proved": attempt.failure is None,
+        "classes": replacements,
         "weights": dict(quorums.weights),
         "phase1": quorums.phase1,
         "phase2": quorums.phase2,

@@ -1,9 +1,9 @@
 """Refuses code that could behave differently on symbols than on real values.
 
 A symbol notices every operation that Python forwards to it. It cannot notice `is`, `type()`, a
-caught `TypeError`, or state that is kept outside a role. So before anything runs, the source of
-each method is checked against a short list of what it may use. The library's own classes get the
-same check.
+caught `TypeError`, the order of a set, or state that is kept outside a role. So before anything
+runs, the source of each method is checked against a short list of what it may use. The library's
+own classes get the same check.
 
 This guards against mistakes. It is not a sandbox for hostile code.
 """
@@ -17,7 +17,7 @@ import linecache
 import typing
 from collections.abc import Iterator
 from functools import cache
-from types import CodeType, FunctionType, MemberDescriptorType, ModuleType
+from types import CodeType, FunctionType, MemberDescriptorType, ModuleType, WrapperDescriptorType
 from typing import Any, NoReturn
 
 from msgspec import NODEFAULT, structs
@@ -54,7 +54,7 @@ NODE_METHODS = ("recover", "durable")
 BUILTINS = (
     *("all", "any", "enumerate", "filter", "iter", "len", "map", "max", "min", "next", "range"),
     *("reversed", "sorted", "sum", "zip", "abs", "isinstance", "repr"),
-    *("bool", "dict", "frozenset", "int", "list", "set", "str", "tuple"),
+    *("bool", "dict", "int", "list", "str", "tuple"),
 )
 DATA_TYPES: tuple[type, ...] = (Absent, Phase, Proposal, ProposalID, DurableState, *MESSAGES)
 
@@ -80,6 +80,11 @@ FORBIDDEN_SYNTAX: dict[type[ast.AST], str] = {
     ast.MatchSequence: "a sequence pattern",
     ast.MatchMapping: "a mapping pattern",
 }
+
+SET_ORDER = (
+    "uses a set, whose order differs between processes. Use a tuple, or build the set directly in "
+    "a comparison, len() or sorted()"
+)
 
 _UNKNOWN = object()
 
@@ -110,6 +115,7 @@ class Audit:
         for real in ROLES:
             self._check_library_class(real)
         self._check_library_class(Quorums)
+        self._check_data_types()
         tests_none = self.tests_none
         for name in NODE_METHODS:
             self._check_attribute(vars(Node)[name], f"Node.{name}")
@@ -130,6 +136,14 @@ class Audit:
             is_constructor = real is Quorums and isinstance(attribute, classmethod)
             if not _is_special(name) and not is_constructor:
                 self._check_attribute(attribute, f"{real.__name__}.{name}")
+
+    def _check_data_types(self) -> None:
+        """The formulas compare IDs as tuples, and proposals and messages by their fields."""
+        for kind in DATA_TYPES:
+            for name in ("__eq__", "__ne__", "__lt__", "__le__", "__gt__", "__ge__"):
+                if not has_type(getattr(kind, name), WrapperDescriptorType):
+                    raise NotModeledError(f"{kind.__name__}.{name} is not modeled")
+        self._check_attribute(ProposalID.next_for, "ProposalID.next_for")
 
     def _check_replacement(self, kind: type, real: type) -> None:
         if type(kind) is not type(real):
@@ -165,7 +179,7 @@ class Audit:
             return
         if has_type(found, Proposal):
             found = (found.id, found.value)
-        if has_type(found, tuple, frozenset, ProposalID):
+        if has_type(found, tuple, ProposalID):
             for part in found:
                 self._check_object(part, place)
         elif has_type(found, FunctionType) and not vars(found):
@@ -189,30 +203,20 @@ class Audit:
     def _check_syntax(self, node: ast.AST, source: "_Source") -> None:
         if type(node) in FORBIDDEN_SYNTAX:
             source.refuse(node, f"uses {FORBIDDEN_SYNTAX[type(node)]}")
-        children = list(ast.iter_child_nodes(node))
-        match node:
-            case ast.Call(func=ast.Call(func=name, args=[ast.Name("self")])) if (
-                source.resolve(name) is type
-            ):
-                children.remove(node.func)
-            case ast.Attribute(value=ast.Call(func=name, args=arguments)) if source.resolve(
-                name
-            ) is super and not _is_field(node.attr):
-                _check_access(node, source)
-                children = [*arguments]
-            case ast.Name() | ast.Attribute():
-                _check_access(node, source)
-                found = source.resolve(node)
-                if found is not _UNKNOWN:
-                    self._check_object(found, f"{ast.unparse(node)} {source.place(node)}")
-                    return
-            case ast.Compare():
-                self._check_comparison(node, source)
-            case ast.Try():
-                _check_handlers(node, source)
-            case _:
-                pass
-        for child in children:
+        if _builds_set(node, source):
+            source.refuse(node, SET_ORDER)
+        if isinstance(node, ast.Attribute):
+            _check_access(node, source)
+        elif isinstance(node, ast.Compare):
+            self._check_comparison(node, source)
+        elif isinstance(node, ast.Try):
+            _check_handlers(node, source)
+
+        found = source.resolve(node)
+        if found is not _UNKNOWN:
+            self._check_object(found, f"{ast.unparse(node)} {source.place(node)}")
+            return
+        for child in _children_to_check(node, source):
             self._check_syntax(child, source)
 
     def _check_comparison(self, node: ast.Compare, source: "_Source") -> None:
@@ -227,14 +231,62 @@ class Audit:
                 source.refuse(node, "uses `is` without None, a marker or a Phase: use ==")
 
 
-def _check_access(node: ast.Name | ast.Attribute, source: "_Source") -> None:
-    if isinstance(node, ast.Name):
-        return
+def _children_to_check(node: ast.AST, source: "_Source") -> list[ast.AST]:
+    """Return the parts of an expression, without the harmless uses of `type`, `super` and sets."""
+    children = list(ast.iter_child_nodes(node))
+    match node:
+        case ast.Call(func=ast.Call(args=[ast.Name("self")])) if source.calls(node.func, type):
+            return [*node.args, *node.keywords]
+        case ast.Attribute(value=ast.Call() as call) if source.calls(call, super):
+            return [*call.args]
+        case ast.Call(args=[argument], keywords=[]) if source.calls(node, len, sorted):
+            return _without_sets(argument, source)
+        case ast.Compare():
+            return [part for child in children for part in _without_sets(child, source)]
+        case _:
+            return children
+
+
+def _builds_set(node: ast.AST, source: "_Source") -> bool:
+    match node:
+        case ast.Set() | ast.SetComp():
+            return True
+        case ast.BinOp():  # as in `votes.keys() - refused_by`
+            return _is_dict_view(node.left) or _is_dict_view(node.right)
+        case _:
+            return source.calls(node, set, frozenset)
+
+
+def _is_dict_view(node: ast.AST) -> bool:
+    match node:
+        case ast.Call(func=ast.Attribute(attr="keys" | "items")):
+            return True
+        case _:
+            return False
+
+
+def _without_sets(node: ast.AST, source: "_Source") -> list[ast.AST]:
+    """Return what remains to be checked of an expression whose order has no effect."""
+    match node:
+        case ast.BinOp(op=ast.BitOr() | ast.BitAnd() | ast.BitXor() | ast.Sub()):
+            return [*_without_sets(node.left, source), *_without_sets(node.right, source)]
+        case ast.Set() | ast.SetComp():
+            return list(ast.iter_child_nodes(node))
+        case ast.Call() if source.calls(node, set, frozenset):
+            return [*node.args]
+        case _:
+            return [node]
+
+
+def _check_access(node: ast.Attribute, source: "_Source") -> None:
     if not isinstance(node.ctx, ast.Load):
         source.refuse(node, "changes an attribute")
     is_mutable = node.attr == "_weight_of" and source.function.__module__ != Quorums.__module__
     if _is_special(node.attr) or is_mutable:
         source.refuse(node, f"uses the attribute {node.attr}")
+    is_field = any(node.attr in fields for fields in FIELDS.values())
+    if is_field and source.calls(node.value, super):  # a deferred field would stay unresolved
+        source.refuse(node, f"reads the field {node.attr} through super()")
 
 
 def _check_handlers(node: ast.Try, source: "_Source") -> None:
@@ -275,14 +327,9 @@ def _check_fields(kind: Any, modeled: tuple[str, ...]) -> None:
             raise NotModeledError(f"the field {kind.__name__}.{name} is not modeled")
 
 
-def _is_field(name: str) -> bool:
-    """Whether `super()` may not read this: it would bypass the code that resolves the field."""
-    return any(name in fields for fields in FIELDS.values())
-
-
 def _is_exception(found: object) -> bool:
-    """Whether this is an exception class of Python or of the library."""
-    if not isinstance(found, type) or not issubclass(found, BaseException):
+    """Whether this is an exception class of Python or of the library, and not `SystemExit`."""
+    if not isinstance(found, type) or not issubclass(found, Exception):
         return False
     return found.__module__ in ("builtins", PaxosError.__module__)
 
@@ -322,7 +369,9 @@ class _Source:
 
         nodes = [node for statement in self.body for node in ast.walk(statement)]
         written = {node.id for node in nodes if isinstance(node, ast.Name)}
-        for name in sorted(self._outside.keys() - written - {"__class__"}):  # as by name mangling
+        mangled = self._outside.keys() - written - {"__class__"}
+        if mangled:
+            name = min(mangled)
             raise NotModeledError(f"{function.__qualname__} uses {name}, which its source hides")
 
     def resolve(self, node: ast.AST) -> object:
@@ -334,6 +383,12 @@ class _Source:
             if isinstance(owner, ModuleType | enum.EnumType):
                 return getattr(owner, node.attr, _UNKNOWN)
         return _UNKNOWN
+
+    def calls(self, node: ast.AST, *functions: object) -> bool:
+        """Whether an expression is a call of one of these functions."""
+        if not isinstance(node, ast.Call) or self.is_shadowed(node.func):
+            return False
+        return any(self.resolve(node.func) is function for function in functions)
 
     def is_shadowed(self, node: ast.AST | None) -> bool:
         """Whether a name could also refer to a local variable."""

@@ -273,7 +273,7 @@ class _Induction:
                 STEPS[name](transition)
             except NotModeledError as error:
                 return _Run(path.facts, transition, path.unsupported or str(error), error)
-            except (Exception, SystemExit) as error:  # noqa: BLE001 - the path must be impossible
+            except Exception as error:  # noqa: BLE001 - the path must be impossible
                 return _Run(path.facts, transition, f"it raises {type(error).__name__}", error)
             return _Run(path.facts, transition, path.unsupported or "")
 

@@ -41,6 +41,7 @@ from paxos.proof.induction.symbols import (
     SymbolicNonmember,
     has_type,
     id_term,
+    number_term,
     refuse_object,
     symbolic_id,
 )
@@ -209,9 +210,7 @@ class Transition:
         next_learner, message = self._pair(result)
         self._update_learner(next_learner)
         if self._is_sent(message, Chosen):
-            sent = self._roles.proposal_terms(message.proposal)
-            announcements = self.after.announcements.adding(*sent.id, sent.value)
-            self.after = self.after._replace(announcements=announcements)
+            self._announce(self._roles.proposal_terms(message.proposal))
 
     def receive_chosen(self) -> None:
         """Deliver a Chosen."""
@@ -224,7 +223,10 @@ class Transition:
         """Announce what the learner holds as chosen, as `Node.tell` does."""
         known = self._before.learner.chosen
         self._path.assume(known.exists)
-        announcements = self.after.announcements.adding(*known.id, known.value)
+        self._announce(known)
+
+    def _announce(self, chosen: Maybe) -> None:
+        announcements = self.after.announcements.adding(*chosen.id, chosen.value)
         self.after = self.after._replace(announcements=announcements)
 
     def _update_learner(self, learner: object) -> None:
@@ -296,9 +298,13 @@ class Transition:
         return proposer._replace(node=self._before.proposer.node)
 
     def _durable(self, proposer: ProposerState, acceptor: AcceptorState) -> object:
-        durable: object = self._roles.node(proposer, acceptor).durable
+        """Return a node's durable state. Its fields must have the types that a store can save."""
+        durable: Any = self._roles.node(proposer, acceptor).durable
         if not has_type(durable, DurableState):
             refuse_object(self._path, durable, "a DurableState")
+        number_term(self._path, durable.ballot)
+        id_term(self._path, durable.promised)
+        self._roles.proposal_terms(durable.accepted, NOTHING_ACCEPTED)
         return durable
 
     def _recover(self, durable: DurableState[Any] | None) -> None:
@@ -306,7 +312,8 @@ class Transition:
         self.arguments = (durable,)
         identity = roles.identity(self._before.proposer)
         node = roles.class_for(Node).recover(identity, roles.quorums, durable)
-        roles.fields(node, Node)
+        if roles.fields(node, Node)["identity"] is not identity:
+            self._path.refuse("it changes its identity")
         # `recover` builds the library's roles, which the tools then replace field by field.
         restored: Node[Any] = roles.breakage.with_roles(node)
         self._install(restored.proposer, restored.acceptor, restored.learner)

@@ -9,8 +9,10 @@ the proof fails unless that path is impossible.
 
 import operator
 import sys
+from abc import abstractmethod
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, NoReturn, TypeVar
+from types import FrameType
+from typing import Any, Literal, NoReturn, TypeAlias, TypeVar
 
 from paxos.messages import Absent, ProposalID, flaw_in
 from paxos.proof.induction.formulas import (
@@ -28,6 +30,8 @@ from paxos.proof.induction.state import NONE, node_named
 from paxos.quorum import Quorums
 
 T = TypeVar("T")
+
+_Order: TypeAlias = Literal["equal", "below", "above"]
 
 MAX_CHOICES = 200
 """The limit for one path. Only a loop whose length depends on a symbol comes near it."""
@@ -114,7 +118,9 @@ class Symbol:
 
     def __hash__(self) -> int:
         # `flaw_in` only asks whether a vote is hashable, which is required of every value.
-        return _hash_only_for(flaw_in, self)
+        if _caller().f_code is not flaw_in.__code__:
+            _refuse(self, "hash()")
+        return 0
 
     def __repr__(self) -> str:
         # Let the code go on: if the text is for an exception, that is the better thing to report.
@@ -141,12 +147,9 @@ def _refuse(symbol: Symbol, operation: str) -> NoReturn:
     path_of(symbol).refuse(f"it applies {operation} to {type(symbol).noun}")
 
 
-def _hash_only_for(function: Callable[..., object], symbol: Symbol) -> int:
-    """Give a hash to one function. Any other could use it to skip a comparison."""
-    caller = sys._getframe(2)  # pyright: ignore[reportPrivateUsage] - it is documented
-    if caller.f_code is not function.__code__:
-        _refuse(symbol, "hash()")
-    return 0
+def _caller() -> FrameType:
+    """Return the code that asks for a hash. Most code could use one to skip a comparison."""
+    return sys._getframe(2)  # pyright: ignore[reportPrivateUsage] - it is documented
 
 
 def _refusing(operation: str) -> Callable[..., NoReturn]:
@@ -193,13 +196,13 @@ class SymbolicValue(Symbol):
 
 
 class _Ordered:
-    """The six comparisons, in terms of two."""
+    """The six comparison operators, in terms of `_compare`."""
 
     __slots__ = ()
 
-    def _compare(self, other: object, relation: str) -> bool:
-        """Whether `self` is "equal" to, "below" or "above" `other`."""
-        raise NotImplementedError
+    @abstractmethod
+    def _compare(self, other: object, relation: _Order) -> bool:
+        """Whether `self` is equal to, below or above `other`."""
 
     def __eq__(self, other: object) -> bool:
         return type(self)._compare(self, other, "equal")
@@ -235,7 +238,7 @@ class _IDPart(_Ordered, Symbol):
             return type(self).stands_for
         return Symbol.__getattribute__(self, name)
 
-    def _compare(self, other: object, relation: str) -> bool:
+    def _compare(self, other: object, relation: _Order) -> bool:
         path = path_of(self)
         convert = number_term if type(self).stands_for is int else node_term
         left = term_of(self)
@@ -278,8 +281,13 @@ class SymbolicNonmember(SymbolicNodeID):
     __slots__ = ()
 
     def __hash__(self) -> int:
-        # Whatever the hash, it is rightly not found among the members.
-        return _hash_only_for(Quorums.is_member, self)
+        # With any hash, it is correctly not found among the members. Other quorums may contain it.
+        caller = _caller()
+        if caller.f_code is not Quorums.is_member.__code__:
+            _refuse(self, "hash()")
+        if caller.f_locals["self"].members != tuple(path_of(self).members):
+            path_of(self).refuse("it looks up a sender in quorums that have other members")
+        return 0
 
 
 class SymbolicID(_Ordered, ProposalID):
@@ -288,7 +296,7 @@ class SymbolicID(_Ordered, ProposalID):
     __slots__ = ()
     __hash__ = ProposalID.__hash__
 
-    def _compare(self, other: Any, relation: str) -> bool:
+    def _compare(self, other: Any, relation: _Order) -> bool:
         number: Any = self.number
         if not has_type(other, ProposalID, SymbolicID) or type(number) is not SymbolicNumber:
             compare = {"equal": operator.eq, "below": operator.lt, "above": operator.gt}[relation]
