@@ -155,9 +155,8 @@ class TrustsAWitness(Learner):
 
 class RecoversAsAnotherNode(Node):
     @classmethod
-    def recover(cls, identity, quorums, durable=None):
-        node = super().recover(identity, quorums, durable)
-        return replace(node, identity=replace(identity, node_id="A"))
+    def recover(cls, identity, quorums, _durable=None):
+        return super().recover(replace(identity, node_id="A"), quorums)
 
 
 class ChangesItsRouting(Node):
