@@ -243,6 +243,10 @@ class Envelope(Immutable, Generic[M_co]):
     version: int = FORMAT_VERSION
 
 
+class CheckedEnvelope(Envelope[M_co]):
+    """An envelope whose message a codec has validated, so that the node need not do it again."""
+
+
 # Events: what a node reports to its application.
 
 

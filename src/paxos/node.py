@@ -32,6 +32,7 @@ from paxos.messages import (
     Accept,
     Accepted,
     BallotLost,
+    CheckedEnvelope,
     Chosen,
     Envelope,
     EnvelopeRefused,
@@ -474,7 +475,8 @@ class Node(Immutable, Generic[V]):
         `kinds` are the messages that this kind of node handles.
         """
         reason = self._reason_to_refuse(envelope)
-        if reason is None and envelope.sender is not self.identity:
+        is_checked = envelope.sender is self.identity or type(envelope) is CheckedEnvelope
+        if reason is None and not is_checked:
             reason = flaw_in(envelope.message, kinds)
         return None if reason is None else EnvelopeRefused(envelope.sender, reason)
 

@@ -10,7 +10,7 @@ of its fields, so those fields must not change within a version.
 from collections.abc import Callable
 from dataclasses import fields
 from functools import cache
-from typing import Annotated, Generic, TypeAlias, TypeVar, cast
+from typing import Annotated, Any, Generic, TypeAlias, TypeVar, cast
 
 import msgspec
 from msgspec import Meta, Struct
@@ -95,10 +95,10 @@ class WireEnvelope(Wire, Generic[M], frozen=True):
     recipient: Name
     message: M
 
-    def opened(self, message: T) -> Envelope[T]:
-        """Return the envelope with this message."""
+    def opened(self, message: T, kind: type[Envelope[Any]] = Envelope) -> Envelope[T]:
+        """Return the envelope with this message, as an instance of `kind`."""
         sender = Identity(self.cluster, self.sender, self.incarnation, self.epoch)
-        return Envelope(sender, self.recipient, message, self.version)
+        return kind(sender, self.recipient, message, self.version)
 
 
 def wire_envelope(envelope: Envelope[object], message: M) -> WireEnvelope[M]:

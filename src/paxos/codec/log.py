@@ -8,7 +8,7 @@ format.
 import struct
 from collections.abc import Iterator
 from itertools import pairwise
-from typing import Annotated, Final, TypeAlias
+from typing import Annotated, Any, Final, TypeAlias
 
 import msgspec
 from msgspec import Meta
@@ -77,8 +77,8 @@ def encode_unchecked(envelope: Envelope[LogMessage[bytes]]) -> bytes:
     return _encode(wire_envelope(envelope, envelope.message))
 
 
-def decode_envelope(data: bytes) -> Envelope[LogMessage[bytes]]:
-    """Decode an envelope. Raises only `MalformedError`."""
+def decode_envelope(data: bytes, kind: type[Envelope[Any]] = Envelope) -> Envelope[LogMessage[bytes]]:
+    """Decode an envelope, as an instance of `kind`. Raises only `MalformedError`."""
     if len(data) > MAX_MESSAGE_BYTES:
         raise MalformedError(
             f"the message has {len(data)} bytes, but at most {MAX_MESSAGE_BYTES} are allowed"
@@ -99,7 +99,7 @@ def decode_envelope(data: bytes) -> Envelope[LogMessage[bytes]]:
                 _check_proposal(proposal)
         case _:
             pass
-    return wire.opened(message)
+    return wire.opened(message, kind)
 
 
 def decode_proposal(data: bytes) -> Proposal[Entry[bytes]]:
