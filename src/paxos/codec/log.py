@@ -77,7 +77,9 @@ def encode_unchecked(envelope: Envelope[LogMessage[bytes]]) -> bytes:
     return _encode(wire_envelope(envelope, envelope.message))
 
 
-def decode_envelope(data: bytes, kind: type[Envelope[Any]] = Envelope) -> Envelope[LogMessage[bytes]]:
+def decode_envelope(
+    data: bytes, kind: type[Envelope[Any]] = Envelope
+) -> Envelope[LogMessage[bytes]]:
     """Decode an envelope, as an instance of `kind`. Raises only `MalformedError`."""
     if len(data) > MAX_MESSAGE_BYTES:
         raise MalformedError(

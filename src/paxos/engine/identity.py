@@ -7,10 +7,12 @@ Earlier releases close the connection on an unknown message, so this protocol us
 they ignore: an empty snapshot offer, and a query.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from hashlib import blake2b
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from msgspec import Struct
 
@@ -19,9 +21,7 @@ from paxos.engine.access import AccessStatus
 from paxos.engine.rpc import Ask, Offer
 from paxos.log.entries import Commands, Entry
 from paxos.log.events import Append
-from paxos.log.log_node import LogMachine
 from paxos.state_machine._typed.versions import BOOTSTRAP, knows, parts_of, version_of
-from paxos.state_machine.replica import Replica
 from paxos.state_machine.sessions import (
     MAX_POSITION,
     ActivateVersion,
@@ -29,6 +29,10 @@ from paxos.state_machine.sessions import (
     decode_request,
     encode_request,
 )
+
+if TYPE_CHECKING:  # clients import this module, too
+    from paxos.log.log_node import LogMachine
+    from paxos.state_machine.replica import Replica
 
 SLOTS_A_SECOND: Final = 1 << 15
 """An upper bound on the slots and fencing tokens that a cluster uses per second.

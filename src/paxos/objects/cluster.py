@@ -11,6 +11,7 @@ from typing import Any, Final, Never, Protocol, TypeVar, Unpack, cast
 
 from msgspec.structs import replace
 
+from paxos import runtime
 from paxos._compat import compatible
 from paxos.errors import MisuseError
 from paxos.objects._machine.store import LARGEST
@@ -29,13 +30,11 @@ from paxos.objects.records import Claim, LockInfo, ObjectInfo, semaphore_of
 from paxos.objects.serializers import Timeout, check_seconds, milliseconds
 from paxos.objects.signals import cancel_on_sigterm
 from paxos.objects.ticking import Ticker, ticking
-from paxos.runtime._bootstrap.first_start import data_dir_of
 from paxos.runtime._driver.disk_thread import run_to_completion
 from paxos.runtime._driver.forks import UWSGI_HOOKS, expects_unsafe_forks
 from paxos.runtime.cluster_file import Cluster, read_cluster_file
 from paxos.runtime.cluster_url import find_cluster
 from paxos.runtime.log_client import DEFAULT_TIMEOUT, LogClient
-from paxos.runtime.log_server import serve_log
 from paxos.state_machine.application import Call, TypedStateMachine
 from paxos.state_machine.errors import shown
 
@@ -429,6 +428,8 @@ async def join(
         AddressTakenError: Another process listens on the node's address.
         StorageError: The data directory is in use, damaged or not writable.
     """
+    from paxos.runtime._bootstrap.first_start import data_dir_of  # noqa: PLC0415 - not for clients
+
     if expects_unsafe_forks():
         raise MisuseError(
             "uWSGI will fork this process, and the node's threads could make its workers hang: "
@@ -472,7 +473,7 @@ async def running_node(
     """
     combined = with_objects(machine)
     async with (
-        serve_log(settings, directory, combined, node_id=node, **serving) as server,
+        runtime.serve_log(settings, directory, combined, node_id=node, **serving) as server,
         server.client(rng=rng) as client,
     ):
         opened = ObjectCluster(settings, client, server, timeout, session_ttl)

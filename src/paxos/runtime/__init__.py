@@ -4,15 +4,14 @@ For a replicated log, `serve_log` runs a node and `LogClient` talks to the clust
 decision, `serve` runs a node, and `decide`, `status` and `watch` talk to it.
 """
 
-from paxos._compat import old_exports
+from typing import TYPE_CHECKING
+
+from paxos._compat import EXPORTS
+from paxos._lazy import lazy_exports
 from paxos.engine.identity import NodeInfo
 from paxos.engine.rpc import LogStatus
 from paxos.log import Member
 from paxos.runtime import client, protocol
-from paxos.runtime._backup.create import create_backup, create_backup_from_dir
-from paxos.runtime._backup.format import BackupError, LogBackup, read_backup
-from paxos.runtime._bootstrap.restore import restore
-from paxos.runtime._data_dir.create import create_store, inspect_store
 from paxos.runtime._driver.disk_thread import SyncHungError
 from paxos.runtime._net.listen import AddressTakenError
 from paxos.runtime.client import (
@@ -32,12 +31,33 @@ from paxos.runtime.log_client import (
     UnknownOutcomeError,
     log_status,
 )
-from paxos.runtime.log_server import LogServer, serve_log
-from paxos.runtime.server import NodeServer, StoppedError, serve
 from paxos.runtime.tls import TLS, TLSFiles
 from paxos.runtime.tokens import Access
-from paxos.runtime.work_budget import WorkBudget
 from paxos.state_machine.sessions import SessionExpiredError
+
+if TYPE_CHECKING:
+    from paxos.runtime._backup.create import create_backup, create_backup_from_dir
+    from paxos.runtime._backup.format import BackupError, LogBackup, read_backup
+    from paxos.runtime._bootstrap.restore import restore
+    from paxos.runtime._data_dir.create import create_store, inspect_store
+    from paxos.runtime.log_server import LogServer, serve_log
+    from paxos.runtime.server import NodeServer, StoppedError, serve
+    from paxos.runtime.work_budget import WorkBudget
+else:  # clients do not need these
+    _find = lazy_exports(
+        __name__,
+        "work_budget",
+        "_backup.format",
+        "_backup.create",
+        "_data_dir.create",
+        "_bootstrap.restore",
+        "log_server",
+        "server",
+    )
+
+    def __getattr__(name: str) -> object:
+        return _find(EXPORTS[__name__].get(name, name))
+
 
 __all__ = [
     "TLS",
@@ -82,5 +102,3 @@ __all__ = [
     "watch",
     "write_cluster_file",
 ]
-
-old_exports(globals())

@@ -58,7 +58,7 @@ from paxos.errors import FaultError
 from paxos.log.events import LogEvent, MembersChanged, Removed
 from paxos.log.log_node import LogMachine, LogNode
 from paxos.log.slots import LogState
-from paxos.messages import Identity
+from paxos.messages import CheckedEnvelope, Identity
 from paxos.runtime._bootstrap.first_start import bootstrap_log, machine_of_peers, pending_bootstrap
 from paxos.runtime._data_dir.recover import Recovered, recover
 from paxos.runtime._driver.disk_thread import DiskThread
@@ -444,7 +444,7 @@ class LogServer(Embedding[M_co]):
         inputs: list[ServiceInput] = []
         for body in bodies:
             if body[:1] == wire.ENVELOPE:
-                envelope = decode_envelope(body[1:])
+                envelope = decode_envelope(body[1:], CheckedEnvelope)
                 require_own(peer, envelope)
                 inputs.append(envelope)
             elif body[:1] == wire.PIECE:

@@ -10,7 +10,6 @@ import threading
 import traceback
 from contextlib import suppress
 from pathlib import Path
-from sysconfig import get_path
 from time import monotonic
 
 import paxos
@@ -18,7 +17,8 @@ import paxos
 CHECK_INTERVAL = 5.0
 """Seconds between checks, which run on another thread."""
 
-LIBRARY_PATHS = tuple(map(str, (Path(paxos.__file__).parent, get_path("stdlib"))))
+LIBRARY_PATHS = (str(Path(paxos.__file__).parent), str(Path(traceback.__file__).parent))
+"""The directories of this package and of the standard library."""
 
 log = logging.getLogger("paxos.runtime")
 

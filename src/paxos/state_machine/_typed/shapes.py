@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence, Sized
 from copy import copy as shallow_copy
 from copy import deepcopy
-from dataclasses import dataclass
 from itertools import compress, repeat
 from operator import is_not
 from typing import Any, Final, TypeAlias, get_args
 
+from msgspec import Struct
 from msgspec.msgpack import decode, encode
 from msgspec.structs import astuple
 
@@ -28,8 +28,7 @@ the snapshot started to its original contents. All other objects are unchanged.
 _UNFIT: Final = (AttributeError, TypeError, OverflowError, *UNREADABLE)
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Shape:
+class Shape(Struct, frozen=True, kw_only=True):
     """The type of an attribute, a field or an item. This base class treats it as one value."""
 
     name: str
@@ -112,8 +111,7 @@ class Shape:
         return value
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class UnionShape(Shape):
+class UnionShape(Shape, frozen=True, kw_only=True):
     """A union with mutable members."""
 
     members: Mapping[type, Shape]
@@ -135,8 +133,7 @@ class UnionShape(Shape):
         return self.of(value).copy(value, view)
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class TupleShape(Shape):
+class TupleShape(Shape, frozen=True, kw_only=True):
     """A tuple or named tuple with mutable items."""
 
     make: Callable[[Iterable[Any]], Any]
@@ -157,8 +154,7 @@ class TupleShape(Shape):
         return self.make(it.copy(item, view) for item, it in zip(value, self.items, strict=False))
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class CollectionShape(Shape):
+class CollectionShape(Shape, frozen=True, kw_only=True):
     """A dict or list. Its codec ignores the limits on its length, because parts are short."""
 
     is_dict: bool
@@ -237,8 +233,7 @@ class CollectionShape(Shape):
         return self.build(*self.contents(value, view), view)
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class RecordShape(Shape):
+class RecordShape(Shape, frozen=True, kw_only=True):
     """A struct or dataclass that is mutable, or has mutable fields. Its class is never modified."""
 
     fields: Mapping[str, Shape]
