@@ -13,7 +13,7 @@ from paxos import Envelope, FaultError, Identity, Nack, ProposalID, Tick, Timing
 from paxos.durable import Owner
 from paxos.engine import catch_up
 from paxos.engine.catch_up import CatchUp
-from paxos.engine.events import Called, JobDone, Outbox, PartReceived, Stop
+from paxos.engine.events import Called, CalledTogether, JobDone, Outbox, PartReceived, Stop
 from paxos.engine.log_service import Service
 from paxos.engine.requests import PendingRequests
 from paxos.engine.rpc import (
@@ -186,6 +186,19 @@ def test_queries_that_come_together_share_a_read_point():
     node.give(*[Called("a client", Ask(number, ask, False)) for number in (1, 2, 3)])
     assert {1, 2, 3} <= node.replies.keys()
     assert next(node.service._reads._numbers) == before + 2
+
+
+def test_calls_in_one_input_get_the_same_replies_as_separate_ones():
+    add = encode_request(ClientRequest(None, 0, 0, Ledger.add.call("tea").payload))
+    count = Ledger.count.call("tea").payload
+    calls = [Submit(1, add), Ask(2, count, True), Submit(3, b"invalid"), Ask(4, count, False)]
+    inputs = [Called("a client", call) for call in calls]
+    separate = Node()
+    separate.give(*inputs)
+    together = Node()
+    together.give(CalledTogether(inputs))
+    assert together.replies.keys() == {1, 2, 3, 4}
+    assert together.replies == separate.replies
 
 
 def test_a_lone_command_does_not_wait_because_queries_were_answered_together():

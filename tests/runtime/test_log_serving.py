@@ -10,7 +10,7 @@ import uvloop
 
 from paxos import FaultError, MisuseError
 from paxos.engine import log_service, rpc
-from paxos.engine.events import Called
+from paxos.engine.events import Called, Stop
 from paxos.log.entries import Commands
 from paxos.log.events import EntryChosen
 from paxos.machine import MAX_QUEUED
@@ -348,3 +348,13 @@ async def test_any_number_of_calls_may_come_in_one_turn(log_of_three: LogLoopbac
             call = rpc.AskForTransfer(number, heir)
             servers[str(leader)].world.feed_soon(Called(Asker(replies), call))
         await until(lambda: len(replies) > MAX_QUEUED)
+
+
+@in_event_loop
+async def test_a_batched_command_reaches_the_service_before_a_later_input(log_of_three):
+    async with log_of_three.serving("ABC") as servers:
+        world = servers[str(leader_of(servers))].world
+        replies = []
+        world.feed_soon(Called(Asker(replies), rpc.Submit(1, b"invalid")))
+        world.feed(Stop())  # after which the command would be redirected instead
+        assert [type(reply) for reply in replies] == [rpc.Declined]

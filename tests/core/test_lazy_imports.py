@@ -1,0 +1,42 @@
+"""Packages load their heavy exports on first use, which their users must not notice."""
+
+import subprocess
+import sys
+
+import pytest
+
+LAZY_PACKAGES = ["codec", "durable", "engine", "objects", "runtime", "state_machine", "store"]
+SERVER_MODULES = {
+    "paxos.durable.write_ahead_log",
+    "paxos.engine.log_service",
+    "paxos.runtime._driver.loop",
+    "paxos.runtime.log_server",
+    "paxos.state_machine.replica",
+    "paxos.store.log_store",
+}
+
+
+def printed_by(program):
+    """Run a program in a new interpreter, and return the words that it prints."""
+    done = subprocess.run(
+        [sys.executable, "-c", program], capture_output=True, text=True, check=True
+    )
+    return done.stdout.split()
+
+
+def test_a_client_does_not_load_the_server():
+    loaded = printed_by("import sys, paxos.blocking; print(*sys.modules)")
+    assert SERVER_MODULES.isdisjoint(loaded)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("package", LAZY_PACKAGES)
+def test_every_export_is_listed_before_it_is_loaded(package):
+    program = f"import paxos.{package} as it; print(*set(it.__all__) - set(dir(it)))"
+    assert printed_by(program) == []
+
+
+@pytest.mark.long
+def test_a_submodule_is_an_attribute_of_its_package():
+    program = "import paxos.runtime; print(paxos.runtime.log_server.__name__)"
+    assert printed_by(program) == ["paxos.runtime.log_server"]
