@@ -8,7 +8,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
 from copy import copy
 from datetime import timedelta
 from functools import partial
-from typing import Any, Final, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 from msgspec.msgpack import encode
 
@@ -26,10 +26,12 @@ from paxos.objects.watch import ChangePoller
 from paxos.runtime.client import RefusedError, UnreachableError
 from paxos.runtime.cluster_file import LARGEST_COMMAND_BYTES, Cluster
 from paxos.runtime.log_client import DEFAULT_TIMEOUT, LogClient, UnknownOutcomeError
-from paxos.runtime.log_server import LogServer
 from paxos.state_machine._typed.schemas import version_of, version_text
 from paxos.state_machine.application import Call, MalformedCommandError, UnknownCommandError
 from paxos.state_machine.sessions import RequestError
+
+if TYPE_CHECKING:  # a client does not load the server
+    from paxos.runtime.log_server import LogServer
 
 R = TypeVar("R")
 
