@@ -67,6 +67,13 @@ def test_every_flag_in_the_help_of_etcd_is_known():
     assert sorted(others) == sorted(f"--{name}=1" for name in flags.SHARED)
 
 
+def test_a_cluster_file_with_roles_warns_that_etcd_clients_have_none(tmp_path, caplog):
+    with (tmp_path / "cluster.toml").open("a") as file:
+        file.write('[access]\nauthority = "tokens.pem"\nrevoked = "revoked.txt"\n')
+    settings("--cluster=cluster.toml")
+    assert "every etcd client has all rights" in caplog.text
+
+
 def test_a_misspelled_flag_stops_the_start():
     with pytest.raises(SystemExit):
         settings("--client-cert-aut")

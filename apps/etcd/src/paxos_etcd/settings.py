@@ -60,6 +60,8 @@ def settings_from(options: argparse.Namespace, flags: Flags) -> Settings:
         node_id = _node_in(cluster, options.node)
         data_dir = _checked(data_dir or file.parent / f"{cluster.name}-{node_id}")
         scheme = "paxos"
+    if cluster.access is not None:
+        log.warning("[access] protects only the peer port: every etcd client has all rights")
     # As in etcd, a peer's certificate need not have the member's name as its common name.
     peer_tls = replace(peer_files.load(node_id), check_names=False) if peer_files else None
     return Settings(cluster, node_id, data_dir, endpoints, urls, limits, monitors, peer_tls, scheme)
