@@ -11,6 +11,7 @@ import sys
 import textwrap
 from contextlib import closing, suppress
 from pathlib import Path
+from typing import Any
 
 from paxos import FaultError, MisuseError, PaxosError
 from paxos_etcd.flags import SUPPORTED, Flag, Flags, read_flags
@@ -159,7 +160,17 @@ def _event_loop() -> asyncio.AbstractEventLoop:
         import uvloop  # noqa: PLC0415 - plain-paxos installs it only where it exists
     except ImportError:
         return asyncio.new_event_loop()
-    return uvloop.new_event_loop()
+    loop = uvloop.new_event_loop()
+    loop.set_exception_handler(_report)
+    return loop
+
+
+def _report(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+    """Skip the future that uvloop abandons if a TLS connection fails while it is being canceled."""
+    future = context.get("future")
+    is_bare_future = future is not None and not isinstance(future, asyncio.Task)
+    if not (is_bare_future and isinstance(context.get("exception"), ConnectionError)):
+        loop.default_exception_handler(context)
 
 
 async def _run_until_signal(settings: Settings) -> None:
