@@ -56,7 +56,7 @@ def public_calls(cluster: Any) -> Iterator[tuple[str, Callable[[], Any]]]:
         blocking.Counter: cluster.counter("counter"),
         blocking.Dict: cluster.dict[int, int]("dict"),
         blocking.Election: cluster.election("election"),
-        blocking.Queue: cluster.queue[int]("queue"),
+        blocking.Queue: cluster.queue[int]("queue", max_attempts=3, dead_letters="dead"),
         blocking.ReadWriteLock: cluster.rwlock("rwlock"),
         blocking.Set: cluster.set[int]("set"),
     }
@@ -65,6 +65,7 @@ def public_calls(cluster: Any) -> Iterator[tuple[str, Callable[[], Any]]]:
             if name.startswith("_") or name in LOCAL:
                 continue
             known = {"name": "lock", "lock": "lock", "claim": Claim(1, 1, "", 1)}
+            known |= {"keys": [1], "job": "ready-0-00000000"}
             known["function"] = lambda tx: tx.queue[int]("queue").put(1)
             known["call"] = Tally.add.call() if name == "call" else Tally.get.call()
             _, *parameters = inspect.signature(function).parameters.values()
@@ -76,6 +77,7 @@ def public_calls(cluster: Any) -> Iterator[tuple[str, Callable[[], Any]]]:
                 yield name, partial(call, timeout=timeout)
             if name not in WAITS:
                 yield name, call
+    yield "take", partial(cluster.queue[int]("plain").take, timeout=0.3)
     yield "set", partial(targets[blocking.Dict].set, 2, 2, ephemeral=True)
     yield "swap", partial(targets[blocking.Dict].compare_and_set, 3, None, 3, ephemeral=True)
 
