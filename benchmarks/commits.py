@@ -303,9 +303,11 @@ def measure(
     for target, reached in zip(targets, all_reached, strict=True):
         times = sorted(reached.times)
         p50, p99 = (times[len(times) * part // 100] / 1000 for part in (50, 99))
-        is_held = target.kind == "node" and clients in {16, 64}
+        has_latency_goal = target.kind == "node" and clients in {16, 64}
         cpu = sorted(sum(each) / len(times) * 1e6 for each in zip(*reached.cpu, strict=True))
-        ratios = map(float.__truediv__, reached.rates, all_reached[-1].rates)
+        ratios = [
+            own / base for own, base in zip(reached.rates, all_reached[-1].rates, strict=True)
+        ]
         wanted = WANTED.get((job, target.kind), {}).get(clients) if baseline == "etcd" else None
         rows.append(
             {
@@ -313,7 +315,7 @@ def measure(
                 "System": target.kind,
                 "Ops/s": median(reached.rates),
                 "p50 (ms)": p50,
-                "p99 (ms)": against(p99, 4 * p50 if is_held else None, "≤"),
+                "p99 (ms)": against(p99, 4 * p50 if has_latency_goal else None, "≤"),
                 "Leader CPU (µs)": cpu[-1],
                 "Follower CPU (µs)": sum(cpu[:-1]) / 2,
                 "Client CPU (µs)": reached.busy / len(times) * 1e6,

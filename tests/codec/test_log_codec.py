@@ -45,6 +45,7 @@ from paxos.codec.log import (
     record_headers,
 )
 from paxos.log.entries import Change, Commands, Configuration, Entry, Member
+from paxos.log.messages import LOG_MESSAGES as MESSAGE_TYPES
 from paxos.log.messages import (
     MAX_READS,
     AcceptedIn,
@@ -60,6 +61,7 @@ from paxos.log.messages import (
     TakeOver,
 )
 from paxos.log.slots import ChosenRecord, PromiseRecord, Record, VoteRecord
+from paxos.messages import CheckedEnvelope, flaw_in
 
 FROZEN: dict[str, str] = json.loads(
     (Path(__file__).parent / "fixtures" / "log-format-1.json").read_text(encoding="utf-8")
@@ -82,6 +84,13 @@ def test_an_envelope_is_written_and_read_as_ever(name: str) -> None:
     data = bytes.fromhex(FROZEN[name])
     assert encoded(LOG_MESSAGES[name]) == data
     assert decode_envelope(data) == envelope(LOG_MESSAGES[name])
+
+
+@pytest.mark.parametrize("name", LOG_MESSAGES)
+def test_a_decoded_message_passes_the_check_that_its_envelope_skips(name: str) -> None:
+    decoded = decode_envelope(encoded(LOG_MESSAGES[name]), envelope_type=CheckedEnvelope)
+    assert type(decoded) is CheckedEnvelope
+    assert flaw_in(decoded.message, MESSAGE_TYPES) is None
 
 
 @pytest.mark.parametrize("name", RECORDS)

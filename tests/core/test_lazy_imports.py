@@ -24,6 +24,7 @@ def printed_by(program):
     return done.stdout.split()
 
 
+@pytest.mark.long
 def test_a_client_does_not_load_the_server():
     loaded = printed_by("import sys, paxos.blocking; print(*sys.modules)")
     assert SERVER_MODULES.isdisjoint(loaded)

@@ -13,7 +13,7 @@ from paxos import Envelope, FaultError, Identity, Nack, ProposalID, Tick, Timing
 from paxos.durable import Owner
 from paxos.engine import catch_up
 from paxos.engine.catch_up import CatchUp
-from paxos.engine.events import Called, CalledTogether, JobDone, Outbox, PartReceived, Stop
+from paxos.engine.events import CallBatch, Called, JobDone, Outbox, PartReceived, Stop
 from paxos.engine.log_service import Service
 from paxos.engine.requests import PendingRequests
 from paxos.engine.rpc import (
@@ -196,7 +196,7 @@ def test_calls_in_one_input_get_the_same_replies_as_separate_ones():
     separate = Node()
     separate.give(*inputs)
     together = Node()
-    together.give(CalledTogether(inputs))
+    together.give(CallBatch(inputs))
     assert together.replies.keys() == {1, 2, 3, 4}
     assert together.replies == separate.replies
 

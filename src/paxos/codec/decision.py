@@ -95,10 +95,10 @@ class WireEnvelope(Wire, Generic[M], frozen=True):
     recipient: Name
     message: M
 
-    def opened(self, message: T, kind: type[Envelope[Any]] = Envelope) -> Envelope[T]:
-        """Return the envelope with this message, as an instance of `kind`."""
+    def opened(self, message: T, envelope_type: type[Envelope[Any]] = Envelope) -> Envelope[T]:
+        """Return the envelope with this message."""
         sender = Identity(self.cluster, self.sender, self.incarnation, self.epoch)
-        return kind(sender, self.recipient, message, self.version)
+        return envelope_type(sender, self.recipient, message, self.version)
 
 
 def wire_envelope(envelope: Envelope[object], message: M) -> WireEnvelope[M]:

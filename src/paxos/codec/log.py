@@ -78,9 +78,9 @@ def encode_unchecked(envelope: Envelope[LogMessage[bytes]]) -> bytes:
 
 
 def decode_envelope(
-    data: bytes, kind: type[Envelope[Any]] = Envelope
+    data: bytes, *, envelope_type: type[Envelope[Any]] = Envelope
 ) -> Envelope[LogMessage[bytes]]:
-    """Decode an envelope, as an instance of `kind`. Raises only `MalformedError`."""
+    """Decode and validate an envelope. Raises only `MalformedError`."""
     if len(data) > MAX_MESSAGE_BYTES:
         raise MalformedError(
             f"the message has {len(data)} bytes, but at most {MAX_MESSAGE_BYTES} are allowed"
@@ -101,7 +101,7 @@ def decode_envelope(
                 _check_proposal(proposal)
         case _:
             pass
-    return wire.opened(message, kind)
+    return wire.opened(message, envelope_type)
 
 
 def decode_proposal(data: bytes) -> Proposal[Entry[bytes]]:

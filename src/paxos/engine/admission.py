@@ -103,7 +103,7 @@ class Admission:
         is_urgent = isinstance(call, TimedSubmit) and call.is_urgent
         if self._is_full(request, is_urgent=is_urgent):
             return False
-        has_room = not self._queue.cost and self._requests.command_cost < self._window.size(now)
+        has_room = not self._queue.cost and self._load < self._window.size(now)
         if is_urgent or has_room:
             if self._requests.wait_for(request, client, call.number):
                 self.batcher.waiting.append(request)

@@ -33,8 +33,8 @@ class Called(Immutable, Generic[C], gc=True):
     call: C
 
 
-class CalledTogether(Immutable, gc=True):
-    """Input: clients sent these commands and queries. It costs less than one input for each."""
+class CallBatch(Immutable, gc=True):
+    """Input: clients sent these commands and queries. Handling them together is faster."""
 
     calls: list[Called[LogCall]]
 
@@ -122,7 +122,7 @@ RareInput: TypeAlias = (
 )
 
 ServiceInput: TypeAlias = (
-    Envelope[LogMessage[bytes]] | Called[LogCall] | CalledTogether | Tick | RareInput
+    Envelope[LogMessage[bytes]] | Called[LogCall] | CallBatch | Tick | RareInput
 )
 
 LogOrder: TypeAlias = ChangeMembers | Installed

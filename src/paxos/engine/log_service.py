@@ -16,8 +16,8 @@ from paxos.engine.admission import Admission
 from paxos.engine.budget import Clock, stopped_clock
 from paxos.engine.catch_up import CatchUp
 from paxos.engine.events import (
+    CallBatch,
     Called,
-    CalledTogether,
     Client,
     JobDone,
     LinkEvent,
@@ -332,7 +332,7 @@ class LogService(Generic[M]):
         match input:
             case Envelope():
                 self._is_dirty = self._on_envelope(input) or was_dirty
-            case CalledTogether():
+            case CallBatch():
                 self._on_calls(input.calls)
             case Called():
                 self._on_calls((input,))
@@ -443,9 +443,7 @@ class LogService(Generic[M]):
         self._flush_requests()
         ready: Ready[Any, Any] = self._machine.ready()
         events: Any = ready.events
-        if (
-            events and self._disks.is_outdated
-        ):  # the machine has stopped, but the node keeps running
+        if events and self.is_outdated:  # the machine has stopped, but the node keeps running
             events = tuple([event for event in events if not isinstance(event, Stopped)])
         for event in events:
             self._on_event(event)

@@ -214,8 +214,8 @@ class Slots(Immutable, Generic[C]):
         """Return the node of a slot that no message has mentioned. Its members may be different."""
         quorums = self.configurations.at(slot).quorums
         blank = self.blank
-        is_alike = quorums is blank.quorums or quorums == blank.quorums
-        if is_alike and (not self.has_ballot or self.promises.holds_for_all_from(slot)):
+        has_same_quorums = quorums is blank.quorums or quorums == blank.quorums
+        if has_same_quorums and (not self.has_ballot or self.promises.holds_for_all_from(slot)):
             return blank
         return self._decided_by(quorums, slot, blank)
 
@@ -279,7 +279,7 @@ class Slots(Immutable, Generic[C]):
         return self._votes() == saved.votes_from(self.first, len(self.nodes))
 
     def _votes(self) -> tuple[Proposal[Entry[C]] | NothingAccepted, ...]:
-        """Return the `vote_of` each slot in memory. Most of them are open, and need no call."""
+        """Return the `vote_of` each slot in memory. The case of an open slot is inlined."""
         votes = [
             node.acceptor.accepted if node.learner.chosen is NOTHING_CHOSEN else vote_of(node)
             for node in self.nodes

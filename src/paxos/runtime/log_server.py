@@ -444,7 +444,7 @@ class LogServer(Embedding[M_co]):
         inputs: list[ServiceInput] = []
         for body in bodies:
             if body[:1] == wire.ENVELOPE:
-                envelope = decode_envelope(body[1:], CheckedEnvelope)
+                envelope = decode_envelope(body[1:], envelope_type=CheckedEnvelope)
                 require_own(peer, envelope)
                 inputs.append(envelope)
             elif body[:1] == wire.PIECE:

@@ -395,9 +395,10 @@ class TypedStateMachine(StateMachine):
     undoes_failures: ClassVar[bool] = True
 
     _trusted_methods: ClassVar[frozenset[str]] = frozenset()
-    """Commands whose values are stored without a check, and queries that change nothing.
+    """The methods that skip the checks. Each must return a scalar.
 
-    Their results must be scalars, which look the same in every version.
+    A trusted query changes nothing. A trusted command stores only values that a snapshot would
+    restore unchanged, and never assigns a dict, list or record to an attribute or a field.
     """
 
     _is_inspected_late: ClassVar[bool] = False

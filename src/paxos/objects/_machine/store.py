@@ -72,7 +72,7 @@ class ObjectStore(TypedStateMachine):
     _trusted_methods: ClassVar[frozenset[str]] = frozenset(
         {"put", "replace", "swap", "remove", "add", "get", "size"}
     )
-    """They store only their arguments and change numbers, so no value can be invalid."""
+    """These commands store only their arguments and change numbers."""
 
     max_changes: ClassVar[int] = 4096
     """How many changes are kept. A watcher that falls further behind rereads the object."""

@@ -16,8 +16,8 @@ from paxos.durable.errors import NoHandleError
 from paxos.engine.decision_service import Reply
 from paxos.engine.events import (
     AnyJob,
+    CallBatch,
     Called,
-    CalledTogether,
     CatchUpMessage,
     JobDone,
     Note,
@@ -267,7 +267,7 @@ class AsyncioWorld(World[D], Generic[D, E]):
 
     def _receive(self, *inputs: object) -> None:
         if self._calls:  # they arrived first
-            inputs = (CalledTogether(self._calls), *inputs)
+            inputs = (CallBatch(self._calls), *inputs)
             self._calls = []
         for input in inputs:
             if self.is_closed:

@@ -27,7 +27,8 @@ Place: TypeAlias = "SupportsIndex | slice[Any, Any, Any]"
 _DICT: Final[type[dict[Any, Any]]] = dict
 _LIST: Final[type[list[Any]]] = list
 
-_get: Final = _DICT.get
+# The methods of `dict` itself, which bypass the undo log. They are bound once, for speed.
+_get_or_default: Final = _DICT.get
 _get_item: Final = _DICT.__getitem__
 _set_item: Final = _DICT.__setitem__
 _delete_item: Final = _DICT.__delitem__
@@ -131,7 +132,7 @@ class StateDict(_Logged, dict[K, V]):
         self._journal.disordered[id(self)] = self
 
     def _settle(self, key: K, value: V, *, is_new_key: bool = True) -> None:
-        if self._shape.inside is not None and _get(self, key, MISSING) is value:
+        if self._shape.inside is not None and _get_or_default(self, key, MISSING) is value:
             ((own, copy),) = self._shape.check({key: value}, self._journal).items()
             if is_new_key and repr(own) != repr(key):  # 1 for 1.0: a dict would keep the old key
                 del self[key]
@@ -142,7 +143,7 @@ class StateDict(_Logged, dict[K, V]):
         self._store(place, copy)
 
     def _store(self, key: K, value: V) -> None:
-        old = _get(self, key, MISSING)
+        old = _get_or_default(self, key, MISSING)
         if old is MISSING:
             self._log((_delete_item, self, key))
             if self._keys is not None:
@@ -155,7 +156,7 @@ class StateDict(_Logged, dict[K, V]):
         if self._shape.inside is None:
             if not self._journal.is_trusted:
                 key, value = self._shape.check({key: value}, self._journal).popitem()
-        elif _get(self, key, MISSING) is not value:  # `+=` reassigns the same list
+        elif _get_or_default(self, key, MISSING) is not value:  # `+=` reassigns the same list
             self._add(type(self)._settle, key, value)
         self._store(key, value)
 
@@ -223,7 +224,7 @@ class NestedDict(StateDict[K, V]):
         return self._read(key, _get_item(self, key))
 
     def get(self, key: K, default: Any = None) -> Any:
-        value = _get(self, key, MISSING)
+        value = _get_or_default(self, key, MISSING)
         if value is MISSING:
             return default
         return self._read(key, value)

@@ -269,15 +269,15 @@ class RecordShape(Shape, frozen=True, kw_only=True):
     def visit(self, value: Any, journal: Journal, parent: object, place: object) -> None:
         before = self._values(value)
         attributes = value.__dict__.copy() if self.has_dict else None
-        visited = self.tracked
+        fields = self.tracked
         if journal.views:
-            visited = self.mutable
+            fields = self.mutable
             for view in journal.views:
                 view.setdefault(id(value), (value, before))
         if journal.is_open:
             journal.records.append((self, value, before, attributes))
-        if visited:
-            for name, shape in visited.items():
+        if fields:  # faster than an empty loop
+            for name, shape in fields.items():
                 shape.visit(getattr(value, name), journal, value, name)
         if journal.is_open:
             if attributes and not attributes.keys() <= self.fields.keys():

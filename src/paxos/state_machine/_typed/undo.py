@@ -6,16 +6,15 @@ so their fields are saved when a command first accesses them. When the command f
 therefore the same before and after a restart. A value that cannot be encoded fails one command,
 instead of failing the next snapshot on every node.
 
-The library's own most frequent commands are *trusted*: they store only values that are already in
-that form, so they skip these checks. They can still be undone.
+The library's own most frequent commands are *trusted*: they skip these checks.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from itertools import chain, compress, repeat
+from itertools import chain, repeat
 from math import inf
-from operator import is_, is_not
+from operator import is_
 from traceback import clear_frames
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
@@ -162,7 +161,7 @@ class Changes:
     ) -> R:
         """Run a command, and undo its changes if it fails. Commands may call each other.
 
-        A trusted command must not assign a dict, list or record to an attribute or a field.
+        For `is_trusted`, see `TypedStateMachine._trusted_methods`.
         """
         journal = self.journal
         if journal.is_open:
@@ -180,7 +179,7 @@ class Changes:
                 is_settled = True
                 raise
             if is_trusted and not journal.unsettled:
-                self._settled = state.copy()
+                self._settled = state.copy()  # nothing needs a check
             else:
                 self.settle(state)
             return answer
@@ -268,10 +267,9 @@ class Changes:
             )
         settled = self._settled
         journal = self.journal
-        values = map(state.__getitem__, self._shapes)
-        before = map(settled.get, self._shapes, repeat(MISSING))
-        for name in compress(self._shapes, map(is_not, values, before)):
-            state[name] = self._shapes[name].adopt(state[name], journal)
+        for name, shape in self._shapes.items():
+            if state[name] is not settled.get(name, MISSING):
+                state[name] = shape.adopt(state[name], journal)
 
     def accept(self, state: State) -> None:
         """Accept the state without checks, because it comes from a snapshot."""
