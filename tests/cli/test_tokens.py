@@ -17,7 +17,7 @@ from paxos.cli import main
 from paxos.cli.status_access import summarize_access
 from paxos.engine.access import AccessStatus
 from paxos.objects import AccessDeniedError, connect
-from paxos.runtime import NodeInfo, find_cluster, read_cluster_file
+from paxos.runtime import NodeInfo, find_cluster, read_cluster_file, write_cluster_file
 from paxos.runtime.tls import TokenContext
 from paxos.runtime.tokens import read_revoked
 from runtime.access_kit import Secured
@@ -32,6 +32,18 @@ def secured(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Generator[Secure
     monkeypatch.delenv("PAXOS_TOKEN", raising=False)
     with log_loopback(tmp_path, "A") as log:
         yield Secured(log)
+
+
+@pytest.fixture(scope="module")
+def shared(tmp_path_factory: pytest.TempPathFactory) -> Generator[Secured]:
+    """Files for the tests that do not depend on which tokens exist."""
+    with log_loopback(tmp_path_factory.mktemp("shared"), "A") as log:
+        yield Secured(log)
+
+
+@pytest.fixture(scope="module")
+def secret(shared: Secured) -> str:
+    return shared.token("reader").secret
 
 
 @pytest.fixture
@@ -98,8 +110,8 @@ def test_a_list_that_was_edited_by_hand_is_extended(secured: Secured, content: b
 
 
 @pytest.mark.parametrize("name", ["", "two words", "ä", "x" * 56, "a#b"])
-def test_an_invalid_name_is_refused(secured: Secured, name: str) -> None:
-    assert "not a valid name" in secured.run("tokens", "create", name, "--role", "reader")["error"]
+def test_an_invalid_name_is_refused(shared: Secured, name: str) -> None:
+    assert "not a valid name" in shared.run("tokens", "create", name, "--role", "reader")["error"]
 
 
 def test_a_lost_list_is_not_replaced_by_an_empty_one(secured: Secured) -> None:
@@ -136,6 +148,26 @@ def test_which_credential_a_client_uses(secured: Secured, monkeypatch: pytest.Mo
     assert find_cluster(secured.closed.cluster).token_context is None
 
 
+def test_a_variable_that_holds_no_token_is_ignored_without_access_control(
+    secured: Secured, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("PAXOS_TOKEN", "17")
+    assert find_cluster(URL).token_context is None
+    with pytest.raises(MisuseError, match=r"\$PAXOS_TOKEN is not a token"):
+        find_cluster(secured.file)
+    for log in (secured.open, secured.tls_only):
+        file = secured.file.with_name("without-access.toml")
+        write_cluster_file(file, log.cluster)
+        assert find_cluster(file).token_context is None
+        file.unlink()
+
+
+def test_a_token_in_quotes_is_not_ignored(secret: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PAXOS_TOKEN", f'"{secret}"')
+    with pytest.raises(MisuseError, match=r"\$PAXOS_TOKEN is not a token"):
+        find_cluster(URL)
+
+
 DAMAGE: dict[str, Callable[[str], str]] = {
     "cut off": lambda token: token[:-20],
     "without its start": lambda token: token[5:],
@@ -146,8 +178,7 @@ DAMAGE: dict[str, Callable[[str], str]] = {
 
 
 @pytest.mark.parametrize("damage", DAMAGE)
-def test_the_error_for_a_damaged_token_does_not_quote_it(secured: Secured, damage: str) -> None:
-    secret = secured.token("reader").secret
+def test_the_error_for_a_damaged_token_does_not_quote_it(secret: str, damage: str) -> None:
     with pytest.raises(MisuseError, match=r"`token` is (not a token|damaged)") as raised:
         find_cluster(URL, token=DAMAGE[damage](secret))
     assert raised.value.__context__ is None
@@ -159,9 +190,8 @@ def test_the_error_for_a_damaged_token_does_not_quote_it(secured: Secured, damag
 )
 @pytest.mark.parametrize("is_in_environment", [False, True])
 def test_a_token_in_place_of_a_url_is_not_quoted(
-    secured: Secured, monkeypatch: pytest.MonkeyPatch, place: str, is_in_environment: bool
+    secret: str, monkeypatch: pytest.MonkeyPatch, place: str, is_in_environment: bool
 ) -> None:
-    secret = secured.token("reader").secret
     monkeypatch.setenv("PAXOS_CLUSTER", place.format(secret))
     with pytest.raises(MisuseError, match=r"set \$PAXOS_TOKEN") as raised:
         find_cluster(None if is_in_environment else place.format(secret))
@@ -181,10 +211,9 @@ def test_a_token_in_place_of_a_url_is_not_quoted(
     ],
 )
 def test_a_token_on_the_command_line_is_not_quoted(
-    secured: Secured, monkeypatch: pytest.MonkeyPatch, capfd: Capture, command: str
+    shared: Secured, secret: str, monkeypatch: pytest.MonkeyPatch, capfd: Capture, command: str
 ) -> None:
-    secret = secured.token("reader").secret
-    monkeypatch.chdir(secured.file.parent)
+    monkeypatch.chdir(shared.file.parent)
     try:
         code = main(command.format(secret).split())
     except SystemExit as stop:
@@ -200,7 +229,8 @@ def test_a_reader_can_use_every_kind_of_read_of_the_blocking_api(
     with blocking.connect(url, token=secured.token("reader").secret, timeout=PATIENT) as cluster:
         stock = cluster.dict[str, int]("stock")
         assert cluster.list_objects() == cluster.list_locks() == []  # these activate a version
-        with blocking.connect(url, token=secured.token("writer").secret, timeout=PATIENT) as writer:
+        token = secured.token("writer").secret
+        with blocking.connect(url, token=token, timeout=PATIENT, session_ttl=PATIENT) as writer:
             writer.dict[str, int]("stock").set("tea", 3, ttl=1000)
             with writer.election("boss").lead("me"):
                 assert cluster.election("boss").leader() == "me"
@@ -278,6 +308,16 @@ def test_the_status_reports_different_lists_of_the_same_length() -> None:
         for name in "AB"
     }
     assert "revoked different tokens" in summarize_access(find_cluster(URL), "AB", infos).problem
+
+
+@pytest.mark.parametrize(("on_nodes", "fails"), [(0, True), (1, False), (2, False)])
+def test_the_status_reports_a_revocation_that_reached_no_node(
+    secured: Secured, on_nodes: int, fails: bool
+) -> None:
+    secured.revoke(secured.token("reader"))
+    infos = {"A": NodeInfo(access=structs.replace(CLOSED, revoked=on_nodes))}
+    summary = summarize_access(secured.closed.cluster, "A", infos)
+    assert ("copy that file" in summary.problem) == fails
 
 
 def test_the_status_of_a_cluster_without_access_control_does_not_mention_it() -> None:

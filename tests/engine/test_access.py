@@ -5,26 +5,43 @@ from itertools import product
 import pytest
 
 from paxos.engine import rpc
-from paxos.engine.access import ENFORCES_ROLES, STARTUP_PERIOD, AccessPolicy, Grant, Role
+from paxos.engine.access import (
+    ENFORCES_ROLES,
+    STARTUP_PERIOD,
+    AccessPolicy,
+    Grant,
+    Role,
+    requirement_of,
+)
 from paxos.runtime._net import log_protocol as wire
 from paxos.runtime.protocol import FRAME
+from paxos.state_machine._typed.versions import (
+    ADDED,
+    BOOTSTRAP,
+    MAX_BESIDE_OBJECTS,
+    WITH_OBJECTS,
+    added_as,
+    version_of,
+)
 
 WEB = Grant("web-00000000", Role.ADMIN)
+STARTING = "it waits up to 2 seconds for B"
+LACKING = "run B with [access] in cluster.toml"
 
 
 @pytest.mark.parametrize(
     ("connections", "at_start", "later"),
     [
-        # Whether B enforced roles on each of its connections, and whether A then waits for it.
-        ([], ["B"], []),
-        ([True], [], []),
-        ([False], ["B"], ["B"]),
-        ([False, True], [], []),
-        ([True, False], ["B"], ["B"]),
+        # Whether B enforced roles on each of its connections, and why A then accepts no tokens.
+        ([], STARTING, ""),
+        ([True], "", ""),
+        ([False], LACKING, LACKING),
+        ([False, True], "", ""),
+        ([True, False], LACKING, LACKING),
     ],
 )
 def test_a_node_waits_for_members_that_may_enforce_no_roles(
-    connections: list[bool], at_start: list[str], later: list[str]
+    connections: list[bool], at_start: str, later: str
 ) -> None:
     policy = AccessPolicy("A", now=0.0)
     policy.peer_connected("a non-member")
@@ -32,8 +49,22 @@ def test_a_node_waits_for_members_that_may_enforce_no_roles(
         policy.peer_connected("B")
         if enforces:
             policy.peer_enforces_roles("B")
-    assert policy.waits_for("AB", 0.0) == at_start
-    assert policy.waits_for("AB", STARTUP_PERIOD) == later
+    assert policy.why_no_tokens("AB", 0.0).rpartition(": ")[2] == at_start
+    assert policy.why_no_tokens("AB", STARTUP_PERIOD).rpartition(": ")[2] == later
+
+
+def test_a_reader_activates_only_versions_that_leave_the_state_machine_alone() -> None:
+    def role_for(version: int) -> Role:
+        return requirement_of(rpc.AskToActivate(1, version))[0]
+
+    added = added_as("Ledger", 1)
+    for objects in range(1, ADDED // MAX_BESIDE_OBJECTS):
+        assert role_for(version_of(objects, 1)) is Role.READER
+        assert role_for(version_of(objects, 2)) is Role.ADMIN
+        assert role_for(version_of(objects, 1) + added) is Role.ADMIN
+    assert role_for(1) is Role.WRITER
+    for version in (0, 2, WITH_OBJECTS + 1, WITH_OBJECTS + ADDED + 1, BOOTSTRAP, BOOTSTRAP + 1):
+        assert role_for(version) is Role.ADMIN
 
 
 def test_a_revoked_token_may_not_even_read() -> None:

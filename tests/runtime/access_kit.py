@@ -89,7 +89,7 @@ class Secured:
 
 def accepts_tokens(server: LogServer) -> bool:
     assert server._access is not None
-    return not server._access.status().waits_for
+    return not server._access.why_no_tokens()
 
 
 def has_revoked(server: LogServer, count: int) -> bool:

@@ -2,17 +2,23 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
+import ssl
 from dataclasses import replace
+from itertools import permutations
 from typing import get_args
 
 import pytest
 import uvloop
 
+from paxos.cli.client import change_members
 from paxos.engine import rpc
 from paxos.engine.access import Grant, Role
+from paxos.errors import FaultError
 from paxos.log import Member
 from paxos.runtime import (
+    TLS,
     AccessDeniedError,
     LogClient,
     LogServer,
@@ -24,7 +30,7 @@ from paxos.runtime.protocol import Refused
 from paxos.state_machine._typed.versions import version_of
 from paxos.state_machine.sessions import ActivateVersion, ClientRequest, encode_request
 from runtime.access_kit import Issued, Secured, accepts_tokens, has_revoked, make_leader
-from runtime.event_loop import in_event_loop, until
+from runtime.event_loop import connection, in_event_loop, until
 from runtime.log_loopback import Ledger, LogLoopback, Speaker
 
 pytestmark = pytest.mark.long
@@ -73,22 +79,32 @@ async def until_tokens_work(servers: dict[str, LogServer]) -> None:
     await until(lambda: all(map(accepts_tokens, servers.values())))
 
 
+def are_connected(servers: dict[str, LogServer]) -> bool:
+    pairs = permutations(servers, 2)
+    return all(servers[one]._service.is_connected(other) for one, other in pairs)
+
+
 async def reply_to(
     secured: Secured, servers: dict[str, LogServer], token: Issued, route: str, call: rpc.LogCall
 ) -> rpc.LogReply:
-    """Send a request while A is the leader. Repeat it if a busy host has caused an election."""
+    """Send a request while A is the leader. Repeat it if a busy host has interfered."""
     node_id, handshake = ROUTES[route]
     while True:
+        await until(lambda: are_connected(servers))  # an activation needs all members
         await make_leader(servers, "A")
         elections = [server.stats.leaders for server in servers.values()]
-        async with secured.speaking(token, node_id, handshake, call) as speaker:
-            reply = await speaker.hear()
-            while not reply.number:  # an announcement of the members
+        try:
+            async with secured.speaking(token, node_id, handshake, call) as speaker:
                 reply = await speaker.hear()
+                while not reply.number:  # an announcement of the members
+                    reply = await speaker.hear()
+        except (OSError, asyncio.IncompleteReadError):  # this connection or the relay's timed out
+            continue
         is_transient = isinstance(reply, rpc.Unclear | rpc.Overloaded)
         if isinstance(reply, rpc.NotLeader):
             is_transient = (node_id, reply.node_id) != ("B", "A")
         is_stable = all(server.leader == "A" for server in servers.values())
+        is_stable &= are_connected(servers)
         is_stable &= elections == [server.stats.leaders for server in servers.values()]
         if is_stable and not is_transient:
             return reply
@@ -156,6 +172,51 @@ async def test_a_token_never_acts_as_a_node(secured: Secured, check_names: bool)
         for handshake in handshakes:
             async with secured.speaking(token, "A", handshake) as speaker:
                 assert await refusal_of(speaker) == f"the token {token.id} cannot act as a node"
+
+
+@pytest.mark.parametrize("verify_mode", [ssl.CERT_NONE, ssl.CERT_OPTIONAL])
+@in_event_loop
+async def test_tls_without_a_client_certificate_has_no_rights(
+    log_of_one: LogLoopback, verify_mode: ssl.VerifyMode
+) -> None:
+    secured = Secured(log_of_one)
+    cluster = secured.closed.cluster
+    files = cluster.tls.named("A")
+    listening = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    listening.load_cert_chain(files.certificate, files.key)
+    listening.verify_mode = verify_mode
+    anonymous = ssl.create_default_context(cafile=files.authority)
+    address = cluster.addresses["A"]
+    async with (
+        serve_log(cluster, secured.open.folder("A"), Ledger, tls=TLS(listening, anonymous)),
+        connection(address.host, address.port, ssl=anonymous) as (reader, writer),
+    ):
+        writer.write(wire.encode(DIRECT) + wire.encode(rpc.AskLogStatus(1)))
+        assert "without a client certificate" in await refusal_of(Speaker(reader, writer))
+
+
+@in_event_loop
+async def test_a_denied_addition_of_a_member_is_not_retried(log_with_d: LogLoopback) -> None:
+    secured = Secured(log_with_d)
+    log_with_d.create_stores("D")
+    settings = secured.settings(secured.token("writer"))
+    async with secured.closed.serving("ABCD") as servers:
+        await until_tokens_work(servers)
+        while True:
+            try:
+                await change_members(settings, 100 * PATIENT, add=["D"], remove=[])
+            except FaultError:  # on a busy host, a node's reply may be late
+                continue
+            except AccessDeniedError as error:
+                reason = str(error)
+                break
+    assert "needs the admin role" in reason
+
+
+@in_event_loop
+async def test_a_node_does_not_report_a_member_that_is_down_as_open(secured: Secured) -> None:
+    async with secured.closed.serve("A") as server:
+        assert server._access.status().waits_for == ()
 
 
 @in_event_loop
@@ -285,6 +346,26 @@ async def test_a_token_never_falls_back_to_plaintext(log_of_one: LogLoopback) ->
     async with secured.open.serving("A"), LogClient(settings) as client:
         with pytest.raises(UnreachableError):
             await client.call(TEA, timeout=0.5)
+
+
+@pytest.mark.parametrize(
+    ("has_tls", "advice"), [(False, "unset $PAXOS_TOKEN"), (True, "may be for another cluster")]
+)
+@in_event_loop
+async def test_the_error_for_a_token_of_another_cluster_names_the_token(
+    log_of_one: LogLoopback, has_tls: bool, advice: str
+) -> None:
+    secured = Secured(log_of_one)
+    elsewhere = log_of_one.root / "elsewhere"
+    elsewhere.mkdir()
+    foreign = Secured(replace(log_of_one, root=elsewhere)).token("admin")
+    log = secured.closed if has_tls else secured.open
+    async with log.serving("A"), secured.client(foreign) as client:
+        message = ""
+        while advice not in message:  # on a busy host, a call may time out before the handshake
+            with pytest.raises(UnreachableError) as raised:
+                await client.status(timeout=0.2)
+            message = str(raised.value)
 
 
 @in_event_loop

@@ -26,6 +26,7 @@ from paxos.errors import FaultError, MisuseError
 from paxos.log.entries import Member
 from paxos.messages import ProposalID
 from paxos.runtime import (
+    AccessDeniedError,
     Address,
     Cluster,
     LogClient,
@@ -263,7 +264,8 @@ async def change_members(
             except RefusedError as error:
                 # A retry that the deadline cuts short would turn a refusal into an unknown outcome.
                 next_reply_at = now() + RETRY_DELAY + (now() - asked_at)
-                if not add or next_reply_at + RETRY_DELAY > deadline:
+                is_final = not add or isinstance(error, AccessDeniedError)
+                if is_final or next_reply_at + RETRY_DELAY > deadline:
                     if unknown_outcome is None:
                         raise
                     raise unknown_outcome from error

@@ -3,8 +3,10 @@
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
+from paxos.engine.access import AccessStatus
 from paxos.engine.identity import NodeInfo
 from paxos.runtime import Cluster
+from paxos.runtime.tokens import read_revoked
 
 
 @dataclass(frozen=True)
@@ -27,7 +29,8 @@ def summarize_access(
     if cluster.access is None and not enforcing:
         return None
     lacking = heard.keys() - enforcing.keys()
-    lacking.update(*(access.waits_for for access in enforcing.values()))
+    for access in enforcing.values():
+        lacking.update(access.waits_for)
     lacking -= enforcing.keys()
     plaintext = {node_id: it for node_id, it in enforcing.items() if it.allows_plaintext}
     silent = sorted(set(members) - heard.keys() - lacking)
@@ -44,16 +47,10 @@ def summarize_access(
     if silent:
         facts.append(f"nothing is known about {', '.join(silent)}")
 
-    problem = ""
-    counts = {node_id: access.revoked for node_id, access in enforcing.items()}
-    if len({access.revoked_digest for access in enforcing.values()}) > 1:
-        listed = ", ".join(f"{node_id}: {count}" for node_id, count in counts.items())
-        problem = (
-            f"the nodes have revoked different tokens ({listed}): copy the complete list of "
-            "revoked tokens to all of them"
-        )
-    elif counts:
-        facts.append(f"revoked tokens: {max(counts.values())}")
+    problem = _revocation_problem(cluster, enforcing)
+    if enforcing and not problem:
+        count = max(access.revoked for access in enforcing.values())
+        facts.append(f"revoked tokens: {count}")
 
     details = "; ".join(facts)
     if lacking or plaintext:
@@ -62,3 +59,23 @@ def summarize_access(
         return AccessSummary("unknown", f"Access may still be open: {details}", problem)
     details = "; ".join(["clients need a token or a certificate", *facts])
     return AccessSummary("closed", f"Access is closed: {details}", problem)
+
+
+def _revocation_problem(cluster: Cluster, nodes: Mapping[str, AccessStatus]) -> str:
+    """Return a message if a node lacks a revocation that another node, or this host, has."""
+    counts = ", ".join(f"{node_id}: {access.revoked}" for node_id, access in nodes.items())
+    if len({access.revoked_digest for access in nodes.values()}) > 1:
+        return (
+            f"the nodes have revoked different tokens ({counts}): copy the complete list of "
+            "revoked tokens to all of them"
+        )
+    if cluster.access is None:
+        return ""
+    token_ids, _ = read_revoked(cluster.access.revoked)  # a client's host need not have the list
+    listed = len(set(token_ids))
+    if any(access.revoked < listed for access in nodes.values()):
+        return (
+            f"the nodes have revoked fewer tokens ({counts}) than the {listed} in "
+            f"{cluster.access.revoked}: copy that file to all of them"
+        )
+    return ""

@@ -6,14 +6,14 @@ CA, or has reached a node that is open to everybody, and so has all rights.
 
 import enum
 import re
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from hashlib import blake2b
 from typing import Annotated, Final, assert_never
 
 from msgspec import Meta, Struct
 
 from paxos.engine import rpc
-from paxos.state_machine._typed.versions import version_of
+from paxos.state_machine._typed.versions import parts_of, version_of
 
 ENFORCES_ROLES: Final = rpc.Offer(0, 0, b"roles")
 """A marker that a node with access control sends with its handshake. Others ignore it."""
@@ -23,9 +23,6 @@ STARTUP_PERIOD: Final = 2.0
 
 TOKEN_ID: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,54}-[0-9a-f]{8}")
 """A token's ID: the name that it was issued for, and a random number. It is not secret."""
-
-_OBJECTS_ONLY: Final = frozenset(version_of(objects, 1) for objects in range(1, 16))
-"""The versions that clients activate when they first use a feature of shared objects."""
 
 
 class Role(enum.Enum):
@@ -61,7 +58,7 @@ class AccessStatus(Struct, frozen=True):
     """How often a client has connected without TLS since the node started."""
 
     waits_for: tuple[str, ...]
-    """The members that keep this node from accepting tokens."""
+    """The members that enforce no roles, and so keep this node from accepting tokens."""
 
     revoked: int
     revoked_digest: str
@@ -89,7 +86,9 @@ def requirement_of(call: rpc.LogCall) -> tuple[Role, str]:
 
 def _role_to_activate(version: int) -> Role:
     """Only an admin activates a version that clients do not activate automatically."""
-    if version in _OBJECTS_ONLY:  # some queries need one, too
+    objects, _ = parts_of(version)
+    is_objects_only = objects > 0 and version == version_of(objects, 1)
+    if is_objects_only:  # the leader activates these by itself, and some queries need one
         return Role.READER
     if version == 1:  # for the first command of a machine that was added to the cluster
         return Role.WRITER
@@ -119,16 +118,26 @@ class AccessPolicy:
         """Return those of these nodes that are known not to enforce roles."""
         return sorted(node_id for node_id in nodes if self._enforces.get(node_id) is False)
 
-    def waits_for(self, members: Iterable[str], now: float) -> list[str]:
-        """Return the members that keep this node from accepting tokens.
+    def why_no_tokens(self, members: Collection[str], now: float) -> str:
+        """Return why this node accepts no tokens yet, or an empty string.
 
-        One that has been down since this node started counts only briefly, because it must not make
-        the cluster unavailable. That is safe: a node that enforces no roles does not trust the CA
-        that signs tokens, and rejects a relayed client that has one.
+        A member that has been down since this node started counts only briefly, because it must not
+        make the cluster unavailable. That is safe: a node that enforces no roles does not trust the
+        CA that signs tokens, and rejects a relayed client that has one.
         """
-        if now >= self._started + STARTUP_PERIOD:
-            return self.not_enforcing(members)
-        return sorted(node_id for node_id in members if not self._enforces.get(node_id))
+        lacking = self.not_enforcing(members)
+        if lacking:
+            return (
+                "tokens are accepted only once all members enforce roles: run "
+                f"{', '.join(lacking)} with [access] in cluster.toml"
+            )
+        unknown = sorted(node_id for node_id in members if node_id not in self._enforces)
+        if unknown and now < self._started + STARTUP_PERIOD:
+            return (
+                "this node has just started, and does not know yet whether all members enforce "
+                f"roles: it waits up to {STARTUP_PERIOD:g} seconds for {', '.join(unknown)}"
+            )
+        return ""
 
     def revoke(self, token_ids: Iterable[str]) -> set[str]:
         """Revoke these tokens for good. Return those that were not revoked before."""

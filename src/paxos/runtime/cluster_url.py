@@ -12,7 +12,7 @@ from dataclasses import replace
 from pathlib import Path
 from urllib.parse import unquote
 
-from paxos._redaction import MISPLACED_TOKEN, contains_token
+from paxos._redaction import MISPLACED_TOKEN, TOKEN_PREFIX, contains_token
 from paxos.errors import MisuseError
 from paxos.quorum import Quorums
 from paxos.runtime.cluster_file import Address, Cluster, check_name, read_cluster_file
@@ -52,6 +52,8 @@ def find_cluster(
     token = os.environ.get(TOKEN_VARIABLE)
     if not token:
         return found
+    if TOKEN_PREFIX not in token and found.access is None:
+        return found  # a program that predates tokens may use the variable for something else
     return replace(found, token_context=load_token(token, f"${TOKEN_VARIABLE}"))
 
 

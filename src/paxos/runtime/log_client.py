@@ -49,7 +49,8 @@ from paxos.runtime._net.dial import (
 )
 from paxos.runtime.client import AccessDeniedError, RefusedError, UnreachableError
 from paxos.runtime.cluster_file import Address, Cluster
-from paxos.runtime.tls import client_certificate_hint
+from paxos.runtime.tls import TokenContext, client_certificate_hint
+from paxos.runtime.tokens import problem_with_token
 from paxos.state_machine.application import Call
 from paxos.state_machine.sessions import REQUEST_OVERHEAD, Outcome
 
@@ -111,7 +112,7 @@ class NodeConnection(asyncio.Protocol):
         if not has_tls:
             self._close_reason += (
                 ". Perhaps it uses TLS, and your cluster file has no [tls]. If the cluster has "
-                "access control, set $PAXOS_TOKEN"
+                "access control, set $PAXOS_TOKEN to what `paxos tokens create` prints"
             )
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -598,7 +599,7 @@ class LogClient:
             connection = await self._dial(Address.parse(target))  # a node may have reported it
         except (OSError, MisuseError) as error:
             self._needs_relay = target not in map(str, self._cluster.addresses.values())
-            self.lost(None, reason_of(error) if isinstance(error, OSError) else str(error))
+            self.lost(None, _why_not_connected(error, self._tls))
             return
         if connection.transport is None or connection.transport.is_closing():  # lost already
             self.lost(None)
@@ -665,6 +666,15 @@ async def log_status(
     """
     async with LogClient(cluster, node_id=node_id, pinned=True, tls=tls) as client:
         return await client.status(timeout=timeout)
+
+
+def _why_not_connected(error: OSError | MisuseError, tls: ssl.SSLContext | None) -> str:
+    """Describe why a connection could not be opened."""
+    if not isinstance(error, OSError):
+        return str(error)
+    if isinstance(error, ssl.SSLError) and isinstance(tls, TokenContext):
+        return problem_with_token(error)
+    return reason_of(error)
 
 
 def _check_call(kind: str, call: object) -> None:

@@ -33,6 +33,9 @@ PHRASE_VARIABLE = "PAXOS_PASS_PHRASE"
 TOKEN_ISSUER = "Plain Paxos tokens"  # noqa: S105 - only a name
 """The common name of the CA that signs tokens. Nodes recognize a token by it."""
 
+NOT_TLS = {"WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "PACKET_LENGTH_TOO_LONG"}
+"""What the releases of OpenSSL call a plaintext reply to a handshake."""
+
 X509_V_ERR_CERT_HAS_EXPIRED = 10
 REMEDIES = {
     9: "the certificate is not valid yet, so check the clocks",  # X509_V_ERR_CERT_NOT_YET_VALID
@@ -69,7 +72,8 @@ class TLS:
 
     def of_node(self, node_id: str, host: str) -> TLS:
         """Return a copy for this node and host, with the default of `check_names` resolved."""
-        own, is_named = replace(self, host=host_in_certificate(host)), self.check_names
+        own = replace(self, host=host_in_certificate(host))
+        is_named = self.check_names
         if is_named is None:
             with suppress(ssl.SSLError, ValueError):
                 is_named = _name_in(own.certificates()[1]) == node_id

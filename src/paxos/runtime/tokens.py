@@ -24,7 +24,15 @@ from paxos._redaction import TOKEN_PREFIX
 from paxos.codec.decision import UNREADABLE, MalformedError
 from paxos.engine.access import TOKEN_ID, Grant, Role
 from paxos.errors import MisuseError
-from paxos.runtime.tls import TOKEN_ISSUER, Certificate, TokenContext, attribute_of
+from paxos.runtime.tls import (
+    NOT_TLS,
+    REMEDIES,
+    TOKEN_ISSUER,
+    Certificate,
+    TokenContext,
+    attribute_of,
+    problem_of,
+)
 
 TOKEN_VARIABLE: Final = "PAXOS_TOKEN"  # noqa: S105 - only a name
 """The environment variable that holds a client's token."""
@@ -116,6 +124,21 @@ def _as_file(text: str) -> Generator[str]:
         yield f"/dev/fd/{reading}"
     finally:
         os.close(reading)
+
+
+def problem_with_token(error: ssl.SSLError) -> str:
+    """Describe a TLS error of a client with a token, which its user may have forgotten to unset."""
+    if error.reason in NOT_TLS:
+        return (
+            "this client has a token, but the node does not speak TLS: for a cluster without "
+            f"access control, unset ${TOKEN_VARIABLE}"
+        )
+    if isinstance(error, ssl.SSLCertVerificationError) and error.verify_code not in REMEDIES:
+        return (
+            f"this client's token does not trust the node ({error.verify_message.rstrip('.')}): "
+            f"it may be for another cluster, so check ${TOKEN_VARIABLE}"
+        )
+    return problem_of(error)
 
 
 def grant_of(transport: asyncio.BaseTransport) -> Grant | None:

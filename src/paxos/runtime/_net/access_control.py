@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
@@ -29,7 +29,7 @@ class AccessControl:
     """The access control of a node with `[access]`."""
 
     def __init__(
-        self, settings: Access, node_id: str, members: Callable[[], Iterable[str]]
+        self, settings: Access, node_id: str, members: Callable[[], Collection[str]]
     ) -> None:
         """Raises `MisuseError` if the list of revoked tokens is missing or invalid."""
         self._loop = asyncio.get_running_loop()
@@ -66,19 +66,19 @@ class AccessControl:
             allows_plaintext=self._settings.allow_plaintext,
             plaintext_clients=len(self._plaintext),
             plaintext_connections=self._plaintext_count,
-            waits_for=tuple(self._waits_for()),
+            waits_for=tuple(self.policy.not_enforcing(self._members())),
             revoked=self.policy.revoked_count,
             revoked_digest=self.policy.revoked_digest,
         )
 
+    def why_no_tokens(self) -> str:
+        """Return why this node accepts no tokens yet, or an empty string."""
+        return self.policy.why_no_tokens(self._members(), self._loop.time())
+
     def admit_token(self, connection: Connection, grant: Grant) -> None:
         """Limit a connection to its token's role. Raises `MalformedError` if it is too early."""
-        missing = self._waits_for()
-        if missing:
-            raise MalformedError(
-                "tokens are accepted only once all members enforce roles: run "
-                f"{', '.join(missing)} with [access] in cluster.toml"
-            )
+        if reason := self.why_no_tokens():
+            raise MalformedError(reason)
         connection.grant = grant
         self._holders.setdefault(grant.token_id, {})[connection] = None
 
@@ -105,9 +105,6 @@ class AccessControl:
         del holders[connection]
         if not holders:
             del self._holders[connection.grant.token_id]
-
-    def _waits_for(self) -> list[str]:
-        return self.policy.waits_for(self._members(), self._loop.time())
 
     def _file_version(self) -> tuple[int, ...]:
         with suppress(OSError):  # reading it reports the error

@@ -26,7 +26,7 @@ from aiohappyeyeballs import (
 from paxos.durable.forks import keep_from_children
 from paxos.runtime import protocol
 from paxos.runtime.cluster_file import Address
-from paxos.runtime.tls import allows_plaintext, host_in_certificate, problem_of
+from paxos.runtime.tls import NOT_TLS, allows_plaintext, host_in_certificate, problem_of
 
 CONNECT_TIMEOUT = 3.0
 """The timeout of one connection attempt, in seconds. It is short because packets may be dropped."""
@@ -43,9 +43,6 @@ MAX_UNREAD_BYTES = 8 << 20
 READ_BYTES = 64 << 10
 """The most bytes per read. asyncio allocates 256 KiB for each, which glibc maps, shrinks and unmaps
 every time: three system calls and a page fault per message."""
-
-NOT_TLS = {"WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "PACKET_LENGTH_TOO_LONG"}
-"""What the releases of OpenSSL call a plaintext reply to a handshake."""
 
 SocketAddress: TypeAlias = tuple[str, int] | tuple[str, int, int, int] | tuple[int, bytes]
 AddressInfo: TypeAlias = tuple[socket.AddressFamily, socket.SocketKind, int, str, SocketAddress]

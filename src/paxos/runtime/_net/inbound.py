@@ -172,6 +172,8 @@ class Connections:
             raise MalformedError(f"this is cluster {self._cluster.name}, not {handshake.cluster}")
         transport = connection.transport
         assert transport is not None  # noqa: S101 - a closed connection handles no frames
+        if self.hooks.access is not None:
+            _require_certificate(transport)
         grant = grant_of(transport)
         if grant is not None and isinstance(handshake, PeerHandshake | wire.LogRelayHandshake):
             raise MalformedError(f"the token {grant.token_id} cannot act as a node")
@@ -257,6 +259,16 @@ class Connections:
         self._relay_tasks.add(task)
         task.add_done_callback(self._relay_tasks.discard)
         return relay
+
+
+def _require_certificate(transport: asyncio.Transport) -> None:
+    """Raise `MalformedError` for TLS without a client certificate, which would have all rights."""
+    has_tls = transport.get_extra_info("ssl_object") is not None
+    if has_tls and not transport.get_extra_info("peercert"):
+        raise MalformedError(
+            "roles cannot be enforced without a client certificate: set verify_mode of the "
+            "node's listening context to ssl.CERT_REQUIRED"
+        )
 
 
 def require_own(peer: PeerHandshake, envelope: AnyEnvelope) -> None:
