@@ -39,7 +39,8 @@ def text(encoded):
 
 def eventually(check, timeout=60):
     """Poll another process until the check returns something true."""
-    deadline, error = time.monotonic() + timeout, None
+    deadline = time.monotonic() + timeout
+    error = None
     while time.monotonic() < deadline:
         try:
             if result := check():
@@ -58,11 +59,18 @@ def leader_among(cluster, names):
     return None
 
 
+def check_logs(paths):
+    logs = "".join(path.read_text() for path in paths)
+    print(logs[-5000:])  # noqa: T201 - pytest shows it after a failure
+    assert "Traceback" not in logs
+
+
 class Endpoint:
     """The JSON gateway of one node."""
 
     def __init__(self, port, tls=None):
-        self.port, self.tls = port, tls
+        self.port = port
+        self.tls = tls
         self.url = f"{'https' if tls else 'http'}://127.0.0.1:{port}"
 
     def connect(self, timeout=60):
@@ -117,10 +125,16 @@ class RealCluster:
     """
 
     def __init__(self, root, names="ABC", *, options=(), tls=False, proxied=False, files=None):
-        self.root, self.options, self.has_tls, self.files = root, options, tls, files
+        self.root = root
+        self.options = options
+        self.has_tls = tls
+        self.files = files
         self.delay = 0
-        self.name, self.members, self.joining = "etcd", list(names), []
-        self.processes, self.isolated = {}, None
+        self.name = "etcd"
+        self.members = list(names)
+        self.joining = []
+        self.processes = {}
+        self.isolated = None
         self._reserved = ExitStack()
         ports = (address.port for address in self._reserved.enter_context(free_addresses(12)))
         self.ports = {name: (next(ports), next(ports), next(ports)) for name in "ABCD"}
@@ -132,9 +146,13 @@ class RealCluster:
         for name in self.members + self.joining:
             _, public, private = self.ports[name]
             lines.append(f'[nodes.{name}]\naddress = "127.0.0.1:{public}"\n')
-            lines.append(f'bind = "127.0.0.1:{private}"\n' * bool(self._listeners))
-            lines.append("joins = true\n" * (name in self.joining))
-        (self.root / "cluster.toml").write_text("".join(lines) + TLS * self.has_tls)
+            if self._listeners:
+                lines.append(f'bind = "127.0.0.1:{private}"\n')
+            if name in self.joining:
+                lines.append("joins = true\n")
+        if self.has_tls:
+            lines.append(TLS)
+        (self.root / "cluster.toml").write_text("".join(lines))
         if self.has_tls:
             self.paxos("certs")
 
@@ -194,9 +212,7 @@ class RealCluster:
             listener.shutdown(socket.SHUT_RDWR)
             listener.close()
         self._reserved.close()
-        logs = "".join(path.read_text() for path in self.root.glob("?.log"))
-        print(logs[-5000:])  # noqa: T201 - pytest shows it after a failure
-        assert "Traceback" not in logs
+        check_logs(self.root.glob("?.log"))
 
     def _proxy(self, name):
         listener = socket.create_server(("127.0.0.1", self.ports[name][1]))
@@ -265,7 +281,9 @@ class StaticCluster:
 
     def __init__(self, root, program, count=3, *, use_variables=False, peer_scheme="http"):
         self.peer_scheme = peer_scheme
-        self.root, self.program, self.use_variables = root, program, use_variables
+        self.root = root
+        self.program = program
+        self.use_variables = use_variables
         self.members = [f"infra{number}" for number in range(count)]
         self.processes = {}
         self._reserved = ExitStack()
@@ -293,7 +311,8 @@ class StaticCluster:
             "initial-cluster": ",".join(f"{it}={self.peer_url(it)}" for it in self.members),
             "initial-cluster-state": state,
         }
-        command, environment = list(self.program), {"PATH": os.environ["PATH"]}
+        command = list(self.program)
+        environment = {"PATH": os.environ["PATH"]}
         for flag, value in flags.items():
             if self.use_variables:
                 environment[f"ETCD_{flag.upper().replace('-', '_')}"] = value
@@ -319,9 +338,7 @@ class StaticCluster:
         for name in list(self.processes):
             self.kill(name)
         self._reserved.close()
-        logs = "".join(path.read_text() for path in self.root.glob("*.log"))
-        print(logs[-5000:])  # noqa: T201 - pytest shows it after a failure
-        assert "Traceback" not in logs
+        check_logs(self.root.glob("*.log"))
 
 
 def run(*command, **options):

@@ -21,8 +21,10 @@ class Http2:
             self.socket = endpoint.tls.wrap_socket(self.socket, server_hostname="127.0.0.1")
         self.h2 = H2Connection()
         self.h2.initiate_connection()
-        self.headers, self.data = defaultdict(dict), defaultdict(bytearray)
-        self.ended, self.events = set(), []
+        self.headers = defaultdict(dict)
+        self.data = defaultdict(bytearray)
+        self.ended = set()
+        self.events = []
         self.reads = True
         """Whether it reopens the flow control windows."""
 
@@ -79,7 +81,8 @@ class Http2:
 
     def messages(self, stream, kind):
         """Return the complete messages that a gRPC call has received."""
-        found, data = [], self.data[stream][:]
+        found = []
+        data = self.data[stream][:]
         while len(data) >= 5 and len(data) >= (end := 5 + int.from_bytes(data[1:5])):
             found.append(kind.FromString(bytes(data[5:end])))
             del data[:end]

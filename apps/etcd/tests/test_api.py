@@ -267,7 +267,8 @@ def test_a_node_without_configuration_keeps_its_data_across_a_restart(tmp_path):
         with free_addresses(1) as (address,), suppress(OSError):
             socket.create_server(("127.0.0.1", address.port + 1)).close()
             break
-    node, values = Endpoint(address.port), []
+    node = Endpoint(address.port)
+    values = []
     for _ in range(2):
         command = [sys.executable, "-m", "paxos_etcd", f"--listen=127.0.0.1:{node.port}"]
         with subprocess.Popen(command, cwd=tmp_path) as process:

@@ -92,7 +92,8 @@ def test_json_matches_the_mapping_of_protobuf(name):
 
 @pytest.mark.parametrize("sizes", [[], [0], [1], [3, 0, 1000], [1000, 1000]], ids=str)
 def test_a_paged_reply_encodes_as_the_whole_message_does(sizes):
-    whole, children = messages.TxnResponse(succeeded=True), []
+    whole = messages.TxnResponse(succeeded=True)
+    children = []
     for size in sizes:
         records = Records([Record(n, 0, b"k%d" % n, n, 1, bytes(n)) for n in range(1, size + 1)])
         whole.responses.add(response_range={"count": size, "kvs": records.key_values()})

@@ -22,8 +22,13 @@ class Workload:
     """Clients that record what they see."""
 
     def __init__(self, cluster, seed):
-        self.cluster, self.seed, self.stop = cluster, seed, threading.Event()
-        self.history, self.events, self.acknowledged, self.lease_ages = [], [], {}, []
+        self.cluster = cluster
+        self.seed = seed
+        self.stop = threading.Event()
+        self.history = []
+        self.events = []
+        self.acknowledged = {}
+        self.lease_ages = []
         self._numbers = itertools.count()
 
     def node(self, rng):
@@ -33,9 +38,12 @@ class Workload:
         self.history.append({"process": process, "type": kind, **fields})
 
     def operate(self, number):
-        rng, process, seen = random.Random(f"{self.seed} {number}"), next(self._numbers), {}
+        rng = random.Random(f"{self.seed} {number}")
+        process = next(self._numbers)
+        seen = {}
         while not self.stop.is_set():
-            key, value = f"k{rng.randrange(3)}", str(next(self._numbers))
+            key = f"k{rng.randrange(3)}"
+            value = str(next(self._numbers))
             kind = rng.choice(["get", "put", "cas"] if seen.get(key) else ["get", "put"])
             argument = {"get": None, "put": value, "cas": [seen.get(key), value]}[kind]
             self.record(process, "invoke", f=kind, key=key, value=argument)
@@ -100,7 +108,8 @@ class Workload:
                             break
 
     def make_progress(self):
-        writes, leases = len(self.acknowledged), len(self.lease_ages)
+        writes = len(self.acknowledged)
+        leases = len(self.lease_ages)
         eventually(
             lambda: len(self.acknowledged) > writes + 20 and len(self.lease_ages) > leases, 120
         )

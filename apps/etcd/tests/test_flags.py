@@ -42,7 +42,7 @@ def variable(name):
 
 
 @pytest.mark.parametrize("name", flags.REFUSED)
-def test_an_unsupported_security_setting_stops_the_start(name):
+def test_an_unsupported_security_setting_prevents_startup(name):
     with pytest.raises(MisuseError, match=f"--{name} is not supported"):
         settings(f"--{name}=true")
     with pytest.raises(MisuseError, match=f"{variable(name)} is not supported"):
@@ -50,7 +50,7 @@ def test_an_unsupported_security_setting_stops_the_start(name):
 
 
 @pytest.mark.parametrize("name", [*sorted(flags.IGNORED), "experimental-anything"])
-def test_another_unsupported_setting_gets_a_warning(name, caplog):
+def test_any_other_unsupported_setting_gets_a_warning(name, caplog):
     settings(f"--{name}=1")
     settings(**{variable(name): "1"})
     assert [message.split()[1] for message in caplog.messages] == [
@@ -74,7 +74,7 @@ def test_a_cluster_file_with_roles_warns_that_etcd_clients_have_none(tmp_path, c
     assert "every etcd client has all rights" in caplog.text
 
 
-def test_a_misspelled_flag_stops_the_start():
+def test_a_misspelled_flag_prevents_startup():
     with pytest.raises(SystemExit):
         settings("--client-cert-aut")
 
@@ -179,7 +179,7 @@ def test_a_data_directory_of_etcd_is_left_alone(tmp_path):
 
 
 @pytest.mark.parametrize("use_variables", [False, True])
-def test_three_nodes_start_as_in_the_guide_of_etcd(static_cluster, use_variables):
+def test_three_nodes_start_as_in_etcds_clustering_guide(static_cluster, use_variables):
     cluster = static_cluster("guide", PAXOS_ETCD, use_variables=use_variables)
     cluster["infra0"].put("key", "value")
     members = cluster["infra1"]("cluster/member/list", linearizable=True)["members"]

@@ -17,6 +17,11 @@ KEY = {"key": b64("key")}
 PUT = "/etcdserverpb.KV/Put"
 RANGE = "/etcdserverpb.KV/Range"
 
+# Frame types.
+DATA = 0
+SETTINGS = 4
+GOAWAY = 7
+
 ROUTES = {
     "/version": (None, 200, "etcdserver"),
     "/health?serializable=true": (None, 200, '"true"'),
@@ -95,7 +100,8 @@ def test_every_route_answers_over_both_versions_of_http(cluster, fetch, path):
         status, text = fetch(cluster["A"], "GET", path, None)
     else:
         status, text = fetch(cluster["A"], "POST", path, json.dumps(request))
-    assert (status, expected_text in text) == (expected_status, True), text
+    assert status == expected_status, text
+    assert expected_text in text
 
 
 @TRANSPORTS
@@ -114,7 +120,8 @@ def test_grpc_over_http1_gets_an_http_error(cluster):
     with closing(cluster["A"].connect()) as connection:
         connection.request("POST", PUT, b"\0" * 5, {"Content-Type": "application/grpc"})
         response = connection.getresponse()
-        assert (response.status, b"HTTP/2" in response.read()) == (400, True)
+        assert response.status == 400
+        assert b"HTTP/2" in response.read()
 
 
 @pytest.mark.parametrize("content_type", ["application/grpc+proto", "Application/GRPC; x=y"])
@@ -135,7 +142,7 @@ def test_a_call_completes_after_a_graceful_goaway(client, position):
     parts["before the body"] = client.h2.data_to_send()
     client.send(stream, messages.PutRequest(key=b"key"), end=True)
     parts["after the body"] = client.h2.data_to_send()
-    parts[position] += frame(7, bytes(8))
+    parts[position] += frame(GOAWAY, bytes(8))
     client.socket.sendall(b"".join(parts.values()))
     assert client.status(stream) == 0
 
@@ -174,11 +181,17 @@ def test_a_response_continues_when_settings_open_a_closed_window(client):
 @pytest.mark.parametrize(
     ("data", "code"),
     [
-        (frame(4, b"odd"), 6),
-        (frame(4, struct.pack("!HI", SettingCodes.ENABLE_PUSH, 2)), 1),
-        (frame(4, struct.pack("!HI", SettingCodes.INITIAL_WINDOW_SIZE, 1 << 31)), 3),
-        (frame(7, bytes(8), stream=1), 1),
-        (frame(0, bytes(20_000), stream=1)[:100], 6),
+        (frame(SETTINGS, b"odd"), ErrorCodes.FRAME_SIZE_ERROR),
+        (
+            frame(SETTINGS, struct.pack("!HI", SettingCodes.ENABLE_PUSH, 2)),
+            ErrorCodes.PROTOCOL_ERROR,
+        ),
+        (
+            frame(SETTINGS, struct.pack("!HI", SettingCodes.INITIAL_WINDOW_SIZE, 1 << 31)),
+            ErrorCodes.FLOW_CONTROL_ERROR,
+        ),
+        (frame(GOAWAY, bytes(8), stream=1), ErrorCodes.PROTOCOL_ERROR),
+        (frame(DATA, bytes(20_000), stream=1)[:100], ErrorCodes.FRAME_SIZE_ERROR),
     ],
     ids=["length of settings", "push", "window", "goaway on a stream", "frame size"],
 )

@@ -49,7 +49,8 @@ def test_an_import_keeps_keys_revisions_history_and_leases(source, new_cluster, 
         source("kv/compaction", revision=first, physical=True)
     cluster = new_cluster("AB" if compaction == "none" else "A")
     status, output = run_import(source, cluster["A"])
-    assert (status, "404 keys and 1 leases" in output) == (0, True), output
+    assert status == 0, output
+    assert "404 keys and 1 leases" in output
 
     cluster.kill("A")
     cluster.start("A")
@@ -68,7 +69,9 @@ def test_a_cluster_with_data_refuses_an_import(source, new_cluster):
     target = new_cluster("A")["A"]
     target.put("key", "kept")
     status, output = run_import(source, target)
-    assert (status, errors.NOT_EMPTY in output, target.get("key")) == (1, True, "kept")
+    assert status == 1, output
+    assert errors.NOT_EMPTY in output
+    assert target.get("key") == "kept"
 
 
 def test_a_failed_import_shows_no_data_and_can_be_repeated(source, new_cluster):
@@ -77,7 +80,8 @@ def test_a_failed_import_shows_no_data_and_can_be_repeated(source, new_cluster):
     options = ["--quota-bytes=400000", "--keep-revisions=0"]
     target = new_cluster("A", options=options)["A"]
     status, output = run_import(source, target)
-    assert (status, "lower --keep-revisions" in output) == (1, True), output
+    assert status == 1, output
+    assert "lower --keep-revisions" in output
     with pytest.raises(RequestError, match="import is in progress"):
         target.get("key")
     assert run_import(source, target, "--keep-revisions=0")[0] == 0

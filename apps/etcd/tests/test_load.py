@@ -17,7 +17,8 @@ EVERYTHING = messages.RangeRequest(key=b"k", range_end=b"l")
 
 def test_unread_ranges_hold_no_copy_of_the_store_and_block_no_other_client(new_cluster):
     cluster = new_cluster("A")
-    node, process = cluster["A"], psutil.Process(cluster.processes["A"].pid)
+    node = cluster["A"]
+    process = psutil.Process(cluster.processes["A"].pid)
     node.fill(2000, "v" * 10_000)
     before = process.memory_info().rss
     with Http2(node) as client, ExitStack() as stack:
@@ -43,8 +44,7 @@ def test_1000_clients_leave_files_for_snapshots_with_a_limit_of_1024(new_cluster
             client = socket.create_connection(("127.0.0.1", cluster["A"].port), 60)
             stack.enter_context(client).sendall(b"GET /livez HTTP/1.1\r\n")
         eventually(lambda: "refusing clients" in cluster.log("A"))
-        assert (
-            first.status(first.start("/etcdserverpb.Maintenance/Snapshot", messages.Empty())) == 0
-        )
+        snapshot = first.start("/etcdserverpb.Maintenance/Snapshot", messages.Empty())
+        assert first.status(snapshot) == 0
         cluster.paxos("backup", "etcd.backup")
     assert "Too many open files" not in cluster.log("A")

@@ -61,10 +61,15 @@ def contents(store, revision):
 
 def random_history(seed, store, steps=300):
     """Apply random commands, and yield the expected contents of every revision after each."""
-    rng, revisions, leases = random.Random(seed), {1: {}}, {}
+    rng = random.Random(seed)
+    revisions = {1: {}}
+    leases = {}
     for step in range(steps):
-        revision, lease, keys = max(revisions), rng.randint(1, 2), rng.sample(KEYS, 2)
-        value, now = b"%d" % step, dict(revisions[revision])
+        revision = max(revisions)
+        lease = rng.randint(1, 2)
+        keys = rng.sample(KEYS, 2)
+        value = b"%d" % step
+        now = dict(revisions[revision])
         command = rng.choice(
             [
                 Txn(success=tuple(Put(key, value) for key in keys)),
@@ -85,7 +90,8 @@ def random_history(seed, store, steps=300):
             continue
         for operation in getattr(command, "success", ()):
             if isinstance(operation, Put):
-                now[operation.key], leases[operation.key] = value, operation.lease
+                now[operation.key] = value
+                leases[operation.key] = operation.lease
             else:
                 now = {k: v for k, v in now.items() if not keys[0] <= k < keys[1]}
         if isinstance(command, Revoke):
@@ -125,14 +131,17 @@ def test_a_restored_snapshot_equals_the_original(seed):
 def test_a_snapshot_ignores_later_commands():
     store = Store()
     run(store, put(b"a", b"1"))
-    expected, chunks = list(store.snapshot()), store.snapshot()
+    expected = list(store.snapshot())
+    chunks = store.snapshot()
     run(store, put(b"a", b"2"))
     assert list(chunks) == expected
 
 
 @SEEDS
 def test_a_slow_watcher_gets_each_event_once_in_order_or_is_told_of_the_compaction(seed):
-    rng, store, seen = random.Random(seed), Store(), []
+    rng = random.Random(seed)
+    store = Store()
+    seen = []
     hub = WatchHub(lambda: store, 10)
     stream = WatchStream(hub, lambda: None)
     keys = rng.choice([{"key": b"b"}, {"key": b"b", "range_end": b"e"}])
@@ -170,7 +179,8 @@ def test_progress_is_reported_only_after_all_earlier_events():
 
 
 def test_a_renewal_wins_against_a_late_expiry():
-    store, clock = Store(), LeaseClock()
+    store = Store()
+    clock = LeaseClock()
     run(store, Grant(7, 2))
     clock.tick(store.state.leases, 0.0, "A")
     (expiry,) = clock.tick(store.state.leases, 2.0, "A")
@@ -180,14 +190,16 @@ def test_a_renewal_wins_against_a_late_expiry():
 
 
 def test_time_without_a_leader_does_not_count_against_a_lease():
-    clock, leases = LeaseClock(), {7: Lease(5, 1)}
+    clock = LeaseClock()
+    leases = {7: Lease(5, 1)}
     ticks = [(0, "A"), (1, "A"), (2, ""), (50, "A"), (53.9, "A"), (54, "A")]
     expired = [bool(clock.tick(leases, now, leader)) for now, leader in ticks]
     assert expired == [False] * 5 + [True]
 
 
 def test_a_holder_has_time_to_renew_under_a_new_leader():
-    clock, leases = LeaseClock(), {7: Lease(3, 1)}
+    clock = LeaseClock()
+    leases = {7: Lease(3, 1)}
     ticks = [(0, "A"), (2.9, "A"), (3, "B"), (4.9, "B"), (5, "B")]
     expired = [bool(clock.tick(leases, now, leader)) for now, leader in ticks]
     assert expired == [False] * 4 + [True]
@@ -202,7 +214,8 @@ def test_leases_count_toward_the_quota():
 
 
 def test_a_new_upload_invalidates_the_rest_of_the_old_one():
-    store, command = Store(), encode(put(b"a", b"1"))
+    store = Store()
+    command = encode(put(b"a", b"1"))
     run(store, Piece("A", 1, command[:3], True, False))
     run(store, Piece("A", 2, command[:5], True, False))
     with pytest.raises(CommandError):
@@ -225,7 +238,8 @@ def test_a_malformed_command_is_refused(command):
 
 
 def test_a_log_of_version_1_gives_the_snapshots_that_release_0_4_0_wrote():
-    digest, store = hashlib.sha256(), Store()
+    digest = hashlib.sha256()
+    store = Store()
     for _ in random_history(1, store):
         digest.update(b"".join(store.snapshot()))
     assert digest.hexdigest()[:16] == "d3174bd5b359750c"
@@ -250,7 +264,8 @@ def compact_as_the_leader_does(store, compactor, now=0.0):
 
 @SEEDS
 def test_compaction_keeps_the_history_within_the_quota(seed):
-    rng, store = random.Random(seed), Store()
+    rng = random.Random(seed)
+    store = Store()
     compactor = Compactor(Limits(quota_bytes=100_000))
     for _ in range(200):
         key = rng.choice(KEYS)
@@ -262,7 +277,8 @@ def test_compaction_keeps_the_history_within_the_quota(seed):
 
 
 def test_periodic_compaction_keeps_the_revisions_of_one_period():
-    store, compactor = Store(), Compactor(Limits(keep_revisions=0, keep_seconds=100))
+    store = Store()
+    compactor = Compactor(Limits(keep_revisions=0, keep_seconds=100))
     for second in range(300):
         run(store, put(b"a"))
         compact_as_the_leader_does(store, compactor, second)

@@ -45,7 +45,7 @@ def failing(error):
     return fail
 
 
-def test_a_node_stops_if_its_chores_fail(cluster, addresses, tmp_path, monkeypatch):
+def test_a_node_stops_if_its_periodic_maintenance_fails(cluster, addresses, tmp_path, monkeypatch):
     monkeypatch.setattr(StoreNode, "write", failing(ZeroDivisionError))
     serving = serve_store(cluster, "A", tmp_path / "A", addresses[1], url="http://A")
     with pytest.raises(ZeroDivisionError):
@@ -70,7 +70,8 @@ def test_a_barrier_that_fails_after_its_reader_left_logs_nothing(cluster, tmp_pa
     async def read():
         async with serve_log(cluster, tmp_path / "A", Store, node_id="A") as server:
             store = StoreNode(server, LeaseClock(), "", Limits())
-        failed, barrier = asyncio.Event(), server.read_barrier
+        failed = asyncio.Event()
+        barrier = server.read_barrier
 
         async def barrier_of_a_stopped_node(timeout):
             reading.cancel()

@@ -51,7 +51,8 @@ def test_metrics_have_the_names_of_etcd_and_current_values(cluster):
 
 
 def test_grpc_health_reports_a_ready_node_as_serving(cluster):
-    request, kind = messages.HealthCheckRequest(), messages.HealthCheckResponse
+    request = messages.HealthCheckRequest()
+    kind = messages.HealthCheckResponse
     with Http2(cluster["B"]) as client:
         eventually(lambda: client.call(HEALTH, request, kind) == kind(status="SERVING"))
 
@@ -125,7 +126,8 @@ def test_a_restarted_follower_reports_the_time_that_a_lease_has_left_on_the_lead
     follower = min({*"ABC"} - {cluster.leader()})
     cluster.kill(follower)
     cluster.start(follower)
-    assert eventually(lambda: left(follower)) <= 596
+    # The follower's own countdown is over 3 seconds behind. It uses that if the leader is slow.
+    eventually(lambda: left(cluster.leader()) >= left(follower) > 0)
 
 
 def test_a_restarted_node_without_a_quorum_answers_nothing_from_its_old_state(new_cluster):
@@ -152,14 +154,16 @@ def test_a_restarted_node_without_a_quorum_answers_nothing_from_its_old_state(ne
 
 def test_a_pause_of_the_only_node_ends_neither_watches_nor_leases(new_cluster):
     cluster = new_cluster("A")
-    node, process = cluster["A"], cluster.processes["A"]
+    node = cluster["A"]
+    process = cluster.processes["A"]
+    ttl = 8  # a busy machine has this long for the steps around the pause
     headers = {"Grpc-Metadata-hasleader": "true"}
     with closing(node.watch(headers=headers, key=b64("key"))) as watch:
         next(watch)
-        lease = node("lease/grant", TTL=3)["ID"]
-        eventually(lambda: int(node("lease/timetolive", ID=lease).get("TTL", 0)) < 3)
+        lease = node("lease/grant", TTL=ttl)["ID"]
+        eventually(lambda: int(node("lease/timetolive", ID=lease).get("TTL", 0)) < ttl)
         process.send_signal(signal.SIGSTOP)
-        time.sleep(3)  # the pause is the input of this test
+        time.sleep(ttl)  # the pause is the input of this test
         process.send_signal(signal.SIGCONT)
         node.put("key", "value", lease=lease)
         assert "events" in next(watch)["result"]

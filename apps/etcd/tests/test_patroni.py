@@ -59,7 +59,8 @@ class Server:
 
     def __init__(self, name, root, hosts, addresses):
         self.port, api_port = (address.port for address in addresses)
-        self.data_dir, self.file = root / name, root / f"{name}.yml"
+        self.data_dir = root / name
+        self.file = root / f"{name}.yml"
         self._configuration = configuration(name, root, hosts, self.port, api_port)
         self.api = Endpoint(api_port)
         self._options = {"cwd": root, "env": {"PATH": "/usr/bin:/bin", "HOME": str(root)}}
@@ -124,7 +125,8 @@ def test_no_committed_row_is_lost_when_the_primary_and_the_leader_die(new_cluste
     standby = start_server("two", hosts)
     eventually(lambda: "two" in (store["A"].get("/service/shop/sync") or ""), 120)
 
-    committed, numbers = [], itertools.count()
+    committed = []
+    numbers = itertools.count()
 
     def insert(server):
         number = next(numbers)

@@ -46,7 +46,7 @@ class Compactor:
         return self._expired
 
     def _by_size(self, store: Store) -> int:
-        """Shrink a history that takes half of the room beside the live data to a quarter.
+        """Once the history takes half of the quota left by live data, shrink it to a quarter.
 
         The current revision is left to clients, whose scripts compact it and expect success.
         """

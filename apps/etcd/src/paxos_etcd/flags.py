@@ -143,13 +143,13 @@ def read_flags(arguments: Sequence[str], environment: Mapping[str, str]) -> tupl
             name = variable.removeprefix("ETCD_").lower().replace("_", "-")
             flags[name] = _flag(name, value, variable)
     pending = list(arguments)
-    others = list[str]()
+    others: list[str] = []
     while pending:
         argument = pending.pop(0)
         found = FLAG.fullmatch(argument)
         if found is not None and found[1] in SHARED:
             others.append("--" + argument.lstrip("-"))  # Go also accepts a single dash
-        elif found is None or not _is_of_etcd(found[1]):
+        elif found is None or not _is_etcd_flag(found[1]):
             others.append(argument)
         else:
             name = found[1]
@@ -169,7 +169,7 @@ def check_supported(flags: Flags) -> None:
             log.warning("ignoring %s, which is not supported", flag.source)
 
 
-def _is_of_etcd(name: str) -> bool:
+def _is_etcd_flag(name: str) -> bool:
     is_listed = name in SUPPORTED or name in REFUSED or name in IGNORED
     return is_listed or name.startswith("experimental-")
 

@@ -58,7 +58,7 @@ class GrpcCall:
         exchange.finish(trailers)
 
     async def _receive(self, method: Method) -> Any:
-        if not await self._has(PREFIX.size):
+        if not await self._fill_buffer(PREFIX.size):
             return None
         is_compressed, length = PREFIX.unpack_from(self._buffer)
         if is_compressed:
@@ -66,7 +66,7 @@ class GrpcCall:
         if length > self._api.node.limits.max_request_bytes:
             raise EtcdError(errors.REQUEST_TOO_LARGE)
         end = PREFIX.size + length
-        if not await self._has(end):
+        if not await self._fill_buffer(end):
             raise EtcdError("malformed request: it is truncated")
         body = bytes(self._buffer[PREFIX.size : end])
         del self._buffer[:end]
@@ -75,7 +75,8 @@ class GrpcCall:
         except DecodeError as error:
             raise EtcdError(f"malformed request: {error}") from error
 
-    async def _has(self, count: int) -> bool:
+    async def _fill_buffer(self, count: int) -> bool:
+        """Read until the buffer has `count` bytes. Return False if the request ends first."""
         while len(self._buffer) < count:
             data = await self._exchange.read()
             if not data:

@@ -21,9 +21,10 @@ from paxos_etcd.tasks import Pacer
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 FRAME_HEADER_BYTES = 9
+
+# Frame types.
 HEADERS = 1
 GOAWAY = 7
-"""Types of frames."""
 
 WINDOW_BYTES = 1 << 20
 CREDIT_BYTES = WINDOW_BYTES // 4

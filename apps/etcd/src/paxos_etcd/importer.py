@@ -24,7 +24,11 @@ BATCH_BYTES = 128 << 10
 """A batch ends before it exceeds this, unless it has only one item."""
 
 ITEM_OVERHEAD = 100
-ALL_KEYS = {"key": "AA==", "range_end": "AA=="}
+
+FIRST_KEY = "AA=="
+"""A zero byte in base64. As the end of a range, it means that there is no end."""
+
+ALL_KEYS = {"key": FIRST_KEY, "range_end": FIRST_KEY}
 
 ADVICE = {
     "etcdserver: user name is empty": "paxos-etcd has no users or roles. If client certificates "
@@ -129,28 +133,28 @@ def import_store(source: Gateway, target: Gateway, keep_revisions: int) -> Summa
     # With one revision of history, a client that resumes a watch at the last one misses nothing.
     wanted = revision - max(1, keep_revisions)
     first = _oldest_readable(source, max(1, wanted), revision)
-    about = {
+    metadata = {
         "ID": secrets.randbits(62) + 1,
         "revision": revision,
         "compact_revision": first if first > 1 else 0,
         "raft_term": head["header"].get("raft_term", 0),
     }
-    target.call("paxos/import", **about, is_first=True)
+    target.call("paxos/import", **metadata, is_first=True)
     leases = list(_leases(source))
     for batch in _batches(iter(leases)):
-        target.call("paxos/import", **about, leases=batch)
+        target.call("paxos/import", **metadata, leases=batch)
     for batch in _batches(_records(source, first, revision)):
-        target.call("paxos/import", **about, kvs=batch)
-    latest = int(source.call("kv/range", key="AA==")["header"]["revision"])
+        target.call("paxos/import", **metadata, kvs=batch)
+    latest = int(source.call("kv/range", key=FIRST_KEY)["header"]["revision"])
     # This comes last, because a finished import cannot be repeated.
-    target.call("paxos/import", **about, is_last=True)
+    target.call("paxos/import", **metadata, is_last=True)
     return Summary(revision, first, int(head.get("count", 0)), len(leases), latest - revision)
 
 
 def _oldest_readable(source: Gateway, low: int, high: int) -> int:
     def is_readable(revision: int) -> bool:
         try:
-            source.call("kv/range", key="AA==", revision=revision)
+            source.call("kv/range", key=FIRST_KEY, revision=revision)
         except GatewayError as error:
             if error.reason != errors.COMPACTED:
                 raise

@@ -46,9 +46,9 @@ class Locks:
             await node.linearize()
             while (ahead := self._ahead_of(key, request.name)) is not None:
                 has_waited = True
-                await self._change_of(ahead.key, key)
+                await self._wait_for_change(ahead.key, key)
                 await node.linearize()
-            await self._secure(key, entered.revision)
+            await self._take_over_key(key, entered.revision)
         except BaseException:
             entering.add_done_callback(partial(self._leave, key, has_waited))
             raise
@@ -59,9 +59,9 @@ class Locks:
         reply = await self._service.delete_range(messages.DeleteRangeRequest(key=request.key))
         return messages.HeaderResponse(header=reply.message.header)
 
-    async def _secure(self, key: bytes, entered_at: int) -> None:
-        """Put the key again if a later call has put it. That call may leave, and delete it."""
-        own = self._own(key)
+    async def _take_over_key(self, key: bytes, entered_at: int) -> None:
+        """Put the key again if a later call has put it. Otherwise, that call may delete it."""
+        own = self._own_record(key)
         if own.mod_revision == entered_at:
             return
         is_same = Compare(key, b"", Target.CREATE, Operator.EQUAL, own.create_revision)
@@ -69,7 +69,7 @@ class Locks:
         if not result.branches[0]:
             raise EtcdError(errors.SESSION_EXPIRED)
 
-    def _own(self, key: bytes) -> Record:
+    def _own_record(self, key: bytes) -> Record:
         own = self._node.store.keys.get(key)
         if own is None:
             raise EtcdError(errors.SESSION_EXPIRED)
@@ -87,12 +87,12 @@ class Locks:
 
     def _ahead_of(self, key: bytes, name: bytes) -> Record | None:
         """Return the contender just before this key, or None if the key holds the lock."""
-        own = self._own(key)
+        own = self._own_record(key)
         contenders = self._node.store.keys.live(KeyRange(name + b"/", name + b"0"))
         earlier = [other for other in contenders if other.create_revision < own.create_revision]
         return max(earlier, key=attrgetter("create_revision"), default=None)
 
-    async def _change_of(self, *keys: bytes) -> None:
+    async def _wait_for_change(self, *keys: bytes) -> None:
         """Wait until one of these keys changes."""
         has_work = asyncio.Event()
         stream = WatchStream(self._node.hub, has_work.set)

@@ -45,9 +45,10 @@ def cluster_from_flags(flags: Flags, node_id: str, data_dir: Path) -> Cluster:
         raise MisuseError(f"{data_dir} belongs to {owner.node_id}: pass that as --name")
     peers = _peers(flags, node_id, saved)
     if owner is None:
-        joining = {node_id} if _is_joining(flags, peers) else set[str]()
+        is_joining = _is_joining(flags, peers)
     else:
-        joining = {node_id} & saved.joining if saved and len(peers) > 1 else set[str]()
+        is_joining = saved is not None and node_id in saved.joining and len(peers) > 1
+    joining = {node_id} if is_joining else set[str]()
     cluster = Cluster(
         _cluster_name(flags) if owner is None else owner.cluster,
         {name: url.address for name, url in sorted(peers.items())},

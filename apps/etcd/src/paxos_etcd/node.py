@@ -1,4 +1,4 @@
-"""The store on one node of the log: writes, linearizable reads, and the leader's chores."""
+"""The store on one node of the log: writes, linearizable reads, and periodic maintenance."""
 
 import asyncio
 import hashlib
@@ -39,7 +39,7 @@ from paxos_etcd.tasks import Pacer, race
 from paxos_etcd.watches import WatchHub
 
 TICK = 0.25
-"""Seconds between two rounds of chores."""
+"""Seconds between two rounds of maintenance."""
 
 MAX_TICK = 1.5
 """A node whose rounds are further apart has been paused, and has served no renewals meanwhile."""
@@ -51,9 +51,12 @@ MAX_DEFERRED = 10_000
 """How many commands `write_later` keeps."""
 
 MAX_DEFERRED_AT_ONCE = 500
+"""How many of those one round writes."""
 
 SWEEP_TIMEOUT = 300.0
+
 PIECE_OVERHEAD = 512
+"""The bytes that a `Piece` may need beside its data."""
 
 log = logging.getLogger("paxos_etcd")
 
@@ -74,7 +77,7 @@ class StoreNode:
         limits: Limits,
         peer_tls: ssl.SSLContext | None = None,
     ) -> None:
-        """Clients reach this node at `url`, which may be a list with commas."""
+        """Clients reach this node at `url`, which may be a comma-separated list."""
         self.server = server
         self.limits = limits
         self.peer_tls = peer_tls
@@ -158,7 +161,7 @@ class StoreNode:
         return errors.IMPORTING if self.store.extras.import_id else ""
 
     async def require_data(self) -> None:
-        """Wait until the replica is at least as new as this process, or raise `EtcdError`."""
+        """Wait until the replica has caught up since this process started, or raise `EtcdError`."""
         if not await self._until(lambda: self._has_caught_up):
             raise EtcdError(errors.TIMED_OUT)
         if self.store.extras.import_id:
@@ -256,9 +259,7 @@ class StoreNode:
 
         Requests of the same event loop iteration share one barrier.
         """
-        if self._next_barrier is None:
-            self._next_barrier = asyncio.create_task(self._barrier())
-        if not await asyncio.shield(self._next_barrier):
+        if not await asyncio.shield(self._shared_barrier()):
             raise EtcdError(errors.TIMED_OUT)
         await self.pacer.step()  # all of them wake up together
 
@@ -273,6 +274,12 @@ class StoreNode:
                 await self.linearize()
             except EtcdError:
                 self._acknowledged = 0
+
+    def _shared_barrier(self) -> asyncio.Task[bool]:
+        """Return the barrier that is about to start. Schedule one if there is none."""
+        if self._next_barrier is None:
+            self._next_barrier = asyncio.create_task(self._barrier())
+        return self._next_barrier
 
     async def _barrier(self) -> bool:
         """Return whether a barrier succeeded. It never raises: all its waiters may be gone."""
@@ -298,18 +305,18 @@ class StoreNode:
     # Background work.
 
     async def run(self) -> None:
-        """Catch up, and do the chores, until canceled or until either fails."""
-        await race(self._start(), self._do_chores())
+        """Catch up, and run the periodic maintenance, until canceled or until either fails."""
+        await race(self._start(), self._maintain())
 
     async def _start(self) -> None:
         await self.server.caught_up()
-        await self._attempt(self._own_chores())  # so that the member list includes this node
+        await self._attempt(self._own_commands())  # so that the member list includes this node
         await self._barrier()
         self._has_caught_up = True
         self._wake()
-        await asyncio.Future[None]()
+        await asyncio.Future[None]()  # returning would end `run`
 
-    async def _do_chores(self) -> NoReturn:
+    async def _maintain(self) -> NoReturn:
         loop = asyncio.get_running_loop()
         writing: asyncio.Future[None] = loop.create_future()
         writing.set_result(None)
@@ -320,7 +327,7 @@ class StoreNode:
                 now = loop.time()
                 if self.hub.watchers and status.leader and not status.leads:
                     # The leader delays no entry for a follower that has read recently.
-                    self._next_barrier = self._next_barrier or asyncio.create_task(self._barrier())
+                    self._shared_barrier()
                 serving = status.leader if now - before < MAX_TICK else ""
                 before = now
                 expired = self._lease_clock.tick(self.store.state.leases, now, serving)
@@ -328,10 +335,10 @@ class StoreNode:
                 self._log_alarm()
                 if writing.done():
                     writing.result()
-                    chores = self._own_chores() if self._has_caught_up else []
+                    commands = self._own_commands() if self._has_caught_up else []
                     if status.leads:
-                        chores += self._leader_chores(status.promised, expired, compaction)
-                    writing = asyncio.create_task(self._attempt(chores))
+                        commands += self._leader_commands(status.promised, expired, compaction)
+                    writing = asyncio.create_task(self._attempt(commands))
                 await asyncio.sleep(TICK)
         finally:
             writing.cancel()
@@ -353,34 +360,34 @@ class StoreNode:
         else:
             log.warning("alarm NOSPACE: a client raised it. Clear it with `etcdctl alarm disarm`")
 
-    def _own_chores(self) -> list[Command]:
+    def _own_commands(self) -> list[Command]:
         """Return the commands that are due on any node."""
-        chores = list(islice(self._deferred, MAX_DEFERRED_AT_ONCE))
+        commands = list(islice(self._deferred, MAX_DEFERRED_AT_ONCE))
         if self.store.state.urls.get(self.node_id) != self._advertisement.url:
-            chores.append(self._advertisement)
-        return chores
+            commands.append(self._advertisement)
+        return commands
 
-    def _leader_chores(
+    def _leader_commands(
         self, ballot: str, expired: list[Revoke], compaction: int | None
     ) -> list[Command]:
         """Return the commands that are due on the leader."""
         state = self.store.state
-        chores = list[Command]()
+        commands: list[Command] = []
         if state.ballot != ballot:
-            chores.append(Lead(ballot))
+            commands.append(Lead(ballot))
         if self.store.extras.import_id:  # the others would fail, in every round until it ends
-            return chores
-        chores += expired[:MAX_REVOKES]
+            return commands
+        commands += expired[:MAX_REVOKES]
         if compaction is not None:
-            chores.append(Compact(compaction))
+            commands.append(Compact(compaction))
         if self.store.keys.oldest < self._sweep_below:
-            chores.append(Sweep(self._sweep_below))
+            commands.append(Sweep(self._sweep_below))
         # The sweep lags one round behind, so that reads and watches in progress can finish.
         self._sweep_below = state.compacted
-        return chores
+        return commands
 
-    async def _attempt(self, chores: list[Command]) -> None:
-        """Write these commands. A chore that fails is due again in the next round."""
+    async def _attempt(self, commands: list[Command]) -> None:
+        """Write these commands. One that fails is due again in the next round."""
 
         async def attempt(command: Command) -> None:
             await self.pacer.step()
@@ -388,4 +395,4 @@ class StoreNode:
                 await self.write(command)
                 self._deferred.pop(command, None)
 
-        await asyncio.gather(*map(attempt, chores))
+        await asyncio.gather(*map(attempt, commands))

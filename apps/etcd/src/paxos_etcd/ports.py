@@ -125,7 +125,7 @@ class Port:
             return
         try:
             with suppress(OSError, asyncio.IncompleteReadError):
-                await self._converse(reader, writer)
+                await self._serve_http(reader, writer)
             writer.close()
             with suppress(OSError):
                 async with asyncio.timeout(CLOSE_TIMEOUT):
@@ -138,7 +138,7 @@ class Port:
             raise
         writer.transport.abort()
 
-    async def _converse(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def _serve_http(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         async with asyncio.timeout(FIRST_BYTES_TIMEOUT):
             first = await reader.readexactly(len(FIRST_BYTES))
         await self._pacer.step()

@@ -65,7 +65,7 @@ async def serve(settings: Settings) -> None:
         routes = Routes(api, metrics)
         max_connections = connection_limit(limits.max_connections)
         port = Port(routes.serve_client, node.pacer, max_connections, limits.max_streams)
-        # If the chores fail, the node stops: a leader without them would never expire a lease.
+        # If `node.run` fails, the node stops: a leader without it would never expire a lease.
         work = [server.removed(), node.run(), port.serve(settings.endpoints)]
         if settings.monitoring:
             monitors = Port(routes.serve_monitoring, node.pacer, MAX_MONITORS, MAX_MONITORS)

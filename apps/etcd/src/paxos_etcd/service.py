@@ -77,7 +77,10 @@ class Service:
                 await node.pacer.step()
             return result
         is_serializable = reads and all(read.serializable for read in reads)
-        await (node.catch_up() if is_serializable else node.linearize())
+        if is_serializable:
+            await node.catch_up()
+        else:
+            await node.linearize()
         node.refuse_during_import()
         try:
             return node.store.transact(command)
@@ -143,8 +146,12 @@ class Service:
         finally:
             while not renewals.empty():
                 unanswered = renewals.get_nowait()
-                if unanswered is not None and not unanswered.cancel():
-                    unanswered.exception()  # the stream has reported the first one
+                if unanswered is None:
+                    continue
+                if unanswered.done():
+                    unanswered.exception()  # so that asyncio does not log it
+                else:
+                    unanswered.cancel()
 
     async def time_to_live(self, request: Any) -> Any:
         """Describe a lease. A TTL of -1 means that it does not exist."""

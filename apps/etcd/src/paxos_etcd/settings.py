@@ -51,14 +51,14 @@ def settings_from(options: argparse.Namespace, flags: Flags) -> Settings:
     data_dir = Path(flags["data-dir"].value) if "data-dir" in flags else None
     if options.cluster is None and _starts_as_etcd(flags):
         node_id = options.node or flags.get("name", Flag("default", "")).value
-        data_dir = _checked(data_dir or Path(f"{node_id}.etcd"))
+        data_dir = _check_data_dir(data_dir or Path(f"{node_id}.etcd"))
         cluster = cluster_from_flags(flags, node_id, data_dir)
         scheme = "https" if cluster.tls else "http"
     else:
         file = options.cluster or _default_cluster_file(listen[0].address)
         cluster = read_cluster_file(file)
         node_id = _node_in(cluster, options.node)
-        data_dir = _checked(data_dir or file.parent / f"{cluster.name}-{node_id}")
+        data_dir = _check_data_dir(data_dir or file.parent / f"{cluster.name}-{node_id}")
         scheme = "paxos"
     if cluster.access is not None:
         log.warning("[access] protects only the peer port: every etcd client has all rights")
@@ -101,7 +101,7 @@ def _without_variables(flags: Flags) -> Flags:
 
 
 def _drop(flags: Flags, names: list[str], option: str, *, only_variables: bool = False) -> None:
-    """Ignore the variables that an option overrides. Such a flag is a mistake."""
+    """Ignore the variables that an option overrides, and refuse the flags that it overrides."""
     for name in names:
         if name not in flags:
             continue
@@ -113,7 +113,7 @@ def _drop(flags: Flags, names: list[str], option: str, *, only_variables: bool =
             raise MisuseError(f"{source} conflicts with {option}: remove one of them")
 
 
-def _checked(data_dir: Path) -> Path:
+def _check_data_dir(data_dir: Path) -> Path:
     if (data_dir / "member").is_dir():
         raise MisuseError(
             f"{data_dir} is a data directory of etcd, whose format differs: start with a new "

@@ -25,7 +25,7 @@ class Url(NamedTuple):
 
 
 def parse_urls(text: str, source: str, default_scheme: str = "") -> list[Url]:
-    """Parse a list with commas. `source` names the flag in errors."""
+    """Parse a comma-separated list. `source` names the flag in errors."""
     urls: list[Url] = []
     for item in text.split(","):
         problem = f"{item!r} in {source} is not a URL like http://10.0.0.1:2379"
