@@ -9,7 +9,7 @@ import pytest
 from msgspec.msgpack import decode
 
 from objects.contest import LENGTH, Contest
-from paxos.objects.lease_client import MAX_RENEWED, Holder, Order
+from paxos.objects.lease_client import MAX_RELEASES, MAX_RENEWED, Holder, Order
 from paxos.objects.machine import Objects
 from paxos.state_machine import CommandError
 
@@ -219,3 +219,21 @@ def test_a_renewal_that_cannot_list_all_claims_drops_none() -> None:
         holder.want(f"order {number}")
     _, _, drop_below, listed = decode(holder.orders(4.0)[0].call.payload)
     assert (drop_below, len(listed)) == (0, MAX_RENEWED)
+
+
+def test_claims_that_time_out_in_an_outage_leave_a_bounded_number_of_releases() -> None:
+    holder, releases = Holder(3600.0, random.Random(1)), list[Order]()
+    held = holder.want("held")
+    order(holder, 0.0, "open_lease").answered(None, 0.0)
+    order(holder, 0.0, "claim").answered(1, 0.0)
+    for _ in range(MAX_RELEASES // 500 + 2):
+        requests = [holder.want("invoices") for _ in range(500)]
+        holder.orders(1.0)
+        for request in requests:
+            holder.give_back(request)
+        releases += holder.orders(1.0)
+    assert len(releases) == MAX_RELEASES
+    holder.want("invoices")
+    releases[0].answered(False, 2.0)
+    assert order(holder, 2.0, "claim")
+    assert held.token

@@ -99,6 +99,11 @@ class Ephemeral:
         """The write whose turn it is."""
         return self.writes[0] if self.writes and not self.is_restoring else None
 
+    def is_foreign(self, write: KeyWrite) -> bool:
+        """Whether this is a swap that can succeed only if another write has displaced the key."""
+        is_own_expected = write.expected in {self.value, self.confirmed}
+        return write.is_swap and self.value is not None and not is_own_expected
+
     def confirm(self, value: bytes, lease: int) -> None:
         """Record that the log has set the key under this lease."""
         self.value = self.confirmed = value
@@ -193,13 +198,32 @@ class EphemeralKeys:
         while self._to_write and self._in_flight < MAX_PUTS:
             ephemeral, _ = self._to_write.popitem(last=False)
             write = ephemeral.next_write
-            if isinstance(write, KeyWrite) and not write.is_in_flight and now < write.deadline:
+            if self._swap_to_check(ephemeral, lease):
+                self._to_restore[ephemeral] = None
+                self._to_restore.move_to_end(ephemeral, last=False)
+            elif isinstance(write, KeyWrite) and not write.is_in_flight and now < write.deadline:
                 orders.append(self._send(ephemeral, write, lease))
         while self._to_restore and self._in_flight < MAX_PUTS and now >= self._restore_at:
             ephemeral, _ = self._to_restore.popitem(last=False)
-            if ephemeral.under != lease and self._may_restore(ephemeral):
+            if swap := self._swap_to_check(ephemeral, lease):
+                orders += self._restore(ephemeral, lease, swap)
+            elif ephemeral.under != lease and self._may_restore(ephemeral):
                 orders += self._restore(ephemeral, lease)
         return orders
+
+    def _swap_to_check(self, ephemeral: Ephemeral, lease: int) -> KeyWrite | None:
+        """Return the next write, if the log must first say whether the key is still this client's.
+
+        If the reply to a foreign swap were lost, this client could not tell which of its two values
+        to restore. So a restore goes first. If that succeeds, the swap has failed. Otherwise, there
+        is no earlier value left.
+        """
+        write = ephemeral.next_write
+        if not isinstance(write, KeyWrite) or write.is_in_flight or write.kind != ephemeral.kind:
+            return None
+        has_put_again = lease != self._lease_without_put_again
+        is_ambiguous = ephemeral.is_foreign(write) and write.value != ephemeral.value
+        return write if has_put_again and is_ambiguous else None
 
     def _may_restore(self, ephemeral: Ephemeral) -> bool:
         return not (ephemeral.writes or ephemeral.is_restoring)
@@ -261,8 +285,7 @@ class EphemeralKeys:
         ephemeral.may_be_under(lease)
         if ephemeral.value is None:
             ephemeral.under = lease
-        is_own_expected = write.expected in {ephemeral.value, ephemeral.confirmed}
-        if ephemeral.value is None or not write.is_swap or is_own_expected:
+        if not ephemeral.is_foreign(write):
             ephemeral.value = write.value
 
     def _end(self, ephemeral: Ephemeral, write: KeyWrite) -> None:
@@ -272,7 +295,9 @@ class EphemeralKeys:
 
     # Restores.
 
-    def _restore(self, ephemeral: Ephemeral, lease: int) -> list[Order]:
+    def _restore(
+        self, ephemeral: Ephemeral, lease: int, swap: KeyWrite | None = None
+    ) -> list[Order]:
         """Return the call that moves a key to this lease, if there is a value to restore."""
         place = ephemeral.name, ephemeral.kind, ephemeral.key
         earlier = [*ephemeral.leases]
@@ -288,10 +313,15 @@ class EphemeralKeys:
             call = Objects.put_again.call(*place, value, lease, earlier, was_set)
         else:
             call = Objects.put_under.call(*place, value, lease, earlier)
-        return [self._send_restore(ephemeral, call, value, lease)]
+        return [self._send_restore(ephemeral, call, value, lease, swap)]
 
     def _send_restore(
-        self, ephemeral: Ephemeral, call: Call[bool | None], value: bytes, lease: int
+        self,
+        ephemeral: Ephemeral,
+        call: Call[bool | None],
+        value: bytes,
+        lease: int,
+        swap: KeyWrite | None,
     ) -> Order:
         ephemeral.is_restoring = True
         self._in_flight += 1
@@ -306,6 +336,7 @@ class EphemeralKeys:
                 self._on_lease_ended(lease)
             elif is_set:
                 ephemeral.confirm(value, lease)
+                self._fail_swap(ephemeral, swap)
             elif value != ephemeral.value:  # `put_under` may recognize the newer value
                 ephemeral.confirmed = ephemeral.value
             else:
@@ -326,4 +357,10 @@ class EphemeralKeys:
                 self._restore_at = now + RETRY_DELAY
             landed()
 
-        return Order(call, answered, failed, ephemeral, refused)
+        return Order(call, answered, failed, swap or ephemeral, refused)
+
+    def _fail_swap(self, ephemeral: Ephemeral, swap: KeyWrite | None) -> None:
+        """End the swap that waited for a restore, if any: the key has a different value."""
+        if swap is not None and not swap.has_ended:
+            swap.result = False
+            self._end(ephemeral, swap)

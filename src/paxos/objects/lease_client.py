@@ -42,6 +42,10 @@ block time to exit, and tolerates node clocks that run slightly fast.
 MAX_RENEWED: Final = 500
 """How many claims one renewal may list, so that it fits into the smallest command."""
 
+MAX_RELEASES: Final = 2000
+"""How many unanswered releases stop new claims. Each claim that times out in an outage adds some.
+"""
+
 RENEWALS: Final = 3
 """How many times a lease is renewed per lease duration."""
 
@@ -242,7 +246,10 @@ class Holder:
         if self._process and now >= self._identify_at and not self.is_identifying:
             orders.append(self._identify(*self._process))
         waiting = [request for request in self._requests.values() if not request.token]
+        has_room = len(self._releases) < MAX_RELEASES
         for request in waiting:
+            if not (request.lease or has_room):
+                continue
             # A claim is idempotent. Repeating it at the deadline distinguishes a busy lock from an
             # outage.
             is_known = request.is_busy or (request.in_line and now < request.deadline)

@@ -277,7 +277,7 @@ class LeaseDriver:
             return
         if isinstance(error, FaultError):
             self._last_fault = error
-        if isinstance(about, KeyWrite):
+        if isinstance(about, KeyWrite) and name != Objects.put_again.name:
             self._end_write(about, error)
         elif isinstance(error, FaultError | RequestError):
             log.warning("%s failed: %s", name, error)

@@ -38,7 +38,7 @@ class Order:
     """Takes the time. The call may have been applied."""
 
     about: object = None
-    """The request or write whose caller gets the call's error. None for the lease's own calls."""
+    """The request or write that waits for this call. None for the lease's own calls."""
 
     refused: Callable[[Refusal, float], None] | None = None
     """Replaces `failed` for a call that was not applied, if the difference matters."""
