@@ -24,12 +24,12 @@ from typing import Any, ClassVar, Final, TypeAlias
 
 from paxos.engine.operations import Priority
 from paxos.heartbeat import NEVER
-from paxos.objects.ephemeral_keys import MAX_PUTS as MAX_PUTS  # noqa: PLC0414 - 0.4.0 had it here
-from paxos.objects.ephemeral_keys import Ephemeral as Ephemeral  # noqa: PLC0414 - it was here
+from paxos.objects.ephemeral_keys import MAX_PUTS as MAX_PUTS  # noqa: PLC0414 - as in 0.4.0
+from paxos.objects.ephemeral_keys import Ephemeral as Ephemeral  # noqa: PLC0414 - as in 0.4.0
 from paxos.objects.ephemeral_keys import EphemeralKeys
 from paxos.objects.machine import Objects
-from paxos.objects.orders import RETRY_DELAY as RETRY_DELAY  # noqa: PLC0414 - it was here
-from paxos.objects.orders import Order as Order  # noqa: PLC0414 - it was here
+from paxos.objects.orders import RETRY_DELAY as RETRY_DELAY  # noqa: PLC0414 - as in 0.4.0
+from paxos.objects.orders import Order as Order  # noqa: PLC0414 - as in 0.4.0
 from paxos.objects.orders import Refusal
 from paxos.objects.records import PLAIN, Retry, Terms
 from paxos.state_machine.application import Call
@@ -54,7 +54,6 @@ LONGEST_SILENCE: Final = 10.0 / RENEWALS
 
 Process: TypeAlias = tuple[str, int] | None
 """The host name and process ID to record in the log, or None."""
-
 
 PRIORITIES: Final = {
     Objects.renew.name: Priority.RENEWAL,
@@ -101,6 +100,8 @@ class LockRequest:
     """The lease of the claim that is in flight, or 0."""
 
     claim_at: float = -NEVER
+    """The earliest time to send the claim again."""
+
     deadline: float = NEVER
     """When the caller stops waiting."""
 
@@ -164,14 +165,15 @@ class Holder:
         self.is_identifying = False
         """Whether the call that records the process is in flight."""
 
-        self.keys = self.keys_class(self._note_ended)
+        self.keys = self.keys_class(self._on_lease_ended)
 
         self._duration = duration
-        self._length = int(max(duration * MARGIN, duration + grace) * 1000)
+        self._length_ms = int(max(duration * MARGIN, duration + grace) * 1000)
         self._process = process
         self._identify_at = NEVER
         self._rng = rng
-        self._is_opening = self._is_renewing = False
+        self._is_opening = False
+        self._is_renewing = False
         self._next_call = -NEVER
         """When to open or renew the lease."""
 
@@ -204,21 +206,24 @@ class Holder:
         return self._add_request(queue, partial(Objects.take_job.call, queue, kind, retry))
 
     def acknowledge(self, request: LockRequest) -> None:
-        """Remove a taken item for good. The request ends up acknowledged or lost."""
+        """Remove a taken item from its queue. The request ends up acknowledged or lost."""
         if request.token and not request.is_finishing:
             request.is_finishing = True
             call = Objects.finish.call(request.lease, request.number)
-            self._add_release(Release(request, request.lease, call, True, -NEVER))
+            self._add_release(Release(request, request.lease, call, was_held=True, send_at=-NEVER))
 
     def lose(self, request: LockRequest) -> None:
         """Record that a lock has expired. It is not released before the log could expire it."""
         if request.number in self._requests:
-            request.release_at = self.good_until - self._duration + self._length / 1000
+            renewed_at = self.good_until - self._duration
+            request.release_at = renewed_at + self._length_ms / 1000
             self._lose(request.number)
 
     def end(self) -> Call[None] | None:
         """Return the command that ends the lease, unless a lock is held. Call this last."""
-        return Objects.end_lease.call(self.lease) if self.lease and not self._requests else None
+        if not self.lease or self._requests:
+            return None
+        return Objects.end_lease.call(self.lease)
 
     def give_back(self, request: LockRequest) -> None:
         """Release a lock, or stop waiting for it. This is idempotent.
@@ -226,7 +231,7 @@ class Holder:
         If the release shows that the lock had been taken away, the request is marked as lost.
         """
         self._requests.pop(request.number, None)
-        self._leave_line(request)
+        self._release_claim(request)
         request.token = 0
 
     def orders(self, now: float) -> list[Order]:
@@ -263,38 +268,41 @@ class Holder:
     # The lease.
 
     def _open(self, now: float) -> Order:
-        lease, self._is_opening = self._rng.getrandbits(62) + 1, True
+        lease = self._rng.getrandbits(62) + 1
+        self._is_opening = True
 
         def answered(_: None, received_at: float) -> None:
             self._is_opening = False
             if received_at < now + self._duration:
-                self.lease, self._identify_at = lease, -NEVER
+                self.lease = lease
+                self._identify_at = -NEVER
                 self.keys.restore_all()
                 self._extend(now)
 
         def failed(received_at: float) -> None:
-            self._is_opening, self._next_call = False, received_at + RETRY_DELAY
+            self._is_opening = False
+            self._next_call = received_at + RETRY_DELAY
 
-        return Order(Objects.open_lease.call(lease, self._length), answered, failed)
+        return Order(Objects.open_lease.call(lease, self._length_ms), answered, failed)
 
     def _identify(self, host: str, pid: int) -> Order:
         """Record the host and PID. This is optional, and fails until all nodes are upgraded."""
-        self.is_identifying, self._identify_at = True, NEVER
+        self.is_identifying = True
+        self._identify_at = NEVER
 
         def answered(_: None, _now: float) -> None:
             self.is_identifying = False
 
         def failed(now: float) -> None:
-            self.is_identifying, self._identify_at = False, now + LONGEST_SILENCE
+            self.is_identifying = False
+            self._identify_at = now + LONGEST_SILENCE
 
         return Order(Objects.identify.call(self.lease, host, pid), answered, failed)
 
     def _renew(self, now: float) -> Order:
-        lease, self._is_renewing = self.lease, True
-        known = {number: request.token for number, request in self._requests.items()}
-        # A renewal drops the claims that it does not name, and it may overtake this client's
-        # writes. So it must leave a claim to its release, which waits for those writes.
-        known |= {it.request.number: 0 for it in self._releases if it.lease == lease}
+        lease = self.lease
+        self._is_renewing = True
+        known = self._claims_to_renew()
         drop_below = self._next_claim
         if len(known) > MAX_RENEWED:  # check a sample of the tokens, and drop nothing
             known = dict(self._rng.sample([*known.items()], MAX_RENEWED))
@@ -317,38 +325,54 @@ class Holder:
 
         def failed(received_at: float) -> None:
             if lease == self.lease:
-                self._is_renewing, self._next_call = False, received_at + RETRY_DELAY
+                self._is_renewing = False
+                self._next_call = received_at + RETRY_DELAY
 
         call = Objects.renew.call(lease, drop_below, [*known])
         return Order(call, answered, failed)
+
+    def _claims_to_renew(self) -> dict[int, int]:
+        """Return the token of each claim of the lease, or 0 if it is not held."""
+        tokens = {number: request.token for number, request in self._requests.items()}
+        # A renewal drops the claims that it does not name, and it may overtake this client's
+        # writes. So it must leave a claim to its release, which waits for those writes.
+        for release in self._releases:
+            if release.lease == self.lease:
+                tokens[release.request.number] = 0
+        return tokens
 
     def _extend(self, sent_at: float) -> None:
         self.good_until = sent_at + self._duration
         self._next_call = sent_at + min(self._duration / RENEWALS, LONGEST_SILENCE)
 
-    def _note_ended(self, lease: int) -> None:
+    def _on_lease_ended(self, lease: int) -> None:
         if lease == self.lease:
             self._end_lease()
 
     def _end_lease(self) -> None:
         """Mark all locks as lost. Waiters go to the back of the queue under a new lease."""
-        self.lease, self._is_renewing, self._next_call = 0, False, -NEVER
+        self.lease = 0
+        self._is_renewing = False
+        self._next_call = -NEVER
         for request in self.requests:
             request.in_line = False
             if request.token:
                 self.lose(request)
             else:
-                self._leave_line(request)
+                self._release_claim(request)
 
     def _lose(self, number: int) -> None:
         request = self._requests.pop(number, None)
         if request is not None:
-            request.token, request.is_lost = 0, True
+            request.token = 0
+            request.is_lost = True
 
     # Locks.
 
     def _claim(self, request: LockRequest, sent_at: float) -> Order:
-        lease = request.lease = request.claimed_under = self.lease
+        lease = self.lease
+        request.lease = lease
+        request.claimed_under = lease
 
         def answered(token: int | None, now: float) -> None:
             ended()
@@ -368,8 +392,9 @@ class Holder:
             if request.claimed_under == lease:
                 request.claimed_under = 0
             if request.lease != lease and not (request.is_lost or request.is_finishing):
-                # Its release may have overtaken it.
-                request.may_be_released |= request.number not in self._requests
+                # An earlier release may have overtaken this claim, so release it again.
+                if request.number not in self._requests:
+                    request.may_be_released = True
                 self._add_release(self._release_of(request, lease, was_held=False))
 
         return Order(request.claim(lease, request.number), answered, failed, request)
@@ -379,7 +404,8 @@ class Holder:
 
         This is the only query. Report its result when it changes, or when the poll expires.
         """
-        lease = self._polled_under = self.lease
+        lease = self.lease
+        self._polled_under = lease
 
         def answered(tokens: dict[int, int] | None, now: float) -> None:
             if lease != self.lease:
@@ -396,7 +422,8 @@ class Holder:
 
         def failed(now: float) -> None:
             if lease == self.lease:
-                self._polled_under, self._poll_at = 0, now + RETRY_DELAY
+                self._polled_under = 0
+                self._poll_at = now + RETRY_DELAY
 
         return Order(Objects.tokens.call(lease), answered, failed)
 
@@ -414,7 +441,7 @@ class Holder:
 
     # Releases.
 
-    def _leave_line(self, request: LockRequest) -> None:
+    def _release_claim(self, request: LockRequest) -> None:
         """Release the claim that the log may have for this request."""
         if request.lease and not request.is_finishing:
             self._add_release(self._release_of(request, request.lease, was_held=request.token > 0))
@@ -445,13 +472,13 @@ class Holder:
         request = release.request
         release.send_at = NEVER
 
-        def answered(was_there: bool, _now: float) -> None:
+        def answered(was_found: bool, _now: float) -> None:
             self._end_release(release)
             if release.call.name == Objects.finish.name:
                 self._requests.pop(request.number, None)
-                request.is_acknowledged = was_there
-                request.is_lost = not was_there
-            elif release.was_held and not was_there and not request.may_be_released:
+                request.is_acknowledged = was_found
+                request.is_lost = not was_found
+            elif release.was_held and not was_found and not request.may_be_released:
                 request.is_lost = True
 
         def failed(now: float) -> None:
