@@ -37,7 +37,7 @@ log = logging.getLogger("paxos.objects")
 
 
 class LeaseDriver:
-    """Sends the calls that a `Holder` orders, and reports their outcomes to it."""
+    """Sends the calls that a `Holder` asks for, and reports their outcomes to it."""
 
     def __init__(
         self,
@@ -93,7 +93,8 @@ class LeaseDriver:
             raise MisuseError(CLOSED)
         loop = asyncio.get_running_loop()
         write.deadline = loop.time() + timeout
-        ended = self._writes[write] = loop.create_future()
+        ended: asyncio.Future[PaxosError | None] = loop.create_future()
+        self._writes[write] = ended
         self._holder.keys.write(write)
         try:
             self.step_soon()
@@ -120,7 +121,8 @@ class LeaseDriver:
         """Wait until the earlier writes of the affected keys have ended."""
         if overwrite.may_be_sent:
             return
-        turn = self._overwrites[overwrite] = asyncio.get_running_loop().create_future()
+        turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._overwrites[overwrite] = turn
         try:
             await asyncio.wait([turn], timeout=timeout)
         finally:
@@ -196,10 +198,12 @@ class LeaseDriver:
         for write in self._writes:
             self._end_write(write, UnknownOutcomeError(unknown))
         self.step()
-        ending = [*self.calls, *filter(None, [self._poller])]
-        for task in ending:
+        tasks = list(self.calls)
+        if self._poller is not None:
+            tasks.append(self._poller)
+        for task in tasks:
             task.cancel()
-        await asyncio.gather(*ending, return_exceptions=True)
+        await asyncio.gather(*tasks, return_exceptions=True)
         if (end := self._holder.end()) is not None:
             with suppress(PaxosError):  # the lease will expire instead
                 payload = self._cluster.marked(end).payload
@@ -235,7 +239,8 @@ class LeaseDriver:
         self.step_soon()
 
     async def _call(self, order: Order) -> Any:
-        call, cluster = order.call, self._cluster
+        call = order.call
+        cluster = self._cluster
         if call.kind == "query":
             return await self._poll(call)
         if call.name == Objects.identify.name:
@@ -253,7 +258,8 @@ class LeaseDriver:
         The leader of a new cluster activates version 3 within a moment, but a lock may be faster.
         So this tries to activate it once. Unlike `change`, it does not wait for other nodes.
         """
-        client, marked = self._cluster.client, self._cluster.marked(call)
+        client = self._cluster.client
+        marked = self._cluster.marked(call)
         try:
             await client.call(marked, timeout=IDENTIFY_TIMEOUT)
         except UnknownCommandError:
@@ -263,7 +269,8 @@ class LeaseDriver:
     async def _poll(self, call: Call[Any]) -> Any:
         """Return the result of the holder's query when it changes, or when the poll expires."""
         changed = await self._cluster.read_when_changed(call, self._polled)
-        self._polled = self._polled if changed is None else changed
+        if changed is not None:
+            self._polled = changed
         return None if self._polled is None else call.decode(self._polled)
 
     def _report(self, order: Order, error: PaxosError) -> None:
@@ -271,7 +278,8 @@ class LeaseDriver:
 
         Waiters for locks and items keep waiting through a fault.
         """
-        name, about = order.call.name, order.about
+        name = order.call.name
+        about = order.about
         has_fallback = name == Objects.put_again.name and isinstance(error, UnknownCommandError)
         if name == Objects.identify.name or has_fallback:
             return
