@@ -2,8 +2,12 @@
 
 import subprocess
 import sys
+from typing import get_type_hints
 
 import pytest
+
+from paxos.engine.events import Restore
+from paxos.objects import ObjectCluster
 
 LAZY_PACKAGES = ["codec", "durable", "engine", "objects", "runtime", "state_machine", "store"]
 SERVER_MODULES = {
@@ -41,3 +45,8 @@ def test_every_export_is_listed_before_it_is_loaded(package):
 def test_a_submodule_is_an_attribute_of_its_package():
     program = "import paxos.runtime; print(paxos.runtime.log_server.__name__)"
     assert printed_by(program) == ["paxos.runtime.log_server"]
+
+
+@pytest.mark.parametrize("annotated", [ObjectCluster.__init__, Restore, Restore.perform])
+def test_an_annotation_that_names_a_class_of_the_server_can_be_evaluated(annotated):
+    assert get_type_hints(annotated)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Protocol, TypeAlias, TypeVar
 
+import paxos.state_machine
 from paxos.engine.rpc import LogCall, LogReply, Part
 from paxos.immutable import Immutable
 from paxos.log.events import ChangeMembers, Installed
@@ -15,9 +16,9 @@ from paxos.state_machine.application import StateMachine
 from paxos.store.jobs import Chunks, Job
 from paxos.store.snapshot_info import SnapshotInfo
 
-if TYPE_CHECKING:  # clients import this module, too
-    from paxos.state_machine.replica import Replica, Restored
-    from paxos.state_machine.snapshots import Description
+if TYPE_CHECKING:  # clients import this module, too. At runtime, the package loads these on demand
+    import paxos.state_machine.replica
+    import paxos.state_machine.snapshots
 
 M = TypeVar("M", bound=StateMachine)
 C = TypeVar("C")
@@ -94,11 +95,11 @@ class Restore(Immutable, Generic[M], gc=True):
     It can run concurrently with everything else, preferably on its own thread.
     """
 
-    replica: Replica[M]
-    description: Description
+    replica: paxos.state_machine.replica.Replica[M]
+    description: paxos.state_machine.snapshots.Description
     chunks: Chunks
 
-    def perform(self) -> Restored[M]:
+    def perform(self) -> paxos.state_machine.replica.Restored[M]:
         """Load the snapshot into a new machine. Raises `SnapshotError` if that fails."""
         try:
             return self.replica.restored(self.description, self.chunks)

@@ -8,10 +8,11 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
 from copy import copy
 from datetime import timedelta
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
+from typing import Any, Final, TypeVar, cast
 
 from msgspec.msgpack import encode
 
+from paxos import runtime
 from paxos._compat import compatible
 from paxos.errors import FaultError, MisuseError, PaxosError
 from paxos.objects.combined import MARK, Nothing
@@ -29,9 +30,6 @@ from paxos.runtime.log_client import DEFAULT_TIMEOUT, LogClient, UnknownOutcomeE
 from paxos.state_machine._typed.schemas import version_of, version_text
 from paxos.state_machine.application import Call, MalformedCommandError, UnknownCommandError
 from paxos.state_machine.sessions import RequestError
-
-if TYPE_CHECKING:  # a client does not load the server
-    from paxos.runtime.log_server import LogServer
 
 R = TypeVar("R")
 
@@ -63,7 +61,7 @@ class Calling:
         self,
         settings: Cluster,
         client: LogClient,
-        server: LogServer | None = None,
+        server: runtime.LogServer | None = None,
         timeout: float | None = None,
         session_ttl: float = LEASE_DURATION,
     ) -> None:
