@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+from contextlib import suppress
 from itertools import islice
 
 import pytest
@@ -12,8 +13,9 @@ from objects.commands import random_calls
 from objects.local import on_local_nodes
 from objects.test_scale import newest
 from objects.test_timers import DAY, SEEN, WITH_TIMER, elapse, has_key, with_key
-from paxos.objects import FaultError
+from paxos.objects import CommandError, FaultError, MisuseError
 from paxos.objects.machine import Objects
+from paxos.objects.records import Retry
 from paxos.objects.ticking import BUSY_TICK, MAX_SAMPLES, TICK, Ticker, interval
 from paxos.testing import AsyncLocalCluster
 
@@ -175,3 +177,59 @@ def test_the_clock_of_a_failed_node_raises_nothing() -> None:
     with pytest.raises(FaultError, match="the disk is gone"):
         on_local_nodes(test)()
     assert errors == []
+
+
+def test_a_former_leader_does_not_mistake_a_later_tick_for_its_own() -> None:
+    objects = newest()
+    former, successor = Ticker(), Ticker()
+    for ticker in (former, successor):
+        ticker.elapsed(objects, 0.0)
+    objects.put_for(*SEEN, b"key", b"1", 3000)  # at 10 s, so it must last until 13 s
+    successor.elapsed(objects, 10.0)
+    assert former.due(objects, 10.0) is not None  # this tick is lost
+    objects.apply(successor.due(objects, 12.0).payload)  # both are cut to the same length
+    former.elapsed(objects, 12.0)
+    objects.apply(former.due(objects, 12.9).payload)
+    assert has_key(objects)
+
+
+EXTREMES = [-(2**63), -1, 2**63 - 1, 2**64 - 1]
+
+
+def attempt_a_job(objects: Objects, attempts: int, retry: Retry) -> None:
+    objects.append_attempted("jobs", "queue", b"1", attempts, 0)
+    objects.open_lease(1, 100)
+    objects.take("jobs", "queue", 1, 0)
+    objects.attempt(1, 0, retry)
+
+
+WITH_NUMBER = {
+    "put_for": lambda objects, it: objects.put_for(*SEEN, b"other", b"1", it),
+    "put_keeping": lambda objects, it: objects.put_keeping(*SEEN, b"other", b"1", it),
+    "increment": lambda objects, it: objects.increment(*SEEN, b"other", 1, it, None),
+    "add_for": lambda objects, it: objects.add_for("hits", "counter", 1, it),
+    "append_later": lambda objects, it: objects.append_later("jobs", "queue", b"1", it),
+    "open_lease": lambda objects, it: objects.open_lease(1, it),
+    "attempts": lambda objects, it: attempt_a_job(objects, it, Retry(1)),
+    "retry_delay": lambda objects, it: attempt_a_job(objects, 0, Retry(it)),
+}
+
+
+@pytest.mark.parametrize("number", EXTREMES)
+@pytest.mark.parametrize("command", WITH_NUMBER)
+def test_no_number_in_a_command_stops_the_clock(command: str, number: int) -> None:
+    objects = with_key(1000)
+    with suppress(CommandError, MisuseError):
+        WITH_NUMBER[command](objects, number)
+    for _ in range(4):
+        objects.elapse_after(objects.now, 500, objects.timers_set, [(objects.timers_set, 1)])
+    assert not has_key(objects)
+
+
+def test_a_job_of_a_deleted_queue_does_not_delete_the_next_object_of_that_name() -> None:
+    objects = newest()
+    attempt_a_job(objects, 0, Retry())
+    objects.delete("jobs", "queue")
+    objects.create("jobs", "dict")
+    objects.finish(1, 0)
+    assert "jobs" in objects.objects

@@ -12,7 +12,7 @@ from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 from itertools import islice, takewhile
 from math import floor
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
 from paxos.engine.events import Called
 from paxos.engine.rpc import AskToActivate, LogReply, Submit
@@ -52,6 +52,10 @@ MAX_SAMPLES: Final = 64
 """How many samples a ticker keeps. Beyond that, it merges the latest ones."""
 
 
+_TickID: TypeAlias = tuple[tuple[int, int, int] | None, tuple[Wait, ...]]
+"""All the arguments of a tick, as `last_tick` and `last_waits` record them."""
+
+
 class _Sample(NamedTuple):
     """New timers that a node has seen. Times are milliseconds on that node's clock."""
 
@@ -69,7 +73,7 @@ class Ticker:
         self._since = 0
         """The time of this node, in milliseconds, that corresponds to the log time `_seen`."""
 
-        self._sent: dict[tuple[int, int, int] | None, int] = {}
+        self._sent: dict[_TickID, int] = {}
         """The latest tick that this node has submitted, and when it was measured."""
 
         self._retry_at = -NEVER
@@ -102,7 +106,8 @@ class Ticker:
         """
         clock = floor(now * 1000)
         if objects.now != self._seen:
-            self._seen, self._since = objects.now, self._sent.get(objects.last_tick, clock + 1)
+            self._seen = objects.now
+            self._since = self._sent.get((objects.last_tick, objects.last_waits), clock + 1)
         if objects.active_version >= PRECISE:
             self._drop_samples(objects)
             self._sample(objects, clock + 1)
@@ -131,11 +136,12 @@ class Ticker:
         passed = min(elapsed, int((_lull(objects) - TICK) * 1000) + LONGEST_TICK)
         if objects.active_version < BOUNDED:
             return Objects.tick.call(self._seen, passed)
-        self._sent = {(self._seen, passed, objects.timers_set): self._since + elapsed}
-        if self._samples:
-            waits = self.waits(now)
-            return Objects.elapse_after.call(self._seen, passed, objects.timers_set, waits)
-        return Objects.elapse.call(self._seen, passed, objects.timers_set)
+        tick = self._seen, passed, objects.timers_set
+        waits = self.waits(now)
+        self._sent = {(tick, tuple(waits)): self._since + elapsed}
+        if waits:
+            return Objects.elapse_after.call(*tick, waits)
+        return Objects.elapse.call(*tick)
 
     def _next_deadline(self, objects: Objects) -> float:
         """Return when the next timer has to fire, in milliseconds on this node's clock."""

@@ -12,7 +12,7 @@ from paxos.objects._machine.leases import item_key
 from paxos.objects._machine.store import new_query
 from paxos.objects._machine.timers import Timer, TimerStore
 from paxos.objects.records import QueueStats, Retry, Stored, Taken
-from paxos.state_machine.application import command
+from paxos.state_machine.application import CommandError, command
 
 DELAYED: Final = "delayed"
 
@@ -37,6 +37,8 @@ class JobStore(TimerStore):
         self, name: str, kind: str, item: bytes, attempts: int, delay: int
     ) -> None:
         """Like `append_later`, for an item that has already been attempted."""
+        if attempts < 0:  # its backoff would fail the tick that expires its worker's lease
+            raise CommandError(f"`attempts` must not be negative, but it is {attempts}")
         self._enqueue(self._get_or_create(name, kind), name, item, attempts, delay)
 
     @command(since=3)

@@ -179,7 +179,8 @@ class QueueAdminStore(JobStore, GrantTimeStore):
         queue = self.objects.get(name)
         if self.active_version < 4 or queue is None or line_of(name) in self.locks:
             return
-        if not (queue.end or queue.entries or queue.delayed):
+        is_queue = queue.kind.startswith("queue")  # the name may have been reused
+        if is_queue and not (queue.end or queue.entries or queue.delayed):
             self._delete(queue, name)
 
 

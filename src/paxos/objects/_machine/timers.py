@@ -29,6 +29,9 @@ RESOLUTION: Final = 20
 OLD_RESOLUTION: Final = 100
 """The width of the buckets of timers that started under version 3."""
 
+MAX_DELAY: Final = 1 << 50
+"""The bound on a delay from version 4 on. A deadline beyond 64 bits would fail every tick."""
+
 LEASE: Final = "lease"
 
 
@@ -55,6 +58,9 @@ class TimerStore(LeaseStore):
 
     last_tick: Annotated[tuple[int, int, int] | None, Since(BOUNDED)] = None
     """The arguments of the latest `elapse`, so that a ticker can recognize its own tick."""
+
+    last_waits: Annotated[tuple[Wait, ...], Since(PRECISE)] = ()
+    """The `waits` of that tick. The ticks of two nodes may differ only in them."""
 
     timers_of: Annotated[dict[str, dict[tuple[str, bytes], int]], Since(PRECISE)]
     """The numbers of each object's timers by their kind and key, oldest first."""
@@ -85,6 +91,7 @@ class TimerStore(LeaseStore):
             if (timer := _timer_of(number)) not in self.starting:  # it is from version 2
                 self._set_timer(timer, lease.ends - seen if lease.ends else lease.length)
         self.now, self.last_tick = seen + passed, (seen, passed, timers_set)
+        self.last_waits = ()
         self._free_timers()
         resolution = RESOLUTION if self.active_version >= PRECISE else OLD_RESOLUTION
         for timer, (_, delay) in self._next_to_start(timers_set):
@@ -112,7 +119,9 @@ class TimerStore(LeaseStore):
             if timer[0] != LEASE:
                 waited = min(waited_for(number, waits), passed)
                 self.starting[timer] = number, delay - waited
-        return self.elapse(seen, passed, timers_set)
+        self.elapse(seen, passed, timers_set)
+        self.last_waits = tuple(waits)
+        return True
 
     def _next_to_start(self, timers_set: int) -> list[tuple[Timer, tuple[int, int]]]:
         """Return the entries of `starting` that the next tick handles."""
@@ -124,6 +133,8 @@ class TimerStore(LeaseStore):
 
     def _set_timer(self, timer: Timer, delay: int) -> None:
         """Set or reset a timer to fire after at least `delay` milliseconds."""
+        if self.active_version >= PRECISE:
+            delay = min(max(delay, 0), MAX_DELAY)
         self._cancel_timer(timer)
         self.timers_set += 1
         self.starting[timer] = self.timers_set, delay
