@@ -62,7 +62,7 @@ PROMISING: dict[str, Callable[[LogPlan], bool]] = {
 """For the mutants that few seeds find, the plans that are worth running. This saves minutes."""
 
 SHOWN_BY = {
-    "displaced-keys-stay-away": 2028,
+    "displaced-keys-stay-away": 99,
     "ephemeral-keys-return": 18,
     "key-writes-take-turns": 1393,
     "writes-report-their-outcome": 701,
