@@ -68,6 +68,7 @@ SHOWN_BY = {
     "writes-report-their-outcome": 701,
     "hung-disk-is-silence": 143,
     "outdated-nodes-never-vote": 373,
+    "read-asks-a-quorum": 6039,
     "restart-makes-no-difference": 36,
 }
 """Seeds to try first. Any change in timing may make them pass, and then the search takes longer."""
