@@ -258,3 +258,7 @@ def test_a_connection_with_unsent_data_closes_without_an_error(
 
     with socket.create_server((HOST, 0)) as listener:
         run(main())
+
+
+def test_an_error_without_a_message_is_described_by_its_type() -> None:
+    assert dial.reason_of(ConnectionResetError()) == "ConnectionResetError"

@@ -189,7 +189,7 @@ def reason_of(error: OSError) -> str:
     number = errno.ETIMEDOUT if isinstance(error, TimeoutError) else error.errno or 0
     if number > 0:
         return os.strerror(number)
-    return error.strerror or str(error)  # for example, a DNS error
+    return error.strerror or str(error) or type(error).__name__  # for example, a DNS error
 
 
 def _new_socket(info: tuple[int, int, int, str, object]) -> socket.socket:
