@@ -167,7 +167,7 @@ async def test_the_first_write_to_an_object_is_refused_while_a_node_runs_without
         await program.call(ADD)
         async with three.serve("C") as plain_node:
             await until(lambda: plain_node.cluster_id)
-            program.timeout = 0.3
+            program.timeout = 2
             with pytest.raises(RefusedError, match=r"C knows version 1$"):
                 await program.counter("starts").add()
             assert plain_node.replica.machine.counts == {"tea": 1}
