@@ -79,7 +79,7 @@ def test_no_message_is_both() -> None:
 
 
 def test_every_message_is_one_of_them() -> None:
-    not_messages = {Proposal, Identity, Envelope, messages.Binding}
+    not_messages = {Proposal, Identity, Envelope, messages.CheckedEnvelope, messages.Binding}
     defined = {
         defined
         for _, defined in inspect.getmembers(messages, dataclasses.is_dataclass)
