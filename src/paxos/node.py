@@ -475,7 +475,7 @@ class Node(Immutable, Generic[V]):
         `kinds` are the messages that this kind of node handles.
         """
         reason = self._reason_to_refuse(envelope)
-        is_checked = envelope.sender is self.identity or type(envelope) is CheckedEnvelope
+        is_checked = envelope.sender is self.identity or envelope.__class__ is CheckedEnvelope
         if reason is None and not is_checked:
             reason = flaw_in(envelope.message, kinds)
         return None if reason is None else EnvelopeRefused(envelope.sender, reason)

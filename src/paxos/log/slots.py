@@ -280,7 +280,7 @@ class Slots(Immutable, Generic[C]):
 
     def _votes(self) -> tuple[Proposal[Entry[C]] | NothingAccepted, ...]:
         """Return the `vote_of` each slot in memory. The case of an open slot is inlined."""
-        votes = [
+        votes: list[Proposal[Entry[C]] | NothingAccepted] = [
             node.acceptor.accepted if node.learner.chosen is NOTHING_CHOSEN else vote_of(node)
             for node in self.nodes
         ]

@@ -281,7 +281,7 @@ class MachineMethod(Generic[S, P, R]):
         state = vars(machine)
         changes: Changes = state[Changes.KEY]
         try:
-            if self.name not in machine._trusted_methods:
+            if self.name not in machine._trusted_methods:  # pyright: ignore[reportPrivateUsage] - same module
                 run = changes.run if self.kind == "command" else changes.run_and_undo
                 return run(state, self._answer, (machine, arguments, changes.journal))
             function: Callable[..., R] = self.function
@@ -412,14 +412,27 @@ class TypedStateMachine(StateMachine):
         """Read and validate the methods and annotations of a subclass."""
         super().__init_subclass__()
         if not cls._is_inspected_late:
-            _inspect(cls)
+            cls._inspect_class()
         if "__init__" in vars(cls):
             cls.__init__ = _checking_state(cls.__init__)  # type: ignore[method-assign]  # same signature
+
+    @classmethod
+    def _inspect_class(cls) -> None:
+        """Read the attributes and methods of a machine. Raises `MisuseError` for invalid ones."""
+        attributes = attributes_of(cls, TypedStateMachine)
+        operations = _operations_of(cls)
+        cls._commands = _Operations(method for method in operations if method.kind == "command")
+        cls._queries = _Operations(method for method in operations if method.kind == "query")
+        annotated = get_type_hints(cls)
+        for method in operations:
+            if method.kind == "command":
+                check_class_attributes(cls, method.function, annotated)
+        cls._attributes = attributes  # last, because it marks the class as inspected
 
     def __new__(cls, *_args: object, **_kwargs: object) -> Self:
         """Give each attribute its initial value before `__init__` runs."""
         if "_attributes" not in vars(cls):
-            _inspect(cls)
+            cls._inspect_class()
         machine = super().__new__(cls)
         machine.active_version = 1
         changes = Changes(cls._attributes)
@@ -502,19 +515,6 @@ class TypedStateMachine(StateMachine):
                     raise MisuseError(
                         f"this code does not know the attribute {name}: install newer code"
                     )
-
-
-def _inspect(cls: type[TypedStateMachine]) -> None:
-    """Read the attributes and methods of a machine. Raises `MisuseError` for invalid ones."""
-    attributes = attributes_of(cls, TypedStateMachine)
-    operations = _operations_of(cls)
-    cls._commands = _Operations(method for method in operations if method.kind == "command")
-    cls._queries = _Operations(method for method in operations if method.kind == "query")
-    annotated = get_type_hints(cls)
-    for method in operations:
-        if method.kind == "command":
-            check_class_attributes(cls, method.function, annotated)
-    cls._attributes = attributes  # last, because it marks the class as inspected
 
 
 def _changes_of(machine: TypedStateMachine) -> Changes:

@@ -93,6 +93,7 @@ class Api:
         if method.needs_data:
             await node.require_data()
         await node.pacer.step()
+        running: Awaitable[Any]
         if method.kind is Kind.BIDI_STREAM:
             running = _run_stream(method, receive, send)
         else:

@@ -22,6 +22,7 @@ from paxos.engine.events import (
     JobDone,
     Note,
     Restore,
+    ServiceInput,
     Stop,
 )
 from paxos.engine.round_trips import RoundTrips
@@ -245,7 +246,7 @@ class AsyncioWorld(World[D], Generic[D, E]):
         self._receive(*inputs)
         self._perform()
 
-    def feed_soon(self, input: object, *, is_alone: bool = False) -> None:
+    def feed_soon(self, input: ServiceInput, *, is_alone: bool = False) -> None:
         """Pass an input to the service, and batch its effects with others in this loop iteration.
 
         If `is_alone` is set and only one client is active, perform the effects immediately.

@@ -124,7 +124,7 @@ class StateDict(_Logged, dict[K, V]):
             if keys is None or len(keys) > 2 * len(self) + 99:
                 keys = list(self)
                 self._keys = keys
-            journal.undo.append((StateDict._rewind_keys, self, keys, len(keys)))
+            journal.undo.append((type(self)._rewind_keys, self, keys, len(keys)))
             journal.reduced.add(id(self))
 
     def _rewind_keys(self, keys: list[K], length: int) -> None:

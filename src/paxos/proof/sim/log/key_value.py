@@ -163,11 +163,13 @@ def _with_objects(
 ) -> type[Any]:
     """Return a state machine with objects enabled from slot 0, as in a newly created log."""
     combined: Any = with_objects(own)
+    settings: dict[str, object] = {}
     if changes:
-        limits = {"max_changes": changes, "page_items": 2, "page_bytes": 200}
-        objects = type(objects.__name__, (objects,), limits)
+        settings |= {"max_changes": changes, "page_items": 2, "page_bytes": 200}
     if is_checked:
-        objects = type(objects.__name__, (objects,), {"_trusted_methods": frozenset()})
+        settings["_trusted_methods"] = frozenset[str]()
+    if settings:
+        objects = type(objects.__name__, (objects,), settings)
 
     def begin(self: Any) -> None:
         combined.__init__(self)
