@@ -62,6 +62,12 @@ class AcceptLoop:
         self._handed_over: set[socket.socket] = set()
         """Those of them that a transport will close."""
 
+        self._plaintext: set[socket.socket] = set()
+        """Those of them that are about to be connected without TLS, and must not be canceled.
+
+        uvloop would close the transport without telling its protocol, whose next write would raise.
+        """
+
     async def start(self, server: asyncio.Server) -> None:
         """Accept on the sockets of a server that is bound, but not serving. Raises `OSError`."""
         if not server.sockets:  # an in-memory network has none
@@ -88,8 +94,9 @@ class AcceptLoop:
     async def close(self) -> None:
         """Stop accepting, and close the sockets whose protocols are not connected yet."""
         self._close_listeners()
-        for task in self._opening:
-            task.cancel()
+        for task, sock in self._opening.items():
+            if sock not in self._plaintext:
+                task.cancel()
         if self._opening:
             await asyncio.wait(self._opening)
 
@@ -146,7 +153,11 @@ class AcceptLoop:
                     elif _has_hung_up(sock):
                         return
                 self._handed_over.add(sock)
-                await self._loop.connect_accepted_socket(self._make_protocol, sock, ssl=tls)
+                if tls is not None:
+                    await self._loop.connect_accepted_socket(self._make_protocol, sock, ssl=tls)
+                    return
+            self._plaintext.add(sock)
+            await self._loop.connect_accepted_socket(self._make_protocol, sock)
 
     async def _wait_for_tls_turn(self, sock: socket.socket) -> None:
         """Wait for the client's first message, which is expensive to answer, and then in line."""
@@ -161,6 +172,7 @@ class AcceptLoop:
 
     def _forget(self, task: asyncio.Task[None]) -> None:
         sock = self._opening.pop(task)
+        self._plaintext.discard(sock)
         if sock in self._handed_over:
             self._handed_over.remove(sock)
         else:
