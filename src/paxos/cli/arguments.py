@@ -320,7 +320,8 @@ def _add_objects(commands: Any) -> None:
     _add(actions.choices["jobs"], "--state STATE", f"only: {', '.join(states)}", choices=states)
     _add(actions.choices["cancel"], "ID", "the ID that `paxos objects jobs` shows")
     _add(actions.choices["requeue"], "TARGET", "the queue that gets the items")
-    dump, load = actions.choices["dump"], actions.choices["load"]
+    dump = actions.choices["dump"]
+    load = actions.choices["load"]
     _add(dump, "FILE", "the file to write or replace; - is standard output", type=file_to_write)
     _add(load, "FILE", "the dump; - is standard input", type=file_to_read)
     dump.set_defaults(function="dump:dump")

@@ -173,7 +173,8 @@ def _sign(
     now = datetime.now(UTC)
     made = x509.CertificateBuilder(issuer, subject, key.public_key(), x509.random_serial_number())
     made = made.not_valid_before(now - timedelta(days=1)).not_valid_after(now + LIFETIME)
-    no, signs = False, constraints.ca
+    no = False
+    signs = constraints.ca
     made = made.add_extension(constraints, critical=True)
     usage = x509.KeyUsage(True, no, no, no, no, signs, signs, no, no)
     made = made.add_extension(usage, critical=True)

@@ -266,7 +266,8 @@ class Calling:
 
         :meta private:
         """
-        query, timeout = MARK + call.payload, max(DEFAULT_TIMEOUT, await self.call_timeout())
+        query = MARK + call.payload
+        timeout = max(DEFAULT_TIMEOUT, await self.call_timeout())
         try:
             return await self.client.ask_when_changed(query, known, timeout=timeout)
         except UnknownCommandError:

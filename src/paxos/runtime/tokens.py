@@ -91,7 +91,8 @@ def _context_for(encoded: str) -> TokenContext | None:
     """Return the context for a token without its prefix, or None if it is damaged."""
     try:
         data = urlsafe_b64decode(encoded + "==")
-        body, checksum = data[:-_CHECKSUM_BYTES], data[-_CHECKSUM_BYTES:]
+        body = data[:-_CHECKSUM_BYTES]
+        checksum = data[-_CHECKSUM_BYTES:]
         if checksum != _checksum(body):
             return None
         authorities, certificate, key = msgspec.msgpack.decode(

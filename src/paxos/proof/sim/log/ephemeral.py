@@ -123,7 +123,8 @@ class EphemeralKeys(Activity):
         name, arguments, outcome = call
         if name not in {"put", "remove", "put_under", "put_again"} or arguments[2] not in KEYS:
             return
-        key, result = arguments[2], msgpack.decode(outcome.answer)
+        key = arguments[2]
+        result = msgpack.decode(outcome.answer)
         if name == "put":
             self._written[key] = Stored(arguments[3], None)
         elif name == "remove" and result:

@@ -99,7 +99,8 @@ class SharedObjectsWorkload:
 
     def _idle_claims_end(self) -> bool:
         """Check that the idle client's claims end with its blocks, long before its lease does."""
-        client, claim = self._idle_client, "claims-end-with-blocks"
+        client = self._idle_client
+        claim = "claims-end-with-blocks"
 
         def has_ended() -> bool:
             return client.holder.is_idle and not client.has_claim(self._objects)
