@@ -8,7 +8,7 @@ import pytest
 
 from paxos.proof.scenario.cluster import Kind
 from paxos.proof.sim.outcome import simulate
-from paxos.proof.sim.swarm import SimOptions
+from paxos.proof.sim.plan import SimOptions
 
 WANTED = 20_000
 

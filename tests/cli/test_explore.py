@@ -18,7 +18,7 @@ from paxos.cli.explore_bounds import decision_bounds
 from paxos.cli.progress import GIB, ProgressLine, usable_memory, watch_search
 from paxos.proof.rules.table import rule_of
 from paxos.proof.scenario.cluster import Kind
-from paxos.proof.scenario.happenings import Broke
+from paxos.proof.scenario.trace import Broke
 from paxos.proof.sim.player import play
 from paxos.proof.verify import Bounds, Progress
 from paxos.proof.verify.verdicts import Violation

@@ -33,11 +33,11 @@ from paxos.durable.errors import FullError
 from paxos.log.messages import LOG_MESSAGES
 from paxos.messages import MESSAGES
 from paxos.proof.scenario.commands import Ending
-from paxos.proof.scenario.happenings import Left, SaveBegan, Told, TraceEvent
+from paxos.proof.scenario.trace import Left, SaveBegan, Told, TraceEvent
 from paxos.proof.sim.disk_state import DiskState
+from paxos.proof.sim.plan import Conditions
 from paxos.proof.sim.server import Nodes, Server, Surroundings
 from paxos.proof.sim.simulated_disk import SimulatedDisk
-from paxos.proof.sim.swarm import Conditions
 from paxos.proof.sim.timeline import Timeline
 from paxos.service import perform
 

@@ -9,7 +9,7 @@ import msgspec
 
 from docs.pages import ROOT, code_in, tables
 from paxos._compat import ATTRIBUTES
-from paxos.proof.scenario import commands, opening, words
+from paxos.proof.scenario import commands, header, syntax
 from paxos.runtime import LogClient, LogServer, cluster_file
 from paxos.runtime._net.log_protocol import LogStatus
 
@@ -54,7 +54,7 @@ def test_every_command_of_a_scenario_is_listed() -> None:
     rows = [row for section in tables("scenarios.md").values() for row in section]
     listed = {code for row in rows for code in code_in(row[0])}
     forms = list(commands.FORMS.values())
-    messages = words._MESSAGES.values()
+    messages = syntax._MESSAGES.values()
     assert {form.form for form in forms} <= listed
     assert set(messages) <= listed
 
@@ -62,7 +62,7 @@ def test_every_command_of_a_scenario_is_listed() -> None:
 def test_every_option_of_a_scenarios_cluster_is_listed() -> None:
     rows = tables("scenarios.md")["The first line"]
     listed = [code_in(row[0])[0].partition("=")[0] for row in rows]
-    assert listed == list(opening._OF_ONE_DECISION)
+    assert listed == list(header._OF_ONE_DECISION)
 
 
 def public(thing: type) -> set[str]:

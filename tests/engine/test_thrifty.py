@@ -11,8 +11,8 @@ from paxos.log import Commands, Configuration, Configurations, Limits, LogState,
 from paxos.log.log import Log
 from paxos.log.messages import AcceptIn, ChosenBelow, Confirm, Decisions, TakeOver
 from paxos.messages import NO_PROPOSAL
-from paxos.proof.scenario import happenings
-from paxos.proof.scenario.opening import parse_opening
+from paxos.proof.scenario import trace
+from paxos.proof.scenario.header import parse_opening
 from paxos.proof.sim.player import Player
 
 A, OLD, BALLOT = Identity("shop", "A", "1"), ProposalID(1, "A"), ProposalID(2, "A")
@@ -36,7 +36,7 @@ class Cluster:
         for line in lines:
             self.player.perform(line)
         assert not self.player.broken
-        left = [e.envelope for e in self.player.happenings[start:] if type(e) is happenings.Left]
+        left = [e.envelope for e in self.player.happenings[start:] if type(e) is trace.Left]
         return Counter(
             f"{e.sender.node_id}>{e.recipient} {type(e.message).__name__}"
             for e in left

@@ -30,7 +30,9 @@ from paxos.messages import (
     Stopped,
     ValueChosen,
 )
-from paxos.proof.scenario.happenings import (
+from paxos.proof.scenario.header import parse_opening
+from paxos.proof.scenario.invariants import INVARIANTS, NO_CONFLICT
+from paxos.proof.scenario.trace import (
     Arrived,
     Asked,
     Broke,
@@ -45,8 +47,6 @@ from paxos.proof.scenario.happenings import (
     Told,
     TraceEvent,
 )
-from paxos.proof.scenario.invariants import INVARIANTS, NO_CONFLICT
-from paxos.proof.scenario.opening import parse_opening
 from paxos.proof.scenario.transcript import parse
 from paxos.proof.sim.claims import OF_A_LOG
 from paxos.proof.sim.player import PlayedStep, Player

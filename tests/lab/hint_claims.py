@@ -9,7 +9,7 @@ from lab.claims import ANSWERS, B, Facts, names
 from paxos.lab._model.recording import Recording
 from paxos.lab.play import played
 from paxos.messages import Accept, Accepted, Nack, Prepare, Promise
-from paxos.proof.scenario.happenings import Arrived, Left, Lost, TraceEvent
+from paxos.proof.scenario.trace import Arrived, Left, Lost, TraceEvent
 
 A_YES_OR_VOTE = r"(.+) (yes|vote) (?:is|are) on the way"
 ON_THE_WAY = rf"(\w+) can go on: {A_YES_OR_VOTE}\."

@@ -9,7 +9,7 @@ from lab.claims import CLAIMS, B, Check, Facts, N, V, commanded, hears_a_leader,
 from paxos.log import messages as log
 from paxos.log.events import EntryChosen, MembersChanged
 from paxos.messages import LeadershipAcquired, LeadershipLost, Nack
-from paxos.proof.scenario.happenings import (
+from paxos.proof.scenario.trace import (
     Broke,
     Commanded,
     Crashed,
@@ -21,7 +21,7 @@ from paxos.proof.scenario.happenings import (
 )
 from paxos.proof.sim.log.commands import Applied, CallNode, TookOn, words_of_call
 from paxos.proof.sim.log.key_value import decode_answer
-from paxos.proof.sim.log.sentences import text_of_entry
+from paxos.proof.sim.log.narrator import text_of_entry
 
 TOLD = {
     r"put (\S+) (.+)": r"\1 = \2",

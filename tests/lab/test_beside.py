@@ -10,7 +10,7 @@ from paxos.lab._html.diagram import parting
 from paxos.lab._text.captions import text_of_broken
 from paxos.lab.play import played
 from paxos.lab.state import pack
-from paxos.proof.scenario.happenings import Broke
+from paxos.proof.scenario.trace import Broke
 from paxos.proof.scenario.transcript import shipped
 
 OF_RULES = [name for name in shipped() if name.startswith("break-")]

@@ -17,7 +17,7 @@ from paxos.lab._model.recording import Recording
 from paxos.lab._text.hints import advice, new_word
 from paxos.lab.play import played
 from paxos.messages import Accept, Accepted, Nack, Promise
-from paxos.proof.scenario.happenings import Left
+from paxos.proof.scenario.trace import Left
 from paxos.proof.scenario.transcript import shipped
 from variants import first_quick
 

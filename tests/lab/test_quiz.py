@@ -14,7 +14,7 @@ from paxos.lab._model.quiz import possible_answers, reason
 from paxos.lab.play import played
 from paxos.messages import Accept, Accepted, Message, Prepare, Promise
 from paxos.proof.scenario.commands import Deliver, parse
-from paxos.proof.scenario.happenings import Arrived, Left
+from paxos.proof.scenario.trace import Arrived, Left
 from variants import first_quick
 
 Check = Callable[..., bool]

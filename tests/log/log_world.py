@@ -35,7 +35,7 @@ from paxos.log.log_node import LogMachine, LogNode
 from paxos.log.messages import AcceptIn, Decisions
 from paxos.log.reads import Lease
 from paxos.log.slots import LogState, records_since, vote_of
-from paxos.proof.scenario.happenings import Left, TraceEvent
+from paxos.proof.scenario.trace import Left, TraceEvent
 
 SMALL = Limits[str](window=4, batch=3, batch_weight=1 << 20, queue=64, page=3)
 

@@ -10,7 +10,7 @@ from paxos.errors import MisuseError
 from paxos.messages import LeadershipLost, ValueChosen
 from paxos.proof.rules.rule import Rule
 from paxos.proof.rules.table import RULES
-from paxos.proof.scenario.happenings import Told
+from paxos.proof.scenario.trace import Told
 from paxos.proof.scenario.transcript import parse, shipped
 from paxos.proof.sim.player import Player, play
 

@@ -26,7 +26,7 @@ from paxos.proof.scenario.commands import Hang
 from paxos.proof.scenario.diagram import mermaid, svg
 from paxos.proof.scenario.diagram.chart import Chart
 from paxos.proof.scenario.diagram.picture import COLORS, stylesheet, width_of
-from paxos.proof.scenario.happenings import Arrived, Broke, Commanded, SaveEnded, Told, TraceEvent
+from paxos.proof.scenario.trace import Arrived, Broke, Commanded, SaveEnded, Told, TraceEvent
 from paxos.proof.scenario.transcript import shipped
 from paxos.proof.sim.player import Player, play
 

@@ -8,7 +8,7 @@ from paxos.errors import MisuseError
 from paxos.heartbeat import Timing
 from paxos.proof.rules.mutants import MUTANTS
 from paxos.proof.scenario.cluster import ClusterModel, Kind
-from paxos.proof.scenario.opening import parse_opening
+from paxos.proof.scenario.header import parse_opening
 
 A_RULE = min(MUTANTS) if MUTANTS else ""
 

@@ -33,7 +33,7 @@ from paxos.messages import (
 )
 from paxos.node import DurableState, Node, Phase
 from paxos.proof.scenario.cluster import CLUSTER_NAME
-from paxos.proof.scenario.words import (
+from paxos.proof.scenario.syntax import (
     MAX_VALUE_BYTES,
     parse_envelope,
     parse_id,

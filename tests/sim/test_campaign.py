@@ -16,8 +16,8 @@ from paxos import FaultError, MisuseError
 from paxos.cli import main
 from paxos.proof.sim import campaign
 from paxos.proof.sim.campaign import CHUNK, Summary, local_workers, run_campaign
+from paxos.proof.sim.plan import SimOptions
 from paxos.proof.sim.player import play
-from paxos.proof.sim.swarm import SimOptions
 
 Capture = pytest.CaptureFixture[str]
 

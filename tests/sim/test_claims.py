@@ -6,7 +6,7 @@ import re
 from pathlib import Path
 
 from paxos.proof.sim import claims
-from paxos.proof.sim.log.judge import TESTED_BY, WITNESSED
+from paxos.proof.sim.log.checker import TESTED_BY, WITNESSED
 
 SIM = Path(claims.__file__).parent
 IDS = {claim.id for claim in (*claims.OF_ONE_DECISION, *claims.OF_A_LOG)}

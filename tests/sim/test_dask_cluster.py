@@ -16,7 +16,7 @@ from paxos import FaultError, MisuseError
 from paxos.cli import main
 from paxos.proof.sim import campaign
 from paxos.proof.sim.campaign import local_workers, run_campaign
-from paxos.proof.sim.swarm import SimOptions
+from paxos.proof.sim.plan import SimOptions
 
 needs_dask = pytest.mark.skipif(
     find_spec("distributed") is None,

@@ -9,11 +9,11 @@ import pytest
 from paxos import MisuseError
 from paxos.proof.scenario.cluster import Kind
 from paxos.proof.scenario.commands import Amid, Crash, Deliver, Ending, Restart
+from paxos.proof.sim.failure_report import Case, find, replay, replay_line, shrink
 from paxos.proof.sim.faults import Fault
-from paxos.proof.sim.finding import Case, find, replay, replay_line, shrink
 from paxos.proof.sim.outcome import RunOutcome, simulate
+from paxos.proof.sim.plan import SimOptions
 from paxos.proof.sim.player import play
-from paxos.proof.sim.swarm import SimOptions
 from variants import first_quick
 
 RULES = ("promise-refuses-lower", "quorum-of-votes", "disk-before-vote")

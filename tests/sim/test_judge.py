@@ -31,12 +31,12 @@ from paxos.proof.rules.breakage import AnyMachine, Breakage
 from paxos.proof.rules.memory import NeverSyncs
 from paxos.proof.scenario.cluster import CLUSTER_NAME, ClusterModel
 from paxos.proof.scenario.commands import parse
-from paxos.proof.scenario.happenings import Asked, Broke, Crashed, Left, Told, TraceEvent
 from paxos.proof.scenario.invariants import INVARIANTS
+from paxos.proof.scenario.trace import Asked, Broke, Crashed, Left, Told, TraceEvent
 from paxos.proof.sim.claims import Verdicts
-from paxos.proof.sim.decision.judge import FactChecker
+from paxos.proof.sim.cluster import Stage
+from paxos.proof.sim.decision.checker import FactChecker
 from paxos.proof.sim.decision.nodes import DecisionNodes
-from paxos.proof.sim.stage import Stage
 from paxos.quorum import Quorums
 
 QUORUMS = Quorums.majority("ABC")

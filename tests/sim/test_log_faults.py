@@ -11,12 +11,12 @@ from paxos.proof.rules.breakage import UNBROKEN, Breakage
 from paxos.proof.scenario.commands import Fail, Finish
 from paxos.proof.sim.faults import Fault
 from paxos.proof.sim.log.key_value import KeyValueMachine
-from paxos.proof.sim.log.life import LogWorkload
 from paxos.proof.sim.log.plan import PUT_BACK, LogSimOptions, Turn, draw_log_plan
+from paxos.proof.sim.log.workload import LogWorkload
 from paxos.proof.sim.outcome import RunOutcome, simulate
+from paxos.proof.sim.plan import Injection
 from paxos.proof.sim.player import play
 from paxos.proof.sim.run import Run
-from paxos.proof.sim.swarm import Injection
 
 
 def drawn_with(fault: Fault, mutants: Breakage = UNBROKEN) -> RunOutcome:

@@ -11,13 +11,13 @@ import pytest
 from paxos.engine.rpc import Answered
 from paxos.objects.machine import Objects
 from paxos.proof.scenario.commands import SetClock
-from paxos.proof.scenario.happenings import Commanded
+from paxos.proof.scenario.trace import Commanded
 from paxos.proof.sim.claims import Verdicts
 from paxos.proof.sim.log.activity import AppliedCall
-from paxos.proof.sim.log.life import WINDOWS_TO_REPLY, LogWorkload
+from paxos.proof.sim.log.clients import operation_of
 from paxos.proof.sim.log.locks import LockChecker
 from paxos.proof.sim.log.plan import LogSimOptions, draw_log_plan, with_default_limits
-from paxos.proof.sim.log.workloads import operation_of
+from paxos.proof.sim.log.workload import WINDOWS_TO_REPLY, LogWorkload
 from paxos.proof.sim.run import Run
 from paxos.proof.sim.timeline import Timeline
 from paxos.state_machine.application import Call

@@ -7,12 +7,12 @@ from dataclasses import replace
 import pytest
 
 from paxos.proof.scenario.commands import Restart
-from paxos.proof.scenario.happenings import Lost
+from paxos.proof.scenario.trace import Lost
 from paxos.proof.sim.faults import Fault
 from paxos.proof.sim.log.commands import PutBack
-from paxos.proof.sim.log.life import LogWorkload
 from paxos.proof.sim.log.nodes import Refusal
 from paxos.proof.sim.log.plan import LogPlan, LogSimOptions, Turn, draw_log_plan
+from paxos.proof.sim.log.workload import LogWorkload
 from paxos.proof.sim.player import play
 from paxos.proof.sim.run import Run
 

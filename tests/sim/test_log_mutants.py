@@ -14,7 +14,7 @@ from paxos.proof.sim.faults import Fault
 from paxos.proof.sim.log.ephemeral import EphemeralKeys
 from paxos.proof.sim.log.plan import LogPlan, LogSimOptions, draw_log_plan
 from paxos.proof.sim.outcome import simulate
-from paxos.proof.sim.swarm import rng_for
+from paxos.proof.sim.plan import rng_for
 
 pytestmark = pytest.mark.long
 

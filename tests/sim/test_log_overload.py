@@ -11,7 +11,6 @@ from paxos.proof.scenario.transcript import write
 from paxos.proof.sim.log.calls import ClientTransport
 from paxos.proof.sim.log.cluster import LogCluster
 from paxos.proof.sim.log.key_value import WITH_OBJECTS
-from paxos.proof.sim.log.life import LogWorkload
 from paxos.proof.sim.log.nodes import FULL_SIZES
 from paxos.proof.sim.log.overload import OverloadPhase, real_profile, write_of
 from paxos.proof.sim.log.pipes import FRAME_OVERHEAD, Pipe
@@ -23,10 +22,11 @@ from paxos.proof.sim.log.plan import (
     draw_log_plan,
     with_default_limits,
 )
+from paxos.proof.sim.log.workload import LogWorkload
 from paxos.proof.sim.outcome import simulate
+from paxos.proof.sim.plan import rng_for
 from paxos.proof.sim.player import play
 from paxos.proof.sim.run import Run
-from paxos.proof.sim.swarm import rng_for
 
 SLOW_LINKS = Hardware(link_rate=125_000, buffer=256 << 10, disk_rate=100_000_000)
 SLOW_DISKS = Hardware(link_rate=100_000_000, buffer=256 << 10, disk_rate=500_000)

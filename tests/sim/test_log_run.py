@@ -19,8 +19,8 @@ from paxos.proof.histories.sequential import KeyValue
 from paxos.proof.scenario.transcript import write
 from paxos.proof.sim.campaign import Summary, answer, make_options
 from paxos.proof.sim.claims import OF_A_LOG
+from paxos.proof.sim.failure_report import find, replay_line
 from paxos.proof.sim.faults import LOG_FAULTS
-from paxos.proof.sim.finding import find, replay_line
 from paxos.proof.sim.log.plan import LogSimOptions, draw_log_plan
 from paxos.proof.sim.outcome import simulate
 from paxos.proof.sim.player import play

@@ -11,8 +11,8 @@ from paxos.cli import main
 from paxos.heartbeat import NEVER
 from paxos.proof.histories.history import encode_history
 from paxos.proof.scenario.transcript import write
-from paxos.proof.sim.log.life import LogWorkload
 from paxos.proof.sim.log.plan import LogSimOptions, draw_log_plan
+from paxos.proof.sim.log.workload import LogWorkload
 from paxos.proof.sim.outcome import RunOutcome, simulate
 from paxos.proof.sim.player import play
 from paxos.proof.sim.run import Run

@@ -19,10 +19,10 @@ from paxos.log.messages import (
 )
 from paxos.log.slots import LogState
 from paxos.messages import Identity, Proposal, ProposalID
-from paxos.proof.scenario.witness import Witness, too_early
+from paxos.proof.scenario.log_checker import Witness, too_early
 from paxos.proof.sim.claims import Verdicts
+from paxos.proof.sim.log.checker import Ledger
 from paxos.proof.sim.log.commands import Applied
-from paxos.proof.sim.log.judge import Ledger
 
 TEA, MILK = Commands((b"tea",)), Commands((b"milk",))
 FIRST, SECOND = ProposalID(1, "A"), ProposalID(2, "B")

@@ -12,19 +12,19 @@ from io import StringIO
 import pytest
 
 from paxos.proof.scenario.cluster import Kind
-from paxos.proof.scenario.happenings import TraceEvent
+from paxos.proof.scenario.trace import TraceEvent
 from paxos.proof.scenario.transcript import write
 from paxos.proof.sim.campaign import run_campaign
 from paxos.proof.sim.faults import ALL_FAULTS, Fault
 from paxos.proof.sim.outcome import RunOutcome, simulate
+from paxos.proof.sim.plan import SimOptions
 from paxos.proof.sim.player import play
-from paxos.proof.sim.swarm import SimOptions
 from variants import first_quick
 
 PRINT_RUNS = """
 from paxos.proof.sim.log.plan import LogSimOptions
 from paxos.proof.sim.outcome import simulate
-from paxos.proof.sim.swarm import SimOptions
+from paxos.proof.sim.plan import SimOptions
 for options in SimOptions(3, 3), LogSimOptions(1, 2):
     for seed in range(1):
         print(*simulate(seed, options).commands, sep="\\n")

@@ -8,8 +8,8 @@ import pytest
 
 from paxos.errors import MisuseError
 from paxos.proof.scenario import commands
-from paxos.proof.scenario.happenings import Broke, Commanded, Lost
-from paxos.proof.scenario.opening import parse_opening
+from paxos.proof.scenario.header import parse_opening
+from paxos.proof.scenario.trace import Broke, Commanded, Lost
 from paxos.proof.scenario.transcript import difference
 from paxos.proof.sim.player import PlayedStep, Player, play
 

@@ -30,11 +30,11 @@ from paxos.proof.scenario.commands import (
     Timer,
     Wipe,
 )
-from paxos.proof.scenario.happenings import Broke, TraceEvent
+from paxos.proof.scenario.trace import Broke, TraceEvent
 from paxos.proof.scenario.transcript import write
+from paxos.proof.sim.cluster import Stage
 from paxos.proof.sim.decision.nodes import DecisionNodes
 from paxos.proof.sim.player import play
-from paxos.proof.sim.stage import Stage
 
 VALUES = ("x", "", "two words", "größe", 'a "quoted" one')
 TIMERS = ("challenge", "round", "leader", "persist", "settle", "answer-of-B")

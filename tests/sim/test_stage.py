@@ -20,7 +20,7 @@ from paxos.messages import (
 )
 from paxos.node import DurableState
 from paxos.proof.scenario.commands import parse
-from paxos.proof.scenario.happenings import (
+from paxos.proof.scenario.trace import (
     Arrived,
     Asked,
     Commanded,

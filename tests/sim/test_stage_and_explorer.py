@@ -12,9 +12,9 @@ from paxos.heartbeat import HeartbeatNode
 from paxos.node import Node
 from paxos.proof.scenario.cluster import ClusterModel, Kind
 from paxos.proof.scenario.commands import Command, Deliver, Hang
-from paxos.proof.scenario.happenings import Left, TraceEvent
+from paxos.proof.scenario.trace import Left, TraceEvent
+from paxos.proof.sim.cluster import Stage
 from paxos.proof.sim.decision.nodes import DecisionNodes
-from paxos.proof.sim.stage import Stage
 from paxos.proof.verify.decision_model import Bounds, DecisionModel
 from paxos.proof.verify.model import Down, Local
 

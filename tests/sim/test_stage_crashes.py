@@ -8,7 +8,7 @@ from paxos.durable.errors import CorruptError, DiskError, FullError
 from paxos.errors import MisuseError
 from paxos.messages import ProposalID
 from paxos.node import DurableState
-from paxos.proof.scenario.happenings import Crashed, Restarted, StayedDown
+from paxos.proof.scenario.trace import Crashed, Restarted, StayedDown
 from sim.theatre import Theatre
 
 A1, B1 = ProposalID(1, "A"), ProposalID(1, "B")

@@ -11,7 +11,7 @@ from paxos import MisuseError
 from paxos.proof.scenario.cluster import Kind
 from paxos.proof.scenario.commands import Ending
 from paxos.proof.sim.faults import ALL_FAULTS, Fault, format_faults, parse_faults
-from paxos.proof.sim.swarm import MAX_WRITES, Outage, SimOptions, draw_plan
+from paxos.proof.sim.plan import MAX_WRITES, Outage, SimOptions, draw_plan
 
 SEEDS = range(300)
 PLANS = [draw_plan(seed, SimOptions()) for seed in SEEDS]

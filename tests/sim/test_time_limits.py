@@ -7,8 +7,8 @@ from dataclasses import replace
 import pytest
 
 from paxos.engine.rpc import ForceMembers
-from paxos.proof.sim.log.life import LogWorkload
 from paxos.proof.sim.log.plan import LogSimOptions, draw_log_plan
+from paxos.proof.sim.log.workload import LogWorkload
 from paxos.proof.sim.player import play
 from paxos.proof.sim.run import Run
 

@@ -6,11 +6,11 @@ from typing import TypeVar
 
 from paxos.messages import Envelope, Message
 from paxos.proof.scenario.commands import parse
-from paxos.proof.scenario.happenings import TraceEvent
-from paxos.proof.scenario.opening import parse_opening
-from paxos.proof.scenario.words import parse_envelope, split_words
-from paxos.proof.sim.judge import nodes_of
-from paxos.proof.sim.stage import Stage
+from paxos.proof.scenario.header import parse_opening
+from paxos.proof.scenario.syntax import parse_envelope, split_words
+from paxos.proof.scenario.trace import TraceEvent
+from paxos.proof.sim.checked_cluster import nodes_of
+from paxos.proof.sim.cluster import Stage
 
 H = TypeVar("H", bound=TraceEvent)
 

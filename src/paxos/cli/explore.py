@@ -24,8 +24,8 @@ from paxos.cli.output import (
 from paxos.cli.progress import ProgressLine, watch_search
 from paxos.cli.rules import rule_named
 from paxos.proof.rules.rule import FoundBy, Rule
-from paxos.proof.scenario.happenings import Broke, TraceEvent
 from paxos.proof.scenario.invariants import INVARIANTS
+from paxos.proof.scenario.trace import Broke, TraceEvent
 from paxos.proof.scenario.transcript import lab_command, write
 from paxos.proof.sim.player import Player, play
 from paxos.proof.verify import Counterexample, Plan, Result, Sometimes, specification

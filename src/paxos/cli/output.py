@@ -23,7 +23,7 @@ from paxos.errors import FaultError, MisuseError
 
 if TYPE_CHECKING:
     from paxos.proof.scenario.cluster import ClusterModel
-    from paxos.proof.scenario.happenings import TraceEvent
+    from paxos.proof.scenario.trace import TraceEvent
 
 OK, FAILED, MISUSED, UNKNOWN = 0, 1, 2, 3
 """Exit codes: success, failure, invalid arguments, unknown outcome."""

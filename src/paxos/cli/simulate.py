@@ -19,11 +19,11 @@ from paxos.proof.histories.history import encode_history
 from paxos.proof.scenario.transcript import SUFFIX, lab_command
 from paxos.proof.sim import campaign
 from paxos.proof.sim.campaign import Failure, Summary, dask_workers, local_workers, run_campaign
+from paxos.proof.sim.failure_report import Finding, find, replay_line
 from paxos.proof.sim.faults import known_faults
-from paxos.proof.sim.finding import Finding, find, replay_line
 from paxos.proof.sim.log.plan import LogSimOptions
 from paxos.proof.sim.outcome import simulate as run_seed
-from paxos.proof.sim.swarm import SimOptions
+from paxos.proof.sim.plan import SimOptions
 
 MAX_SAVED = 10
 """The maximum number of failures to shrink and save. More would take minutes, and add little."""

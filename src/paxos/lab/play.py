@@ -23,9 +23,9 @@ from paxos.lab._text.lessons import COURSE, LESSONS
 from paxos.lab._text.stories import EXERCISE, is_story, parts
 from paxos.lab.state import FRESH, PageState, pack, unpack
 from paxos.proof.rules.table import rule_of
-from paxos.proof.scenario.happenings import Broke
+from paxos.proof.scenario.syntax import text_of_value
+from paxos.proof.scenario.trace import Broke
 from paxos.proof.scenario.transcript import numbered, shipped
-from paxos.proof.scenario.words import text_of_value
 
 SNAPSHOT_EVERY = 8
 NODES = "ABCDEFGH"

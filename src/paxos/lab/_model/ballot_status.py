@@ -7,7 +7,7 @@ from paxos.lab._model.tally import missing, up_to
 from paxos.lab._text.captions import have
 from paxos.messages import Accept, Accepted, Nack, Prepare, Promise, ProposalID
 from paxos.node import Phase
-from paxos.proof.scenario.words import text_of_value
+from paxos.proof.scenario.syntax import text_of_value
 
 
 class Needs(NamedTuple):

@@ -30,7 +30,9 @@ from paxos.proof.scenario import commands
 from paxos.proof.scenario.cluster import Kind
 from paxos.proof.scenario.commands import Link
 from paxos.proof.scenario.diagram.chart import ballot_of
-from paxos.proof.scenario.happenings import (
+from paxos.proof.scenario.header import parse_opening
+from paxos.proof.scenario.syntax import text_of_envelope
+from paxos.proof.scenario.trace import (
     Arrived,
     Broke,
     Commanded,
@@ -43,8 +45,6 @@ from paxos.proof.scenario.happenings import (
     SaveEnded,
     TraceEvent,
 )
-from paxos.proof.scenario.opening import parse_opening
-from paxos.proof.scenario.words import text_of_envelope
 from paxos.proof.sim.log.cluster import LogCluster
 from paxos.proof.sim.log.commands import Arrive
 from paxos.proof.sim.player import PlayedStep, Player

@@ -16,7 +16,7 @@ from paxos.log.messages import AcceptedIn, AcceptIn, PrepareFrom
 from paxos.messages import NOTHING_ACCEPTED, Accept, Accepted, Identity, Prepare, ProposalID
 from paxos.proof.scenario.cluster import FIRST_INCARNATION
 from paxos.proof.scenario.diagram.chart import ballot_of
-from paxos.proof.scenario.happenings import Left
+from paxos.proof.scenario.trace import Left
 from paxos.quorum import Quorums
 
 T = TypeVar("T")

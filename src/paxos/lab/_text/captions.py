@@ -37,7 +37,8 @@ from paxos.node import DurableState, Phase
 from paxos.proof.scenario import commands
 from paxos.proof.scenario.commands import Link
 from paxos.proof.scenario.diagram.chart import ballot_of
-from paxos.proof.scenario.happenings import (
+from paxos.proof.scenario.invariants import DURABLE_FIRST, INVARIANTS, NO_CONFLICT
+from paxos.proof.scenario.trace import (
     Arrived,
     Broke,
     Commanded,
@@ -48,7 +49,6 @@ from paxos.proof.scenario.happenings import (
     Told,
     TraceEvent,
 )
-from paxos.proof.scenario.invariants import DURABLE_FIRST, INVARIANTS, NO_CONFLICT
 from paxos.proof.sim.claims import OF_A_LOG
 
 if TYPE_CHECKING:

@@ -15,7 +15,7 @@ from paxos.lab._text.log_words import say_call, say_entry, say_request
 from paxos.log import messages as log
 from paxos.log.events import EntryChosen, MembersChanged
 from paxos.messages import LeadershipAcquired, LeadershipLost, Nack
-from paxos.proof.scenario.happenings import Crashed, Replied, Restarted, StayedDown
+from paxos.proof.scenario.trace import Crashed, Replied, Restarted, StayedDown
 from paxos.proof.sim.log.commands import Applied, CallNode, TookOn
 from paxos.proof.sim.log.key_value import decode_answer
 from paxos.state_machine.sessions import Verdict

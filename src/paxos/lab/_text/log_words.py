@@ -21,7 +21,7 @@ from paxos.messages import (
     Request,
 )
 from paxos.proof.sim.log.commands import words_of_call, words_of_request
-from paxos.proof.sim.log.sentences import text_of_entry
+from paxos.proof.sim.log.narrator import text_of_entry
 
 LONGEST = 30
 """The maximum length of an entry in a caption."""

@@ -2,8 +2,8 @@
 """The commands of a scenario. Each is one line of text: `parse` reads it, and `str` writes it.
 
 The primitive commands cover everything that can happen to a cluster. The simulator and the explorer
-use only primitives, so each of their runs can be saved as a scenario file. `paxos.proof.sim.stage`
-defines when each command is allowed.
+use only primitives, so each of their runs can be saved as a scenario file.
+`paxos.proof.sim.cluster` defines when each command is allowed.
 
 Macros are for handwritten scenarios. A macro expands to several primitive commands in a fixed
 order, and the transcript shows each of them.
@@ -18,7 +18,7 @@ from typing import Any, ClassVar, TypeAlias, get_args
 from paxos.errors import MisuseError
 from paxos.immutable import Immutable
 from paxos.messages import Envelope, Message
-from paxos.proof.scenario.words import (
+from paxos.proof.scenario.syntax import (
     parse_count,
     parse_envelope,
     parse_in_form,

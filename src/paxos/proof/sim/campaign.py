@@ -27,7 +27,7 @@ from paxos.proof.rules.own_code import PARTS, WITH_HEARTBEATS, adopt
 from paxos.proof.sim.faults import format_faults, parse_faults
 from paxos.proof.sim.log.plan import LogSimOptions
 from paxos.proof.sim.outcome import simulate
-from paxos.proof.sim.swarm import SimOptions
+from paxos.proof.sim.plan import SimOptions
 
 VERSION = 3
 """The version of the worker request and reply formats below."""

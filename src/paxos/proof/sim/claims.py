@@ -6,8 +6,8 @@ from importlib.resources import files
 
 from paxos.proof.rules.own_code import text_of_error
 from paxos.proof.scenario import invariants
-from paxos.proof.scenario.happenings import Broke
 from paxos.proof.scenario.invariants import DURABLE_FIRST, IN_ORDER, WITHIN_THE_WINDOW, Invariant
+from paxos.proof.scenario.trace import Broke
 
 
 def _read(chapter: str) -> list[Invariant]:

@@ -8,14 +8,14 @@ from typing import Any
 from paxos.proof.histories.history import Event
 from paxos.proof.rules.breakage import UNBROKEN, Breakage
 from paxos.proof.scenario.commands import Instruction
-from paxos.proof.scenario.happenings import Broke, TraceEvent
+from paxos.proof.scenario.trace import Broke, TraceEvent
 from paxos.proof.sim.claims import surprise
 from paxos.proof.sim.decision.application import Application
 from paxos.proof.sim.faults import Fault
-from paxos.proof.sim.log.life import LogWorkload
 from paxos.proof.sim.log.plan import LogPlan, LogSimOptions, draw_log_plan
+from paxos.proof.sim.log.workload import LogWorkload
+from paxos.proof.sim.plan import Plan, SimOptions, draw_plan
 from paxos.proof.sim.run import Run
-from paxos.proof.sim.swarm import Plan, SimOptions, draw_plan
 
 
 @dataclass(frozen=True)

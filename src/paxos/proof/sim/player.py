@@ -20,18 +20,18 @@ from itertools import permutations
 from typing import Any, NamedTuple
 
 from paxos.errors import MisuseError
-from paxos.proof.scenario import commands, happenings
+from paxos.proof.scenario import commands, trace
 from paxos.proof.scenario.cluster import ClusterModel
 from paxos.proof.scenario.commands import Instruction, Link
-from paxos.proof.scenario.happenings import AnyEnvelope, Broke, Left, Lost, Narrator, TraceEvent
-from paxos.proof.scenario.opening import parse_opening
+from paxos.proof.scenario.header import parse_opening
+from paxos.proof.scenario.trace import AnyEnvelope, Broke, Left, Lost, Narrator, TraceEvent
 from paxos.proof.scenario.transcript import NO_EFFECT, Block, Line, numbered, parse, render, rewrite
+from paxos.proof.sim.checked_cluster import CheckedStage
 from paxos.proof.sim.claims import Verdicts, surprise
 from paxos.proof.sim.decision.nodes import text_of_server
-from paxos.proof.sim.judge import CheckedStage
 from paxos.proof.sim.log import commands as of_a_log
 from paxos.proof.sim.log.cluster import LogCluster
-from paxos.proof.sim.log.sentences import LogNarrator, text_of_log_server
+from paxos.proof.sim.log.narrator import LogNarrator, text_of_log_server
 from paxos.proof.sim.server import Server
 from paxos.quorum import Quorums
 
@@ -264,10 +264,10 @@ class Player:
     def _watch(self, event: TraceEvent) -> None:
         self.happenings.append(event)
         self._narrator(event)
-        self._outputs += isinstance(event, Left | happenings.Heard)
+        self._outputs += isinstance(event, Left | trace.Heard)
         if isinstance(event, Left):
             self._undelivered.append(event.envelope)
-        elif isinstance(event, happenings.Arrived | Lost) and event.envelope in self._undelivered:
+        elif isinstance(event, trace.Arrived | Lost) and event.envelope in self._undelivered:
             self._undelivered.remove(event.envelope)
 
     def _break(self, broke: Broke) -> None:

@@ -8,7 +8,7 @@ from typing import Any, Protocol, TypeAlias
 from paxos.engine.events import AnyJob, JobDone
 from paxos.log.slots import LogState
 from paxos.node import DurableState
-from paxos.proof.scenario.happenings import Question, TraceEvent
+from paxos.proof.scenario.trace import Question, TraceEvent
 from paxos.service import ClientService, Save
 
 State: TypeAlias = DurableState[str] | LogState[bytes]

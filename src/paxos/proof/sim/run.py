@@ -15,16 +15,16 @@ from typing import Any, Protocol
 from paxos.durable.errors import CorruptError
 from paxos.engine.events import Restore
 from paxos.errors import MisuseError
-from paxos.proof.scenario import commands, happenings
+from paxos.proof.scenario import commands, trace
 from paxos.proof.scenario.commands import Instruction
-from paxos.proof.scenario.happenings import AnyEnvelope, TraceEvent
+from paxos.proof.scenario.trace import AnyEnvelope, TraceEvent
+from paxos.proof.sim.checked_cluster import CheckedStage
 from paxos.proof.sim.claims import Verdicts
 from paxos.proof.sim.faults import CRASHES, FAILURES, Fault
-from paxos.proof.sim.judge import CheckedStage
 from paxos.proof.sim.log.commands import SetHandles, StopNode
 from paxos.proof.sim.log.plan import LogPlan
+from paxos.proof.sim.plan import Injection, Outage, Plan, between, rng_for
 from paxos.proof.sim.process import Process
-from paxos.proof.sim.swarm import Injection, Outage, Plan, between, rng_for
 from paxos.proof.sim.timeline import Action, Timeline
 from paxos.store.jobs import FinishSnapshot, InstallFetched
 
@@ -34,7 +34,7 @@ class Driver(Protocol):
 
     @property
     def observers(self) -> Sequence[object]:
-        """The objects that receive the run's events: see `paxos.proof.sim.judge`."""
+        """The objects that receive the run's events: see `paxos.proof.sim.checked_cluster`."""
         ...
 
     def begin(self) -> tuple[Action, ...]:
@@ -45,7 +45,7 @@ class Driver(Protocol):
         """Put a message to another node on the network."""
         ...
 
-    def write_time(self, began: happenings.SaveBegan | happenings.JobBegan) -> float:
+    def write_time(self, began: trace.SaveBegan | trace.JobBegan) -> float:
         """Return the seconds that a disk needs for the bytes of this work, besides its sync."""
         ...
 
@@ -198,7 +198,7 @@ class Run:
 
     # Events.
 
-    def on_left(self, left: happenings.Left) -> None:
+    def on_left(self, left: trace.Left) -> None:
         envelope = left.envelope
         self.messages += 1
         if envelope.sender.node_id != envelope.recipient:
@@ -206,17 +206,17 @@ class Run:
         elif self.stage.nodes.carries_own:  # lost only if the process crashes
             self.put_for(envelope.recipient, 0.0, self.deliver, envelope)
 
-    def on_work_began(self, began: happenings.SaveBegan | happenings.JobBegan) -> None:
-        if isinstance(began, happenings.JobBegan) and isinstance(began.job, Restore):
+    def on_work_began(self, began: trace.SaveBegan | trace.JobBegan) -> None:
+        if isinstance(began, trace.JobBegan) and isinstance(began.job, Restore):
             self.put_for(began.node_id, self.time.draw_sync(), self._report_work, began.node_id)
         else:
             self.time.begin_work(began.node_id, self._driver.write_time(began))
 
-    def on_restarted(self, restarted: happenings.Restarted) -> None:
+    def on_restarted(self, restarted: trace.Restarted) -> None:
         self.time.schedules[restarted.node_id].invalidate()
         self._stopping.discard(restarted.node_id)
 
-    def on_stayed_down(self, stayed: happenings.StayedDown | happenings.Ended) -> None:
+    def on_stayed_down(self, stayed: trace.StayedDown | trace.Ended) -> None:
         if stayed.node_id in self.rotten:
             self.time.happened[Fault.ROT] += 1
             if isinstance(stayed.error, CorruptError):

@@ -20,10 +20,10 @@ from paxos.errors import FaultError
 from paxos.machine import Tick
 from paxos.messages import Envelope, Identity
 from paxos.proof.rules.breakage import Perform
-from paxos.proof.scenario import happenings
+from paxos.proof.scenario import trace
 from paxos.proof.scenario.cluster import ClusterModel
 from paxos.proof.scenario.commands import Ending, Instruction
-from paxos.proof.scenario.happenings import AnyEnvelope, TraceEvent
+from paxos.proof.scenario.trace import AnyEnvelope, TraceEvent
 from paxos.proof.sim import disk_state
 from paxos.proof.sim.clock import Clock
 from paxos.proof.sim.disk_state import SECTOR_BYTES, DiskState
@@ -73,7 +73,7 @@ class Nodes(Protocol):
 
     def inputs(self, server: Server, process: Process, envelope: AnyEnvelope) -> Iterable[object]:
         """Record the arrival of a message, and return the resulting inputs for the node."""
-        server.watch(happenings.Arrived(envelope))
+        server.watch(trace.Arrived(envelope))
         return (envelope,)
 
     def reports(self, server: Server) -> Iterable[AnyEnvelope]:
@@ -212,7 +212,7 @@ class Server(World[State]):
 
     def tick(self) -> None:
         """Let the node check its timers."""
-        self.watch(happenings.Ticked(self.node_id, self.now()))
+        self.watch(trace.Ticked(self.node_id, self.now()))
         self.feed((Tick(),))
 
     def feed(
@@ -294,11 +294,11 @@ class Server(World[State]):
         nodes, own = self._around.nodes, list[AnyEnvelope]()
         for envelope in envelopes:
             self._count()
-            self.watch(happenings.Left(envelope, self.acknowledged))
+            self.watch(trace.Left(envelope, self.acknowledged))
             if nodes.carries_own or envelope.recipient != self.node_id:
                 nodes.leave(self, envelope)
             else:
-                self.watch(happenings.Arrived(envelope))
+                self.watch(trace.Arrived(envelope))
                 own.append(envelope)
         return own
 
@@ -323,20 +323,20 @@ class Server(World[State]):
             self.process.unreported.append(JobDone(job, job.perform()))
         except Exception as error:  # noqa: BLE001 - the service handles it
             self.process.unreported.append(JobDone(job, error=error))
-        self.watch(happenings.JobBegan(self.node_id, job))
+        self.watch(trace.JobBegan(self.node_id, job))
 
     def answer(self, client: Any, reply: Any) -> None:
         """Report a reply. `client` is the call itself, or the number of its connection."""
         self._count()
-        question: happenings.Question[Any] = client
+        question: trace.Question[Any] = client
         if isinstance(client, int) and self.process is not None:
             number: int = reply.number
             question = self.process.questions[number]
-        self.watch(happenings.Replied(question, reply))
+        self.watch(trace.Replied(question, reply))
 
     def tell(self, event: Any) -> None:
         self._count()
-        self.watch(happenings.Told(self.node_id, event))
+        self.watch(trace.Told(self.node_id, event))
 
     def catch_up(self, recipient: str, part: Any) -> None:
         self.last_catch_up = Envelope(self.identity, recipient, part)
@@ -358,9 +358,9 @@ class Server(World[State]):
             process.has_begun = True
             work = process.works[0]
             if isinstance(work, Save):
-                self.watch(happenings.SaveBegan(self.node_id, work.state))
+                self.watch(trace.SaveBegan(self.node_id, work.state))
             else:
-                self.watch(happenings.JobBegan(self.node_id, work))
+                self.watch(trace.JobBegan(self.node_id, work))
 
     def _report_work(self, process: Process) -> Save[State] | None:
         """Report the oldest completed disk work to the node. Return it if it is a save."""
@@ -372,15 +372,15 @@ class Server(World[State]):
         done = process.unreported.popleft()
         work = cast("Work", done.job)
         if not isinstance(work, Save):
-            self.watch(happenings.JobEnded(self.node_id, done))
+            self.watch(trace.JobEnded(self.node_id, done))
             self._around.effects += 1
             process.machine.receive(done, self.now())
         elif isinstance(done.error, FaultError):
-            self.watch(happenings.SaveFailed(self.node_id, done.error))
+            self.watch(trace.SaveFailed(self.node_id, done.error))
             process.asked_to_save_at = None
             process.machine.failed(done.error)
         else:
-            self.watch(happenings.SaveEnded(self.node_id, work.state))
+            self.watch(trace.SaveEnded(self.node_id, work.state))
             process.asked_to_save_at = None
             self.route(tuple(self._around.nodes.reports(self)))
             return work
@@ -407,7 +407,7 @@ class Server(World[State]):
     def _end(self, error: FaultError | None) -> None:
         """Record that the process has exited on its own."""
         self.end(Ending.KILL_WRITTEN, "it has stopped" + (f": {error}" if error else ""))
-        self.watch(happenings.Ended(self.node_id, error))
+        self.watch(trace.Ended(self.node_id, error))
 
     # The store.
 

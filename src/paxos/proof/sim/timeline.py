@@ -12,10 +12,10 @@ from dataclasses import dataclass
 from typing import Any, TypeAlias, cast
 
 from paxos.proof.scenario.commands import Link
-from paxos.proof.scenario.happenings import AnyEnvelope
+from paxos.proof.scenario.trace import AnyEnvelope
 from paxos.proof.sim.clock import Clock
 from paxos.proof.sim.faults import Fault
-from paxos.proof.sim.swarm import CALM, Conditions, Period
+from paxos.proof.sim.plan import CALM, Conditions, Period
 
 Action: TypeAlias = Callable[..., None]
 Entry: TypeAlias = tuple[float, int, Action, tuple[Any, ...]]

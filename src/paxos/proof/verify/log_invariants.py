@@ -24,7 +24,7 @@ from paxos.proof.scenario.invariants import (
     Invariant,
     about,
 )
-from paxos.proof.scenario.witness import Witness, too_early
+from paxos.proof.scenario.log_checker import Witness, too_early
 from paxos.proof.verify.log_bounds import LogBounds, identity_of
 from paxos.proof.verify.verdicts import AnyFact, Rulebook
 

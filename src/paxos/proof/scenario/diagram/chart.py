@@ -26,7 +26,13 @@ from paxos.messages import (
 from paxos.node import DurableState
 from paxos.proof.scenario import commands
 from paxos.proof.scenario.cluster import ClusterModel
-from paxos.proof.scenario.happenings import (
+from paxos.proof.scenario.syntax import (
+    split_words,
+    text_of_durable,
+    text_of_message,
+    text_of_proposal,
+)
+from paxos.proof.scenario.trace import (
     Arrived,
     Broke,
     Commanded,
@@ -40,12 +46,6 @@ from paxos.proof.scenario.happenings import (
     StayedDown,
     Told,
     TraceEvent,
-)
-from paxos.proof.scenario.words import (
-    split_words,
-    text_of_durable,
-    text_of_message,
-    text_of_proposal,
 )
 
 

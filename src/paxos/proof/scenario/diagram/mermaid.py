@@ -11,8 +11,8 @@ from operator import itemgetter
 from paxos.proof.scenario.cluster import ClusterModel
 from paxos.proof.scenario.diagram.chart import DONE, Chart
 from paxos.proof.scenario.diagram.picture import shortened
-from paxos.proof.scenario.happenings import TimePassed, TraceEvent
-from paxos.proof.scenario.words import text_of_message
+from paxos.proof.scenario.syntax import text_of_message
+from paxos.proof.scenario.trace import TimePassed, TraceEvent
 
 _PLAIN = frozenset(" .,:=+-/>()'|→✕")
 """The characters, besides letters and digits, that need no escaping."""

@@ -12,7 +12,7 @@ from paxos.proof.scenario.diagram.picture import (
     PictureMark,
     shortened,
 )
-from paxos.proof.scenario.happenings import TraceEvent
+from paxos.proof.scenario.trace import TraceEvent
 
 STEP_WIDTH = 76
 

@@ -14,10 +14,10 @@ from paxos.node import Node, Phase
 from paxos.proof.rules.breakage import AnyNode
 from paxos.proof.scenario.cluster import Kind
 from paxos.proof.scenario.commands import Deliver, ProposeValue
-from paxos.proof.scenario.happenings import AnyEnvelope, JobBegan, Restarted, SaveBegan, Told
+from paxos.proof.scenario.trace import AnyEnvelope, JobBegan, Restarted, SaveBegan, Told
 from paxos.proof.sim.faults import Fault
+from paxos.proof.sim.plan import Outage, Plan, ValueRequest
 from paxos.proof.sim.run import Run
-from paxos.proof.sim.swarm import Outage, Plan, ValueRequest
 from paxos.proof.sim.timeline import Action
 
 WINDOWS_ONCE_ASKED = 20.0

@@ -16,8 +16,8 @@ from paxos.node import DurableState
 from paxos.proof.scenario.abstract_time import at_rest
 from paxos.proof.scenario.cluster import ClusterModel, data_dir_of
 from paxos.proof.scenario.commands import Deliver, Lose
-from paxos.proof.scenario.happenings import AnyEnvelope, TraceEvent, Values
-from paxos.proof.scenario.words import text_of_durable, text_of_envelope, text_of_node
+from paxos.proof.scenario.syntax import text_of_durable, text_of_envelope, text_of_node
+from paxos.proof.scenario.trace import AnyEnvelope, TraceEvent, Values
 from paxos.proof.sim.disk_state import DiskState
 from paxos.proof.sim.process import Serving
 from paxos.proof.sim.server import Nodes, Server

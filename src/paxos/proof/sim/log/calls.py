@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from paxos.engine.client import Caller, PendingOperation
 from paxos.engine.identity import cluster_id_of
 from paxos.engine.rpc import Answered, LogCall, LogReply, LogStatus, NotLeader, Unclear
-from paxos.proof.scenario.happenings import Crashed, Ended, Heard, Question, Replied
+from paxos.proof.scenario.trace import Crashed, Ended, Heard, Question, Replied
 from paxos.proof.sim.log.cluster import CLUSTER_NAME
 from paxos.proof.sim.log.commands import CallNode
 from paxos.proof.sim.log.nodes import service_of

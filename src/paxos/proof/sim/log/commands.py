@@ -22,8 +22,8 @@ from paxos.log.entries import Entry
 from paxos.objects.combined import MARK
 from paxos.proof.scenario import commands
 from paxos.proof.scenario.commands import OfLink, OfNode
-from paxos.proof.scenario.happenings import AtNode
-from paxos.proof.scenario.words import MAX_VALUE_BYTES, parse_node_id, parse_value, text_of_value
+from paxos.proof.scenario.syntax import MAX_VALUE_BYTES, parse_node_id, parse_value, text_of_value
+from paxos.proof.scenario.trace import AtNode
 from paxos.proof.sim.log.key_value import KeyValueAsk, decode_ask, encode_ask
 from paxos.state_machine import sessions
 
@@ -135,7 +135,7 @@ FORMS = _SHARED | {kind.form.split()[0]: kind for kind in (*get_args(OfALog), Lo
 """The commands and macros for a log, by keyword."""
 
 
-# Trace events, in addition to those in `paxos.proof.scenario.happenings`.
+# Trace events, in addition to those in `paxos.proof.scenario.trace`.
 
 
 class Applied(AtNode):

@@ -8,8 +8,8 @@ from paxos.objects.ephemeral_keys import KeyWrite
 from paxos.objects.lease_client import Holder
 from paxos.objects.machine import Objects
 from paxos.proof.sim.log.activity import Activity, AppliedCall, entries_of
+from paxos.proof.sim.log.clients import DICT, operation_of
 from paxos.proof.sim.log.programs import Program
-from paxos.proof.sim.log.workloads import DICT, operation_of
 
 KEYS = [msgpack.encode(f"member {number}") for number in range(4)]
 """The key of each client process."""

@@ -8,9 +8,9 @@ from msgspec import msgpack
 from paxos.objects._machine.store import fingerprint
 from paxos.objects.machine import Objects
 from paxos.proof.sim.log.activity import Activity, AppliedCall, entries_of
+from paxos.proof.sim.log.clients import operation_of
 from paxos.proof.sim.log.locks import ClockObserver
 from paxos.proof.sim.log.programs import Program
-from paxos.proof.sim.log.workloads import operation_of
 from paxos.state_machine.application import Call
 
 SEEN = "seen", "dict[bytes, bytes]"

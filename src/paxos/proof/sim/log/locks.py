@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Protocol
 from paxos.objects.machine import Objects
 from paxos.objects.records import READ, WRITE, semaphore_of
 from paxos.proof.scenario.commands import SetClock
-from paxos.proof.scenario.happenings import Commanded
+from paxos.proof.scenario.trace import Commanded
 from paxos.proof.sim.claims import Verdicts
 from paxos.proof.sim.log.activity import Activity, AppliedCall
 from paxos.proof.sim.timeline import Timeline

@@ -21,17 +21,17 @@ from paxos.errors import MisuseError
 from paxos.log.entries import Configuration, Member
 from paxos.proof.scenario.cluster import has_quorums
 from paxos.proof.scenario.commands import Restart
-from paxos.proof.scenario.happenings import JobEnded
+from paxos.proof.scenario.trace import JobEnded
 from paxos.proof.sim.faults import Fault
 from paxos.proof.sim.log.calls import Calls
+from paxos.proof.sim.log.checker import LogChecker
 from paxos.proof.sim.log.commands import PutBack
-from paxos.proof.sim.log.judge import LogChecker
 from paxos.proof.sim.log.key_value import KeyValueMachine
 from paxos.proof.sim.log.nodes import LogMemory
 from paxos.proof.sim.log.plan import PUT_BACK, LogPlan
+from paxos.proof.sim.plan import rng_for
 from paxos.proof.sim.run import Run
 from paxos.proof.sim.server import Backup
-from paxos.proof.sim.swarm import rng_for
 from paxos.state_machine.sessions import ActivateVersion, encode_request
 from paxos.store.jobs import KeepNote
 

@@ -32,10 +32,10 @@ from paxos.log.log_node import LogMachine, LogNode
 from paxos.log.slots import LogState
 from paxos.messages import Envelope, Identity
 from paxos.proof.rules.mutants import log_node_without
-from paxos.proof.scenario import happenings
+from paxos.proof.scenario import trace
 from paxos.proof.scenario.cluster import data_dir_of
 from paxos.proof.scenario.commands import Link
-from paxos.proof.scenario.happenings import AnyEnvelope, TraceEvent
+from paxos.proof.scenario.trace import AnyEnvelope, TraceEvent
 from paxos.proof.sim.disk_state import DiskState
 from paxos.proof.sim.log.cluster import LogCluster
 from paxos.proof.sim.log.commands import Applied, Arrive, CopyRefused, LoseNewest, TookOn
@@ -169,22 +169,22 @@ class LogNodes(Nodes):
         service = service_of(server)
         if isinstance(message, Refusal):
             if message.run != len(server.backups):  # addressed to an earlier process
-                server.watch(happenings.Lost(envelope))
+                server.watch(trace.Lost(envelope))
                 return
-            server.watch(happenings.Arrived(envelope))
+            server.watch(trace.Arrived(envelope))
             process.is_refused |= ACCUSATION in message.reason
             yield outbox.RefusedByNode(sender, message.reason)
             return
         refusal = self._refusal(server, envelope)
         if refusal is not None:
-            server.watch(happenings.Lost(envelope))
+            server.watch(trace.Lost(envelope))
             server.watch(CopyRefused(server.node_id, sender))
             server.send([Envelope(server.identity, sender, refusal)])
             if sender in process.connected:
                 process.connected.discard(sender)
                 yield outbox.PeerLost(sender)
             return
-        server.watch(happenings.Arrived(envelope))
+        server.watch(trace.Arrived(envelope))
         if sender not in process.connected and service is not None:
             process.connected.add(sender)
             yield outbox.PeerConnected(sender, service.replica.machine.version)

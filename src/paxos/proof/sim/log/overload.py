@@ -22,11 +22,11 @@ from paxos.proof.sim.log.nodes import FULL_SIZES
 from paxos.proof.sim.log.plan import ClientProfile, Hardware, LogPlan, Overload, Sharing
 from paxos.proof.sim.log.programs import LockedBlock, Program
 from paxos.proof.sim.log.sharing import WINDOWS_TO_LOCK
-from paxos.proof.sim.swarm import CALM, WINDOW, draw_time, rng_for
+from paxos.proof.sim.plan import CALM, WINDOW, draw_time, rng_for
 from paxos.state_machine.sessions import Verdict
 
 if TYPE_CHECKING:
-    from paxos.proof.sim.log.life import LogWorkload
+    from paxos.proof.sim.log.workload import LogWorkload
 
 MIN_GOODPUT = 0.8
 """The share of the capacity that must be acknowledged in time."""

@@ -17,7 +17,7 @@ from paxos.engine import rpc
 from paxos.engine.link import ENVELOPE, PART, Reassembler, SendQueue
 from paxos.heartbeat import NEVER
 from paxos.proof.scenario.commands import Link
-from paxos.proof.scenario.happenings import AnyEnvelope, Commanded
+from paxos.proof.scenario.trace import AnyEnvelope, Commanded
 from paxos.proof.sim.log.commands import Acknowledge, HangUp, MovePromise
 from paxos.proof.sim.log.nodes import REPORT, Refusal
 from paxos.proof.sim.log.plan import Hardware

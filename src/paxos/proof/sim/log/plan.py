@@ -1,6 +1,6 @@
 """Generates the plan of a log's run from a seed: nodes, limits, clients, changes and faults.
 
-As in `paxos.proof.sim.swarm`, each run gets its own mix of faults, all of which a log must
+As in `paxos.proof.sim.plan`, each run gets its own mix of faults, all of which a log must
 tolerate. A member may lose its disk only if every configuration that may still be in effect keeps
 its quorums. The run checks this when the fault is due, because only then is the membership known.
 """
@@ -17,12 +17,12 @@ from paxos.engine.thrifty import DELAY as THRIFTY_DELAY
 from paxos.log.entries import Limits
 from paxos.log.messages import LOG_MESSAGES
 from paxos.proof.rules.breakage import UNBROKEN, Breakage
-from paxos.proof.sim import swarm
+from paxos.proof.sim import plan as cluster_plan
 from paxos.proof.sim.claims import OF_A_LOG
 from paxos.proof.sim.faults import CRASHES, FAILURES, LOG_FAULTS, Fault
 from paxos.proof.sim.log.cluster import LogCluster, mutants_of_a_log
 from paxos.proof.sim.log.key_value import WITH_OBJECTS
-from paxos.proof.sim.swarm import WINDOW
+from paxos.proof.sim.plan import WINDOW
 from paxos.state_machine.sessions import DEFAULT_LIMITS
 from paxos.state_machine.snapshots import CHUNK_BYTES
 
@@ -69,7 +69,7 @@ SPARES = "XYZ"
 
 
 @dataclass(frozen=True)
-class LogSimOptions(swarm.SimOptions):
+class LogSimOptions(cluster_plan.SimOptions):
     """The options for simulating a log."""
 
     faults: tuple[Fault, ...] = LOG_FAULTS
@@ -170,11 +170,11 @@ class Overload:
     writers: Annotated[int, 1, 3, 8]
 
 
-PlanPart: TypeAlias = swarm.Period | swarm.Injection | Turn
+PlanPart: TypeAlias = cluster_plan.Period | cluster_plan.Injection | Turn
 
 
 @dataclass(frozen=True, kw_only=True)
-class LogPlan(swarm.AnyPlan):
+class LogPlan(cluster_plan.AnyPlan):
     """The plan of a log's run."""
 
     cluster: LogCluster
@@ -210,13 +210,13 @@ class LogPlan(swarm.AnyPlan):
 
 def draw_log_plan(seed: int, options: LogSimOptions, mutants: Breakage = UNBROKEN) -> LogPlan:
     """Generate the plan for a seed. The same seed and options always give the same plan."""
-    rng = swarm.rng_for(seed, "log")
+    rng = cluster_plan.rng_for(seed, "log")
     share = rng.choice((0.05, 0.2, 0.4, 0.6))
-    own = {fault: swarm.rng_for(seed, fault.label) for fault in WITH_OWN_RNG}
+    own = {fault: cluster_plan.rng_for(seed, fault.label) for fault in WITH_OWN_RNG}
     faults = tuple(fault for fault in options.faults if own.get(fault, rng).random() < share)
     profile = _draw(ClientProfile, rng, bad_commands=0.1 if Fault.BAD_COMMAND in faults else 0.0)
     cluster = _draw_cluster(rng, seed, replace(options, faults=faults), profile.clients, mutants)
-    lasts = swarm.instant(WINDOW * rng.choice((4, 8, 12)) * rng.uniform(0.5, 1.5))
+    lasts = cluster_plan.instant(WINDOW * rng.choice((4, 8, 12)) * rng.uniform(0.5, 1.5))
     plan = LogPlan(
         seed=seed,
         cluster=cluster,
@@ -224,17 +224,17 @@ def draw_log_plan(seed: int, options: LogSimOptions, mutants: Breakage = UNBROKE
         hang_ups=rng.choice((0.0, 0.0, 0.001, 0.02)),
         retires=rng.random() < 0.5,
         faults=faults,
-        periods=swarm.draw_periods(rng, cluster.node_ids, faults, lasts, MESSAGE_TYPES),
+        periods=cluster_plan.draw_periods(rng, cluster.node_ids, faults, lasts, MESSAGE_TYPES),
         injections=tuple(_draw_faults(rng, cluster, faults, lasts)),
         turns=tuple(_draw_turns(rng, seed, faults, lasts)),
         profile=profile,
         lasts=lasts,
     )
-    rng = swarm.rng_for(seed, "sharing")
+    rng = cluster_plan.rng_for(seed, "sharing")
     if rng.random() <= SHARE_WITH_OBJECTS:
         plan = _with_objects(rng, plan)
-    plan = _with_identity(swarm.rng_for(seed, "identity"), plan)
-    plan = _with_hardware(swarm.rng_for(seed, "throughput"), plan)
+    plan = _with_identity(cluster_plan.rng_for(seed, "identity"), plan)
+    plan = _with_hardware(cluster_plan.rng_for(seed, "throughput"), plan)
     if options.parts is None:
         return plan
     return _with_parts(plan, [part for n, part in enumerate(plan.parts, 1) if n in options.parts])
@@ -256,12 +256,15 @@ def _with_objects(rng: random.Random, plan: LogPlan) -> LogPlan:
     rates = [rng.choice((usual, usual, round(rng.uniform(0.3, 3.0), 3))) for _ in range(4)]
     sharing = _draw(Sharing, rng, rates=tuple(rates))
     longer = STRETCH if sharing.length > 0.5 else STRETCH / 2
-    parts = [p if p.at is None else replace(p, at=swarm.instant(longer * p.at)) for p in plan.parts]
+    parts = [
+        p if p.at is None else replace(p, at=cluster_plan.instant(longer * p.at))
+        for p in plan.parts
+    ]
     return replace(
         _with_parts(plan, parts),
         cluster=replace(plan.cluster, typed=WITH_OBJECTS, changes=(0, 2, 4, 16)[plan.seed % 4]),
         profile=replace(plan.profile, pace=PACE_WITH_OBJECTS),
-        lasts=swarm.instant(longer * plan.lasts),
+        lasts=cluster_plan.instant(longer * plan.lasts),
         sharing=sharing,
     )
 
@@ -311,8 +314,11 @@ def with_default_limits(cluster: LogCluster) -> LogCluster:
 def _with_parts(plan: LogPlan, kept: Sequence[PlanPart]) -> LogPlan:
     return replace(
         plan,
-        periods=(plan.periods[0], *(part for part in kept if isinstance(part, swarm.Period))),
-        injections=tuple(part for part in kept if isinstance(part, swarm.Injection)),
+        periods=(
+            plan.periods[0],
+            *(part for part in kept if isinstance(part, cluster_plan.Period)),
+        ),
+        injections=tuple(part for part in kept if isinstance(part, cluster_plan.Injection)),
         turns=tuple(part for part in kept if isinstance(part, Turn)),
     )
 
@@ -343,16 +349,16 @@ def _draw_cluster(
         queue=rng.choice((4, 32)),
         page=rng.choice((1, 2, 3, 8)),
         page_weight=rng.choice((300, 1 << 16)),
-        lease=swarm.instant(lease),
+        lease=cluster_plan.instant(lease),
         drift=0.6 if Fault.DRIFT in faults else 0.1,
         sessions=rng.choice((clients, clients + 1, 100)),
         snapshot=rng.choice((2, 4, 8, 20, 1000)),
         keep=rng.choice((0, 0, 4, 20)),
         piece=rng.choice((64, 256, 4096)),
         waiting=rng.choice((2, 8, 8192, 8192)),
-        typed=swarm.rng_for(seed, "machine").randint(0, 1),
+        typed=cluster_plan.rng_for(seed, "machine").randint(0, 1),
         notes=0.1 if Fault.STALE_DATA_DIR in faults else 0.0,
-        thrifty=swarm.rng_for(seed, "thrifty").choice((0.0, 0.0, 0.01, 0.04)),
+        thrifty=cluster_plan.rng_for(seed, "thrifty").choice((0.0, 0.0, 0.01, 0.04)),
         adaptive=1,
         mutants=mutants,
     )
@@ -360,28 +366,28 @@ def _draw_cluster(
 
 def _draw_faults(
     rng: random.Random, cluster: LogCluster, faults: tuple[Fault, ...], lasts: float
-) -> Iterator[swarm.Injection]:
+) -> Iterator[cluster_plan.Injection]:
     """Generate the faults. A crash can follow any disk step, and some wait for a snapshot job.
 
     Pauses target the leader, which may then resume without knowing that it was deposed.
     """
     nodes = cluster.node_ids
-    injections = swarm.draw_drifts(rng, nodes, faults)
+    injections = cluster_plan.draw_drifts(rng, nodes, faults)
     for fault in (Fault.ROT, Fault.WIPE):
         for _ in range(rng.randint(1, 2) if fault in faults else 0):
-            at = swarm.draw_time(rng, lasts)
-            injections.append(swarm.Injection(fault, rng.choice(nodes), at))
-    injections += swarm.draw_transient_faults(rng, nodes, faults, lasts, (1.0, 3.5))
+            at = cluster_plan.draw_time(rng, lasts)
+            injections.append(cluster_plan.Injection(fault, rng.choice(nodes), at))
+    injections += cluster_plan.draw_transient_faults(rng, nodes, faults, lasts, (1.0, 3.5))
     if Fault.OPENING in faults:
-        injections += swarm.draw_crashes_in_openings(rng, nodes, lasts)
+        injections += cluster_plan.draw_crashes_in_openings(rng, nodes, lasts)
     for planned in injections:
         if not (cluster.lease and planned.fault is Fault.JUMP):  # a jump exceeds any drift bound
             step, at_leader = rng.randrange(1 << 16), planned.fault is Fault.PAUSE
             waits = planned.at is None and planned.fault in DURING_INSTALL and rng.random() < 0.5
             yield replace(planned, step=step, at_leader=at_leader, amid_a_job=waits)
-    rng = swarm.rng_for(cluster.seed, "handles")
+    rng = cluster_plan.rng_for(cluster.seed, "handles")
     for _ in range(rng.randint(1, 4) if Fault.NO_HANDLES in faults else 0):
-        yield swarm.draw_fault(rng, Fault.NO_HANDLES, nodes, lasts, (0.2, 1.0, 4.0))
+        yield cluster_plan.draw_fault(rng, Fault.NO_HANDLES, nodes, lasts, (0.2, 1.0, 4.0))
 
 
 def _draw_turns(
@@ -392,7 +398,7 @@ def _draw_turns(
     wanted = rng.sample(CHANGES, rng.randint(1, len(CHANGES)))
     wanted += ["transfer"] * rng.choice((0, 1, 3))
     for _ in range(total):
-        yield Turn(swarm.draw_time(rng, lasts), rng.choice(wanted))
-    rng = swarm.rng_for(seed, "folders")
+        yield Turn(cluster_plan.draw_time(rng, lasts), rng.choice(wanted))
+    rng = cluster_plan.rng_for(seed, "folders")
     for _ in range(rng.randint(1, 2) if Fault.STALE_DATA_DIR in faults else 0):
-        yield Turn(swarm.draw_time(rng, lasts), rng.choice(PUT_BACK))
+        yield Turn(cluster_plan.draw_time(rng, lasts), rng.choice(PUT_BACK))

@@ -23,10 +23,10 @@ from paxos.objects.records import PLAIN, Retry, Terms
 from paxos.proof.sim.clock import Clock
 from paxos.proof.sim.log.activity import Activity
 from paxos.proof.sim.log.calls import Calls, ClientTransport
+from paxos.proof.sim.log.clients import DICT, RETRY, TASKS, operation_of
 from paxos.proof.sim.log.locks import LockChecker
 from paxos.proof.sim.log.plan import ClientProfile, Sharing
-from paxos.proof.sim.log.workloads import DICT, RETRY, TASKS, operation_of
-from paxos.proof.sim.swarm import rng_for
+from paxos.proof.sim.plan import rng_for
 from paxos.proof.sim.timeline import Timeline
 from paxos.state_machine.sessions import Verdict
 

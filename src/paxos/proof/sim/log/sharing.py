@@ -10,6 +10,7 @@ from paxos.log.entries import Commands
 from paxos.objects.combined import MARK
 from paxos.objects.machine import Objects
 from paxos.proof.sim.log.activity import Activity, AppliedCall
+from paxos.proof.sim.log.clients import ObjectClient
 from paxos.proof.sim.log.commands import Applied
 from paxos.proof.sim.log.ephemeral import EphemeralKeys
 from paxos.proof.sim.log.expiring import ExpiringKeys
@@ -22,12 +23,11 @@ from paxos.proof.sim.log.programs import Program
 from paxos.proof.sim.log.tasks import Tasks
 from paxos.proof.sim.log.transfers import Transfers
 from paxos.proof.sim.log.watches import Watches
-from paxos.proof.sim.log.workloads import ObjectClient
-from paxos.proof.sim.swarm import rng_for
+from paxos.proof.sim.plan import rng_for
 from paxos.state_machine.sessions import ClientRequest, Verdict, decode_request
 
 if TYPE_CHECKING:
-    from paxos.proof.sim.log.life import LogWorkload
+    from paxos.proof.sim.log.workload import LogWorkload
 
 ACTIVITIES: tuple[type[Activity], ...] = (
     EphemeralKeys,

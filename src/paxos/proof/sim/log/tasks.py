@@ -11,7 +11,7 @@ from paxos.objects._machine.queue_admin import checksum_of
 from paxos.objects.machine import Objects
 from paxos.objects.records import Stored
 from paxos.proof.sim.log.activity import Activity, AppliedCall, entries_of
-from paxos.proof.sim.log.workloads import DEAD, MAX_ATTEMPTS, RETRY, TASKS, operation_of
+from paxos.proof.sim.log.clients import DEAD, MAX_ATTEMPTS, RETRY, TASKS, operation_of
 
 if TYPE_CHECKING:
     from paxos.proof.sim.log.programs import Program

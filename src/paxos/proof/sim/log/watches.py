@@ -11,8 +11,8 @@ from paxos.objects.machine import Objects
 from paxos.objects.reader import RETRY_DELAY, Entries, ObjectReader, Step
 from paxos.objects.records import RawChange, Watched
 from paxos.proof.sim.log.activity import Activity, AppliedCall, entries_of
+from paxos.proof.sim.log.clients import DICT
 from paxos.proof.sim.log.programs import Program
-from paxos.proof.sim.log.workloads import DICT
 from paxos.state_machine.application import Call
 
 WATCHERS = 2

@@ -15,16 +15,16 @@ from typing import get_args, get_origin, get_type_hints
 
 from paxos.proof.scenario.cluster import ClusterModel
 from paxos.proof.scenario.commands import Instruction
-from paxos.proof.scenario.happenings import TraceEvent
+from paxos.proof.scenario.trace import TraceEvent
+from paxos.proof.sim.checkers import Leaders
 from paxos.proof.sim.claims import Verdicts
-from paxos.proof.sim.decision.judge import DecisionChecker
+from paxos.proof.sim.cluster import Stage
+from paxos.proof.sim.decision.checker import DecisionChecker
 from paxos.proof.sim.decision.nodes import DecisionNodes
+from paxos.proof.sim.log.checker import LogChecker
 from paxos.proof.sim.log.cluster import LogCluster
-from paxos.proof.sim.log.judge import LogChecker
 from paxos.proof.sim.log.nodes import LogNodes
 from paxos.proof.sim.server import Nodes
-from paxos.proof.sim.stage import Stage
-from paxos.proof.sim.watchers import Leaders
 
 
 def nodes_of(cluster: ClusterModel | LogCluster) -> Nodes:

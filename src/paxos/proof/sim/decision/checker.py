@@ -13,7 +13,7 @@ from paxos.messages import (
     Stopped,
     ValueChosen,
 )
-from paxos.proof.scenario import happenings
+from paxos.proof.scenario import trace
 from paxos.proof.scenario.cluster import FIRST_INCARNATION
 from paxos.proof.scenario.invariants import (
     DURABLE_FIRST,
@@ -24,11 +24,11 @@ from paxos.proof.scenario.invariants import (
     Proposed,
     Sent,
 )
-from paxos.proof.scenario.words import text_of_durable
+from paxos.proof.scenario.syntax import text_of_durable
+from paxos.proof.sim.checkers import Checker, Leaders
 from paxos.proof.sim.claims import Verdicts
+from paxos.proof.sim.cluster import Stage
 from paxos.proof.sim.process import Work
-from paxos.proof.sim.stage import Stage
-from paxos.proof.sim.watchers import Checker, Leaders
 from paxos.quorum import Quorums
 from paxos.service import Save
 
@@ -68,16 +68,16 @@ class DecisionChecker(Checker):
             saved, recovered = text_of_durable(acknowledged), text_of_durable(found)
             yield f"{saved}, and its disk gives back {recovered}"
 
-    def on_fact(self, event: happenings.Left | happenings.Asked | happenings.Told) -> None:
+    def on_fact(self, event: trace.Left | trace.Asked | trace.Told) -> None:
         self._check_fact(event)
 
-    def on_tick(self, event: happenings.Ticked) -> None:
+    def on_tick(self, event: trace.Ticked) -> None:
         self._ticked = event.now
         machine = self._stage.servers[event.node_id].machine
         if machine and machine.deadline is not None and machine.deadline <= event.now:
             self._verdicts.reach("tick-moves-on")
 
-    def on_arrived(self, event: happenings.Arrived) -> None:
+    def on_arrived(self, event: trace.Arrived) -> None:
         envelope = event.envelope
         message = envelope.message
         if isinstance(message, Accepted):
@@ -85,7 +85,7 @@ class DecisionChecker(Checker):
             if voted.id != message.proposal.id and voted.value == message.proposal.value:
                 self._verdicts.reach("no-conflict")
 
-    def on_told(self, told: happenings.Told) -> None:
+    def on_told(self, told: trace.Told) -> None:
         node_id, event = told.node_id, told.event
         if isinstance(event, Stopped) and isinstance(event.error, ConflictError):
             self._verdicts.report("no-conflict", f"{node_id} stops: {event.error}")
@@ -103,9 +103,9 @@ class FactChecker:
         """Start with no facts. `quorums` must be the real quorums, not a mutant's."""
         self._quorums = quorums
         self._verdicts = verdicts
-        self._facts = happenings.Values[Fact, None]()
+        self._facts = trace.Values[Fact, None]()
 
-    def __call__(self, event: happenings.TraceEvent) -> None:
+    def __call__(self, event: trace.TraceEvent) -> None:
         """Check the fact that an event establishes, if any."""
         fact = _fact_in(event)
         if fact is None:
@@ -116,23 +116,23 @@ class FactChecker:
         for invariant in INVARIANTS if is_new else (DURABLE_FIRST,):
             if invariant.judges(fact):
                 sentence = invariant.broken_by(moment)
-                if sentence and happenings.Broke(invariant.id, sentence) not in repeated:
+                if sentence and trace.Broke(invariant.id, sentence) not in repeated:
                     verdicts.report(invariant.id, sentence)
                 if invariant.id not in verdicts.reached and invariant.reached_by(moment):
                     verdicts.reach(invariant.id)
         self._facts[fact] = None
 
 
-def _fact_in(event: happenings.TraceEvent) -> Fact | None:
+def _fact_in(event: trace.TraceEvent) -> Fact | None:
     match event:
-        case happenings.Left(envelope, disk) if not isinstance(envelope.message, _LIVENESS_ONLY):
+        case trace.Left(envelope, disk) if not isinstance(envelope.message, _LIVENESS_ONLY):
             # A node with a replaced disk may have broken its promises, so it counts as a nonmember.
             name, incarnation = envelope.sender.node_id, envelope.sender.incarnation
             voter = name if incarnation == FIRST_INCARNATION else f"{name}:{incarnation}"
             return Sent(voter, envelope.message, disk)
-        case happenings.Told(node_id, ValueChosen(proposal)):
+        case trace.Told(node_id, ValueChosen(proposal)):
             return Learned(node_id, proposal)
-        case happenings.Asked(node_id, value):
+        case trace.Asked(node_id, value):
             return Proposed(node_id, value)
         case _:
             return None

@@ -17,16 +17,16 @@ from paxos.log.events import EntryChosen, LogEvent, Removed
 from paxos.log.messages import TakeOver
 from paxos.log.slots import LogState
 from paxos.messages import NOTHING_ACCEPTED, Identity, LeadershipAcquired, Stopped
-from paxos.proof.scenario import happenings
-from paxos.proof.scenario.happenings import AnyEnvelope
-from paxos.proof.scenario.witness import Witness, too_early
+from paxos.proof.scenario import trace
+from paxos.proof.scenario.log_checker import Witness, too_early
+from paxos.proof.scenario.trace import AnyEnvelope
+from paxos.proof.sim.checkers import Checker, Leaders
 from paxos.proof.sim.claims import Verdicts
+from paxos.proof.sim.cluster import Stage
 from paxos.proof.sim.log import commands
 from paxos.proof.sim.log.cluster import LogCluster
 from paxos.proof.sim.log.nodes import service_of, store_of
 from paxos.proof.sim.process import Work
-from paxos.proof.sim.stage import Stage
-from paxos.proof.sim.watchers import Checker, Leaders
 from paxos.service import Save
 from paxos.state_machine.sessions import (
     ActivateVersion,
@@ -73,7 +73,7 @@ class LogChecker(Checker):
         self.observers = [self, self.ledger]
         if self._cluster.origins:
             self.observers.append(OriginChecker(stage, verdicts))
-        self.waiting: dict[happenings.Question[calls.LogCall], tuple[float, int, int]] = {}
+        self.waiting: dict[trace.Question[calls.LogCall], tuple[float, int, int]] = {}
         """The calls awaiting a reply. Each has its arrival time, `Ledger.applied_below` at that
         time, and the node's count of read rounds, which a read under a lease does not increase.
         """
@@ -131,7 +131,7 @@ class LogChecker(Checker):
 
     # Messages and events.
 
-    def on_left(self, left: happenings.Left) -> None:
+    def on_left(self, left: trace.Left) -> None:
         """Check a sent message. If its sender is stale, wait until the message is delivered."""
         envelope, sender = left.envelope, left.envelope.sender
         disk, node_id = cast("LogState[bytes]", left.disk), sender.node_id
@@ -144,7 +144,7 @@ class LogChecker(Checker):
         else:
             self.witness.check_message(sender, envelope.message)
 
-    def on_arrived(self, arrived: happenings.Arrived) -> None:
+    def on_arrived(self, arrived: trace.Arrived) -> None:
         envelope, sender = arrived.envelope, arrived.envelope.sender
         recipient = envelope.recipient
         if self._from_stale.pop(id(envelope), None) is not None:
@@ -156,7 +156,7 @@ class LogChecker(Checker):
         if isinstance(envelope.message, TakeOver):
             self._handed_to.add(recipient)
 
-    def on_told(self, told: happenings.Told) -> None:
+    def on_told(self, told: trace.Told) -> None:
         node_id = told.node_id
         match cast("LogEvent[bytes]", told.event):
             case EntryChosen(slot, proposal):
@@ -184,20 +184,20 @@ class LogChecker(Checker):
 
     # Disks.
 
-    def on_job_ended(self, ended: happenings.JobEnded) -> None:
+    def on_job_ended(self, ended: trace.JobEnded) -> None:
         job, failed = ended.done.job, ended.done.error is not None
         if isinstance(job, FinishSnapshot) and not failed:
             self.ledger.whole_state(ended.node_id, job.info.chosen_below, job.info.digest)
         elif isinstance(job, InstallFetched) and not failed:
             self._verdicts.reach("installed")
 
-    def on_crashed(self, crashed: happenings.Crashed | happenings.Ended) -> None:
+    def on_crashed(self, crashed: trace.Crashed | trace.Ended) -> None:
         node_id = crashed.node_id
         if any(isinstance(work, Job) for work in self._stage.servers[node_id].cut_off):
             self._verdicts.reach("crash-in-a-chore")
         self.waiting = {call: at for call, at in self.waiting.items() if call.node_id != node_id}
 
-    def on_damaged(self, damaged: happenings.Damaged) -> None:
+    def on_damaged(self, damaged: trace.Damaged) -> None:
         identity = self._stage.servers[damaged.node_id].identity
         self._was_damaged |= damaged.how != "wipe"  # a new disk has a new incarnation
         if damaged.how == "older copy":
@@ -205,7 +205,7 @@ class LogChecker(Checker):
         elif damaged.how == "own folder":
             self._stale.discard(identity)
 
-    def on_restarted(self, restarted: happenings.Restarted) -> None:
+    def on_restarted(self, restarted: trace.Restarted) -> None:
         """Check that every entry the store reports as chosen really is chosen."""
         store = store_of(self._stage.servers[restarted.node_id]).archive.store
         if self._cluster.lineages and not self._was_damaged:
@@ -218,7 +218,7 @@ class LogChecker(Checker):
 
     # Clients.
 
-    def on_heard(self, heard: happenings.Heard[calls.LogCall]) -> None:
+    def on_heard(self, heard: trace.Heard[calls.LogCall]) -> None:
         question = heard.question
         if isinstance(question.call, calls.Submit):
             self.ledger.asked[question.call.request] += 1
@@ -226,7 +226,7 @@ class LogChecker(Checker):
         rounds = 0 if service is None else service.node.reads.last_round
         self.waiting[question] = self._stage.now, self.ledger.applied_below, rounds
 
-    def on_replied(self, replied: happenings.Replied[calls.LogCall, calls.LogReply]) -> None:
+    def on_replied(self, replied: trace.Replied[calls.LogCall, calls.LogReply]) -> None:
         """Check a node's reply to a client call."""
         question, reply = replied.question, replied.reply
         node_id = question.node_id
@@ -288,11 +288,11 @@ class Ledger:
 
         self._refused: Counter[bytes] = Counter()
         self._chosen: Counter[bytes] = Counter()
-        self._digests = happenings.Values[int, bytes]()
+        self._digests = trace.Values[int, bytes]()
         """The digests of the log, by number of applied slots."""
 
-        self._state_digests = happenings.Values[int, bytes]()
-        self.positions = happenings.Values[tuple[SessionID, int], tuple[int, int]]()
+        self._state_digests = trace.Values[int, bytes]()
+        self.positions = trace.Values[tuple[SessionID, int], tuple[int, int]]()
         """The slot and index at which each command of each session was applied."""
 
     def refused(self, data: bytes) -> None:

@@ -7,7 +7,7 @@ from typing import Any, TypeAlias
 from paxos.errors import MisuseError
 from paxos.heartbeat import Timing
 from paxos.proof.scenario.cluster import ClusterModel, Kind
-from paxos.proof.scenario.words import parse_count, parse_node_id, parse_seconds, split_words
+from paxos.proof.scenario.syntax import parse_count, parse_node_id, parse_seconds, split_words
 from paxos.proof.sim.log.cluster import LogCluster
 
 USAGE = (

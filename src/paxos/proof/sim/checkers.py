@@ -16,10 +16,10 @@ from paxos.messages import (
     ProposalID,
     ValueChosen,
 )
-from paxos.proof.scenario import happenings
+from paxos.proof.scenario import trace
 from paxos.proof.sim.claims import Verdicts
+from paxos.proof.sim.cluster import Stage
 from paxos.proof.sim.process import Work
-from paxos.proof.sim.stage import Stage
 from paxos.quorum import Quorums
 
 
@@ -52,24 +52,24 @@ class Leaders:
 
         self._nodes: defaultdict[str, _Leading] = defaultdict(_Leading)
 
-    def on_ended(self, ended: happenings.Crashed | happenings.Ended) -> None:
+    def on_ended(self, ended: trace.Crashed | trace.Ended) -> None:
         self._nodes.pop(ended.node_id, None)
 
-    def on_persist_ended(self, ended: happenings.SaveEnded | happenings.SaveFailed) -> None:
+    def on_persist_ended(self, ended: trace.SaveEnded | trace.SaveFailed) -> None:
         leading, began = self._nodes[ended.node_id], self._persist_began(ended.node_id)
         if began is not None:
             took = self._reading(ended.node_id) - began
             most = MAX_LAG * self._window + 2 * leading.disk_lag
             leading.disk_lag = max(leading.disk_lag, min(3 * took, most))
 
-    def on_arrived(self, arrived: happenings.Arrived) -> None:
+    def on_arrived(self, arrived: trace.Arrived) -> None:
         envelope, message = arrived.envelope, arrived.envelope.message
         if isinstance(message, HeartbeatAnswer):
             leading = self._nodes[envelope.recipient]
             if leading.ballot == message.follows != NO_PROPOSAL:
                 leading.answered[envelope.sender.node_id] = self._reading(envelope.recipient)
 
-    def on_told(self, told: happenings.Told) -> None:
+    def on_told(self, told: trace.Told) -> None:
         leading, event = self._nodes[told.node_id], told.event
         if isinstance(event, LeadershipAcquired):
             leading.ballot, leading.since = event.id, self._reading(told.node_id)
@@ -150,21 +150,21 @@ class Checker:
         """Describe each piece of acknowledged state that is missing from the recovered state."""
         raise NotImplementedError(f"{type(self).__name__} must override `lost`")
 
-    def on_work_began(self, began: happenings.SaveBegan | happenings.JobBegan) -> None:
+    def on_work_began(self, began: trace.SaveBegan | trace.JobBegan) -> None:
         if began.node_id in self._rotten:
             self._rotten[began.node_id] = False
 
-    def on_save_failed(self, _: happenings.SaveFailed) -> None:
+    def on_save_failed(self, _: trace.SaveFailed) -> None:
         self._verdicts.reach("no-surprise")
 
-    def on_rot(self, damaged: happenings.Damaged) -> None:
+    def on_rot(self, damaged: trace.Damaged) -> None:
         server = self._stage.servers[damaged.node_id]
         if damaged.how == "rot":
             self._rotten[damaged.node_id] = not (server.is_saving or server.cut_off)
         else:
             self._rotten.pop(damaged.node_id, None)
 
-    def on_recovered(self, restarted: happenings.Restarted) -> None:
+    def on_recovered(self, restarted: trace.Restarted) -> None:
         """Check that the node recovered its acknowledged state, plus at most in-flight writes."""
         node_id, found = restarted.node_id, restarted.state
         acknowledged, cut_off = self._stage.servers[node_id].before_start
@@ -175,7 +175,7 @@ class Checker:
         for what in self.lost(found, acknowledged, cut_off):
             self._verdicts.report("nothing-lost", f"{node_id} acknowledged {what}")
 
-    def on_stayed_down(self, stayed: happenings.StayedDown | happenings.Ended) -> None:
+    def on_stayed_down(self, stayed: trace.StayedDown | trace.Ended) -> None:
         if stayed.error is None:
             return
         is_damage = isinstance(stayed.error, CorruptError)

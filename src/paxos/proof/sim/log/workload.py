@@ -17,7 +17,7 @@ from paxos.log.slots import LogState, VoteRecord, records_since
 from paxos.messages import LeaderChanged, LeadershipAcquired, LeadershipLost
 from paxos.proof.scenario.cluster import has_quorums
 from paxos.proof.scenario.commands import Instruction
-from paxos.proof.scenario.happenings import (
+from paxos.proof.scenario.trace import (
     AnyEnvelope,
     Crashed,
     Ended,
@@ -29,6 +29,7 @@ from paxos.proof.scenario.happenings import (
 )
 from paxos.proof.sim.log import commands
 from paxos.proof.sim.log.calls import Calls
+from paxos.proof.sim.log.clients import KeyValueClient, SimulatedClient
 from paxos.proof.sim.log.histories import Histories
 from paxos.proof.sim.log.key_value import KeyValueAsk, encode_ask
 from paxos.proof.sim.log.members import Administrator
@@ -37,9 +38,8 @@ from paxos.proof.sim.log.overload import OverloadPhase, write_largest_value
 from paxos.proof.sim.log.pipes import Pipes
 from paxos.proof.sim.log.plan import LogPlan
 from paxos.proof.sim.log.sharing import SharedObjectsWorkload
-from paxos.proof.sim.log.workloads import KeyValueClient, SimulatedClient
+from paxos.proof.sim.plan import CALM, Outage, rng_for
 from paxos.proof.sim.run import Run
-from paxos.proof.sim.swarm import CALM, Outage, rng_for
 from paxos.proof.sim.timeline import Action
 from paxos.state_machine.sessions import ClientRequest, encode_request
 from paxos.store.jobs import AddChunk, AddPiece

@@ -13,7 +13,7 @@ from paxos.errors import FaultError
 from paxos.immutable import Immutable
 from paxos.messages import Envelope, Event, Heartbeat, HeartbeatAnswer, Message
 from paxos.node import DurableState
-from paxos.proof.scenario.words import text_of_durable, text_of_envelope
+from paxos.proof.scenario.syntax import text_of_durable, text_of_envelope
 
 AnyEnvelope: TypeAlias = Envelope[Any]
 

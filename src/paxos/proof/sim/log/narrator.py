@@ -11,8 +11,8 @@ from paxos.log.entries import Change, NoOp
 from paxos.log.events import EntriesWanted, EntryChosen, LogEvent, ReadReady
 from paxos.log.messages import AcceptedIn, AcceptIn, Decisions, PrepareFrom, PromiseFrom
 from paxos.messages import Proposal
-from paxos.proof.scenario import happenings
-from paxos.proof.scenario.happenings import Narrator, text_of_event
+from paxos.proof.scenario import trace
+from paxos.proof.scenario.trace import Narrator, text_of_event
 from paxos.proof.sim.log.commands import CopyRefused, TookOn, words_of_call, words_of_request
 from paxos.proof.sim.log.key_value import decode_answer
 from paxos.proof.sim.log.nodes import service_of
@@ -39,16 +39,16 @@ class LogNarrator(Narrator):
     def __call__(self, event: object) -> None:
         """Record an event."""
         match event:
-            case happenings.Arrived(envelope) if envelope.sender.node_id != envelope.recipient:
+            case trace.Arrived(envelope) if envelope.sender.node_id != envelope.recipient:
                 self._arrival = _text_of_message(envelope.message)
             case CopyRefused(node_id, other) if event not in self._refusals:
                 self._refusals.add(event)  # report each only once, as a real node does
                 self._lines.append(f"{node_id} refuses the older copy of {other}")
-            case happenings.Replied():
+            case trace.Replied():
                 if self._has_explained:
                     self._end_answers()
                 self._results.append(_text_of_answer(event))
-            case happenings.Told(node_id, told):
+            case trace.Told(node_id, told):
                 self._has_explained = bool(self._results)
                 self._lines += _text_of_event(node_id, cast("LogEvent[bytes]", told)).splitlines()
             case _ if type(event) in _LINES:
@@ -88,15 +88,15 @@ def _text_of_answer(replied: Any) -> str:
 
 _LINES: dict[type[Any], Callable[[Any], str]] = {
     TookOn: lambda on: f"{on.node_id} takes on a snapshot of all below slot {on.applied_below}",
-    happenings.Crashed: lambda crashed: f"{crashed.node_id} is down",
-    happenings.Ended: lambda ended: (
+    trace.Crashed: lambda crashed: f"{crashed.node_id} is down",
+    trace.Ended: lambda ended: (
         (f"{ended.node_id} does not run: {ended.error}\n" if ended.error else "")
         + f"{ended.node_id} is down"
     ),
-    happenings.Damaged: lambda damaged: f"the disk of {damaged.node_id}: {damaged.how}",
-    happenings.Restarted: lambda restarted: f"{restarted.node_id} is up again",
-    happenings.StayedDown: lambda stayed: f"{stayed.node_id} does not run: {stayed.error}",
-    happenings.Broke: lambda broke: f"BROKEN {broke.invariant}: {broke.sentence}",
+    trace.Damaged: lambda damaged: f"the disk of {damaged.node_id}: {damaged.how}",
+    trace.Restarted: lambda restarted: f"{restarted.node_id} is up again",
+    trace.StayedDown: lambda stayed: f"{stayed.node_id} does not run: {stayed.error}",
+    trace.Broke: lambda broke: f"BROKEN {broke.invariant}: {broke.sentence}",
 }
 
 

@@ -16,9 +16,9 @@ from msgspec.structs import replace
 from paxos import machine, service
 from paxos.engine import events as outbox
 from paxos.errors import FaultError, MisuseError
-from paxos.proof.scenario import abstract_time, commands, happenings
+from paxos.proof.scenario import abstract_time, commands, trace
 from paxos.proof.scenario.commands import Ending, Instruction, OfLink, OfNode
-from paxos.proof.scenario.happenings import TraceEvent
+from paxos.proof.scenario.trace import TraceEvent
 from paxos.proof.sim.log import commands as of_a_log
 from paxos.proof.sim.process import Process
 from paxos.proof.sim.server import Nodes, Server, Surroundings
@@ -74,7 +74,7 @@ class Stage:
     def _begin(self, command: OfNode | OfLink) -> Server:
         """Emit the `Commanded` event, and return the server that the command addresses."""
         server = self.known(command.node_id)
-        self._watch(happenings.Commanded(command))
+        self._watch(trace.Commanded(command))
         return server
 
     def _up(self, node_id: str) -> tuple[Server, Process]:
@@ -100,13 +100,13 @@ class Stage:
     def _propose(self, command: commands.ProposeValue) -> None:
         self._up(command.node_id)
         server = self._begin(command)
-        self._watch(happenings.Asked(command.node_id, command.value))
+        self._watch(trace.Asked(command.node_id, command.value))
         server.feed((machine.Propose(command.value),))
 
     def _deliver(self, command: commands.Deliver | of_a_log.Arrive) -> None:
         envelope = self.nodes.find(command)
         server, process = self._up(envelope.recipient)
-        self._watch(happenings.Commanded(command))
+        self._watch(trace.Commanded(command))
         server.feed(self.nodes.inputs(server, process, envelope))
 
     _arrive = _deliver
@@ -140,8 +140,8 @@ class Stage:
         self._begin(command)
         if process.machine.outputs >= service.ENOUGH_OUTPUTS:
             server.feed()
-        question = happenings.Question(command.node_id, command.call)
-        self._watch(happenings.Heard(question))
+        question = trace.Question(command.node_id, command.call)
+        self._watch(trace.Heard(question))
         called = outbox.Called(question, command.call)
         if command.client:
             number = len(process.questions)
@@ -177,9 +177,9 @@ class Stage:
         self._require_real_time("remove the at command")
         if command.seconds < self.now:
             raise MisuseError(f"the time is already {self.now}, and cannot go backward")
-        self._watch(happenings.Commanded(command))
+        self._watch(trace.Commanded(command))
         self.around.now = command.seconds
-        self._watch(happenings.TimePassed(self.now))
+        self._watch(trace.TimePassed(self.now))
 
     def _clock(self, command: commands.SetClock) -> None:
         self._require_real_time("remove the clock command")
@@ -232,7 +232,7 @@ class Stage:
     def _rot(self, command: commands.Rot) -> None:
         self.known(command.node_id).disk.rot(command.place)
         self._begin(command)
-        self._watch(happenings.Damaged(command.node_id, "rot"))
+        self._watch(trace.Damaged(command.node_id, "rot"))
 
     # The process.
 
@@ -245,7 +245,7 @@ class Stage:
                 )
             crash = partial(server.crash_while_opening, ending, command.opening, str(command))
             if self._opens(command, crash):
-                self._watch(happenings.Crashed(node_id, command.how))
+                self._watch(trace.Crashed(node_id, command.how))
             return
         if not ending.is_power_cut and not server.is_up:
             raise MisuseError(f"{node_id} is down already ({server.why_down}): restart it first")
@@ -254,7 +254,7 @@ class Stage:
             raise MisuseError(f"{problem}: hang it, and let it save first")
         self._begin(command).end(ending, str(command), command.step)
         self.around.effects += 1
-        self._watch(happenings.Crashed(node_id, command.how))
+        self._watch(trace.Crashed(node_id, command.how))
 
     def _opens(self, command: OfNode, open_store: Callable[[], None]) -> bool:
         """Begin a command that opens a store, and return False if the store is unusable."""
@@ -263,7 +263,7 @@ class Stage:
         try:
             open_store()
         except FaultError as error:
-            self._watch(happenings.StayedDown(command.node_id, error))
+            self._watch(trace.StayedDown(command.node_id, error))
             return False
         return True
 
@@ -271,7 +271,7 @@ class Stage:
         server = self._take_down(command)
         incarnation = int(server.identity.incarnation) + 1
         server.replace_disk(self.cluster.identity(command.node_id, str(incarnation)))
-        self._watch(happenings.Damaged(command.node_id, "wipe"))
+        self._watch(trace.Damaged(command.node_id, "wipe"))
 
     def _put_back(self, command: of_a_log.PutBack) -> None:
         starts = len(self.known(command.node_id).backups)
@@ -279,14 +279,14 @@ class Stage:
             raise MisuseError(f"{command.node_id} has started only {starts} times")
         self._take_down(command).put_back(command.start)
         how = "older copy" if command.start else "own folder"
-        self._watch(happenings.Damaged(command.node_id, how))
+        self._watch(trace.Damaged(command.node_id, how))
 
     def _take_down(self, command: OfNode) -> Server:
         server = self._begin(command)
         if server.is_up:
             server.end(Ending.KILL_UNWRITTEN, "")
             self.around.effects += 1
-            self._watch(happenings.Crashed(server.node_id, Ending.KILL_UNWRITTEN.value))
+            self._watch(trace.Crashed(server.node_id, Ending.KILL_UNWRITTEN.value))
         server.why_down = str(command)
         return server
 
@@ -295,5 +295,5 @@ class Stage:
         if server.is_up:
             raise MisuseError(f"{command.node_id} is up: crash it first")
         if self._opens(command, server.open):
-            self._watch(happenings.Restarted(command.node_id, server.acknowledged))
+            self._watch(trace.Restarted(command.node_id, server.acknowledged))
             server.start()

@@ -18,17 +18,17 @@ from typing import Any
 from paxos.errors import MisuseError
 from paxos.proof.scenario.cluster import ClusterModel
 from paxos.proof.scenario.commands import Crash, Ending, Instruction
-from paxos.proof.scenario.happenings import Broke
+from paxos.proof.scenario.trace import Broke
 from paxos.proof.scenario.transcript import write
 from paxos.proof.sim.campaign import Failure
+from paxos.proof.sim.checked_cluster import CheckedStage
 from paxos.proof.sim.claims import Verdicts, surprise
 from paxos.proof.sim.faults import format_faults
-from paxos.proof.sim.judge import CheckedStage
 from paxos.proof.sim.log.cluster import LogCluster
 from paxos.proof.sim.log.plan import LogPlan, LogSimOptions, draw_log_plan
 from paxos.proof.sim.outcome import simulate
+from paxos.proof.sim.plan import SimOptions
 from paxos.proof.sim.player import play
-from paxos.proof.sim.swarm import SimOptions
 
 MAX_REPLAYS = 6000
 """The maximum number of replays for shrinking one failure. They take about ten seconds."""
